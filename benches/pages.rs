@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use annulus::Node;
 use annulus::http::{Api, Method, in_process};
 use annulus::kv::{CasAction, Value};
-use annulus_testkit::fleet::{self, RING, RING_KEY};
-use annulus_testkit::large_ring;
+use annulus_testkit::cluster::fleet::{self, RING, RING_KEY};
+use annulus_testkit::measure::large_ring;
 use http_body_util::BodyExt;
 
 const INSTANCES: usize = 1000;

@@ -4,7 +4,7 @@
 //! cargo bench --bench propagation
 //! ```
 
-use annulus_testkit::propagation::measure;
+use annulus_testkit::measure::propagation::measure;
 
 fn main() {
     println!("| nodes | lost | one node: p50, ms | p99 | all nodes: p50, ms | p99 | slowest of 1000 |");

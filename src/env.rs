@@ -8,7 +8,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "the only module that reads clocks, generates seeds and starts threads")]
 
-mod reread;
+mod blocking_reader;
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use tokio::task::JoinHandle;
 
 use crate::task;
 
-pub(crate) use self::reread::BlockingReader;
+pub(crate) use self::blocking_reader::BlockingReader;
 
 /// A node's source of time, randomness and threads. The default uses the operating system.
 ///

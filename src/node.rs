@@ -27,21 +27,18 @@
 //! ```
 
 mod blocking;
+mod bound_store;
 mod builder;
-mod confirm;
-mod ending;
 mod error;
 mod events;
+mod gossip;
 mod guide;
-mod keys;
-mod labels;
-mod meta;
 mod metrics;
 mod migration;
-mod on_node;
 mod partition_ring;
 mod readiness;
 mod ring;
+mod shutdown;
 mod status;
 mod wait;
 
@@ -53,21 +50,21 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::builder::NodeBuilder;
-pub use self::confirm::{Concern, Unconfirmed, Witness};
 pub use self::error::{CompareError, JoinError, LabelError, NotReady, ReadOnlyError, UnknownActor, WaitError};
+pub use self::gossip::confirm::{Concern, Unconfirmed, Witness};
+pub use self::gossip::keys::KeyStatus;
+pub use self::gossip::labels::{LabelPlan, LabelStatus, LabelStep};
 pub use self::guide::{GuideError, GuideLog, GuideOrder, GuideStatus, GuidedMove};
-pub use self::keys::KeyStatus;
-pub use self::labels::{LabelPlan, LabelStatus, LabelStep};
 pub use self::metrics::{Exposition, MetricsFormat, NodeCollector};
 pub use self::migration::Preflight;
 pub use self::partition_ring::{PartitionRingHandle, PartitionRingStatus, PartitionStatus};
 pub use self::ring::{RingHandle, RingView, ShardChange, shard_of};
 pub use self::status::{ActorStatus, InstanceStatus, RingStatus};
-use crate::actors::ask::{ask, ask_once};
 #[cfg(feature = "http")]
-use crate::actors::events::EventHub;
+use crate::actors::diagnostics::events::EventHub;
 use crate::actors::membership::shared::JoinState;
 use crate::actors::protocol::{JoinSeeds, ReloadConfig};
+use crate::actors::supervision::ask::{ask, ask_once};
 use crate::actors::system::partition_rings::PartitionRingEntry;
 use crate::actors::system::rings::RingEntry;
 use crate::actors::system::{Command, System};
@@ -77,24 +74,24 @@ use crate::env::Env;
 #[cfg(feature = "http")]
 use crate::task;
 use annulus_core::kv::cbor::CborCodec;
-use annulus_core::kv::typed::Kv;
+use annulus_core::kv::client::Kv;
 use annulus_core::kv::{Codec, Codecs, Mergeable, SharedStore};
 
 pub use crate::actors::config_watcher::RuntimeView;
-pub use crate::actors::events::NodeEvent;
-pub use crate::actors::exit::Exit;
-pub use crate::actors::guard::{ActorState, Death};
-pub use crate::actors::heartbeat::range_change::RangeChange;
-pub use crate::actors::heartbeat::shared::OwnInstance;
-pub use crate::actors::keys::KeyChangeError;
-pub use crate::actors::members::{Members, ZoneStatus};
-pub use crate::actors::meta::MetaError;
-pub use crate::actors::mirror::history::{MigrationHistory, MirrorSample, PastStep};
-pub use crate::actors::partition_ring::shared::PartitionRingError;
-pub use crate::actors::problems::{Problem, Severity};
+pub use crate::actors::diagnostics::events::NodeEvent;
+pub use crate::actors::diagnostics::problems::{Problem, Severity};
+pub use crate::actors::membership::keys::KeyChangeError;
+pub use crate::actors::membership::members::{Members, ZoneStatus};
+pub use crate::actors::membership::metadata::MetaError;
+pub use crate::actors::membership::seed_tracker::SeedStatus;
+pub use crate::actors::migration::mirror::history::{MigrationHistory, MirrorSample, PastStep};
 pub use crate::actors::protocol::Fault;
-pub use crate::actors::seed_book::SeedStatus;
-pub use crate::actors::shadow::{Mismatch, ShadowStatus};
+pub use crate::actors::ring::heartbeat::range_change::RangeChange;
+pub use crate::actors::ring::heartbeat::shared::OwnInstance;
+pub use crate::actors::ring::partitions::shared::PartitionRingError;
+pub use crate::actors::ring::watcher::shadow::{Mismatch, ShadowStatus};
+pub use crate::actors::supervision::exit::Exit;
+pub use crate::actors::supervision::guard::{ActorState, Death};
 pub use crate::actors::system::LeaveReport;
 pub use crate::actors::system::error::StartError;
 
@@ -295,7 +292,7 @@ impl Node {
 
     /// Monitors certificate files that the HTTP layer has loaded, until the node ends.
     #[cfg(feature = "http")]
-    pub(crate) async fn monitor_certificates(&self, monitor: crate::actors::certificates::Monitor) {
+    pub(crate) async fn monitor_certificates(&self, monitor: crate::actors::transport::tls::certificates::Monitor) {
         monitor.run(self.hub(), self.system.certificate_expiries.clone(), self.system.tree.exit()).await;
     }
 

@@ -53,7 +53,7 @@ use tower_service::Service;
 
 pub use self::forward::ForwardedBody;
 use self::forward::{BoxError, Forwarder, error_response};
-use crate::actors::ring_watcher::routed::RouteOutcome;
+use crate::actors::ring::watcher::route_counts::RouteOutcome;
 use crate::node::RingHandle;
 
 /// The header that counts how often a request has been forwarded.

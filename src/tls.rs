@@ -22,9 +22,9 @@ mod acceptor;
 #[cfg(feature = "_tls")]
 mod connector;
 #[cfg(feature = "_tls")]
-mod fault;
-#[cfg(feature = "_tls")]
 mod files;
+#[cfg(feature = "_tls")]
+mod handshake_error;
 #[cfg(feature = "tls")]
 mod members;
 #[cfg(feature = "_tls")]
@@ -38,7 +38,7 @@ pub(crate) use self::acceptor::Acceptor;
 #[cfg(feature = "_tls")]
 pub(crate) use self::connector::{Authorities, Connector, OwnCertificate};
 #[cfg(feature = "_tls")]
-pub(crate) use self::fault::{BadCertificate, Fault};
+pub(crate) use self::handshake_error::{BadCertificate, Fault};
 #[cfg(feature = "tls")]
 pub(crate) use self::members::{MemberTls, MemberTlsOptions};
 pub(crate) use self::reload::{Reload, Span};

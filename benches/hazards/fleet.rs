@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::FleetOptions;
-use annulus_testkit::ring_in_consul::RING_KEY;
+use annulus_testkit::checks::ring_in_consul::RING_KEY;
 
 const RING: &str = "ring";
 

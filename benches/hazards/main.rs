@@ -26,7 +26,7 @@
 mod fleet;
 mod process;
 mod report;
-mod scenes;
+mod scenarios;
 
 use std::path::PathBuf;
 
@@ -118,7 +118,7 @@ fn main() -> Result<()> {
     for seed in options.seed..options.seed + options.runs {
         for hazard in &hazards {
             for side in &sides {
-                let result = runtime.block_on(scenes::run(*hazard, side, seed))?;
+                let result = runtime.block_on(scenarios::run(*hazard, side, seed))?;
                 println!("{result}");
                 report.add(*hazard, &result);
             }

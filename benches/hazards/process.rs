@@ -15,7 +15,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 
 use crate::FleetOptions;
-use annulus_testkit::go;
+use annulus_testkit::peers::go;
 
 /// A timeout that only a hung process reaches.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);

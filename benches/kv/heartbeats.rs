@@ -7,7 +7,7 @@ use annulus::Node;
 use annulus::clock::Now;
 use annulus::kv::{CasAction, Value};
 use annulus::ring::Desc;
-use annulus_testkit::large_ring::{self, with_heartbeat};
+use annulus_testkit::measure::large_ring::{self, with_heartbeat};
 use anyhow::{Context, Result};
 use tokio::time::MissedTickBehavior;
 

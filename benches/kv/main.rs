@@ -27,7 +27,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use annulus::config::parse_duration;
-use annulus_testkit::{go, process};
+use annulus_testkit::measure::process_stats;
+use annulus_testkit::peers::go;
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, ValueEnum};
 use serde_json::Value;
@@ -94,7 +95,7 @@ fn main() -> Result<()> {
     }
     let dskit = if options.side == Sides::Annulus { None } else { go::build("dskit-kv-bench", "dskit-kv-bench", &[]) };
     let own = (options.side != Sides::Dskit).then(std::env::current_exe).transpose()?;
-    let isolated = process::has_namespaces();
+    let isolated = process_stats::has_namespaces();
     let mut report = Report::default();
     for instances in &options.instances {
         if let (true, Some(dskit), Some(own)) = (options.mixed, &dskit, &own) {
@@ -139,7 +140,7 @@ fn mixed(instances: usize, dskit: &Path, own: &Path, options: &FleetOptions, rep
 
 /// Runs one side and returns its measurements.
 fn run(program: &Path, isolated: bool, arguments: &[String], options: &FleetOptions) -> Result<Value> {
-    let mut command = if isolated { process::in_namespace(program) } else { Command::new(program) };
+    let mut command = if isolated { process_stats::in_namespace(program) } else { Command::new(program) };
     command.args(arguments).args(["--nodes", &options.nodes.to_string(), "--seconds", &options.seconds.to_string()]);
     command.args(["--beat", &format!("{}ms", options.beat.as_millis())]);
     if options.rings {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_testkit::comparison::{digits, ratio};
+use annulus_testkit::measure::comparison::{digits, ratio};
 use serde_json::Value;
 
 /// The results, by size of the ring and side.

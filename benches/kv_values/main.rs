@@ -16,8 +16,8 @@ mod values;
 
 use std::process::{Command, Stdio};
 
-use annulus_testkit::comparison::{self, Row, digits, time};
-use annulus_testkit::go;
+use annulus_testkit::measure::comparison::{self, Row, digits, time};
+use annulus_testkit::peers::go;
 use anyhow::{Result, ensure};
 use clap::Parser;
 use serde_json::Value;

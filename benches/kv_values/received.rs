@@ -10,7 +10,7 @@ use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::kv::{Codec as _, Codecs, Value};
 use annulus_core::ring::{Desc, RingCodec, RingOptions, Snapshot};
 use annulus_core::wire::compact::{Compact, CompactMessage};
-use annulus_testkit::{large_ring, timing};
+use annulus_testkit::measure::{large_ring, timing};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 

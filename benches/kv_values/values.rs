@@ -4,8 +4,8 @@ use annulus::clock::Now;
 use annulus::kv::{Codec as _, Mergeable as _, Value as Stored};
 use annulus::ring::{Desc, RingCodec};
 use annulus_core::ring::{MergeStrategy, RingRules};
-use annulus_testkit::large_ring;
-use annulus_testkit::timing::nanos;
+use annulus_testkit::measure::large_ring;
+use annulus_testkit::measure::timing::nanos;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use annulus::config::{Compression, Profile};
 use annulus::swim::MemberState;
 use annulus::{Config, Node};
-use annulus_testkit::process::{Memory, cpu_seconds, loopback};
+use annulus_testkit::measure::process_stats::{Memory, cpu_seconds, loopback};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;

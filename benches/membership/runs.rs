@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 
-use annulus_testkit::process::{has_namespaces, in_namespace};
+use annulus_testkit::measure::process_stats::{has_namespaces, in_namespace};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Map, Value};
 

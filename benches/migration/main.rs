@@ -37,8 +37,8 @@ use clap::{Args, Parser};
 use serde_json::{Value, json};
 
 use self::report::Report;
-use annulus_testkit::consul::Consul;
-use annulus_testkit::go;
+use annulus_testkit::peers::go;
+use annulus_testkit::servers::consul::Consul;
 
 /// Reload interval of the runtime file. Both sides default to 10 s, which would only slow the benchmark.
 const RELOAD: Duration = Duration::from_secs(1);

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use annulus::clock::Now;
 use annulus::ring::{Desc, Operation, Replicas, RingInstance, RingOptions, Snapshot};
-use annulus_testkit::large_ring::{self, scramble};
-use annulus_testkit::timing::{median, nanos};
+use annulus_testkit::measure::large_ring::{self, scramble};
+use annulus_testkit::measure::timing::{median, nanos};
 use anyhow::Result;
 use futures_util::FutureExt as _;
 use serde_json::{Value, json};

@@ -21,8 +21,8 @@ mod workload;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
 
-use annulus_testkit::comparison::{self, Row, digits, time};
-use annulus_testkit::go;
+use annulus_testkit::measure::comparison::{self, Row, digits, time};
+use annulus_testkit::peers::go;
 use anyhow::{Context, Error, Result, ensure};
 use clap::Parser;
 use serde_json::Value;

@@ -4,8 +4,8 @@ use std::hint::black_box;
 
 use annulus::ring::Desc;
 use annulus::ring::partition::{Partition, PartitionRing, PartitionRingDesc, PartitionState};
-use annulus_testkit::large_ring::scramble;
-use annulus_testkit::timing::nanos;
+use annulus_testkit::measure::large_ring::scramble;
+use annulus_testkit::measure::timing::nanos;
 use serde_json::{Value, json};
 
 use crate::workload::{KEYS, LOOKUPS, SHARD, TENANTS, tenants};

@@ -1,5 +1,8 @@
 //! `annulus agent`: runs one node as a standalone process.
 
+pub(crate) mod systemd;
+pub(crate) mod wait_for_port;
+
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,11 +13,11 @@ use clap::{Arg, Args, ValueEnum};
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
 
-use super::beside::{self, PortWaiter};
-use super::systemd::Systemd;
-use crate::config::ConfigSource;
-use crate::log::{self, Log, print_stderr};
+use self::systemd::Systemd;
+use self::wait_for_port::PortWaiter;
+use crate::commands::config::ConfigSource;
 use crate::output::escape;
+use crate::output::log::{self, Log, print_stderr};
 use crate::signals::{Signal, Signals};
 
 const EXAMPLES: &str = "\
@@ -43,7 +46,7 @@ pub(crate) struct Agent {
     /// Keep new ring instances JOINING until this TCP port accepts connections, but no longer than the ring's
     /// `hand_over_timeout`. Use it when the agent is a sidecar, with the port of your server.
     #[arg(long, env = "ANNULUS_WAIT_FOR_PORT", hide_env_values = true, value_name = "HOST:PORT")]
-    #[arg(value_parser = beside::address)]
+    #[arg(value_parser = wait_for_port::address)]
     wait_for_port: Option<String>,
 }
 

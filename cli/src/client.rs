@@ -1,5 +1,7 @@
 //! The HTTP client for commands that query a running node.
 
+pub(crate) mod connection;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::Deref;
@@ -18,7 +20,7 @@ use serde::{Serialize, Serializer};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::http::{Endpoint, RequestError, root_cause};
+use self::connection::{Endpoint, RequestError, root_cause};
 use crate::output::escape;
 
 /// Timeout for a response. Does not apply to event streams.
@@ -97,7 +99,9 @@ impl NodeArgs {
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         static WARNED: std::sync::Once = std::sync::Once::new();
         if self.all {
-            WARNED.call_once(|| crate::log::print_stderr("annulus: --all is ignored: this command queries one node"));
+            WARNED.call_once(|| {
+                crate::output::log::print_stderr("annulus: --all is ignored: this command queries one node")
+            });
         }
         match self.node.as_slice() {
             [node] => self.client_for(node),

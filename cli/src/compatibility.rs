@@ -1,6 +1,6 @@
 //! Checks that every released command and flag is still accepted, and that none has become mandatory.
 
-use annulus_testkit::releases::{Facts, assert_compatible};
+use annulus_testkit::checks::releases::{Facts, assert_compatible};
 use clap::{Arg, Command, CommandFactory};
 
 #[test]

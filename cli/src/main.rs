@@ -12,40 +12,13 @@
 //! Exit codes: 0 for success, 1 for a refusal or failure (with the reason on standard error), 2 for a usage error.
 
 mod agent;
-mod beside;
-mod canary;
-mod check;
 mod client;
+mod commands;
 #[cfg(test)]
 mod compatibility;
-mod config;
-mod debug;
-mod decisions;
-mod decode;
-mod deploy;
-mod dev;
-mod guide;
-mod http;
 mod input;
-mod keys;
-mod kv;
-mod label;
-mod log;
-mod members;
-mod migrate;
-mod outlook;
 mod output;
-mod partitions;
-mod plan;
-mod preflight;
-mod problems;
-mod promql;
-mod ring;
 mod signals;
-mod status;
-mod systemd;
-mod table;
-mod wait;
 
 use std::process::ExitCode;
 
@@ -54,7 +27,7 @@ use clap_complete::Shell;
 
 use crate::client::NodeArgs;
 use crate::output::Format;
-use crate::table::View;
+use crate::output::table::View;
 
 const GLOBAL_OPTIONS: &str = "Global options";
 
@@ -82,7 +55,7 @@ struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Start a throwaway cluster on this machine. Ctrl-C stops it and removes its data.
-    Dev(dev::Dev),
+    Dev(commands::dev::Dev),
     /// Run one node. On SIGTERM or SIGINT it leaves the cluster gracefully; a second signal ends it immediately.
     Agent(agent::Agent),
     /// Show the state of every node, and where nodes disagree. Exits with 1 if anything is wrong.
@@ -95,36 +68,36 @@ enum Command {
     #[command(after_help = "Example:\n  annulus problems --node http://10.0.0.5:8080")]
     Problems(View),
     /// Wait until nodes meet a condition. Exits with 1 on timeout.
-    Wait(wait::Wait),
+    Wait(commands::wait::Wait),
     /// Show rings, look up the owners of a key, and manage ring instances.
-    Ring(ring::Ring),
+    Ring(commands::ring::Ring),
     /// Show partition rings, change the state of a partition, or remove an owner.
-    Partitions(partitions::Partitions),
+    Partitions(commands::partitions::Partitions),
     /// Read and write the key-value store through a node.
     #[command(subcommand)]
-    Kv(kv::KvCommand),
+    Kv(commands::kv::KvCommand),
     /// Run or inspect a migration from one store to another.
     #[command(subcommand)]
-    Migrate(migrate::MigrateCommand),
+    Migrate(commands::migrate::MigrateCommand),
     /// Show the cluster labels in use, and check whether the next step of a label change is safe.
     #[command(subcommand)]
-    Label(label::LabelCommand),
+    Label(commands::label::LabelCommand),
     /// Generate a gossip encryption key and print it in base64.
-    Keygen(keys::Keygen),
+    Keygen(commands::keys::Keygen),
     /// List and rotate the gossip encryption keys of running nodes. Name every node with --node.
     #[command(subcommand)]
-    Keys(keys::KeysCommand),
+    Keys(commands::keys::KeysCommand),
     /// Check, print and convert configuration files. Needs no running node.
     #[command(subcommand)]
-    Config(config::ConfigCommand),
+    Config(commands::config::ConfigCommand),
     /// Decode captured gossip traffic layer by layer, and show where and why a node would reject it.
-    Decode(decode::Decode),
+    Decode(commands::decode::Decode),
     /// Print Prometheus alerts, recording rules and Grafana dashboards.
     #[command(subcommand)]
-    Deploy(deploy::DeployCommand),
+    Deploy(commands::deploy::DeployCommand),
     /// Collect diagnostics from a cluster.
     #[command(subcommand)]
-    Debug(debug::DebugCommand),
+    Debug(commands::debug::DebugCommand),
     /// Print a shell completion script.
     #[command(after_help = "Example:\n  source <(annulus completions bash)")]
     Completions {
@@ -143,11 +116,11 @@ fn main() -> ExitCode {
         // The reader, such as `head`, closed the pipe. That is not a failure.
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            log::print_stderr(&format!("annulus: {}", format_error(&error)));
+            output::log::print_stderr(&format!("annulus: {}", format_error(&error)));
             ExitCode::FAILURE
         }
     };
-    log::finish();
+    output::log::finish();
     code
 }
 
@@ -168,9 +141,9 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Config(command) => command.run(output),
         Command::Decode(decode) => decode.run(output),
         Command::Deploy(command) => command.run(output),
-        Command::Status(view) => block_on_with_code(view.show(&target, output, status::run)),
-        Command::Members(view) => block_on(view.show(&target, output, members::run)),
-        Command::Problems(view) => block_on_with_code(view.show(&target, output, problems::run)),
+        Command::Status(view) => block_on_with_code(view.show(&target, output, commands::status::run)),
+        Command::Members(view) => block_on(view.show(&target, output, commands::members::run)),
+        Command::Problems(view) => block_on_with_code(view.show(&target, output, commands::problems::run)),
         Command::Wait(wait) => block_on_with_code(wait.run(&target, output)),
         Command::Ring(ring) => block_on(ring.run(&target, output)),
         Command::Partitions(partitions) => block_on(partitions.run(&target, output)),

@@ -1,5 +1,8 @@
 //! Output formatting: text for people, JSON for scripts.
 
+pub(crate) mod log;
+pub(crate) mod table;
+
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, SystemTime};

@@ -10,8 +10,8 @@ use futures_util::future::try_join_all;
 
 use crate::fleet::Slot;
 use crate::peer::{differing, peer};
+use crate::scenario::WAIT_TIMEOUT;
 use crate::screen::{Screen, mark};
-use crate::story::WAIT_TIMEOUT;
 
 /// The comparison of both stores on the node where they differ most.
 #[derive(Clone, Debug)]

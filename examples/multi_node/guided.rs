@@ -8,10 +8,10 @@ use annulus::migration::{Stage, Step};
 
 use crate::checks::{self, Precondition};
 use crate::fleet::{Fleet, Slot, Wiring};
+use crate::flip::owners;
 use crate::peer::peer;
+use crate::scenario::{wait_for_ring, wait_until};
 use crate::screen::{Screen, Summary};
-use crate::story::{wait_for_ring, wait_until};
-use crate::swap::owners;
 
 /// How long the canary is observed before the other nodes flip.
 const SOAK: Duration = Duration::from_secs(5);

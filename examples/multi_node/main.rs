@@ -39,12 +39,12 @@
 
 mod checks;
 mod fleet;
+mod flip;
 mod guided;
 mod http;
 mod peer;
+mod scenario;
 mod screen;
-mod story;
-mod swap;
 mod workload;
 
 use std::process::ExitCode;
@@ -125,7 +125,7 @@ fn main() -> ExitCode {
     show_panics_briefly();
     let result = runtime.block_on(async {
         let fleet = Fleet::prepare(&options)?;
-        story::run(fleet, screen.clone(), options.serve).await
+        scenario::run(fleet, screen.clone(), options.serve).await
     });
     match result {
         Ok(summary) => {

@@ -1,6 +1,6 @@
 //! The bodies of the fuzz targets, and the properties that must hold for any input.
 //!
-//! The targets in `fuzz_targets/` only call these functions. `tests/fuzz_corpus.rs` runs them on the seeds and on all
+//! The targets in `fuzz_targets/` only call these functions. `tests/wire/fuzz_corpus.rs` runs them on the seeds and on all
 //! past findings. A violated property panics. See `docs/testing.md` for how to run them.
 //!
 //! The targets use only the public API, because remote input cannot reach any other code.

@@ -16,8 +16,8 @@ use annulus_core::migration::RuntimeMulti;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-use super::events::{EventHub, NodeEvent};
-use super::problems::Severity;
+use super::diagnostics::events::{EventHub, NodeEvent};
+use super::diagnostics::problems::Severity;
 use super::protocol::{ReloadConfig, Runtime, drillable};
 use crate::config::runtime::{
     CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, last_named_primary, load_last_good,

@@ -1,12 +1,14 @@
 //! The gossip store actor, which drives the `kv` gossip core.
 
+mod backlog;
 pub(crate) mod client;
 pub(crate) mod confirmations;
-mod left_out;
+mod omitted_keys;
+pub(crate) mod propagation;
 mod report;
 mod sending;
 pub(crate) mod shared;
-mod work;
+pub(crate) mod watch_hub;
 
 use std::sync::Arc;
 
@@ -14,11 +16,11 @@ use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Supervised, W
 use annulus_core::kv::gossip::Input;
 use bytes::Bytes;
 
+use self::backlog::{Backlog, Job};
 use self::shared::GossipShared;
-use self::work::{Backlog, Job};
-use super::ask::{Deferred, deferred};
 use super::protocol::{EncodeState, RebroadcastOwn, RemoteState, UpToHere, UserMessages, drillable};
-use super::timer::CoreTimer;
+use super::supervision::ask::{Deferred, deferred};
+use super::supervision::timer::CoreTimer;
 
 /// Batches of updates that may wait in the mailbox before new ones are dropped (and repaired by push/pull).
 const MAILBOX_CAPACITY: usize = 1024;

@@ -1,11 +1,19 @@
 //! The membership actor, which drives the `swim` core.
 
-mod addresses;
-mod detours;
+mod address_reports;
+pub(super) mod joining;
+pub(crate) mod keys;
+pub(crate) mod members;
+pub(crate) mod metadata;
+mod probe_fallbacks;
 mod publisher;
 mod requests;
+pub(crate) mod seed_tracker;
+pub(crate) mod seeds;
 pub(crate) mod shared;
-mod zones;
+#[cfg(feature = "dns-srv")]
+pub(crate) mod srv;
+mod zone_reports;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,18 +29,18 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::sync::oneshot;
 
-use self::addresses::AddressReports;
-use self::detours::ProbeFallbackReports;
+use self::address_reports::AddressReports;
+use self::joining::Joiner;
+use self::keys::LabelCheck;
+use self::probe_fallbacks::ProbeFallbackReports;
 use self::publisher::Publisher;
 use self::shared::MembershipShared;
-use self::zones::ZoneReports;
-use super::ask::PendingReplies;
-use super::events::NodeEvent;
-use super::joining::Joiner;
-use super::keys::LabelCheck;
-use super::problems::Severity;
+use self::zone_reports::ZoneReports;
+use super::diagnostics::events::NodeEvent;
+use super::diagnostics::problems::Severity;
 use super::protocol::{EncodeState, JoinOutcome, OpenStream, RebroadcastOwn, RemoteState, UserMessages, drillable};
-use super::timer::CoreTimer;
+use super::supervision::ask::PendingReplies;
+use super::supervision::timer::CoreTimer;
 use crate::transport::InboundPacket;
 
 /// Maximum packets handled before timers can run.
@@ -335,5 +343,4 @@ impl StreamHandler<Vec<InboundPacket>> for Membership {
 }
 
 #[cfg(test)]
-#[path = "membership_tests.rs"]
 mod tests;

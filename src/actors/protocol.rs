@@ -15,9 +15,9 @@ use annulus_core::wire::{Key, Label, NodeName, StreamMessage};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::guide::order::GuideOrder;
-use super::keys::{KeyChangeError, LabelCheck};
-use super::meta::MetaError;
+use super::membership::keys::{KeyChangeError, LabelCheck};
+use super::membership::metadata::MetaError;
+use super::migration::coordinator::order::GuideOrder;
 use crate::transport::BytePermit;
 
 /// Declares a message's response type.

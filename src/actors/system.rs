@@ -1,17 +1,19 @@
 //! A running node: its actors and their shared state.
 
+pub(crate) mod advertised_address;
 pub(crate) mod check;
 pub(crate) mod error;
-pub(super) mod goodbye;
-mod gossip_side;
-mod member_tls;
-pub(crate) mod own_address;
+pub(crate) mod file_locks;
+mod gossip_stack;
+pub(super) mod host_name_check;
+mod migration_setup;
 pub(crate) mod partition_rings;
 pub(crate) mod rings;
+pub(super) mod shutdown;
 mod spawner;
 mod start;
 mod stores;
-mod two_stores;
+mod tls_setup;
 
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
@@ -25,29 +27,29 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::file_locks::FileLocks;
 use self::partition_rings::PartitionRingEntry;
 use self::rings::RingEntry;
 use self::spawner::Drills;
 use super::config_watcher::ConfigShared;
-use super::events::EventHub;
-use super::exit::Exit;
+use super::diagnostics::events::EventHub;
+use super::diagnostics::lost_broadcasts::UpdateSources;
+use super::gossip::propagation::Propagation;
 use super::gossip::shared::GossipShared;
-use super::guide::Guide;
-use super::guide::shared::GuideShared;
-use super::handshakes::Handshakes;
-use super::heartbeat::hand_over::{InstanceOptions, ShardSizes};
-use super::members::Members;
+use super::gossip::watch_hub::WatchHub;
 use super::membership::Membership;
+use super::membership::members::Members;
 use super::membership::shared::{JoinState, MembershipShared};
-use super::mirror::Mirror;
-use super::mirror::shared::MirrorShared;
-use super::news::UpdateSources;
-use super::own_files::FileLocks;
-use super::propagation::Propagation;
+use super::migration::coordinator::Guide;
+use super::migration::coordinator::shared::GuideShared;
+use super::migration::mirror::Mirror;
+use super::migration::mirror::shared::MirrorShared;
 use super::protocol::ReloadConfig;
-use super::supervisor::Tree;
+use super::ring::heartbeat::hand_over::{InstanceOptions, ShardSizes};
+use super::supervision::exit::Exit;
+use super::supervision::supervisor::Tree;
 use super::transport::TransportShared;
-use super::watch_hub::WatchHub;
+use super::transport::tls::handshakes::Handshakes;
 use crate::config::Config;
 use crate::env::Env;
 use crate::stores::memory::Memory;
@@ -71,7 +73,7 @@ pub(crate) struct System {
     /// TLS handshake outcomes, if gossip uses TLS.
     pub(crate) handshakes: Option<Arc<Handshakes>>,
     /// The expiry times of the certificates in use, for metrics.
-    pub(crate) certificate_expiries: super::certificates::Expiries,
+    pub(crate) certificate_expiries: super::transport::tls::certificates::Expiries,
     /// The contents of the gossip store, for metrics.
     pub(crate) contents: Option<Contents>,
     /// The gossip store itself.

@@ -4,6 +4,10 @@
 //! cannot starve timers. Outbound packets bypass this actor: sending never blocks, so the membership actor sends them
 //! itself, which halves the wake-ups of an idle node. Each accepted stream is served by its own task with a deadline.
 
+pub(crate) mod framing;
+pub(crate) mod streams;
+pub(crate) mod tls;
+
 use std::io;
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
@@ -20,10 +24,10 @@ use annulus_core::wire::{StreamMessage, StreamSide, WireError, encode_reply};
 use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::keys::WireOptions;
+use self::streams::StreamCounts;
+use super::diagnostics::rejected_peers::RejectedPeers;
+use super::membership::keys::WireOptions;
 use super::protocol::{OpenStream, StreamRequest, drillable};
-use super::strangers::RejectedPeers;
-use super::streams::{self, StreamCounts};
 use crate::env::Env;
 use crate::task;
 use crate::transport::io::ReadLimits;
@@ -211,5 +215,4 @@ async fn serve(
 }
 
 #[cfg(test)]
-#[path = "transport_tests.rs"]
 mod tests;

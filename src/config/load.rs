@@ -1,5 +1,8 @@
 //! Merges layers into a [`Config`]. In increasing precedence: defaults, presets, files, environment, `--set`.
 
+pub(super) mod expand_env;
+pub(super) mod layer;
+
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
@@ -9,12 +12,13 @@ use ::config::{FileFormat, Value, ValueKind};
 use serde::de::Error as _;
 use serde::{Deserialize as _, Deserializer, Serialize};
 
+use self::expand_env::Variables;
+use self::layer::ConfigLayer;
 use super::error::{ConfigError, ConfigProblem, Origin};
-use super::expand::Variables;
-use super::layer::ConfigLayer;
-use super::outline::{self, Line};
 use super::text::{self, FileError};
-use super::{Config, distinct, schema};
+use super::validate::duplicates;
+use super::yaml_writer::{self, Line};
+use super::{Config, schema};
 
 /// Prefix of the environment variables. `__` also separates sections from keys.
 const PREFIX: &str = "ANNULUS__";
@@ -149,7 +153,7 @@ impl Loader {
         }
         loaded.config.validate()?;
         let own: Vec<ConfigProblem> =
-            self.files.iter().flat_map(|file| distinct::config_file_conflicts(&loaded.config, file)).collect();
+            self.files.iter().flat_map(|file| duplicates::config_file_conflicts(&loaded.config, file)).collect();
         if own.is_empty() { Ok(loaded) } else { Err(ConfigError::Invalid(own)) }
     }
 }
@@ -238,7 +242,7 @@ impl Loaded {
         let rows = self.rows();
         let rows = rows.iter().map(|row| (row.key.as_str(), row.value.to_string(), row.origin.to_string()));
         let rows: Vec<_> = rows.collect();
-        outline::yaml(rows.iter().map(|(key, value, origin)| Line::Key(key, value, origin)))
+        yaml_writer::yaml(rows.iter().map(|(key, value, origin)| Line::Key(key, value, origin)))
     }
 }
 

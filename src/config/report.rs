@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use super::error::ConfigProblem;
 use super::runtime::{Poll, RuntimeLoader};
-use super::{Config, StoreKind, oversized, validate};
+use super::validate::{self, lengths};
+use super::{Config, StoreKind};
 
 /// The result of [`Node::check`](crate::Node::check).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub struct ConfigReport {
 impl ConfigReport {
     /// Checks the settings and the runtime files.
     pub(crate) fn of(config: &Config) -> Self {
-        let (oversized, mut warnings) = (oversized::problems(config), config.warnings());
+        let (oversized, mut warnings) = (lengths::problems(config), config.warnings());
         warnings.retain(|warning| !oversized.contains(warning));
         let mut report = Self { problems: validate::problems(config), warnings, unchecked: Vec::new() };
         report.problems.extend(oversized);

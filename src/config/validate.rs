@@ -1,10 +1,16 @@
 //! Validation of settings and their combinations. Each problem names the key and the fix.
 
+pub(crate) mod addresses;
+pub(super) mod duplicates;
+pub(super) mod lengths;
 mod memberlist;
 mod partitions;
+pub(super) mod placeholders;
 mod rings;
 mod stores;
+pub(super) mod stray_characters;
 mod tls;
+pub(super) mod warnings;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -48,9 +54,9 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     migration(config, &mut found);
     propagation(&config.memberlist.propagation_delay_tracker, &mut found);
     http(&config.http, &mut found);
-    found.0.extend(super::distinct::problems(config));
-    found.0.extend(super::unexpanded::problems(config));
-    found.0.extend(super::dial::problems(config));
+    found.0.extend(self::duplicates::problems(config));
+    found.0.extend(self::placeholders::problems(config));
+    found.0.extend(self::addresses::problems(config));
     hide_passwords(config, &mut found);
     found.0
 }

@@ -16,8 +16,8 @@ use http_body_util::{BodyExt, StreamBody};
 use hyper::body::{Body as _, Frame};
 
 use super::api::Api;
+use super::auth::caller::Caller;
 use super::call::wants_page;
-use super::caller::Caller;
 use super::error::ApiError;
 use super::pages::redirect_to_directory;
 use crate::node::Node;

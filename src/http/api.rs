@@ -14,15 +14,15 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use tokio::time::timeout;
 
-use super::admin::Admin;
+use super::auth::admin::Admin;
+use super::auth::session::constant_time_eq;
 use super::call::{Call, Form, wants_page};
 use super::error::ApiError;
 use super::pages;
 use super::response::Response;
 use super::route::{Route, RouteMatch};
-use super::session::constant_time_eq;
-use super::shared::{ApiShared, FleetCache};
-use super::stream::Streams;
+use super::sse::Streams;
+use super::state::{ApiShared, FleetCache};
 use crate::node::{Node, Severity};
 
 /// Maximum size of a request body in bytes (16 MiB), which is also the largest value that gossip accepts.

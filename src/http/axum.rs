@@ -14,8 +14,8 @@ use futures_util::future::{Either, Ready, ready};
 use tower_service::Service;
 
 use super::api::Api;
+use super::auth::caller::Caller;
 use super::call::wants_page;
-use super::caller::Caller;
 use super::pages::redirect_to_directory;
 use super::response::Response;
 use crate::node::Node;

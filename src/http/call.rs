@@ -8,12 +8,12 @@ use ::http::request::Parts;
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
-use super::admin::Admin;
-use super::caller::OverTls;
+use super::auth::admin::Admin;
+use super::auth::caller::OverTls;
+use super::auth::session::Visitor;
 use super::error::ApiError;
-use super::session::Visitor;
-use super::shared::{ApiShared, FleetCache};
-use super::stream::Streams;
+use super::sse::Streams;
+use super::state::{ApiShared, FleetCache};
 use crate::node::Node;
 
 /// An authorised request.

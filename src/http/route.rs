@@ -11,9 +11,12 @@ use futures_util::future::BoxFuture;
 
 use super::call::{Call, decode};
 use super::error::ApiError;
+use super::handlers::{
+    actors, events, fleet, health, keys, kv, labels, members, messages, migration, partitions, rings,
+};
+use super::pages;
 use super::response::{Response, json};
 use super::types::{Index, Link};
-use super::{actors, events, fleet, health, keys, kv, labels, members, messages, migration, pages, partitions, rings};
 
 /// Handles one method of one route.
 pub(super) type Handler = fn(Call) -> BoxFuture<'static, Result<Response, ApiError>>;
@@ -109,7 +112,7 @@ pub static ROUTES: &[Route] = routes! {
     "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list }
     "/store/{key*}" "key page; JSON as /api/v1/kv/{key}" { GET pages::store::show, POST pages::store::write }
     "/migration" "migration page; JSON as /api/v1/migration" {
-        GET pages::migration::status, POST pages::guide::submit
+        GET pages::migration::status, POST pages::migration::guide::submit
     }
     "/api/v1/migration" "migration status" { GET migration::status }
     "/api/v1/migration/history" "migration steps and mirror lag since the node started" { GET migration::history }

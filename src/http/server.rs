@@ -3,6 +3,11 @@
 //! Binding is a separate step, so that a port conflict is reported before the node starts. `NodeBuilder::serve`
 //! combines both steps.
 
+pub(super) mod connection;
+pub(super) mod slots;
+pub(super) mod tls;
+pub(super) mod with_node;
+
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -12,16 +17,16 @@ use ::http::header::{CONNECTION, HeaderValue};
 use hyper::body::Incoming;
 use tokio::net::TcpListener;
 
-use super::admin::Admin;
+use self::connection::{Peer, ServerLimits};
+use self::tls::ServerTls;
 use super::api::Api;
-use super::caller::{Caller, OverTls};
-use super::connection::{self, Peer, ServerLimits};
+use super::auth::admin::Admin;
+use super::auth::caller::{Caller, OverTls};
+use super::auth::token::AdminError;
 use super::error::ApiError;
 use super::response::Response;
 use super::route::is_probe;
-use super::security::ServerTls;
-use super::token::AdminError;
-use crate::actors::certificates::Monitor;
+use crate::actors::transport::tls::certificates::Monitor;
 use crate::config::{Config, ConfigReport, HttpConfig};
 use crate::node::{Node, StartError};
 use crate::task;

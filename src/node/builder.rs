@@ -10,13 +10,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
-use super::on_node::NodeBoundStore;
+use super::bound_store::NodeBoundStore;
 use super::{Node, cbor_codec};
-use crate::actors::heartbeat::hand_over::InstanceOptions;
-use crate::actors::heartbeat::range_change::RangeChange;
-use crate::actors::supervisor::ExitGuard;
+use crate::actors::ring::heartbeat::hand_over::InstanceOptions;
+use crate::actors::ring::heartbeat::range_change::RangeChange;
+use crate::actors::supervision::supervisor::ExitGuard;
+use crate::actors::system::advertised_address::resolve_advertise_addr;
 use crate::actors::system::error::StartError;
-use crate::actors::system::own_address::resolve_advertise_addr;
 use crate::actors::system::{StartOptions, System};
 use crate::config::Config;
 use crate::env::Env;

@@ -6,9 +6,9 @@ use futures_util::{Stream, StreamExt as _, stream};
 use tokio::sync::broadcast;
 
 use super::{Node, blocking};
-use crate::actors::events::NodeEvent;
-use crate::actors::exit::ended;
-use crate::actors::problems::{Problem, Severity};
+use crate::actors::diagnostics::events::NodeEvent;
+use crate::actors::diagnostics::problems::{Problem, Severity};
+use crate::actors::supervision::exit::ended;
 
 impl Node {
     /// Returns a stream of the node's future events.

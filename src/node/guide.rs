@@ -5,9 +5,9 @@ use annulus_core::kv::StoreKind;
 use serde::{Deserialize, Serialize};
 
 use super::Node;
-use crate::actors::ask::ask_once;
-pub use crate::actors::guide::order::GuideOrder;
+pub use crate::actors::migration::coordinator::order::GuideOrder;
 use crate::actors::protocol::SetGoal;
+use crate::actors::supervision::ask::ask_once;
 
 /// The status of a guided migration as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,10 +11,10 @@ use annulus_core::migration::{
 use serde::{Deserialize, Serialize};
 
 use super::{CompareError, Exit, Node, wait};
-use crate::actors::ask::{AskError, ask_once};
-use crate::actors::mirror::history::MigrationHistory;
+use crate::actors::migration::mirror::history::MigrationHistory;
 use crate::actors::protocol::{CompareStores, RestoreNow};
-use crate::actors::shadow::ShadowStatus;
+use crate::actors::ring::watcher::shadow::ShadowStatus;
+use crate::actors::supervision::ask::{AskError, ask_once};
 
 /// One node's readiness to flip, that is, to switch its reads to the other store.
 ///

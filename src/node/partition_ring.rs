@@ -15,9 +15,9 @@ use tokio::sync::watch;
 use super::error::WaitError;
 use super::ring::RingHandle;
 use super::wait;
-use crate::actors::exit::Exit;
-use crate::actors::heartbeat::hand_over::ShardSizes;
-use crate::actors::partition_ring::shared::{PartitionRingError, PartitionRingShared};
+use crate::actors::ring::heartbeat::hand_over::ShardSizes;
+use crate::actors::ring::partitions::shared::{PartitionRingError, PartitionRingShared};
+use crate::actors::supervision::exit::Exit;
 
 /// A handle for looking up partitions and their owners, returned by
 /// [`Node::partition_ring`](super::Node::partition_ring).

@@ -19,16 +19,16 @@ use super::blocking;
 use super::error::{NotReady, ReadOnlyError, WaitError};
 use super::status::RingStatus;
 use super::wait;
-use crate::actors::ask::ask;
-use crate::actors::exit::Exit;
-use crate::actors::heartbeat::hand_over::ShardSizes;
-use crate::actors::heartbeat::shared::{HeartbeatShared, OwnInstance};
-use crate::actors::mirror::shared::MirrorShared;
+use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::SetReadOnly;
+use crate::actors::ring::heartbeat::hand_over::ShardSizes;
+use crate::actors::ring::heartbeat::shared::{HeartbeatShared, OwnInstance};
 #[cfg(feature = "routing")]
-use crate::actors::ring_watcher::routed::RouteOutcome;
-use crate::actors::ring_watcher::shared::RingShared;
-use crate::actors::shadow::ShadowRing;
+use crate::actors::ring::watcher::route_counts::RouteOutcome;
+use crate::actors::ring::watcher::shadow::ShadowRing;
+use crate::actors::ring::watcher::shared::RingShared;
+use crate::actors::supervision::ask::ask;
+use crate::actors::supervision::exit::Exit;
 use crate::actors::system::System;
 use crate::actors::system::rings::RingEntry;
 

@@ -7,8 +7,8 @@ use annulus_core::clock::Now;
 use annulus_core::ring::{InstanceState, Snapshot};
 use serde::{Deserialize, Serialize};
 
-use crate::actors::guard::{ActorState, ChildStatus, Death};
-use crate::actors::heartbeat::shared::OwnInstance;
+use crate::actors::ring::heartbeat::shared::OwnInstance;
+use crate::actors::supervision::guard::{ActorState, ChildStatus, Death};
 
 /// The status of one supervised actor.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use tokio::sync::watch;
 
-use crate::actors::exit::{Exit, ended};
+use crate::actors::supervision::exit::{Exit, ended};
 
 /// Waits until `check` returns a value. Calls it immediately, and again after each published update.
 ///

@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
-use crate::actors::ring_watcher::routed::RouteOutcome;
+use crate::actors::ring::watcher::route_counts::RouteOutcome;
 
 /// A type-erased error.
 pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -42,7 +42,7 @@ use super::remote::mailbox::Watches;
 use super::remote::{Prepared, StoreEdit, Tombstones, codec_for, decode, pause, stored_size};
 use super::target::Target;
 use super::timed::{Latencies, Operation};
-use super::writers::Writers;
+use super::write_locks::Writers;
 use crate::config::Secret;
 use crate::env::Env;
 use annulus_core::clock::Now;

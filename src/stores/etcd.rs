@@ -43,7 +43,7 @@ use self::client::Client;
 use super::remote::mailbox::Watches;
 use super::remote::{Prepared, StoreEdit, Tombstones, codec_for, decode, pause, stored_size};
 use super::target::Target;
-use super::writers::Writers;
+use super::write_locks::Writers;
 use crate::config::Secret;
 use crate::config::store_address::is_https;
 use crate::env::Env;

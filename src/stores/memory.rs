@@ -39,7 +39,7 @@ use tokio::sync::watch;
 use self::watcher::Watcher;
 use crate::env::Env;
 use crate::stores::target::Target;
-use crate::stores::writers::{Turn, Writers};
+use crate::stores::write_locks::{Turn, Writers};
 
 /// Maximum attempts for a write that conflicts with other writers.
 const MAX_ATTEMPTS: u32 = 10;

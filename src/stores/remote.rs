@@ -4,6 +4,8 @@
 //! the new one, and writes it only if the version is unchanged.
 
 pub(super) mod mailbox;
+#[cfg(any(feature = "consul", feature = "etcd"))]
+pub(super) mod secret_file;
 #[cfg(test)]
 mod tests;
 pub(super) mod view;
@@ -14,7 +16,7 @@ use std::time::Duration;
 use annulus_core::backoff::Backoff;
 use rand::RngExt as _;
 
-use super::writers::Turn;
+use super::write_locks::Turn;
 use crate::env::Env;
 use annulus_core::clock::Now;
 use annulus_core::kv::{CasAction, CasFn, Codec, Codecs, Decide, Panicked, StoreError, Value};

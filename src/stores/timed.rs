@@ -280,5 +280,4 @@ impl Store for TimedStore {
 }
 
 #[cfg(test)]
-#[path = "timed_tests.rs"]
 mod tests;

@@ -30,8 +30,8 @@ use tokio_rustls::rustls::{
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use super::connector::{Authorities, NoVerification, OwnCertificate, trusted};
-use super::fault::BadCertificate;
 use super::files::FromFiles;
+use super::handshake_error::BadCertificate;
 use super::pem::{certificates, private_key, unusable};
 use super::reload::{Reload, Span, Validity};
 use super::validity::{first_to_expire, span};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::budget::StreamRefused;
+use super::limits::budget::StreamRefused;
 
 /// Running totals of one transport. Read them with [`snapshot`](Self::snapshot).
 #[derive(Debug, Default)]

@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout_at};
 
-use super::budget::{ByteBudget, BytePermit};
+use super::limits::budget::{ByteBudget, BytePermit};
 
 /// Minimum growth of the read buffer, in bytes. Larger buffers double.
 const MIN_BUFFER_GROWTH: usize = 4096;

@@ -29,13 +29,13 @@ use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::accepted::Accepted;
-use super::budget::StreamBudget;
 use super::close::CloseSignal;
 use super::counters::{Counters, add};
 use super::io::connect_by;
+use super::limits::accepted::Accepted;
+use super::limits::budget::StreamBudget;
+use super::limits::rate::{MemberAddresses, Sources};
 use super::queue::PacketQueue;
-use super::sources::{MemberAddresses, Sources};
 use super::{BoxFuture, InboundPacket, Limits, Stream, Transport, canonical, check_packet_size, closed_error};
 
 /// Bytes that a stream buffers in each direction before writes wait.

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 use tokio::time::Instant;
 
-use super::budget::StreamBudget;
 use super::close::CloseSignal;
 use super::counters::Counters;
 use super::error::{BindError, BindErrorKind, Protocol};
+use super::limits::budget::StreamBudget;
 use super::tcp::{self, TcpListeners};
 use super::udp::{self, UdpSockets};
 use super::{BoxFuture, InboundPacket, Limits, MemberAddresses, Stream, Transport, check_packet_size, closed_error};

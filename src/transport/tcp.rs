@@ -10,11 +10,11 @@ use socket2::{Domain, Socket, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 
-use super::accepted::Accepted;
-use super::budget::StreamBudget;
 use super::counters::{Counters, add};
 use super::io::connect_by;
-use super::turns::{any, rotated};
+use super::limits::accepted::Accepted;
+use super::limits::budget::StreamBudget;
+use super::round_robin::{any, rotated};
 use super::{RETRY, Stream, canonical};
 
 /// Maximum number of established connections that the operating system queues for `accept`.

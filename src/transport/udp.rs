@@ -11,8 +11,8 @@ use tokio::net::UdpSocket;
 use tokio::time::Instant;
 
 use super::counters::{Counters, add};
-use super::sources::Sources;
-use super::turns::{any, rotated};
+use super::limits::rate::Sources;
+use super::round_robin::{any, rotated};
 use super::{InboundPacket, Limits, RETRY, canonical};
 
 /// The maximum datagram size: UDP's length field has 16 bits.

@@ -31,49 +31,14 @@
 #![forbid(unsafe_code)]
 #![allow(missing_docs, clippy::unwrap_used, reason = "test support: a panic fails the test that called")]
 
-pub mod beside_dskit;
-pub mod browser;
 pub mod certificates;
-pub mod checker;
-pub mod comparison;
-pub mod consul;
-pub mod dns;
-pub mod dskit_peer;
-pub mod etcd;
-pub mod fleet;
-pub mod go;
-pub mod growth;
-#[cfg(feature = "virtual-time")]
-pub mod guided;
-pub mod interop;
-pub mod keeping_notes;
-pub mod label_step;
-pub mod large_cluster;
-pub mod large_ring;
-pub mod lossy;
-pub mod manifests;
-pub mod mixed_fleet;
-pub mod notes;
-pub mod operated;
-pub mod port;
-pub mod problems;
-pub mod process;
-pub mod prometheus;
-#[cfg(feature = "virtual-time")]
-pub mod propagation;
-pub mod proxy;
-pub mod relay;
-pub mod releases;
-pub mod ring_in_consul;
-pub mod runbook;
-pub mod running;
-pub mod runtime_file;
-pub mod store_suite;
-pub mod timing;
-pub mod trouble;
-pub mod watched;
-pub mod witness;
-pub mod zone_lines;
+pub mod checks;
+pub mod child_process;
+pub mod cluster;
+pub mod faults;
+pub mod measure;
+pub mod peers;
+pub mod servers;
 
 use std::fs::File;
 use std::io::Write as _;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_testkit::releases::{Facts, assert_compatible, promised};
+use annulus_testkit::checks::releases::{Facts, assert_compatible, promised};
 use rustdoc_types::{Attribute, Id, Impl, Item, ItemEnum, StructKind, Type, VariantKind};
 
 use super::rustdoc::{self, Documented};

@@ -16,10 +16,12 @@ use annulus::node::GuideOrder;
 use annulus::ring::partition::PartitionState;
 use annulus::ring::{Desc, InstanceState};
 use annulus::{JSON_PREFIX, Node, NodeBuilder};
-use annulus_testkit::consul::Consul;
-use annulus_testkit::etcd::Etcd;
-use annulus_testkit::fleet::{self, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, two_stores, until, until_with_state};
-use annulus_testkit::releases::{recording, released};
+use annulus_testkit::checks::releases::{recording, released};
+use annulus_testkit::cluster::fleet::{
+    self, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, two_stores, until, until_with_state,
+};
+use annulus_testkit::servers::consul::Consul;
+use annulus_testkit::servers::etcd::Etcd;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use annulus::Config;
-use annulus_testkit::releases::{Facts, assert_compatible};
+use annulus_testkit::checks::releases::{Facts, assert_compatible};
 use annulus_testkit::root;
 
 fn read(path: &str) -> String {

@@ -9,10 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use annulus_testkit::fleet::until;
-use annulus_testkit::prometheus::promtool;
-use annulus_testkit::watched::{JOB, MonitoredFleet, PREFIX, deploy};
-use annulus_testkit::{root, runbook};
+use annulus_testkit::checks::runbook;
+use annulus_testkit::cluster::fleet::until;
+use annulus_testkit::cluster::monitored::{JOB, MonitoredFleet, PREFIX, deploy};
+use annulus_testkit::root;
+use annulus_testkit::servers::prometheus::promtool;
 use serde_json::Value;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_annulus");

@@ -4,8 +4,8 @@
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use annulus_testkit::consul::Consul;
-use annulus_testkit::etcd::Etcd;
+use annulus_testkit::servers::consul::Consul;
+use annulus_testkit::servers::etcd::Etcd;
 use parking_lot::Mutex;
 
 /// One run keeps most of two cores busy. With two at once, heartbeats miss their timeout of four seconds.

@@ -6,8 +6,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::process::Output;
 
-use annulus_testkit::consul::Consul;
-use annulus_testkit::etcd::Etcd;
+use annulus_testkit::servers::consul::Consul;
+use annulus_testkit::servers::etcd::Etcd;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use serde_json::{Value, json};

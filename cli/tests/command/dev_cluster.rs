@@ -9,7 +9,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use annulus_testkit::running::{ChildGuard, clean_command};
+use annulus_testkit::child_process::{ChildGuard, clean_command};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -15,11 +15,12 @@ use annulus::config::Config;
 use annulus::config::dskit::{Converter, Program};
 use annulus::ring::InstanceState;
 use annulus::{Node, RingHandle};
-use annulus_testkit::consul::Consul;
-use annulus_testkit::dskit_peer::DskitPeer;
-use annulus_testkit::fleet::until_with_state;
-use annulus_testkit::running::clean_command;
-use annulus_testkit::{go, skip_or_fail};
+use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::fleet::until_with_state;
+use annulus_testkit::peers::dskit::DskitPeer;
+use annulus_testkit::peers::go;
+use annulus_testkit::servers::consul::Consul;
+use annulus_testkit::skip_or_fail;
 use serde_json::Value;
 
 fn data() -> PathBuf {

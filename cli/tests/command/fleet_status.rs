@@ -7,10 +7,10 @@ use annulus::http::types::{Fleet as Seen, MembershipStatus, StoreKind};
 use annulus::kv::{CborCodec, Codec as _, Value as Stored};
 use annulus::{Config, Node};
 use annulus_core::guide::Chain;
-use annulus_testkit::consul::certificates;
-use annulus_testkit::fleet::{Fleet, RING, id, ring_ids, two_stores, until};
+use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::fleet::{Fleet, RING, id, ring_ids, two_stores, until};
 use annulus_testkit::page;
-use annulus_testkit::running::clean_command;
+use annulus_testkit::servers::consul::certificates;
 use serde_json::{Value, json};
 
 /// Runs the command.
@@ -200,7 +200,7 @@ async fn plan_names_unresponsive_nodes_and_a_tampered_log_fails_verification() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forget_warns_if_it_leaves_a_tombstone_in_consul() {
-    let Some(consul) = annulus_testkit::consul::Consul::start() else { return };
+    let Some(consul) = annulus_testkit::servers::consul::Consul::start() else { return };
     let host = consul.host();
     let mut fleet = Fleet::empty(move |number, config| {
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);

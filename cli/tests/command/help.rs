@@ -5,8 +5,8 @@
 use std::fmt::Write as _;
 use std::fs;
 
-use crate::cli::helps;
 use crate::dev_cluster::annulus;
+use crate::subcommands::helps;
 
 const GLOBAL_OPTIONS: &str = "Global options:";
 

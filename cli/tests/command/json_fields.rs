@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use annulus::config::{PartitionRingConfig, Secret};
 use annulus::kv::StoreKind;
-use annulus_testkit::fleet::{Fleet, MIRROR, RING, RuntimeFile, restarts, two_stores, until};
-use annulus_testkit::releases::{Facts, assert_compatible, promised};
-use annulus_testkit::running::clean_command;
+use annulus_testkit::checks::releases::{Facts, assert_compatible, promised};
+use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::fleet::{Fleet, MIRROR, RING, RuntimeFile, restarts, two_stores, until};
 use annulus_testkit::{PortLease, root, wait_until};
 use serde_json::{Value, json};
 

@@ -3,22 +3,18 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod agent_settings;
+mod agent;
 mod alerts;
-mod cli;
-mod consul_environment;
 mod demonstration;
 mod dev;
 mod dev_cluster;
 mod dskit_files;
-mod faults_clock;
-mod faults_config;
-mod faults_process;
+mod escaping;
 mod fleet_status;
-mod guides;
 mod help;
-mod input;
+mod input_files;
 mod json_fields;
-mod names;
+mod migration_guide;
 mod readme;
 mod reused_address;
+mod subcommands;

@@ -4,12 +4,12 @@
 
 use std::fs;
 
-use annulus_testkit::consul::Consul;
-use annulus_testkit::etcd::Etcd;
+use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::root;
-use annulus_testkit::running::ChildGuard;
+use annulus_testkit::servers::consul::Consul;
+use annulus_testkit::servers::etcd::Etcd;
 
-use crate::agent_settings::{FREE_PORTS, start_agent};
+use crate::agent::settings::{FREE_PORTS, start_agent};
 use crate::dev_cluster::{DevCluster, annulus, json_of};
 
 const PAGES: [&str; 2] = ["README.md", "docs/getting-started.md"];

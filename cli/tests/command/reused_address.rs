@@ -15,11 +15,11 @@ use annulus::clock::Now;
 use annulus::config::{Config, MemberlistConfig};
 use annulus::kv::{Kv, LwwMap, StoreKind};
 use annulus::{JSON_PREFIX, Node};
-use annulus_testkit::fleet::{
+use annulus_testkit::cluster::fleet::{
     FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, live_members, ring_text, two_stores, until, until_with_state,
 };
-use annulus_testkit::interop::loopback::Loopback;
-use annulus_testkit::label_step::Step;
+use annulus_testkit::cluster::label_step::Step;
+use annulus_testkit::peers::loopback::Loopback;
 use serde_json::{Value, json};
 
 /// All nodes gossip on one port, as pods do.
@@ -276,8 +276,8 @@ async fn unlabelled_clusters_merge_on_a_reused_address_and_the_flip_exposes_fore
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn labelled_clusters_stay_isolated_and_the_migration_completes_without_lost_writes() {
-    use annulus_testkit::checker::Workload;
-    use annulus_testkit::consul::Consul;
+    use annulus_testkit::checks::workload::Workload;
+    use annulus_testkit::servers::consul::Consul;
 
     let Some(mut consul) = Consul::start() else { return };
     let runtime = RuntimeFile::new(MIRROR);

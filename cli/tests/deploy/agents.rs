@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use annulus_testkit::manifests::{Pod, Rendered};
-use annulus_testkit::running::{ChildGuard, clean_command};
+use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::cluster::manifests::{Pod, Rendered};
 use annulus_testkit::wait_until;
 use serde_json::Value;
 use tempfile::TempDir;

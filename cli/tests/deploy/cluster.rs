@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use annulus_testkit::etcd::Etcd;
-use annulus_testkit::manifests::Pod;
-use annulus_testkit::running::ChildGuard;
+use annulus_testkit::child_process::ChildGuard;
+use annulus_testkit::cluster::manifests::Pod;
+use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::{PortLease, root, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -4,8 +4,8 @@
 use std::fs;
 
 use annulus::Config;
+use annulus_testkit::child_process::clean_command;
 use annulus_testkit::root;
-use annulus_testkit::running::clean_command;
 
 use crate::manifests::kit;
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use annulus::Config;
-use annulus_testkit::manifests::{Guide, Pod, Rendered, guide, plain_name, render};
+use annulus_testkit::cluster::manifests::{Guide, Pod, Rendered, guide, plain_name, render};
 use annulus_testkit::root;
 use serde_json::{Value, json};
 use tempfile::TempDir;

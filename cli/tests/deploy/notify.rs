@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use annulus_testkit::running::{ChildGuard, clean_command};
+use annulus_testkit::child_process::{ChildGuard, clean_command};
 use tempfile::TempDir;
 
 use crate::agents::{WAIT_TIMEOUT, request};

@@ -1,7 +1,7 @@
 //! Applies the manifests' steps in order, with agents that get their settings from the manifests.
 
-use annulus_testkit::consul::Consul;
-use annulus_testkit::etcd::Etcd;
+use annulus_testkit::servers::consul::Consul;
+use annulus_testkit::servers::etcd::Etcd;
 use serde_json::Value;
 
 use crate::agents::Cluster;

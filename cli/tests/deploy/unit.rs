@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use annulus_testkit::running::ChildGuard;
+use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::{root, skip_or_fail};
 use tempfile::TempDir;
 

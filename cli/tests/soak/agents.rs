@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use annulus_testkit::fleet::{RING, WAIT_TIMEOUT};
-use annulus_testkit::running::{ChildGuard, clean_command};
+use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::cluster::fleet::{RING, WAIT_TIMEOUT};
 use annulus_testkit::wait_until;
 
 /// A process. Killed when it is dropped.

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus_core::wire::{Label, Message, PacketOptions, Suspect, encode_message, encode_packets};
-use annulus_testkit::fleet::{FLIPPED, RING, until};
-use annulus_testkit::port::Firewall;
-use annulus_testkit::runbook;
-use annulus_testkit::running::libfaketime;
-use annulus_testkit::watched::{MonitoredFleet, RUNTIME};
+use annulus_testkit::checks::runbook;
+use annulus_testkit::child_process::libfaketime;
+use annulus_testkit::cluster::fleet::{FLIPPED, RING, until};
+use annulus_testkit::cluster::monitored::{MonitoredFleet, RUNTIME};
+use annulus_testkit::faults::firewall::Firewall;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::net::UdpSocket;

@@ -9,8 +9,8 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::sized;
-use annulus_testkit::checker::Workload;
-use annulus_testkit::fleet::{FLIPPED, Fleet, RuntimeFile, id, live_members, two_stores, until_with_state};
+use annulus_testkit::checks::workload::Workload;
+use annulus_testkit::cluster::fleet::{FLIPPED, Fleet, RuntimeFile, id, live_members, two_stores, until_with_state};
 
 const PRIMARY: [(StoreKind, &str); 2] = [
     (StoreKind::InMemory, "multi_kv_config: { mirror_enabled: true, primary: inmemory }\n"),

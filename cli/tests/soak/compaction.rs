@@ -7,9 +7,9 @@ use annulus::{JSON_PREFIX, Node};
 use serde_json::{Value, json};
 
 use crate::sized;
-use annulus_testkit::checker::Workload;
-use annulus_testkit::etcd::Etcd;
-use annulus_testkit::fleet::{Fleet, all_identities, assert_same_identities, until};
+use annulus_testkit::checks::workload::Workload;
+use annulus_testkit::cluster::fleet::{Fleet, all_identities, assert_same_identities, until};
+use annulus_testkit::servers::etcd::Etcd;
 
 async fn count(node: &Node) -> Option<u64> {
     let map = node.kv::<LwwMap<Value>>(JSON_PREFIX).get("count").await.ok()??;

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use annulus_testkit::fleet::WAIT_TIMEOUT;
-use annulus_testkit::{PortLease, consul, skip_or_fail, wait_until};
+use annulus_testkit::cluster::fleet::WAIT_TIMEOUT;
+use annulus_testkit::servers::consul;
+use annulus_testkit::{PortLease, skip_or_fail, wait_until};
 
 const SERVERS: usize = 3;
 

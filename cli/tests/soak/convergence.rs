@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use annulus_testkit::large_cluster::LargeCluster;
+use annulus_testkit::cluster::simulation::LargeCluster;
 
 use crate::sized;
 

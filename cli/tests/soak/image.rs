@@ -6,8 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use annulus_testkit::fleet::WAIT_TIMEOUT;
-use annulus_testkit::running::ChildGuard;
+use annulus_testkit::child_process::ChildGuard;
+use annulus_testkit::cluster::fleet::WAIT_TIMEOUT;
 use annulus_testkit::{root, wait_until};
 
 use crate::is_whole;

@@ -6,8 +6,10 @@ use annulus::kv::StoreKind;
 
 use crate::consul_cluster::ConsulCluster;
 use crate::sized;
-use annulus_testkit::checker::Workload;
-use annulus_testkit::fleet::{FLIPPED, Fleet, RuntimeFile, all_identities, assert_same_identities, two_stores};
+use annulus_testkit::checks::workload::Workload;
+use annulus_testkit::cluster::fleet::{
+    FLIPPED, Fleet, RuntimeFile, all_identities, assert_same_identities, two_stores,
+};
 
 const MIRROR: &str = "multi_kv_config: { mirror_enabled: true, primary: consul }\n";
 

@@ -18,7 +18,7 @@ mod guided;
 mod image;
 mod kills;
 mod leader;
-mod led;
+mod migrate;
 mod mixed;
 mod neighbours;
 mod processes;

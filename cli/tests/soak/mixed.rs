@@ -2,8 +2,10 @@
 //! and partitions, for the whole ring and for tenants' shards.
 
 use annulus::Node;
-use annulus_testkit::dskit_peer::DskitPeer;
-use annulus_testkit::mixed_fleet::{PartitionView, dskit, node, wait_for_partitions, wait_for_same_routing};
+use annulus_testkit::cluster::mixed_partitions::{
+    PartitionView, dskit, node, wait_for_partitions, wait_for_same_routing,
+};
+use annulus_testkit::peers::dskit::DskitPeer;
 
 use crate::sized;
 

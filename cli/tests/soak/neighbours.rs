@@ -10,7 +10,7 @@ use annulus::http::types::GuideOrder;
 use annulus::migration::Stage;
 use annulus::stores::memory::Memory;
 use annulus::testing::{Cluster, RING};
-use annulus_testkit::guided;
+use annulus_testkit::cluster::guided;
 
 use crate::sized;
 

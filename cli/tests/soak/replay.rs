@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinHandle;
 
 use crate::sized;
-use annulus_testkit::fleet::{
+use annulus_testkit::cluster::fleet::{
     Fleet, all_identities, assert_same_identities, id, live_members, member_state, until, until_with_state,
 };
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::agents::Agents;
 use crate::sized;
-use annulus_testkit::fleet::WAIT_TIMEOUT;
+use annulus_testkit::cluster::fleet::WAIT_TIMEOUT;
 use annulus_testkit::wait_until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

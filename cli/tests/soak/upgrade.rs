@@ -5,8 +5,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use annulus_testkit::consul::Consul;
-use annulus_testkit::fleet::{MIRROR, RING_KEY, RuntimeFile};
+use annulus_testkit::cluster::fleet::{MIRROR, RING_KEY, RuntimeFile};
+use annulus_testkit::servers::consul::Consul;
 use serde_json::Value;
 
 use crate::agents::{Agent, Agents};

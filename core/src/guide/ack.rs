@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::follower::Follower;
 use super::gates::{MAJORITY, SKEW, Transition, VERSIONS, closed, gates, reached};
-use super::words::summarize;
+use super::summary::summarize;
 use crate::kv::StoreKind;
 use crate::migration::{MigrationStatus, Objection};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::ack::{Ack, Fleet};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::gates::OTHERS;
-use super::words::summarize;
+use super::summary::summarize;
 use crate::migration::RuntimeMulti;
 
 /// The leader's next action.

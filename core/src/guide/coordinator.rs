@@ -18,7 +18,7 @@ use super::chain::Chain;
 use super::epoch::{Epoch, EpochId, Stage};
 use super::follower::{Follower, FollowerState};
 use super::gates::reached;
-use super::lead::{Leader, Patience};
+use super::leader::{Leader, Patience};
 use super::participants::Participants;
 use crate::clock::Now;
 use crate::kv::{Mergeable as _, StoreKind};

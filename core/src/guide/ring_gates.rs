@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::gates::{HEALTH, ISLANDS, LOOKUPS, STEADY, WATCH, WINDOW};
-use super::words::summarize;
+use super::summary::summarize;
 use crate::clock::Now;
 use crate::migration::{Match, Objection, Peer, match_instances, millis};
 use crate::ring::Snapshot;

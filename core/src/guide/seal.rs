@@ -6,7 +6,7 @@
 
 use super::epoch::{Epoch, Stage, Step};
 use super::gates::LEFTOVERS;
-use super::words::summarize;
+use super::summary::summarize;
 use crate::migration::ParityReport;
 
 /// Returns whether the stores must be compared before `next` is issued. The check must precede the first commit of the

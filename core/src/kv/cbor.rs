@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::{Codec, CodecError};
-use super::lww::{LwwMap, json_map};
 use super::pair::MAX_VALUE_LEN;
+use super::types::lww_map::{LwwMap, json_map};
 use super::value::{Mergeable, Value};
 
 /// A codec that encodes values of type `T` as CBOR.

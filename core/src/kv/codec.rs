@@ -1,17 +1,17 @@
 //! Codecs, which convert values to and from bytes, and the registry that maps keys to codecs.
 
-mod registered;
+mod guarded;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 
-pub(super) use self::registered::KeyCodec;
-use self::registered::{KeyScope, Route};
+pub(super) use self::guarded::KeyCodec;
+use self::guarded::{KeyScope, Route};
 use super::admission::{Admitted, Known};
-use super::fault::{Faults, Label, Panicked, guarded};
-use super::roll::HeartbeatTracker;
+use super::heartbeat_tracker::HeartbeatTracker;
+use super::panic_guard::{Faults, Label, Panicked, guarded};
 use super::value::{Joined, Value, ValueError};
 use crate::clock::Now;
 

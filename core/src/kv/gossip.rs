@@ -29,19 +29,19 @@
 //! ```
 
 mod compact;
+mod duplicates;
+mod fingerprints;
 mod history;
 mod liveness;
 mod merge;
 mod message;
-mod prints;
 mod push_pull;
-mod repeats;
+mod receive;
 mod sketch;
 mod state;
 mod sweep;
-mod take;
-mod tombstones;
-mod unknown;
+mod tombstone_counts;
+mod unknown_keys;
 mod write;
 
 use std::collections::BTreeMap;
@@ -50,16 +50,16 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use self::compact::ComparisonSchedule;
+use self::duplicates::DuplicateFilter;
+use self::fingerprints::Fingerprints;
 use self::history::Direction;
 pub use self::history::{MessageWay, RecordedMessage, RecordedMessages};
 use self::merge::Merged;
 pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
-use self::prints::Fingerprints;
 pub use self::push_pull::IncomingState;
-use self::repeats::DuplicateFilter;
 pub use self::state::Contents;
 use self::state::{OWN_CHANGE_LIFETIME, Stored};
-pub use self::tombstones::TombstoneCount;
+pub use self::tombstone_counts::TombstoneCount;
 use self::write::{CommitError, Origin};
 use super::codec::{Codec, Codecs, KeyCodec};
 use super::pair;
@@ -366,12 +366,3 @@ impl std::fmt::Debug for GossipStore {
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod compact_tests;
-
-#[cfg(test)]
-mod convergence_tests;
-
-#[cfg(test)]
-mod fault_tests;

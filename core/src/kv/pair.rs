@@ -195,5 +195,4 @@ impl Iterator for StatePairs {
 }
 
 #[cfg(test)]
-#[path = "pair_tests.rs"]
 mod tests;

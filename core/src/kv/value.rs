@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use super::fault::{Label, Panicked, guarded};
+use super::panic_guard::{Label, Panicked, guarded};
 use crate::clock::Now;
 
 /// A value that replicas can change independently and then merge (a join-semilattice).

@@ -12,22 +12,23 @@
 //! value. A diff of the two values would turn secondary-only entries into tombstones.
 
 mod run;
+pub(super) mod size_check;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::run::{KeyState, Run};
-use super::backoff::RetryDelays as _;
-use super::event::MigrationEvent;
-use super::job::{BackfillJob, Requester};
+use self::size_check::Sizes;
+use super::gates::objection::Objection;
 use super::message::{TaskId, TaskResult};
-use super::missing::Missing;
-use super::objection::Objection;
-use super::outbox::{Reason, is_outage};
+use super::parity::missing::Missing;
 use super::requests::Requests;
+use super::requests::backoff::RetryDelays as _;
+use super::requests::job::{BackfillJob, Requester};
 use super::shared::{Shared, Signal};
-use super::sizes::Sizes;
+use super::status::event::MigrationEvent;
 use super::status::{BackfillStatus, Gate, LargeValue, MAX_LISTED_KEYS, format_large_values};
+use super::write_path::outbox::{Reason, is_outage};
 use crate::clock::Now;
 use crate::kv::{StoreError, Value};
 
@@ -261,7 +262,7 @@ impl Backfill {
             }
             return;
         }
-        let all = found.and_then(|found| crate::ring::ahead::join(&found, &wanted, now).ok());
+        let all = found.and_then(|found| crate::ring::merge::future_timestamps::join(&found, &wanted, now).ok());
         let all = all.map_or_else(|| wanted.clone(), |all| all.value);
         let too_large = sizes.too_large(shared, key, &all);
         if seen.is_empty() {

@@ -1,10 +1,13 @@
 //! The multi store's static configuration, and the section of the runtime file that drives a migration.
 
+pub(super) mod limits;
+pub(super) mod side;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::limits::{KeyCheck, Sizer};
-use super::side::Side;
+use self::limits::{KeyCheck, Sizer};
+use self::side::Side;
 use crate::kv::StoreKind;
 use crate::ring::RingOptions;
 

@@ -9,18 +9,20 @@
 //! reaches the new primary anyway, so the node first lists the old primary and forgets the keys that are gone. If that
 //! listing fails, the flip proceeds and carries over everything.
 
+pub(super) mod reconfigure;
+
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::event::MigrationEvent;
-use super::job::{Job, Requester};
+use super::config::side::Side;
 use super::message::{Task, TaskResult};
-use super::outbox::Reason;
+use super::requests::job::{Job, Requester};
 use super::shared::Shared;
-use super::side::Side;
+use super::status::event::MigrationEvent;
 use super::status::{Gate, PendingFlip, millis};
+use super::write_path::outbox::Reason;
 use crate::clock::Now;
 use crate::kv::StoreError;
 

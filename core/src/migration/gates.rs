@@ -1,11 +1,17 @@
 //! Evaluates whether this node can safely flip, and whether it could roll back.
 
+pub(super) mod evidence;
+pub(super) mod heartbeats;
+pub(super) mod objection;
+pub(super) mod peers;
+pub(super) mod verdict;
+
 use std::time::Duration;
 
+use self::objection::Objection;
+use super::config::side::Side;
 use super::core::MultiCore;
-use super::objection::Objection;
 use super::shared::Shared;
-use super::side::Side;
 use super::status::{Gate, Rollback, millis};
 use crate::clock::Now;
 use crate::kv::StoreKind;

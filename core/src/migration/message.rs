@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::comparison::ParityReport;
 use super::config::RuntimeMulti;
-use super::event::MigrationEvent;
-use super::peers::Peer;
+use super::config::side::Side;
+use super::gates::peers::Peer;
+use super::parity::comparison::ParityReport;
 use super::removals::Corrections;
-use super::side::Side;
-use super::view::View;
+use super::shared::view::View;
+use super::status::event::MigrationEvent;
 use crate::kv::beacons::Arrival;
 use crate::kv::{StoreError, StoreKind, Value};
 

@@ -19,7 +19,9 @@
 //! With mirroring on, the backfill recopies each key that a comparison finds incomplete in the secondary. The
 //! continuous comparison covers the keys that this node knows, and the thorough one covers all keys.
 
+pub(super) mod comparison;
 mod gate;
+pub(super) mod missing;
 mod readings;
 mod report;
 mod run;
@@ -28,16 +30,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::comparison::ParityReport;
+use self::missing::has_live_entries;
 use self::readings::Difference;
 use self::run::{FIRST_REREAD_DELAY, Run};
-use super::comparison::ParityReport;
-use super::event::MigrationEvent;
-use super::heartbeats::IdsByRing;
-use super::job::{ParityJob, Requester};
+use super::gates::heartbeats::IdsByRing;
 use super::message::{Output, TaskResult};
-use super::missing::has_live_entries;
-use super::outbox::is_outage;
+use super::requests::job::{ParityJob, Requester};
 use super::shared::{REMOTE_FACTOR, Shared, Signal};
+use super::status::event::MigrationEvent;
+use super::write_path::outbox::is_outage;
 use crate::clock::Now;
 use crate::kv::StoreError;
 use crate::ring::{Desc, Differences, RingParity};

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::config::side::Side;
 use super::removals::Corrections;
-use super::side::Side;
-use super::values::{PRUNE_INTERVAL, joined, without_expired_tombstones};
-use super::view::View;
+use super::shared::merge::{PRUNE_INTERVAL, joined, without_expired_tombstones};
+use super::shared::view::View;
 use crate::clock::Now;
 use crate::kv::Value;
 
@@ -143,7 +143,7 @@ impl ReadJoin {
             self.shown_here = false;
             // Drop entries with future timestamps: a flip does not carry them over, and readers that start later never
             // see them.
-            self.seen = self.seen.take().map(|seen| crate::ring::ahead::without(&seen, now));
+            self.seen = self.seen.take().map(|seen| crate::ring::merge::future_timestamps::without(&seen, now));
         }
         let current = generation == self.generation;
         match incoming {

@@ -30,21 +30,21 @@ use self::absence::{Absence, Cause, Timing};
 pub use self::corrections::Corrections;
 use self::entries::{Entry, Id, Ring};
 use super::config::MultiConfig;
-use super::job::{Job, RemovalsJob};
+use super::config::side::Side;
+use super::gates::objection::Objection;
 use super::message::{Output, Task, TaskResult};
-use super::objection::Objection;
-use super::outbox::Reason;
+use super::requests::job::{Job, RemovalsJob};
+use super::shared::merge::joined;
 use super::shared::{Shared, Signal};
-use super::side::Side;
 use super::status::MAX_LISTED_KEYS;
-use super::values::joined;
+use super::write_path::outbox::Reason;
 use crate::clock::Now;
 use crate::kv::{StoreError, Value};
 use crate::shared_map::SharedMap;
 
 /// The absent entries that are being followed, by key and name. Part of the durable state.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Absences(SharedMap<(Arc<str>, Id), Absence>);
+pub(crate) struct Absences(SharedMap<(Arc<str>, Id), Absence>);
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]

@@ -5,14 +5,17 @@
 //!
 //! Each machine has its own share of the concurrency, so none waits behind another's thousands of keys.
 
+pub(super) mod backoff;
+pub(super) mod job;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use super::backoff::RetryDelays;
-use super::job::{Job, Requester};
+use self::backoff::RetryDelays;
+use self::job::{Job, Requester};
+use super::config::side::Side;
 use super::message::{Task, TaskId, TaskResult};
-use super::outbox::is_outage;
-use super::side::Side;
+use super::write_path::outbox::is_outage;
 use crate::clock::Now;
 use crate::kv::StoreError;
 
@@ -191,7 +194,7 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use super::super::job::BackfillJob;
+    use super::job::BackfillJob;
     use super::*;
     use crate::kv::StoreKind;
 

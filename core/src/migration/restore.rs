@@ -24,20 +24,22 @@
 //! Data is never restored automatically *from* gossip. Gossip data may come from another cluster whose member reached
 //! one of this cluster's addresses, whereas the secondary is named in the configuration.
 
+pub(super) mod after_crash;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::backoff::RetryDelays as _;
-use super::durable::RestoreStage;
-use super::event::MigrationEvent;
-use super::job::{Job, Requester, RestoreJob};
+use super::gates::objection::Objection;
 use super::message::{Task, TaskResult};
-use super::missing::has_live_entries;
-use super::objection::Objection;
-use super::outbox::is_outage;
+use super::parity::missing::has_live_entries;
+use super::requests::backoff::RetryDelays as _;
+use super::requests::job::{Job, Requester, RestoreJob};
+use super::shared::durable::RestoreStage;
 use super::shared::{Shared, Signal};
+use super::status::event::MigrationEvent;
 use super::status::{MAX_LISTED_KEYS, RestoreStatus, millis};
+use super::write_path::outbox::is_outage;
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::ring::Desc;

@@ -3,21 +3,27 @@
 //! The core lends it to one machine at a time. State that only one machine needs lives in that machine. Machines do not
 //! call each other: they emit a [`Signal`], which the core dispatches.
 
+pub(super) mod durable;
+pub(super) mod known_values;
+pub(super) mod merge;
+pub(super) mod policy;
+pub(super) mod view;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::backoff::JitteredBackoff;
+use self::durable::Durable;
+use self::policy::{DefaultPolicy, Policy};
+use self::view::{Phase, View};
 use super::config::MultiConfig;
-use super::durable::Durable;
-use super::event::MigrationEvent;
-use super::job::Requester;
+use super::config::side::Side;
 use super::message::{Output, TaskId};
-use super::outbox::{Reason, Stamp};
-use super::policy::{DefaultPolicy, Policy};
 use super::requests::Requests;
-use super::side::Side;
-use super::view::{Phase, View};
+use super::requests::backoff::JitteredBackoff;
+use super::requests::job::Requester;
+use super::status::event::MigrationEvent;
+use super::write_path::outbox::{Reason, Stamp};
 use crate::clock::Now;
 use crate::kv::{StoreKind, Value};
 

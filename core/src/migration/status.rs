@@ -1,13 +1,19 @@
 //! Migration status types for operators.
 
+pub(super) mod collect;
+pub(super) mod event;
+pub(super) mod problems;
+pub(super) mod reporter;
+pub(super) mod store_mismatch;
+
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::objection::Objection;
-use super::view::Phase;
+use super::gates::objection::Objection;
+use super::shared::view::Phase;
 use crate::kv::StoreKind;
 
 /// A snapshot of a multi store's state. Durations are in milliseconds.

@@ -12,12 +12,12 @@ use serde_json::json;
 
 use self::instance::Buffers;
 use super::desc::{Desc, Instance};
-use super::fields::{Field, Payload, UnknownFields, put_bytes, put_varint, size_of_varint};
-use super::roll::RingHeartbeatTracker;
-use super::rules::RingRules;
+use super::heartbeat_tracker::RingHeartbeatTracker;
+use super::merge::rules::RingRules;
+use super::protobuf::{Field, Payload, UnknownFields, put_bytes, put_varint, size_of_varint};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
-use crate::kv::roll::HeartbeatTracker;
+use crate::kv::heartbeat_tracker::HeartbeatTracker;
 use crate::kv::snappy::{self, Packer};
 use crate::kv::{Codec, CodecError, Joined, Value, ValueError};
 

@@ -12,9 +12,9 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
-use super::fields::UnknownFields;
+use super::protobuf::UnknownFields;
 use crate::kv::DigestMap;
-use crate::kv::digest_map::MapEntry;
+use crate::kv::types::digest_map::MapEntry;
 use crate::shared_map::Change;
 
 /// The stored form of a ring: its instances by id.

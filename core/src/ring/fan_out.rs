@@ -6,17 +6,17 @@
 mod batch;
 mod group;
 mod quorum;
+mod quorum_tracker;
 mod tally;
 #[cfg(test)]
 mod tests;
-mod turn;
 
 use std::fmt;
 use std::sync::Arc;
 
 pub use self::batch::{Batch, Rest};
 pub use self::quorum::Quorum;
-use super::replication::RingError;
+use super::lookup::replication::RingError;
 
 /// An error from a [`Batch`] or a [`Quorum`].
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::ahead::{Horizon, MAX_CLOCK_SKEW};
 use super::desc::{Desc, Instance};
-use super::options::RingOptions;
-use super::snapshot::Snapshot;
+use super::lookup::options::RingOptions;
+use super::lookup::snapshot::Snapshot;
+use super::merge::future_timestamps::{Horizon, MAX_CLOCK_SKEW};
 use crate::clock::Now;
 
 /// Maximum number of ids listed per kind of difference. The counts are complete.

@@ -13,7 +13,7 @@
 mod codec;
 mod desc;
 mod health;
-mod keeper;
+mod lifecycler;
 mod merge;
 mod owners;
 mod replicas;
@@ -27,7 +27,7 @@ pub use self::desc::{
     OwnerState, Partition, PartitionError, PartitionOwner, PartitionRingDesc, PartitionState, UnknownPartitionState,
 };
 pub use self::health::{OwnerHealth, PartitionFaults, PartitionMonitor};
-pub use self::keeper::{PartitionConfig, PartitionLifecycler};
+pub use self::lifecycler::{PartitionConfig, PartitionLifecycler};
 pub use self::merge::merge_partitions_dskit;
 pub use self::replicas::PartitionReplicas;
 pub use self::ring::PartitionRing;

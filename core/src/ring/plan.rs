@@ -9,10 +9,10 @@ use rand::rngs::SmallRng;
 use serde::Serialize;
 
 use super::desc::{Desc, Instance, InstanceState};
-use super::operation::Operation;
-use super::options::RingOptions;
-use super::ranges::Segments;
-use super::snapshot::Snapshot;
+use super::lookup::operation::Operation;
+use super::lookup::options::RingOptions;
+use super::lookup::ranges::Segments;
+use super::lookup::snapshot::Snapshot;
 use super::tokens::{key_hash, random_tokens, taken_tokens};
 
 #[cfg(test)]

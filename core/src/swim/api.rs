@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::contact::{Contact, ContactError};
-use super::member::Member;
+use super::members::member::Member;
+use super::push_pull::contact::{Contact, ContactError};
 use crate::wire::message::{Alive, NodeName, StreamMessage, UserBroadcast};
 use crate::wire::{Keyring, Label, WireError};
 

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use super::networks::Networks;
-use super::table::MAX_MEMBERS;
+use super::members::table::MAX_MEMBERS;
+use super::rules::networks::Networks;
 use crate::wire::PacketOptions;
 use crate::wire::message::{VSN, Vsn};
 

@@ -2,14 +2,18 @@
 //!
 //! Sources: SWIM §4.1; memberlist v0.6.0, state.go, `gossip`.
 
+pub(super) mod beat_queue;
+pub(super) mod broadcasts;
+pub(super) mod transmit_queue;
+
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::broadcasts::MIN_TRANSMITS;
+use self::broadcasts::MIN_TRANSMITS;
 use super::effects::Effects;
-use super::member::Member;
+use super::members::member::Member;
 use super::shared::Shared;
 use super::timers::Timer;
 use super::zones::Traffic;

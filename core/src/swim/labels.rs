@@ -1,13 +1,16 @@
 //! Tracks the labels of inbound traffic: the label that each address sends, and counts of rejected labels.
 
+pub(super) mod by_address;
+pub(super) mod checks;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use super::contact::{ContactError, ContactErrorKind};
-use super::heard_labels::HeardLabels;
+use self::by_address::HeardLabels;
+use super::members::table::MemberTable;
+use super::push_pull::contact::{ContactError, ContactErrorKind};
 use super::shared::Shared;
-use super::table::MemberTable;
 use crate::wire::Label;
 
 /// Maximum number of rejected labels that are counted individually. Further labels share one counter.

@@ -8,14 +8,18 @@
 //! Sources: SWIM §3.1 (ping, then ping-req) and §4.3 (each in turn, in a random order); Lifeguard, "LHA-Probe" (nacks,
 //! and an interval that grows with the health score); memberlist v0.6.0, state.go, `probe` and `probeNode`.
 
+pub(super) mod awareness;
+pub(super) mod fallbacks;
+pub(super) mod responder;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
+use self::fallbacks::{Detour, Detours, ProbeWay};
 use super::api::{ExchangeId, Output};
-use super::detours::{Detour, Detours, ProbeWay};
-use super::member::Member;
+use super::members::member::Member;
 use super::shared::Shared;
 use super::timers::{Timer, TimerId};
 use crate::wire::message::{Ack, IndirectPing, MemberState, Message, Nack, NodeName, Ping, StreamMessage, Suspect};

@@ -9,12 +9,12 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::Swim;
-use super::announcements::Origin;
 use super::api::{ExchangeId, Input, Output};
-use super::contact::{Contact, ContactError, ContactErrorKind};
 use super::gossip::{gossip, gossip_now, send_compact, send_user};
-use super::merge;
-use super::push_pulls::{AcceptedPushPull, COMPACT_PLACEHOLDER, DialedPushPull, Purpose};
+use super::push_pull::contact::{Contact, ContactError, ContactErrorKind};
+use super::push_pull::merge;
+use super::push_pull::{AcceptedPushPull, COMPACT_PLACEHOLDER, DialedPushPull, Purpose};
+use super::rules::admission::Origin;
 use super::rules::{MemberChange, MemberMessage};
 use super::timers::Timer;
 use crate::clock::Now;
@@ -285,10 +285,12 @@ impl Swim {
                 let label = self.labels.check_response(remote.label.as_ref(), &mut self.shared);
                 match (label, dialed.purpose) {
                     (Err(error), _) => Contact::Failed(error),
-                    (Ok(()), Purpose::Join(id)) => match self.joins.schedule_retry(now, id, dialed.to, &mut self.shared) {
-                        Some(contact) => contact,
-                        None => return,
-                    },
+                    (Ok(()), Purpose::Join(id)) => {
+                        match self.joins.schedule_retry(now, id, dialed.to, &mut self.shared) {
+                            Some(contact) => contact,
+                            None => return,
+                        }
+                    }
                     (Ok(()), _) => {
                         Contact::Failed(ContactError::from("the peer is busy with too many joins".to_owned()))
                     }

@@ -7,16 +7,22 @@
 //! Sources: SWIM §4.2 (which message overrides which); memberlist v0.6.0, state.go, `aliveNode`, `suspectNode` and
 //! `deadNode`.
 
+pub(super) mod admission;
+pub(super) mod networks;
+pub(super) mod rate_limits;
+pub(super) mod reminders;
+pub(super) mod suspicions;
+
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::announcements::{Announcements, Origin};
+use self::admission::{Announcements, Origin};
+use self::reminders::Reminders;
+use self::suspicions::Suspicions;
 use super::api::MemberEvent;
-use super::member::Member;
-use super::reminders::Reminders;
+use super::members::member::Member;
+use super::members::trailer::application;
 use super::shared::Shared;
-use super::suspicions::Suspicions;
-use super::trailer::application;
 use crate::wire::message::{Alive, Dead, MemberState, Message, NodeName, Suspect, Vsn};
 
 /// Incarnation increases larger than this are counted as suspicious. Real members increase theirs in small steps, so a

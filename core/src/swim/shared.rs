@@ -11,12 +11,12 @@ use bytes::Bytes;
 use rand::rngs::{SmallRng, StdRng};
 
 use super::api::{LocalNode, Output};
-use super::awareness::Awareness;
-use super::broadcasts::{Audience, Broadcasts, MIN_TRANSMITS, retransmit_limit};
 use super::config::SwimConfig;
 use super::effects::Effects;
-use super::member::Member;
-use super::table::MemberTable;
+use super::gossip::broadcasts::{Audience, Broadcasts, MIN_TRANSMITS, retransmit_limit};
+use super::members::member::Member;
+use super::members::table::MemberTable;
+use super::probing::awareness::Awareness;
 use super::zones::Zones;
 use crate::wire::message::{Message, NodeName, Source, StreamMessage, UserBroadcast, WireIp};
 use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message, encode_packets, encode_request, packet_overhead};

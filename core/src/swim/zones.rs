@@ -28,9 +28,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rand::rngs::SmallRng;
 
-use super::member::Member;
-use super::place::{NodeRole, Place, with_role};
-use super::table::{MemberTable, sample_indexes};
+use super::members::member::Member;
+use super::members::place::{NodeRole, Place, with_role};
+use super::members::table::{MemberTable, sample_indexes};
 use crate::wire::message::{MemberState, NodeName};
 
 /// Maximum number of zones tracked, because zone names are easy to forge. Beyond it, members of the smallest zones are

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use super::budget::Budget;
 use super::error::WireError;
 use super::kind;
-use super::label::{Label, MAX_LABEL};
+use super::layers::label::{Label, MAX_LABEL};
 use super::message::{
     Ack, Alive, Dead, IndirectPing, MemberState, Nack, NodeName, Ping, PushNode, Source, Suspect, Vsn, WireIp,
 };
 use super::msgpack::Reader;
-use super::msgpack_write::Writer;
+use super::msgpack::write::Writer;
 
 /// Maximum length of a member's metadata, in bytes.
 pub const MAX_META: usize = 512;

@@ -22,7 +22,7 @@ const STREAM_ITEMS: usize = 1 << 22;
 
 /// The remaining decoding allowance.
 #[derive(Debug)]
-pub(super) struct Budget {
+pub(crate) struct Budget {
     bytes: usize,
     items: usize,
     /// The offset at which the msgpack reader failed, for diagnostics.

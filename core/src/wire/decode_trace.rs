@@ -42,7 +42,7 @@ impl Stage {
 
 /// Details of a decrypted layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct DecryptionInfo {
+pub(crate) struct DecryptionInfo {
     /// Its version byte.
     pub(super) version: u8,
     /// The index of the key that decrypted it.
@@ -55,7 +55,7 @@ pub(super) struct DecryptionInfo {
 
 /// Details of a decompressed layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct DecompressionInfo {
+pub(crate) struct DecompressionInfo {
     /// The number of the algorithm.
     pub(super) algorithm: u8,
     /// Compressed length, in bytes.
@@ -66,7 +66,7 @@ pub(super) struct DecompressionInfo {
 
 /// The layers decoded so far, and the current stage.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct DecodeTrace {
+pub(crate) struct DecodeTrace {
     pub(super) stage: Stage,
     /// The byte offset in the current layer at which the decoder stopped.
     pub(super) offset: usize,

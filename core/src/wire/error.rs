@@ -1,6 +1,6 @@
 //! Errors from decoding network data.
 
-use super::label::Label;
+use super::layers::label::Label;
 
 /// Why a packet or stream was rejected.
 ///

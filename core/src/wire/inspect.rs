@@ -16,15 +16,17 @@
 //! assert_eq!((stop.stage, stop.offset, stop.reason.as_str()), (Stage::Message, 7, "Node: not UTF-8"));
 //! ```
 
+pub(super) mod json;
+
 use bytes::Bytes;
 
 use super::budget::Budget;
-use super::compound;
 use super::decode_trace::{DecodeTrace, Stage};
 use super::error::WireError;
 use super::grafana::{Connection, Frame, FrameDecoder, MAX_PACKET};
 use super::kind;
-use super::label::{self, Label};
+use super::layers::compound;
+use super::layers::label::{self, Label};
 use super::message::{Message, StreamMessage};
 use super::packet::{PacketOptions, Unsealed, decode_message, decode_part, unpack, unseal};
 use super::stream::{StreamDecoder, StreamSide};
@@ -316,5 +318,4 @@ pub fn grafana(bytes: &[u8], options: &PacketOptions) -> Inspection {
 }
 
 #[cfg(test)]
-#[path = "inspect_tests.rs"]
 mod tests;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::label::Label;
+use super::layers::label::Label;
 
 /// The name of a member, unique in its cluster.
 ///

@@ -1,4 +1,4 @@
-//! A small msgpack reader for memberlist's fixed structs. The writer is in [`msgpack_write`](super::msgpack_write).
+//! A small msgpack reader for memberlist's fixed structs. The writer is in [`msgpack_write`](self::write).
 //!
 //! Go peers write the *old* msgpack format: strings and byte strings share the "raw" type, there is no str8 or bin, and
 //! map keys are the Go field names in ASCII order. The writer does the same. The reader also accepts:
@@ -13,12 +13,15 @@
 //!
 //! There is no generic value tree. [`Reader::structure`] passes each field name to the caller, which reads the value.
 
+pub(super) mod scan;
+pub(super) mod write;
+
 use std::borrow::Cow;
 
+use self::scan::{Head, Scanner, head};
 use super::budget::Budget;
 use super::error::WireError;
 use super::message::{NodeName, WireIp};
-use super::msgpack_scan::{Head, Scanner, head};
 
 /// Maximum number of fields in a message. The largest real message has eight.
 const MAX_FIELDS: u64 = 16;
@@ -261,5 +264,4 @@ impl<'a, 'b> Reader<'a, 'b> {
 }
 
 #[cfg(test)]
-#[path = "msgpack_tests.rs"]
 mod tests;

@@ -12,17 +12,17 @@ use rand::CryptoRng;
 
 use super::body;
 use super::budget::{Budget, PACKET_BYTES};
-use super::compound::{self, COMPOUND_MAX_PART, COMPOUND_MAX_PARTS};
-use super::compress::{self, Compression};
-use super::crc::{self, CRC_HEADER};
-use super::crypt::{self, EncryptionVersion};
 use super::decode_trace::{DecodeTrace, Stage};
 use super::error::WireError;
 use super::keyring::{Key, Keyring};
 use super::kind;
-use super::label::{self, Label};
+use super::layers::compound::{self, COMPOUND_MAX_PART, COMPOUND_MAX_PARTS};
+use super::layers::compress::{self, Compression};
+use super::layers::crc::{self, CRC_HEADER};
+use super::layers::crypt::{self, EncryptionVersion};
+use super::layers::label::{self, Label};
 use super::message::Message;
-use super::msgpack_write::Writer;
+use super::msgpack::write::Writer;
 
 /// Label, encryption and compression settings for packets and streams.
 ///

@@ -10,20 +10,23 @@
 //!
 //! Sources: memberlist v0.6.0, net.go, `readStream`, `decryptRemoteState`, `readRemoteState` and `readUserMsg`.
 
+pub(super) mod buffer;
+pub(super) mod encode;
+
 use bytes::{Buf, BytesMut};
 
+pub use self::buffer::MAX_ENCRYPTED;
+use self::buffer::StreamLayer;
+use self::encode::frame_aad;
 use super::body;
-use super::compress;
-use super::crypt;
 use super::decode_trace::{DecodeTrace, Stage};
 use super::error::WireError;
 use super::kind;
-use super::label::Label;
+use super::layers::compress;
+use super::layers::crypt;
+use super::layers::label::Label;
 use super::message::{PushPull, StreamMessage};
 use super::packet::PacketOptions;
-pub use super::stream_layer::MAX_ENCRYPTED;
-use super::stream_layer::StreamLayer;
-use super::stream_out::frame_aad;
 
 /// Maximum number of members in a push/pull. memberlist allows a million, but its largest known cluster has on the
 /// order of ten thousand.
@@ -392,5 +395,4 @@ impl StreamDecoder {
 }
 
 #[cfg(test)]
-#[path = "stream_tests.rs"]
 mod tests;

@@ -2,6 +2,10 @@
 
 #![allow(clippy::unwrap_used)]
 
+#[cfg(test)]
+pub(super) mod hostile;
+#[cfg(test)]
+pub(super) mod layers;
 mod random;
 
 use bytes::Bytes;
@@ -152,7 +156,7 @@ fn the_checksum_is_crc32_over_the_rest() {
 fn each_layer_comes_once_and_in_order() {
     let crc = |rest: &[u8]| {
         let mut out = Vec::new();
-        super::crc::write(&mut out, rest);
+        super::layers::crc::write(&mut out, rest);
         out.extend_from_slice(rest);
         Bytes::from(out)
     };

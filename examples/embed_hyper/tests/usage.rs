@@ -1,5 +1,5 @@
 //! Checks the command line. Cargo builds a package's binary for `cargo test` only if the package has an integration
-//! test, and the workspace's `tests/embedded.rs` needs this binary.
+//! test, and the workspace's `tests/http/example_servers.rs` needs this binary.
 
 use std::process::Command;
 

@@ -13,11 +13,11 @@ use tokio::sync::watch;
 
 use super::shared::{GossipShared, Written};
 use super::{Gossip, sending};
-use crate::actors::ask::ask;
 use crate::actors::membership::shared::JoinState;
 use crate::actors::protocol::{RebroadcastOwn, UpToHere};
+use crate::actors::supervision::ask::ask;
 use crate::env::Env;
-use crate::stores::writers::{Turn, Writers};
+use crate::stores::write_locks::{Turn, Writers};
 
 /// Timeout for requests to the gossip actor.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::actors::events::EventHub;
-use crate::actors::problems::Severity;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problems::Severity;
 
 /// Lifetime of the `future_heartbeat` problem. The core reports rejections once a minute.
 const FUTURE_HEARTBEAT_TTL: Duration = Duration::from_secs(150);

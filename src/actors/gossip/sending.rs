@@ -7,9 +7,9 @@ use annulus_core::backoff::Backoff;
 use annulus_core::swim::UserBroadcast;
 
 use super::shared::GossipShared;
-use crate::actors::ask::{AskError, ask};
-use crate::actors::problems::Severity;
+use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::BroadcastUpdates;
+use crate::actors::supervision::ask::{AskError, ask};
 
 /// Maximum attempts if the membership actor crashes or no member can be sent to. After that, push/pull must deliver the
 /// updates.

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::confirmations::{Confirmation, Confirmations};
-use super::left_out::LeftOutKeys;
+use super::omitted_keys::LeftOutKeys;
 use super::report;
-use crate::actors::events::{EventHub, NodeEvent};
-use crate::actors::news::UpdateSources;
+use crate::actors::diagnostics::events::{EventHub, NodeEvent};
+use crate::actors::diagnostics::lost_broadcasts::UpdateSources;
+use crate::actors::gossip::watch_hub::{NotifyConfig, WatchHub};
 use crate::actors::protocol::{BroadcastUpdates, SayInShort};
-use crate::actors::watch_hub::{NotifyConfig, WatchHub};
 use crate::env::Env;
 
 /// State that survives restarts of the actor.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use annulus_core::swim::{Member, Swim};
 
 use super::shared::MembershipShared;
-use crate::actors::members::Members;
+use crate::actors::membership::members::Members;
 use crate::actors::protocol::RebroadcastOwn;
 
 /// Maximum staleness of the published counters while no member changes.

@@ -6,13 +6,13 @@ use annulus_core::swim::{ExchangeId, Input};
 use annulus_core::wire::Keyring;
 
 use super::{INBOUND, Membership};
-use crate::actors::ask::{Deferred, deferred};
-use crate::actors::keys::{KeyChangeError, LabelCheck};
-use crate::actors::meta::MetaError;
+use crate::actors::membership::keys::{KeyChangeError, LabelCheck};
+use crate::actors::membership::metadata::MetaError;
 use crate::actors::protocol::{
     BroadcastError, BroadcastUpdates, ChangeKeys, CheckLabel, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster,
     SayInShort, SetMeta, SetSeeds, StreamRequest,
 };
+use crate::actors::supervision::ask::{Deferred, deferred};
 
 /// Maximum concurrent label checks. Each one pings every member.
 const MAX_CHECKS: usize = 4;

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::actors::events::EventHub;
-use crate::actors::keys::WireOptions;
-use crate::actors::members::Members;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::rejected_peers::RejectedPeers;
+use crate::actors::membership::keys::WireOptions;
+use crate::actors::membership::members::Members;
+use crate::actors::membership::seed_tracker::{DnsStats, SeedContext, SeedStatus, SeedTracker};
 use crate::actors::protocol::{EncodeState, OpenStream, RebroadcastOwn, RemoteState, UserMessages};
-use crate::actors::seed_book::{DnsStats, SeedContext, SeedStatus, SeedTracker};
-use crate::actors::strangers::RejectedPeers;
 use crate::env::Env;
 use crate::transport::{ByteBudget, PacketQueue, Transport};
 

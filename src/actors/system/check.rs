@@ -93,8 +93,8 @@ fn gossip(mut config: Config, report: &mut ConfigReport) {
             "must contain the node's address, which is only known at startup".to_owned(),
         );
     }
-    let events = crate::actors::events::EventHub::new(Env::default());
-    match super::member_tls::GossipTlsSetup::load(&config.memberlist, &events, address) {
+    let events = crate::actors::diagnostics::events::EventHub::new(Env::default());
+    match super::tls_setup::GossipTlsSetup::load(&config.memberlist, &events, address) {
         Ok(tls) => tls.certificates.check("memberlist", report),
         Err(error) => refuse(report, "memberlist", error),
     }

@@ -13,9 +13,9 @@ use tokio::sync::watch;
 
 use super::rings::RingEntry;
 use super::spawner::Spawner;
-use crate::actors::events::EventHub;
-use crate::actors::partition_ring::PartitionRing as PartitionRingActor;
-use crate::actors::partition_ring::shared::PartitionRingShared;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::ring::partitions::PartitionRing as PartitionRingActor;
+use crate::actors::ring::partitions::shared::PartitionRingShared;
 use crate::config::{Config, PartitionRingConfig, RingConfig};
 use crate::stores::timed::NodeStore;
 

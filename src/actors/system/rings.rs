@@ -14,20 +14,20 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::spawner::Spawner;
-use crate::actors::events::EventHub;
-use crate::actors::heartbeat::hand_over::{self, InstanceOptions};
-use crate::actors::heartbeat::read_only::ReadOnlyFile;
-use crate::actors::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
-use crate::actors::heartbeat::{Heartbeat, reports};
-use crate::actors::lone_ring::JoinedRing;
-use crate::actors::members::Members;
-use crate::actors::mirror::shared::MirrorShared;
-use crate::actors::multi::Shadow;
-use crate::actors::ring_watcher::RingWatcher;
-use crate::actors::ring_watcher::shared::{RingShared, RingSource};
-use crate::actors::shadow::ShadowRing;
-use crate::actors::tokens_file;
-use crate::config::spread::{self, SpreadPosition};
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::isolated_ring::JoinedRing;
+use crate::actors::membership::members::Members;
+use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::migration::multi_store::Shadow;
+use crate::actors::ring::heartbeat::hand_over::{self, InstanceOptions};
+use crate::actors::ring::heartbeat::read_only::ReadOnlyFile;
+use crate::actors::ring::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
+use crate::actors::ring::heartbeat::tokens_file;
+use crate::actors::ring::heartbeat::{Heartbeat, reports};
+use crate::actors::ring::watcher::RingWatcher;
+use crate::actors::ring::watcher::shadow::ShadowRing;
+use crate::actors::ring::watcher::shared::{RingShared, RingSource};
+use crate::config::spread_minimizing::{self, SpreadPosition};
 use crate::config::{Config, RingConfig, TokenStrategy};
 use crate::stores::timed::NodeStore;
 use crate::task;
@@ -157,7 +157,7 @@ fn start_shadow(
 /// Returns the instance's token generator, and the instance that must join before it, if any.
 fn generator(config: &Config, ring: &RingConfig) -> (TokenGenerator, Option<String>) {
     let zone_awareness = ring.zone_awareness_enabled;
-    match (ring.token_generation_strategy, spread::place(config, ring)) {
+    match (ring.token_generation_strategy, spread_minimizing::place(config, ring)) {
         (TokenStrategy::SpreadMinimizing, Ok(SpreadPosition { instance, zone, before })) => {
             let before = before.filter(|_| ring.spread_minimizing_join_ring_in_order);
             (TokenGenerator::Spread { instance, zone }, before)

@@ -6,9 +6,9 @@ use actix::{Actor, Addr, Context, Handler, Supervised};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::actors::guard::{self, ChildEvent, ChildStatus, RestartPolicy};
 use crate::actors::protocol::{Drill, Fault};
-use crate::actors::supervisor::{Supervisor, Tree};
+use crate::actors::supervision::guard::{self, ChildEvent, ChildStatus, RestartPolicy};
+use crate::actors::supervision::supervisor::{Supervisor, Tree};
 use crate::env::Env;
 
 /// A fault injector for each actor, by name.

@@ -15,30 +15,30 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::advertised_address::{self, advertised};
 use super::error::StartError;
-use super::gossip_side::{GossipStack, bind, start_gossip, swim_config};
-use super::member_tls::GossipTlsSetup;
-use super::own_address::{self, advertised};
+use super::gossip_stack::{GossipStack, bind, start_gossip, swim_config};
+use super::migration_setup::{gated_ring, start_guide, start_mirror};
 use super::partition_rings::{register_partition_rings, start_partition_ring};
 use super::rings::{joined_rings, register_rings, start_ring};
 use super::spawner::Spawner;
 use super::stores::open_non_gossip_store;
-use super::two_stores::{gated_ring, start_guide, start_mirror};
+use super::tls_setup::GossipTlsSetup;
 use super::{StartOptions, System};
-use crate::actors::certificates::Expiries;
 use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, RuntimeView};
-use crate::actors::events::EventHub;
-use crate::actors::guide::shared::GuideShared;
-use crate::actors::lone_ring;
-use crate::actors::members::Members;
-use crate::actors::own_files::FileLocks;
-use crate::actors::own_name;
-use crate::actors::problems::Severity;
-use crate::actors::propagation::Propagation;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::failed_servers::run_checks;
+use crate::actors::diagnostics::isolated_ring;
+use crate::actors::diagnostics::problems::Severity;
+use crate::actors::diagnostics::user_panics;
+use crate::actors::gossip::propagation::Propagation;
+use crate::actors::membership::members::Members;
+use crate::actors::migration::coordinator::shared::GuideShared;
 use crate::actors::protocol::{ReloadConfig, Runtime};
-use crate::actors::servers::run_checks;
-use crate::actors::supervisor::Tree;
-use crate::actors::user_code;
+use crate::actors::supervision::supervisor::Tree;
+use crate::actors::system::file_locks::FileLocks;
+use crate::actors::system::host_name_check;
+use crate::actors::transport::tls::certificates::Expiries;
 use crate::config::runtime::RuntimeLoader;
 use crate::config::{Config, JSON_PREFIX, StoreKind};
 use crate::stores::timed::{BOTH_STORES, NodeStore, PRIMARY, Requests, SECONDARY};
@@ -56,7 +56,7 @@ impl System {
             codecs.register(JSON_PREFIX, Arc::new(LwwMap::<serde_json::Value>::codec()));
         }
         let events = EventHub::new(env.clone());
-        user_code::report_faults(&codecs, &events);
+        user_panics::report_faults(&codecs, &events);
         for warning in config.warnings() {
             events.raise("configuration", &warning.key, Severity::Warning, warning.reason);
         }
@@ -85,7 +85,7 @@ impl System {
         }
 
         let own = sockets.as_ref().map(|(_, own)| *own);
-        if let Some(address) = own_address::instance_address(&config, own)? {
+        if let Some(address) = advertised_address::instance_address(&config, own)? {
             tracing::info!(%address, "advertising this address for the instance");
             config.node.address = address;
         }
@@ -94,7 +94,7 @@ impl System {
         let spawner = Spawner::new(env.clone(), Tree::new(events.clone()));
         spawner.spawn_supervisor();
         if let Some((name, own)) = extras.advertised_name.zip(own) {
-            task::spawn_local(own_name::run_checks(name, own.ip(), events.clone(), spawner.tree.exit()));
+            task::spawn_local(host_name_check::run_checks(name, own.ip(), events.clone(), spawner.tree.exit()));
         }
         for (_, store) in others.iter().filter(|(kind, _)| *kind == StoreKind::Etcd) {
             let (store, exit) = (store.clone(), spawner.tree.exit());
@@ -164,7 +164,7 @@ impl System {
         if let Some(gossip) = &gossip {
             let (contents, exit) = (gossip.contents.clone(), spawner.tree.exit());
             let (name, members) = (gossip.shared.local.name.clone(), members.clone());
-            let look = lone_ring::run_checks(joined_rings(&rings), name, members, contents, events.clone(), exit);
+            let look = isolated_ring::run_checks(joined_rings(&rings), name, members, contents, events.clone(), exit);
             task::spawn_local(look);
         }
         let runtime_recipient = match (&guide, &two_stores) {

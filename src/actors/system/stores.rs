@@ -7,7 +7,7 @@ use std::time::Duration;
 use annulus_core::kv::{Codecs, SharedStore};
 
 use super::error::StartError;
-use crate::actors::certificates::Monitor;
+use crate::actors::transport::tls::certificates::Monitor;
 #[cfg(any(feature = "consul", feature = "etcd"))]
 use crate::config::RingConfig;
 use crate::config::{Config, StoreKind};

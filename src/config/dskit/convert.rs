@@ -8,12 +8,12 @@ use ::config::{FileFormat, Value, ValueKind};
 
 use super::converted::Converted;
 use super::flags;
+use super::mapping::RUNTIME_CONFIG;
 use super::rings::Program;
-use super::table::RUNTIME_CONFIG;
+use super::translate::Translator;
 use super::values::items;
-use super::work::Translator;
 use crate::config::error::ConfigError;
-use crate::config::expand::Variables;
+use crate::config::load::expand_env::Variables;
 use crate::config::load::{parse_text, read_file};
 use crate::config::text::{self, TopLevel};
 use crate::config::units::split_list;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::outline::{self, Line};
 use crate::config::schema;
+use crate::config::yaml_writer::{self, Line};
 
 /// Keys with their values as YAML, and comments.
 #[derive(Debug, Default)]
@@ -68,7 +68,7 @@ impl Draft {
                 self.push_comments(&item, &mut lines);
             }
         }
-        outline::yaml(lines)
+        yaml_writer::yaml(lines)
     }
 
     fn push_comments<'a>(&'a self, section: &str, lines: &mut Vec<Line<'a>>) {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::mapping::{DskitSetting, MEMBERLIST, RUNTIME_CONFIG, STORE};
 use super::rings::{Program, Ring, RingKind};
-use super::table::{DskitSetting, MEMBERLIST, RUNTIME_CONFIG, STORE};
 
 /// A parsed command line: each key's values in the order given, and the arguments that match no key.
 #[derive(Debug, Default, PartialEq, Eq)]

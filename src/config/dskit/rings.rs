@@ -1,6 +1,6 @@
 //! The rings of Mimir, Loki and Tempo: their configuration paths, store keys and defaults.
 
-use super::table::{DskitSetting, LIFECYCLER, PARTITION_RING, RING};
+use super::mapping::{DskitSetting, LIFECYCLER, PARTITION_RING, RING};
 
 /// The program whose configuration is converted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]

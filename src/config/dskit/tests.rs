@@ -17,7 +17,7 @@ fn every_key_in_the_conversion_table_exists_in_the_schema() {
     let missing: BTreeSet<&str> = named.filter(|key| schema::find(key).is_none()).collect();
     assert!(
         missing.is_empty(),
-        "src/config/dskit/table.rs names {missing:?}, which are not in the schema: were they renamed?"
+        "src/config/dskit/mapping.rs names {missing:?}, which are not in the schema: were they renamed?"
     );
 }
 

@@ -16,7 +16,7 @@ use sha2::{Digest, Sha256};
 use super::loader::hex;
 use super::{RuntimeConfig, RuntimeError};
 use crate::config::StoreKind;
-use crate::config::durable;
+use crate::config::state_file;
 use crate::config::text::{self, FileError};
 
 /// Name of the cache file in `node.data_dir`.
@@ -91,7 +91,7 @@ pub fn save_last_good(dir: &Path, config: &RuntimeConfig) -> Result<(), CacheErr
         return Ok(());
     }
     let text = format!("{body}{CHECKSUM_PREFIX}{}\n", hex(&Sha256::digest(body.as_bytes())));
-    durable::replace(&file, text.as_bytes()).map_err(|source| match durable::set_aside(&file) {
+    state_file::replace(&file, text.as_bytes()).map_err(|source| match state_file::set_aside(&file) {
         Ok(()) => CacheError::Io { file, source },
         Err(_) => CacheError::Stays { file, source },
     })
@@ -132,8 +132,8 @@ fn load(file: &Path) -> Result<Option<Vec<u8>>, CacheError> {
     let damaged = || CacheError::Damaged { file: file.to_owned() };
     let bytes = match text::read(file, text::MAX_FILE_BYTES) {
         Ok(bytes) => bytes,
-        Err(FileError::NotFound) if durable::was_set_aside(file) => {
-            return Err(CacheError::Outdated { file: durable::aside(file) });
+        Err(FileError::NotFound) if state_file::was_set_aside(file) => {
+            return Err(CacheError::Outdated { file: state_file::aside(file) });
         }
         Err(FileError::NotFound) => return Ok(None),
         Err(FileError::Permission) => return Err(io(io::ErrorKind::PermissionDenied.into())),

@@ -9,7 +9,7 @@ use flate2::read::MultiGzDecoder;
 use serde::de::{Deserializer, Error as _, IgnoredAny, MapAccess, Visitor};
 use strum::VariantNames as _;
 
-use super::events::{self, Extracted, Scalar, YamlNode};
+use super::extract::{self, Extracted, Scalar, YamlNode};
 use super::{MAX_RUNTIME_FILE_BYTES, MultiKvConfig, RuntimeConfig, RuntimeError};
 use crate::config::StoreKind;
 use crate::config::text;
@@ -139,7 +139,7 @@ fn find(text: &str) -> Result<Extracted, String> {
         found.section = section;
         return Ok(found);
     }
-    events::find(text, SECTION)
+    extract::find(text, SECTION)
 }
 
 /// Extracts the section from a JSON object and skips the rest without building it.

@@ -10,7 +10,7 @@ use yaml_rust2::parser::Event;
 
 use super::document::SECTION;
 use crate::config::StoreKind;
-use crate::config::layer::edit_distance;
+use crate::config::load::layer::edit_distance;
 use crate::config::text::json::{self, Entry};
 use crate::config::text::yaml::{self, MERGE};
 

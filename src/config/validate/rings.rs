@@ -7,7 +7,7 @@ use annulus_core::ring::MergeStrategy;
 
 use super::Problems;
 use super::stores::failure_detection_time;
-use crate::config::{Config, RingConfig, StoreKind, TokenStrategy, consul_key, spread};
+use crate::config::{Config, RingConfig, StoreKind, TokenStrategy, consul_key, spread_minimizing};
 
 /// Maximum tokens per instance.
 const MAX_TOKENS: u32 = 4096;
@@ -92,7 +92,7 @@ fn ring(config: &Config, ring: &RingConfig, at: &dyn Fn(&str) -> String, found: 
         );
     }
     if ring.join && ring.token_generation_strategy == TokenStrategy::SpreadMinimizing {
-        if let Err((key, reason)) = spread::place(config, ring) {
+        if let Err((key, reason)) = spread_minimizing::place(config, ring) {
             found.add(at(key), reason);
         }
         found.check(

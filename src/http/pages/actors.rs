@@ -2,11 +2,11 @@
 
 use maud::{Markup, html};
 
+use super::display::{count, name, span, visible};
 use super::layout::{csrf_field, may_change, page, see_other};
-use super::words::{count, name, span, visible};
-use crate::http::actors;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
+use crate::http::handlers::actors;
 use crate::http::response::Response;
 use crate::http::types::ActorStatus;
 use crate::node::{ActorState, Death};

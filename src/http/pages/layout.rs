@@ -4,12 +4,12 @@ use ::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, LOCATION, REFERRER_PO
 use ::http::{StatusCode, request::Parts};
 use maud::{DOCTYPE, Markup, html};
 
-use super::words;
+use super::display;
+use crate::http::auth::session::Visitor;
 use crate::http::call::{Call, relative_root, wants_page};
 use crate::http::error::ApiError;
-use crate::http::health::state;
+use crate::http::handlers::health::state;
 use crate::http::response::{Response, buffered, text};
-use crate::http::session::Visitor;
 
 /// Allows only same-origin resources and no inline scripts or styles, so that injected markup would be harmless.
 const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -34,10 +34,10 @@ pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Respo
     let now = humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + node.env().now().unix).to_string();
     document(
         root,
-        &format!("{title} · {}", words::visible(node.id())),
+        &format!("{title} · {}", display::visible(node.id())),
         &html! {
             header {
-                strong { (words::name(node.id())) } " "
+                strong { (display::name(node.id())) } " "
                 span.badge.(if state == "ready" { "good" } else { "bad" }) { (state) }
                 nav aria-label="Pages" {
                     @for (path, name) in MENU {
@@ -48,7 +48,7 @@ pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Respo
             }
             main id="main" tabindex="-1" data-live { h1 { (title) } (body) }
             footer {
-                "Annulus " (env!("CARGO_PKG_VERSION")) ", as seen by " (words::name(node.id())) " at "
+                "Annulus " (env!("CARGO_PKG_VERSION")) ", as seen by " (display::name(node.id())) " at "
                 time datetime=(now) { (now.replace('T', " ").replace('Z', " UTC")) } " "
                 span id="live" role="status" {}
                 (login_status(call))
@@ -121,7 +121,7 @@ pub(in crate::http) fn failure(head: &Parts, path: &str, error: &ApiError) -> Op
         &html! {
             main id="main" tabindex="-1" {
                 h1 { (title) }
-                p { (words::visible(&error.message)) }
+                p { (display::visible(&error.message)) }
                 p {
                     @if error.status == StatusCode::UNAUTHORIZED { a href={ (root) "login" } { "Log in" } " · " }
                     a href=(root) { "Overview" }

@@ -4,10 +4,10 @@ use ::http::header::{HeaderValue, SET_COOKIE};
 use maud::html;
 
 use super::layout::{page, see_other};
+use crate::http::auth::session;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::Response;
-use crate::http::session;
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let body = html! {

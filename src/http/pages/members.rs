@@ -1,12 +1,14 @@
 //! The members page: gossip members, labels, rejected traffic and seeds.
 
+pub(super) mod messages;
+
 use maud::{Markup, html};
 
-use super::words::{count, name, span, visible};
-use super::{layout, messages};
+use super::display::{count, name, span, visible};
+use super::layout;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::members;
+use crate::http::handlers::members;
 use crate::http::response::Response;
 use crate::http::types::{MemberState, MemberStatus, MembershipStatus, NodeRole, ProbeWay};
 

@@ -1,16 +1,18 @@
 //! The migration page: current stage, blockers, next step and rollback status.
 
+pub(crate) mod guide;
+pub(super) mod history;
+
 use annulus_core::guide::Stage;
 use annulus_core::migration::Phase;
 use maud::{Markup, html};
 
+use super::display::{count, name, percent, span, visible};
 use super::layout::page;
-use super::words::{count, name, percent, span, visible};
-use super::{guide, history};
 use crate::config::runtime::{MultiKvConfig, RuntimeConfig};
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::migration;
+use crate::http::handlers::migration;
 use crate::http::response::Response;
 use crate::http::types::{Fleet, FleetNode, GuidedMove, MigrationStatus, Preflight, Rollback, StoreKind};
 use crate::node::Node;

@@ -2,8 +2,8 @@
 
 use maud::{Markup, html};
 
+use super::display::{count, name, span, visible};
 use super::layout::page;
-use super::words::{count, name, span, visible};
 use super::{migration, partitions, rings};
 use crate::http::call::Call;
 use crate::http::error::ApiError;

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use annulus_core::ring::partition::{OwnerHealth, PartitionState};
 use maud::{Markup, html};
 
+use super::display::{count, name, percent, span, visible};
 use super::layout::{csrf_field, may_change, page, see_other};
-use super::words::{count, name, percent, span, visible};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
-use crate::http::partitions::{self, ring, wait_until_visible};
+use crate::http::handlers::partitions::{self, ring, wait_until_visible};
 use crate::http::response::Response;
 use crate::http::types::{ChangePartition, PartitionRingStatus, PartitionStatus};
 use crate::node::PartitionRingHandle;

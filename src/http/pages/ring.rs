@@ -1,18 +1,22 @@
 //! The ring page: drawing, summary, key lookup and instance table.
 
+pub(super) mod diagram;
+pub(super) mod forget;
+pub(super) mod instances;
+
 use annulus_core::clock::Now;
 use annulus_core::ring::{Operation, key_hash};
 use maud::{Markup, html};
 use serde::Serialize;
 
-use super::circle::{Mark, draw};
-use super::words::{count, name, percent, visible};
-use super::{forget, instances, layout};
+use self::diagram::{Mark, draw};
+use super::display::{count, name, percent, visible};
+use super::layout;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
+use crate::http::handlers::rings;
+use crate::http::handlers::rings::{operation, owners, ring};
 use crate::http::response::{Response, json};
-use crate::http::rings;
-use crate::http::rings::{operation, owners, ring};
 use crate::http::types::{InstanceStatus, Lookup, RingStatus};
 use crate::node::RingHandle;
 

@@ -2,12 +2,12 @@
 
 use maud::{Markup, html};
 
+use super::display::{count, name, visible};
 use super::layout;
-use super::words::{count, name, visible};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
+use crate::http::handlers::rings;
 use crate::http::response::Response;
-use crate::http::rings;
 use crate::node::RingHandle;
 
 pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {

@@ -3,12 +3,12 @@
 use maud::{Markup, html};
 use serde_json::Value;
 
+use super::display::{count, visible};
 use super::layout::page;
-use super::words::{count, visible};
 use crate::http::call::Call;
 use crate::http::error::ApiError;
+use crate::http::handlers::settings;
 use crate::http::response::Response;
-use crate::http::settings;
 
 pub(in crate::http) async fn config(call: Call) -> Result<Response, ApiError> {
     if !call.wants_page() {

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use annulus_core::kv::lww::LWW_MAP_CODEC;
+use annulus_core::kv::types::lww_map::LWW_MAP_CODEC;
 use annulus_core::kv::{CasOutcome, Mergeable as _, json};
 use maud::{Markup, html};
 
+use super::display::{bytes, count, name, visible};
 use super::layout::{csrf_field, may_change, page, see_other};
-use super::words::{bytes, count, name, visible};
 use crate::http::call::{Call, encode, encode_path};
 use crate::http::error::ApiError;
-use crate::http::json_form::JsonForm;
-use crate::http::kv;
+use crate::http::handlers::json_form::JsonForm;
+use crate::http::handlers::kv;
 use crate::http::response::Response;
 
 /// Maximum keys on a page. A longer prefix reveals the others.

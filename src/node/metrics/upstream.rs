@@ -1,5 +1,5 @@
 //! Every metric that dskit registers, and its Annulus equivalent. The test that generates `docs/reference/metrics.md`
-//! reads this list, and `tests/metrics_parity.rs` checks that page against a running dskit.
+//! reads this list, and `tests/interop/metrics.rs` checks that page against a running dskit.
 
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
 

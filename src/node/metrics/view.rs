@@ -11,13 +11,13 @@ use annulus_core::ring::partition::PartitionState;
 use annulus_core::ring::{Heartbeat, InstanceState, RingInstance, Snapshot};
 
 use super::{Sample, Value};
-use crate::actors::handshakes::Handshakes;
-use crate::actors::heartbeat::shared::HeartbeatShared;
-use crate::actors::members::Members;
-use crate::actors::partition_ring::shared::PartitionRingShared;
-use crate::actors::seed_book::DnsStats;
+use crate::actors::membership::members::Members;
+use crate::actors::membership::seed_tracker::DnsStats;
+use crate::actors::ring::heartbeat::shared::HeartbeatShared;
+use crate::actors::ring::partitions::shared::PartitionRingShared;
 use crate::actors::system::System;
 use crate::actors::transport::TransportShared;
+use crate::actors::transport::tls::handshakes::Handshakes;
 use crate::histogram::HistogramSnapshot;
 use crate::stores::timed::{BOTH_STORES, Client};
 use crate::transport::{CounterValues, TcpCounterValues};

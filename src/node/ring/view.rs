@@ -5,7 +5,7 @@ use std::sync::Arc;
 use annulus_core::ring::{Operation, Replicas, RingError, RingInstance, Snapshot};
 use arc_swap::{ArcSwap, Cache};
 
-use crate::actors::shadow::ShadowRing;
+use crate::actors::ring::watcher::shadow::ShadowRing;
 
 /// A per-task cached view of a ring, for lookups in hot loops.
 ///

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use hyper::header::HeaderValue;
 
-use crate::stores::secret_file::SecretFile;
+use crate::stores::remote::secret_file::SecretFile;
 
 /// The source of the token.
 pub(super) enum Token {

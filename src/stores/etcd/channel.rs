@@ -26,7 +26,7 @@ use super::proto::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchRequest, WatchResponse, path,
 };
 use crate::config::Secret;
-use crate::stores::secret_file::SecretFile;
+use crate::stores::remote::secret_file::SecretFile;
 
 /// Response size limit, sized for all keys under a prefix. It also applies to watches, because etcd cannot split one
 /// event into fragments.

@@ -14,11 +14,11 @@ use tokio::time::{Instant, timeout_at};
 use super::counters::Counted;
 use super::{Shared, Stream};
 use crate::task;
-use crate::transport::accepted::Accepted;
-use crate::transport::budget::StreamRefused;
 use crate::transport::counters::add;
 use crate::transport::framing::{Carries, FramingError, Unframed};
 use crate::transport::io::{ReadError, ReadLimits, feed_until};
+use crate::transport::limits::accepted::Accepted;
+use crate::transport::limits::budget::StreamRefused;
 use crate::transport::tcp::is_peer_error;
 use crate::transport::{InboundPacket, RETRY};
 

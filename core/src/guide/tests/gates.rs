@@ -1,5 +1,5 @@
 //! Tests the conditions that close each gate of a guided migration, and the steps that each gate blocks.
-//! `migration::tests` covers the multi store's own gates, and `tests/guided_gates.rs` covers gates on whole nodes.
+//! `migration::tests` covers the multi store's own gates, and `tests/migration/guided_gates.rs` covers gates on whole nodes.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::fleets::{Coordinators, Shared, guide, start};
+use super::simulation::{Coordinators, Shared, guide, start};
 use super::*;
 use crate::migration::tests::scenarios::{STATIC, config, fleet};
 use crate::migration::tests::world::{Fault, RING, Stats, UserOp, World, millis, secs};

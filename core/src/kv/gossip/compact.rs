@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 
+use super::receive::Update;
 use super::sketch::{FIRST_SYMBOLS, MAX_SYMBOLS};
 use super::state::pair;
-use super::take::Update;
 use super::write::Origin;
 use super::{GossipStore, MessageWay, Output};
 use crate::clock::Now;
 use crate::kv::codec::Codec;
-use crate::kv::digest_map::digest_of;
 use crate::kv::pair::{KeyValuePair, append_state, read_state};
+use crate::kv::types::digest_map::digest_of;
 use crate::kv::value::Value;
 use crate::wire::NodeName;
 use crate::wire::compact::{Beat, Compact, CompactMessage, Symbol};

@@ -224,5 +224,4 @@ impl GossipStore {
 }
 
 #[cfg(test)]
-#[path = "history_tests.rs"]
 mod tests;

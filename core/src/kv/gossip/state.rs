@@ -10,8 +10,8 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::history::{History, RecordedMessage, RecordedMessages};
 use super::liveness::Liveness;
-use super::tombstones::{TombstoneCount, TombstoneCounts};
-use super::unknown::UnknownKeys;
+use super::tombstone_counts::{TombstoneCount, TombstoneCounts};
+use super::unknown_keys::UnknownKeys;
 use super::{GossipStats, Output};
 use crate::kv::admission::Refused;
 use crate::kv::codec::{Codec, CodecError, KeyCodec};

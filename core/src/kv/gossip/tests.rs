@@ -1,7 +1,13 @@
 #![allow(clippy::unwrap_used)]
 
+#[cfg(test)]
+pub(super) mod compact_protocol;
+#[cfg(test)]
+pub(super) mod convergence;
 mod deletes;
-mod refused;
+mod invalid_input;
+#[cfg(test)]
+pub(super) mod panics;
 
 use std::time::Duration;
 

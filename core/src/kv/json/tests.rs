@@ -5,7 +5,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::clock::Now;
-use crate::kv::lww::JsonEdit;
+use crate::kv::types::lww_map::JsonEdit;
 use crate::kv::{Codec, LwwMap, Mergeable, Value};
 
 /// Returns a JSON text with unsorted and duplicate keys.

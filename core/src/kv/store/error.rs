@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::kind::StoreKind;
 use crate::kv::codec::CodecError;
-use crate::kv::fault::Panicked;
+use crate::kv::panic_guard::Panicked;
 use crate::kv::value::{TypeMismatch, ValueError};
 
 /// An error from a store operation. The stored value is unchanged unless a variant states otherwise.

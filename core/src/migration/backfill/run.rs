@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::super::job::{BackfillJob, Job};
 use super::super::message::Task;
 use super::super::requests::Requests;
-use super::super::side::Side;
 use super::super::status::{LargeValue, MAX_LISTED_KEYS};
 use crate::kv::Value;
+use crate::migration::config::side::Side;
+use crate::migration::requests::job::{BackfillJob, Job};
 
 /// See the [module documentation](self).
 #[derive(Debug)]

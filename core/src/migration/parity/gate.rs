@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use super::super::comparison::ParityReport;
-use super::super::objection::{Objection, ppm, would_move};
 use super::super::parity::Parity;
 use super::super::shared::Shared;
 use super::super::status::{Gate, MAX_LISTED_KEYS, millis};
+use super::comparison::ParityReport;
 use crate::clock::Now;
+use crate::migration::gates::objection::{Objection, ppm, would_move};
 
 /// A comparison older than this many periods is stale.
 const STALE_PERIODS: u32 = 4;

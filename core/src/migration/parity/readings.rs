@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::super::comparison::ValueParity;
-use super::super::missing::{has_live_entries, missing};
+use super::comparison::ValueParity;
+use super::missing::{has_live_entries, missing};
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::ring::Desc;

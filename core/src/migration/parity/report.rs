@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::comparison::ParityReport;
 use super::super::config::MultiConfig;
-use super::super::heartbeats::IdsByRing;
+use super::comparison::ParityReport;
 use super::readings::{Difference, Readings};
 use super::run::Run;
 use crate::clock::Now;
 use crate::kv::Value;
+use crate::migration::gates::heartbeats::IdsByRing;
 use crate::ring::parity::{Ids, Sides};
 use crate::ring::{Desc, Differences, RingOptions, RingParity};
 

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::super::job::{Job, ParityJob, Reading};
 use super::super::message::Task;
 use super::super::requests::Requests;
 use super::super::shared::Shared;
-use super::super::side::Side;
 use super::readings::{Difference, Readings};
 use crate::clock::Now;
 use crate::kv::Value;
+use crate::migration::config::side::Side;
+use crate::migration::requests::job::{Job, ParityJob, Reading};
 
 /// The delay before differing values are read again. It doubles for each further read.
 pub(super) const FIRST_REREAD_DELAY: Duration = Duration::from_millis(250);

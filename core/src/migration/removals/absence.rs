@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::entries::Entry;
 use crate::clock::Now;
-use crate::migration::side::Side;
+use crate::migration::config::side::Side;
 
 /// The durations that apply to one ring.
 #[derive(Clone, Copy, Debug)]

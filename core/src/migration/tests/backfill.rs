@@ -1,13 +1,13 @@
 //! Backfill, including into a secondary that accepts writes but does not keep them.
 
-use super::super::missing::missing;
 use super::super::*;
-use super::answers::{Stores, closed, compare_until_settled, mirroring, ring, task};
+use super::fake_stores::{Stores, closed, compare_until_settled, mirroring, ring, task};
 use super::map::Map;
 use super::rules::Harness;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
+use crate::migration::parity::missing::missing;
 use crate::ring::Desc;
 
 fn live(name: &str, stamp: u64) -> Value {

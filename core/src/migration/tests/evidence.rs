@@ -1,7 +1,7 @@
 //! Tests the gates that need evidence about the fleet, and the fleet's verdict.
 
 use super::super::*;
-use super::answers::{Stores, report};
+use super::fake_stores::{Stores, report};
 use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::clock::Now;

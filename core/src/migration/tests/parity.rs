@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::super::*;
-use super::answers::{Stores, closed, compare_until_settled, mirroring, report, ring, task};
+use super::fake_stores::{Stores, closed, compare_until_settled, mirroring, report, ring, task};
 use super::map::Map;
 use super::rules::Harness;
 use super::world::{mirror, secs, to};

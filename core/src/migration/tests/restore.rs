@@ -1,7 +1,7 @@
 //! A node that starts on gossip: when it restores values from the other store, and which operations wait for that.
 
 use super::super::*;
-use super::answers::{Stores, ring, task};
+use super::fake_stores::{Stores, ring, task};
 use super::map::Map;
 use super::rules::Harness;
 use super::world::secs;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{MAX_TEXT, MAX_TOKENS, MAX_UNKNOWN, MAX_VERSIONS, codec_error, put_bytes};
 use crate::kv::CodecError;
 use crate::ring::desc::{Instance, InstanceState, are_normal};
-use crate::ring::fields::{Field, Payload, UnknownFields, put_varint, size_of_varint, take_varint};
+use crate::ring::protobuf::{Field, Payload, UnknownFields, put_varint, size_of_varint, take_varint};
 
 /// Field numbers of `InstanceDesc`. 4 and 5 are retired.
 mod tag {

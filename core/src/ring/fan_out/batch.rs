@@ -13,10 +13,10 @@ use futures_util::stream::FuturesUnordered;
 use super::CallError;
 use super::group::Groups;
 use super::tally::{Fault, KeyVerdict, Tally};
-use crate::ring::operation::Operation;
-use crate::ring::replication::{RingError, SelectedReplicas};
-use crate::ring::ring_instance::RingInstance;
-use crate::ring::snapshot::{Shard, Snapshot};
+use crate::ring::lookup::operation::Operation;
+use crate::ring::lookup::replication::{RingError, SelectedReplicas};
+use crate::ring::lookup::ring_instance::RingInstance;
+use crate::ring::lookup::snapshot::{Shard, Snapshot};
 
 /// A future that calls every instance holding a key of the batch. It resolves when every key has its quorum, or when
 /// any key can no longer reach one.

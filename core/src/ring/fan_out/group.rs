@@ -1,6 +1,6 @@
 //! Groups the keys of a batch by instance.
 
-use crate::ring::replication::{RingError, SelectedReplicas};
+use crate::ring::lookup::replication::{RingError, SelectedReplicas};
 
 /// The keys of a batch grouped by instance, and each key's quorum.
 #[derive(Debug, Default)]

@@ -12,10 +12,10 @@ use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use futures_util::stream::FuturesUnordered;
 
 use super::CallError;
-use super::turn::{QuorumTracker, Step};
-use crate::ring::replication::RingError;
-use crate::ring::ring_instance::RingInstance;
-use crate::ring::snapshot::ReplicationSet;
+use super::quorum_tracker::{QuorumTracker, Step};
+use crate::ring::lookup::replication::RingError;
+use crate::ring::lookup::ring_instance::RingInstance;
+use crate::ring::lookup::snapshot::ReplicationSet;
 
 /// A future that sends the same request to the instances of a [`ReplicationSet`]. It resolves with the responses, in
 /// set order, once enough have succeeded, or with an error once too many have failed. Remaining calls are cancelled.

@@ -11,11 +11,11 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 
-use super::claims::{Claims, Yield};
-use super::forget::{DeferredRemovals, Forget};
+use super::auto_forget::{DeferredRemovals, Forget};
+use super::token_conflicts::{Claims, Yield};
 use crate::clock::Now;
-use crate::ring::ahead::{Horizon, MAX_CLOCK_SKEW};
 use crate::ring::desc::{Desc, Instance, InstanceState};
+use crate::ring::merge::future_timestamps::{Horizon, MAX_CLOCK_SKEW};
 use crate::ring::tokens::{TokenGenerator, lost_tokens, taken_tokens};
 
 /// A change of one instance's entry.
@@ -307,7 +307,7 @@ impl Edit {
     /// second write within one second, or a write after the clock went back, would lose the merge.
     ///
     /// A stored timestamp from when the clock was ahead is ignored. The new entry gets the correct time and replaces
-    /// the stored one ([`crate::ring::ahead`]).
+    /// the stored one ([`crate::ring::merge::future_timestamps`]).
     fn stamped(&self, mut entry: Instance, stored: Option<&Instance>, current: Option<&Desc>, now: Now) -> Instance {
         entry.normalize();
         let is_ahead = |stored: &Instance| horizon(current, now, stored.timestamp).is_ahead(stored.timestamp);

@@ -13,7 +13,7 @@ use crate::clock::Now;
 use crate::kv::{Codec, CodecError, Joined, TypeMismatch, Value, ValueError, snappy};
 use crate::ring::MergeStrategy;
 use crate::ring::codec::{MAX_DECLARED, MAX_TEXT, MAX_TOKENS, MAX_UNKNOWN};
-use crate::ring::fields::{Field, Payload, UnknownFields, put_bytes, put_varint, take_varint};
+use crate::ring::protobuf::{Field, Payload, UnknownFields, put_bytes, put_varint, take_varint};
 
 /// The codec's id on the wire.
 pub const PARTITION_RING_CODEC_ID: &str = "partitionRingDesc";

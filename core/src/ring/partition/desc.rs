@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::ring::fields::UnknownFields;
+use crate::ring::protobuf::UnknownFields;
 use crate::ring::tokens::spread_tokens;
 use crate::shared_map::SharedMap;
 

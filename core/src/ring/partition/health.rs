@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::desc::{PartitionState, instance_of};
 use super::ring::PartitionRing;
 use crate::clock::Now;
-use crate::ring::snapshot::Snapshot;
+use crate::ring::lookup::snapshot::Snapshot;
 
 /// The health of a partition's owner, according to the instance ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use super::desc::{PartitionState, instance_of};
 use super::ring::PartitionRing;
-use crate::ring::operation::Operation;
-use crate::ring::replication::{RingError, SelectedReplicas};
-use crate::ring::ring_instance::RingInstance;
-use crate::ring::snapshot::{ReplicationSet, Snapshot};
+use crate::ring::lookup::operation::Operation;
+use crate::ring::lookup::replication::{RingError, SelectedReplicas};
+use crate::ring::lookup::ring_instance::RingInstance;
+use crate::ring::lookup::snapshot::{ReplicationSet, Snapshot};
 
 /// A partition and the instances that serve it.
 #[derive(Clone, Debug)]

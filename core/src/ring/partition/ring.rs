@@ -12,11 +12,11 @@ use super::desc::{Partition, PartitionRingDesc, PartitionState};
 use super::owners::Owners;
 use crate::ring::desc::{Desc, Instance, InstanceState};
 use crate::ring::fan_out::Batch;
-use crate::ring::operation::Operation;
-use crate::ring::options::RingOptions;
-use crate::ring::ranges::KeyRange;
-use crate::ring::ring_instance::RingInstance;
-use crate::ring::snapshot::Snapshot;
+use crate::ring::lookup::operation::Operation;
+use crate::ring::lookup::options::RingOptions;
+use crate::ring::lookup::ranges::KeyRange;
+use crate::ring::lookup::ring_instance::RingInstance;
+use crate::ring::lookup::snapshot::Snapshot;
 use crate::shared_map::Change;
 
 /// Only ACTIVE partitions serve writes, and other states do not extend the set.

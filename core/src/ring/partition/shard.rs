@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ring::{PartitionRing, WRITE, number_of};
-use crate::ring::snapshot::Shard;
+use crate::ring::lookup::snapshot::Shard;
 
 /// A subset of a ring's partitions that divides all keys among itself. See [`PartitionRing::shuffle_shard`].
 #[derive(Clone, Debug)]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::fixture;
 use crate::clock::Now;
-use crate::swim::broadcasts::{Audience, Broadcasts};
+use crate::swim::gossip::broadcasts::{Audience, Broadcasts};
 use crate::swim::gossip::{gossip, gossip_now};
 use crate::swim::{MAX_USER_QUEUE, UserBroadcast, push_pull_interval, retransmit_limit};
 use crate::wire::COMPOUND_PART;

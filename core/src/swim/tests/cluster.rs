@@ -7,7 +7,7 @@ use rand::SeedableRng;
 use rand::rngs::{SmallRng, StdRng};
 
 use super::harness::Net;
-use crate::swim::trailer::Trailer;
+use crate::swim::members::trailer::Trailer;
 use crate::swim::{Input, LocalNode, MemberEvent, ProbeWay, Swim, SwimConfig};
 use crate::wire::message::MemberState;
 

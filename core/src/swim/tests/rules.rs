@@ -8,8 +8,8 @@ use rand::SeedableRng;
 use rand::rngs::{SmallRng, StdRng};
 
 use crate::clock::Now;
-use crate::swim::announcements::Origin;
 use crate::swim::rules::MemberMessage;
+use crate::swim::rules::admission::Origin;
 use crate::swim::{ExchangeId, Input, LocalNode, Member, MemberEvent, Output, ResumeState, Swim, SwimConfig};
 use crate::wire::message::{
     Alive, Dead, MemberState, Message, NodeName, PushNode, PushPull, StreamMessage, Suspect, VSN, Vsn, WireIp,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::growth::assert_near_linear;
-use crate::swim::broadcasts::Broadcasts;
+use crate::swim::gossip::broadcasts::Broadcasts;
 use crate::swim::{MAX_USER_QUEUE_BYTES, UserBroadcast};
 
 fn about(names: impl Iterator<Item = usize>, version: u64) -> UserBroadcast {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use rand::RngExt;
 
 use super::{MAX_ZONES, Traffic, sample};
-use crate::swim::detours::ProbeWay;
-use crate::swim::member::Member;
-use crate::swim::place::{NodeRole, Place};
+use crate::swim::members::member::Member;
+use crate::swim::members::place::{NodeRole, Place};
+use crate::swim::probing::fallbacks::ProbeWay;
 use crate::swim::shared::Shared;
 use crate::wire::message::{MemberState, NodeName};
 

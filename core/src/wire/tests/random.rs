@@ -4,7 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::wire::layer_tests::any_options as options;
+use crate::wire::tests::layers::any_options as options;
 
 fn name() -> impl Strategy<Value = NodeName> {
     prop_oneof!["[a-z0-9.-]{0,40}", "\\PC{0,20}"].prop_map(NodeName::from)

@@ -8,8 +8,8 @@ use annulus_core::wire::message::MemberState;
 use super::super::Metric;
 use super::super::view::{each, labelled, one};
 use super::{counter, gauge};
-use crate::actors::members::ZoneStatus;
-use crate::node::labels;
+use crate::actors::membership::members::ZoneStatus;
+use crate::node::gossip::labels;
 
 pub(super) static METRICS: &[Metric] = &[
     gauge("memberlist_client_cluster_members_count", "Members that are alive or suspected", &[], |node| {

@@ -2,8 +2,8 @@
 
 use crate::clock::Now;
 use crate::kv::Value;
-use crate::migration::missing::{Missing, missing};
-use crate::migration::policy::Policy;
+use crate::migration::parity::missing::{Missing, missing};
+use crate::migration::shared::policy::Policy;
 
 /// A bug to reintroduce. It is passed to the core as its policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

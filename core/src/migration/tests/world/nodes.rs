@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::ends::Death;
+use super::restarts::Death;
 use super::{Call, Entry, Fault, Go, Map, RING, Side, SimEvent, World, millis};
 use crate::kv::{Mergeable as _, StoreKind};
 use crate::migration::tests::stores::Replica;

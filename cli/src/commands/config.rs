@@ -1,0 +1,191 @@
+//! `annulus config`: checks, prints and converts configuration files. Needs no running node.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use annulus::config::dskit::{Converted, Converter, Program};
+use annulus::config::{Config as Settings, ConfigError, ConfigProblem, Loaded, reference};
+use annulus::http::Server;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::output::log::print_stderr;
+use crate::output::{Format, escape};
+
+/// The agent's default HTTP address. The other commands need the API, so the agent serves it by default.
+const DEFAULT_LISTEN: &str = "http.listen=127.0.0.1:8080";
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ConfigCommand {
+    /// Validate a configuration and print all errors and warnings.
+    #[command(after_help = "Example:\n  annulus config check --config annulus.yaml")]
+    Check(ConfigSource),
+    /// Print the effective configuration with the origin of each value. Secrets are hidden.
+    #[command(after_help = "Example:\n  annulus config print --config annulus.yaml --set node.zone=zone-b")]
+    Print(ConfigSource),
+    /// Print every configuration key with its type, default and description, as Markdown.
+    #[command(after_help = "Example:\n  annulus config reference > configuration.md")]
+    Reference,
+    /// Convert a Mimir, Loki or Tempo configuration to an Annulus configuration.
+    ///
+    /// The output includes secrets. Comments in it explain the settings that were not converted.
+    #[command(after_help = "Example:\n  annulus config convert --from mimir mimir.yaml > annulus.yaml")]
+    Convert(ConvertArgs),
+}
+
+/// The configuration to convert.
+#[derive(Debug, Args)]
+pub(crate) struct ConvertArgs {
+    /// The program that the configuration belongs to.
+    #[arg(long, value_name = "PROGRAM", value_parser = parse_program)]
+    from: Program,
+
+    /// The program's YAML file, or a file with its command-line arguments, one per line.
+    #[arg(value_name = "FILE", required_unless_present = "flags")]
+    file: Option<PathBuf>,
+
+    /// Replace ${NAME} with environment variables during conversion. By default the references stay in the output.
+    #[arg(long, alias = "config.expand-env")]
+    expand_env: bool,
+
+    /// The program's command-line flags, which override the file: -- -memberlist.join=gossip-ring:7946
+    #[arg(last = true, value_name = "FLAG", allow_hyphen_values = true)]
+    flags: Vec<String>,
+}
+
+fn parse_program(text: &str) -> Result<Program, String> {
+    text.parse().map_err(|_| format!("expected one of {}", Program::ALL.map(|one| one.to_string()).join(", ")))
+}
+
+/// Configuration sources. Environment variables (ANNULUS__SECTION__KEY) override files, and --set overrides both.
+#[derive(Debug, Args)]
+pub(crate) struct ConfigSource {
+    /// Configuration file: YAML, TOML or JSON, chosen by extension. May be repeated; later files override earlier ones.
+    #[arg(long, required = true, value_name = "FILE")]
+    config: Vec<PathBuf>,
+
+    /// Override one key. May be repeated.
+    #[arg(long, value_name = "SECTION.KEY=VALUE")]
+    set: Vec<String>,
+
+    /// Replace ${NAME} and ${NAME:-text} in the file with environment variables, like Grafana's -config.expand-env.
+    #[arg(long, alias = "config.expand-env")]
+    expand_env: bool,
+}
+
+impl ConfigSource {
+    pub(crate) fn load(&self) -> Result<Loaded, ConfigError> {
+        let loader = Settings::loader().preset(DEFAULT_LISTEN).environment();
+        let loader = self.config.iter().fold(loader, |loader, file| loader.file(file));
+        let loader = if self.expand_env { loader.expand_env() } else { loader };
+        self.set.iter().fold(loader, |loader, assignment| loader.set(assignment)).load()
+    }
+
+    /// Returns the file names, separated by commas.
+    fn files(&self) -> String {
+        let files: Vec<_> = self.config.iter().map(|file| file.display().to_string()).collect();
+        files.join(", ")
+    }
+}
+
+impl ConfigCommand {
+    pub(crate) fn run(self, output: Format) -> anyhow::Result<ExitCode> {
+        match self {
+            Self::Check(source) => return check(&source, output),
+            Self::Print(source) => {
+                let loaded = source.load()?;
+                output.print(&json!({ "settings": loaded.rows() }), || loaded.to_yaml())?;
+            }
+            Self::Reference => {
+                let text = reference::markdown();
+                output.print(&json!({ "markdown": text }), || text.clone())?;
+            }
+            Self::Convert(theirs) => {
+                let converted = theirs.convert()?;
+                // Standard output is usually redirected to a file, so remaining work goes to standard error.
+                for problem in &converted.problems {
+                    eprintln!("still to do: {}: {}", escape(&problem.key), escape(&problem.reason));
+                }
+                let (yaml, problems) = (&converted.yaml, &converted.problems);
+                output.print(&json!({ "yaml": yaml, "problems": problems }), || yaml.trim_end().to_owned())?;
+            }
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+impl ConvertArgs {
+    fn convert(self) -> Result<Converted, ConfigError> {
+        let converter = Converter::new(self.from).flags(self.flags);
+        let converter = if self.expand_env { converter.expand_env() } else { converter };
+        match self.file {
+            Some(file) => converter.file(file)?.convert(),
+            None => converter.convert(),
+        }
+    }
+}
+
+fn check(source: &ConfigSource, output: Format) -> anyhow::Result<ExitCode> {
+    let (problems, warnings, unchecked) = match source.load().map(|loaded| Server::check(&loaded.config)) {
+        Ok(found) => (problems(&ConfigError::Invalid(found.problems)), found.warnings, found.unchecked),
+        Err(error) => (problems(&error), Vec::new(), Vec::new()),
+    };
+    let report = Report { file: source.files(), ok: problems.is_empty(), problems, warnings, unchecked };
+    // Warnings go to standard error, so that a script can look for `ok` on standard output.
+    for warning in &report.warnings {
+        eprintln!("warning: {}: {}", escape(&warning.key), escape(&warning.reason));
+    }
+    for skipped in &report.unchecked {
+        eprintln!("not checked: {}: {}", escape(&skipped.key), escape(&skipped.reason));
+    }
+    if report.ok {
+        output.print(&report, || format!("{}: ok", escape(&report.file)))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    if output == Format::Json {
+        output.print(&report, String::new)?;
+    }
+    for ReportedError { key, reason } in &report.problems {
+        match key {
+            Some(key) => print_stderr(&format!("{}: {reason}", escape(key))),
+            None => print_stderr(reason),
+        }
+    }
+    Ok(ExitCode::FAILURE)
+}
+
+/// The output of `config check`.
+#[derive(Serialize)]
+struct Report {
+    file: String,
+    ok: bool,
+    problems: Vec<ReportedError>,
+    warnings: Vec<ConfigProblem>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unchecked: Vec<ConfigProblem>,
+}
+
+/// A configuration error, with the offending key if there is one.
+#[derive(Serialize)]
+struct ReportedError {
+    key: Option<String>,
+    reason: String,
+}
+
+fn problems(error: &ConfigError) -> Vec<ReportedError> {
+    let key = match error {
+        ConfigError::Invalid(problems) => {
+            let refused = |ConfigProblem { key, reason, .. }: &ConfigProblem| ReportedError {
+                key: Some(key.clone()),
+                reason: reason.clone(),
+            };
+            return problems.iter().map(refused).collect();
+        }
+        ConfigError::UnknownKey { key, .. }
+        | ConfigError::OtherName { key, .. }
+        | ConfigError::WrongType { key, .. } => Some(key.clone()),
+        _ => None,
+    };
+    vec![ReportedError { key, reason: error.to_string() }]
+}

@@ -1,0 +1,109 @@
+//! `annulus debug`: collects diagnostics for remote troubleshooting.
+
+use std::fs::{File, OpenOptions};
+use std::io::{BufWriter, Write};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use anyhow::Context as _;
+use clap::Subcommand;
+use serde_json::{Map, Value, json};
+
+use crate::client::{Client, NodeArgs};
+use crate::output::log::print_stderr;
+use crate::output::{Format, escape};
+
+/// The paths fetched from every node. None of them exposes a secret or a stored value.
+const PATHS: [&str; 19] = [
+    "/",
+    "/ready",
+    "/api/v1/problems",
+    "/api/v1/summary",
+    "/api/v1/members",
+    "/api/v1/messages",
+    "/api/v1/label",
+    "/api/v1/keys",
+    "/api/v1/rings",
+    "/api/v1/partition-rings",
+    "/api/v1/kv",
+    "/api/v1/migration",
+    "/api/v1/migration/history",
+    "/api/v1/migration/guide",
+    "/api/v1/migration/log",
+    "/api/v1/actors",
+    "/config",
+    "/runtime_config",
+    "/metrics",
+];
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DebugCommand {
+    /// Write the nodes' status, configuration and metrics to one file, for a bug report or support request.
+    ///
+    /// The file contains names and addresses, but no secrets and no stored values. Use --all for the whole cluster.
+    #[command(after_help = "Example:\n  annulus debug bundle --all --file bundle.jsonl")]
+    Bundle {
+        /// Output file, in JSON Lines: a header with the time and version, then one line per node with its responses by
+        /// path. Use `-` for standard output, for example in a container. Default: annulus-debug-TIME.jsonl in the
+        /// current directory.
+        #[arg(long, value_name = "FILE")]
+        file: Option<PathBuf>,
+    },
+}
+
+impl DebugCommand {
+    pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<()> {
+        let Self::Bundle { file } = self;
+        let taken = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
+        let path = file.unwrap_or_else(|| format!("annulus-debug-{}.jsonl", taken.replace(':', "")).into());
+        let clients = target.read_clients().await?;
+        let printed = path.as_os_str() == "-";
+        let mut file: Box<dyn Write> = if printed { Box::new(std::io::stdout()) } else { Box::new(create(&path)?) };
+        writeln!(file, "{}", json!({ "annulus": env!("CARGO_PKG_VERSION"), "taken": taken, "nodes": clients.len() }))?;
+        let mut silent = Vec::new();
+        for client in &clients {
+            let (answers, answered) = fetch_all(client).await;
+            if !answered {
+                silent.push(client.url().to_owned());
+            }
+            writeln!(file, "{}", json!({ "node": client.url(), "answers": answers }))?;
+        }
+        file.flush().with_context(|| format!("cannot write {}", path.display()))?;
+        if printed {
+            // Standard output must contain only the bundle.
+            silent.iter().for_each(|url| print_stderr(&format!("annulus: did not answer: {}", escape(url))));
+            return Ok(());
+        }
+        let made = json!({ "file": path.display().to_string(), "nodes": clients.len(), "silent": silent });
+        output.print(&made, || {
+            let mut text = format!("{}: {} nodes\n", path.display(), clients.len());
+            silent.iter().for_each(|url| text += &format!("did not answer: {}\n", escape(url)));
+            text
+        })
+    }
+}
+
+/// Creates a file that only its owner can read, because it will hold the cluster's names and addresses.
+fn create(path: &Path) -> anyhow::Result<BufWriter<File>> {
+    let mut options = OpenOptions::new();
+    options.write(true).create_new(true);
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    let file = options.open(path).with_context(|| format!("cannot create {}", path.display()))?;
+    Ok(BufWriter::new(file))
+}
+
+/// Returns a node's response or error for each path, and whether any request succeeded.
+async fn fetch_all(client: &Client) -> (Map<String, Value>, bool) {
+    let (mut answers, mut answered) = (Map::new(), false);
+    for path in PATHS {
+        let text = client.text(path).await;
+        answered |= text.is_ok();
+        let answer = match text {
+            Ok(text) => serde_json::from_str(&text).unwrap_or(Value::String(text)),
+            Err(error) => json!({ "error": format!("{error:#}") }),
+        };
+        answers.insert(path.to_owned(), answer);
+    }
+    (answers, answered)
+}

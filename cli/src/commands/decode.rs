@@ -1,0 +1,158 @@
+//! `annulus decode`: decodes captured gossip traffic with the same decoders that a node uses.
+
+mod hex;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use annulus_core::kv::pair::{KeyValuePair, read_state};
+use annulus_core::text::{self, TextError};
+use annulus_core::wire::inspect::{self, Inspected, Inspection};
+use annulus_core::wire::{Key, Keyring, Label, Message, PacketOptions, StreamMessage, StreamSide};
+use anyhow::Context;
+use bytes::Bytes;
+use clap::{Args, ValueEnum};
+use serde_json::{Value, json};
+
+use crate::input;
+use crate::output::log::print_stderr;
+use crate::output::{Format, escape, pretty};
+
+/// Maximum input size in bytes: enough for the longest stream as hex with spaces.
+const MAX_INPUT: u64 = 256 << 20;
+/// Maximum number of key-value pairs listed.
+const MAX_PAIRS: usize = 1_000;
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  annulus decode --transport grafana --label prod packet.hex")]
+pub(crate) struct Decode {
+    /// Require this cluster label. By default any label is accepted and shown.
+    #[arg(long, value_name = "LABEL")]
+    label: Option<String>,
+
+    /// Decryption key in base64. May be repeated.
+    #[arg(long, value_name = "BASE64")]
+    key: Vec<String>,
+
+    /// The transport that carried the bytes. Grafana's transport adds its own framing to packets and streams.
+    #[arg(long, value_enum, default_value_t, value_name = "TRANSPORT")]
+    transport: Transport,
+
+    /// Decode the input as one direction of a stream instead of a packet. Implied by `--transport tcp`. With
+    /// `--transport grafana`, the first byte decides.
+    #[arg(long)]
+    stream: bool,
+
+    /// Decode the input as the reply on a stream. A reply has no label header and is encrypted with the requester's
+    /// label.
+    #[arg(long)]
+    reply: bool,
+
+    /// Treat the input as raw bytes instead of hex. Input that is not text is always treated as raw.
+    #[arg(long)]
+    raw: bool,
+
+    /// File with the bytes in hex, or with a hex dump that has offsets. Spaces, line breaks, commas and 0x prefixes are
+    /// ignored. Default: standard input.
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+}
+
+/// The transport that carried the input.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum Transport {
+    /// One packet per datagram.
+    #[default]
+    Udp,
+    /// Streams.
+    Tcp,
+    /// dskit's TCP transport: one packet or one stream per connection.
+    Grafana,
+}
+
+impl Decode {
+    pub(crate) fn run(self, output: Format) -> anyhow::Result<ExitCode> {
+        let (bytes, options) = (self.read()?, self.options()?);
+        let is_stream = self.stream || self.transport == Transport::Tcp;
+        let seen = match self.transport {
+            _ if self.reply => inspect::stream(&bytes, &options, StreamSide::Dialed),
+            Transport::Grafana => inspect::grafana(&bytes, &options),
+            Transport::Udp | Transport::Tcp if is_stream => inspect::stream(&bytes, &options, StreamSide::Accepted),
+            Transport::Udp | Transport::Tcp => inspect::packet(&bytes, &options),
+        };
+        let answer = json(&seen);
+        output.print(&answer, || pretty(&answer))?;
+        let Some(stop) = seen.error else { return Ok(ExitCode::SUCCESS) };
+        print_stderr(&format!("annulus: {}, byte {}: {}", stop.stage.name(), stop.offset, escape(&stop.reason)));
+        Ok(ExitCode::FAILURE)
+    }
+
+    fn options(&self) -> anyhow::Result<PacketOptions> {
+        let key = |(index, text): (usize, &String)| {
+            Key::from_base64(text).with_context(|| format!("--key number {}", index + 1))
+        };
+        let keys = self.key.iter().enumerate().map(key).collect::<anyhow::Result<Vec<_>>>()?;
+        Ok(PacketOptions {
+            label: Label::new(self.label.as_deref().unwrap_or_default()).context("--label")?,
+            verify_label: self.label.is_some(),
+            keyring: Keyring::new(keys).context("--key")?,
+            ..PacketOptions::default()
+        })
+    }
+
+    fn read(&self) -> anyhow::Result<Bytes> {
+        let input = input::bytes(self.file.as_deref(), MAX_INPUT)?;
+        let name =
+            self.file.as_ref().map_or_else(|| "standard input".to_owned(), |path| escape(&path.display().to_string()));
+        let is_binary = |symbol: char| symbol.is_control() && !symbol.is_whitespace();
+        let parsed = match (!self.raw).then(|| text::decode(&input)) {
+            Some(Ok(text)) if !text.contains(is_binary) => Some(hex::parse(&text)),
+            // Hex in an unsupported encoding must not be mistaken for a damaged packet.
+            Some(Err(error @ TextError::Encoding(_))) if input.iter().skip(4).all(is_wide_hex) => {
+                Some(Err(error.into()))
+            }
+            _ => None,
+        };
+        let parsed = parsed.transpose().with_context(|| format!("{name} is not hex; use --raw for raw bytes"))?;
+        Ok(parsed.unwrap_or(input).into())
+    }
+}
+
+/// Returns `true` for the bytes that hex consists of in UTF-16 or UTF-32.
+fn is_wide_hex(byte: &u8) -> bool {
+    *byte == 0 || byte.is_ascii_hexdigit() || byte.is_ascii_whitespace()
+}
+
+/// Returns the inspection as JSON, adding a `kv` field to each message that carries store data.
+fn json(seen: &Inspection) -> Value {
+    let mut answer = seen.to_json();
+    let shown = answer.get_mut("messages").and_then(Value::as_array_mut).into_iter().flatten();
+    for (shown, message) in shown.zip(&seen.messages) {
+        if let (Value::Object(shown), Some(pairs)) = (shown, pairs(message)) {
+            shown.insert("kv".to_owned(), pairs);
+        }
+    }
+    answer
+}
+
+/// Returns the key-value pairs in a message, if it has any.
+fn pairs(message: &Inspected) -> Option<Value> {
+    match message {
+        Inspected::Packet(Message::User(payload)) | Inspected::Stream(StreamMessage::User(payload)) => {
+            let found = KeyValuePair::from_bytes(payload.clone()).ok().filter(|found| !found.codec.is_empty());
+            found.as_ref().map(pair)
+        }
+        Inspected::Stream(StreamMessage::PushPull(push_pull)) if !push_pull.user_state.is_empty() => {
+            let pairs: Result<Vec<_>, _> = read_state(push_pull.user_state.clone(), MAX_PAIRS).collect();
+            pairs.map(|pairs| pairs.iter().map(pair).collect()).ok()
+        }
+        _ => None,
+    }
+}
+
+fn pair(pair: &KeyValuePair) -> Value {
+    json!({
+        "key": pair.key, "codec": pair.codec, "value_bytes": pair.value.len(), "deleted": pair.deleted,
+        "update_time_millis": pair.update_time_millis,
+    })
+}

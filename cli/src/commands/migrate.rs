@@ -1,0 +1,359 @@
+//! `annulus migrate`: runs and inspects a migration between stores.
+
+pub(crate) mod canary;
+pub(crate) mod guided;
+pub(crate) mod health_check;
+pub(crate) mod log;
+pub(crate) mod plan;
+pub(crate) mod preflight;
+pub(crate) mod promql;
+
+use std::fmt::Display;
+use std::process::ExitCode;
+
+use annulus::http::types::{GuidedMove, Migration, Progress, RestoreBegun, ShadowStatus};
+use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
+use annulus::migration::{Fields, Heartbeats, Ids, RingParity, Sides};
+use clap::Subcommand;
+use hyper::Method;
+
+use self::guided::{CanaryArgs, LeadArgs, with_next_steps};
+use self::health_check::CheckArgs;
+use crate::client::{ApiResponse, FleetArgs, NodeArgs};
+use crate::output::table::Table;
+use crate::output::{Format, cell, date, millis, rollback};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum MigrateCommand {
+    /// Show the migration stage, the primary store, the mirror lag, and whether a rollback is safe.
+    ///
+    /// After `seal` or `finish`, shows when that happened and which steps remain.
+    #[command(after_help = "Example:\n  annulus migrate status")]
+    Status,
+    /// Read both stores and compare them. Exits with 1 if they differ.
+    #[command(after_help = "Example:\n  annulus migrate parity")]
+    Parity,
+    /// Show the steps of a guided migration and anything that blocks it, without changing anything.
+    #[command(after_help = "Example:\n  annulus migrate plan flipped")]
+    Plan {
+        /// The target stage: wired, dual, shadow, flipped, sealed or finished.
+        #[arg(default_value = "flipped")]
+        goal: Stage,
+    },
+    /// Make every node write to both stores (stage `dual`).
+    #[command(after_help = "Example:\n  annulus migrate mirror --token-file admin.token")]
+    Mirror(LeadArgs),
+    /// Wait until the new store has all data and every node is ready to flip (stage `shadow`).
+    #[command(after_help = "Example:\n  annulus migrate backfill --token-file admin.token")]
+    Backfill(LeadArgs),
+    /// Make every node read from the new store (stage `flipped`).
+    ///
+    /// Runs `mirror` and `backfill` first if needed. Nodes still write to both stores, so `rollback` can undo it.
+    #[command(after_help = "Example:\n  annulus migrate flip --canary 5% --soak 2m --token-file admin.token")]
+    Flip {
+        #[command(flatten)]
+        canary: CanaryArgs,
+        #[command(flatten)]
+        check: CheckArgs,
+        #[command(flatten)]
+        lead: LeadArgs,
+    },
+    /// Undo the flip: make every node read from the old store again (stage `shadow`).
+    #[command(after_help = "Example:\n  annulus migrate rollback --reason 'error rate rose' --token-file admin.token")]
+    Rollback(LeadArgs),
+    /// Stop writing to the old store (stage `sealed`). This cannot be undone.
+    ///
+    /// The fleet must have flipped. On a terminal, the command asks for confirmation.
+    #[command(after_help = "Example:\n  annulus migrate seal --token-file admin.token")]
+    Seal {
+        /// Do not ask for confirmation.
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        lead: LeadArgs,
+    },
+    /// Mark the migration as complete (stage `finished`). You can then remove the old store's configuration.
+    #[command(after_help = "Example:\n  annulus migrate finish --token-file admin.token")]
+    Finish(LeadArgs),
+    /// Cancel the migration: return to the old store alone (stage `wired`). The runtime file then applies again.
+    #[command(after_help = "Example:\n  annulus migrate abort --reason postponed --token-file admin.token")]
+    Abort(LeadArgs),
+    /// Follow the progress of a guided migration until the current command completes.
+    #[command(after_help = "Example:\n  annulus migrate watch")]
+    Watch,
+    /// List the steps of a guided migration with their time, leader and outcome.
+    ///
+    /// JSON output lists the individual decisions that make up each step.
+    #[command(after_help = "Example:\n  annulus migrate log --verify")]
+    Log {
+        /// Exit with 1 if a decision does not follow from the previous one.
+        #[arg(long)]
+        verify: bool,
+    },
+    /// Copy data that exists only in the secondary store into the primary store. Deletes nothing.
+    ///
+    /// First make sure that the data belongs to this cluster: `annulus migrate parity` lists it.
+    #[command(after_help = "Example:\n  annulus migrate restore --token-file admin.token")]
+    Restore,
+    /// Check whether a flip to the other store is safe, and list the blockers. Exits with 1 if it is not safe.
+    ///
+    /// Use --all or name every node with --node. Members that were not checked, and gates that are unknown, block the
+    /// flip unless you override them.
+    #[command(after_help = "Example:\n  annulus migrate preflight --all")]
+    Preflight {
+        #[command(flatten)]
+        scope: FleetArgs,
+        /// Treat a closed or unknown gate as open, for example 'mirroring=checked in Mimir'. May be repeated.
+        #[arg(long = "override", value_name = "GATE=REASON", value_parser = preflight::gate)]
+        overrides: Vec<(String, String)>,
+    },
+}
+
+impl MigrateCommand {
+    pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<ExitCode> {
+        match self {
+            Self::Status => {
+                let client = target.client()?;
+                let answer: ApiResponse<Migration> = client.get("/api/v1/migration").await?;
+                output.print(&with_next_steps(&client, &answer, output).await, || status(&answer))?;
+                Ok(ExitCode::SUCCESS)
+            }
+            Self::Plan { goal } => guided::plan(&target.client()?, goal, output).await,
+            Self::Parity => {
+                let client = target.client()?;
+                let report: ApiResponse<Parity> = client.get("/api/v1/migration/parity").await?;
+                output.print(&with_next_steps(&client, &report, output).await, || parity(&report))?;
+                Ok(if report.compared.equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+            }
+            Self::Restore => {
+                let path = "/api/v1/migration/restore";
+                let answer: ApiResponse<RestoreBegun> = target.client()?.request(Method::POST, path, None).await?;
+                output
+                    .print(&answer, || "restore started; `annulus migrate status` shows its progress\n".to_owned())?;
+                Ok(ExitCode::SUCCESS)
+            }
+            Self::Preflight { scope, overrides } => preflight::run(target, &scope, &overrides, output).await,
+            Self::Mirror(lead) => lead.run(target, (Stage::Dual, false), output).await,
+            Self::Backfill(lead) => lead.run(target, (Stage::Shadow, false), output).await,
+            Self::Flip { canary, check, lead } => lead.flip(target, canary, check.into_check()?, output).await,
+            Self::Rollback(lead) => lead.run(target, (Stage::Shadow, true), output).await,
+            Self::Seal { yes, lead } => lead.seal(target, yes, output).await,
+            Self::Finish(lead) => lead.run(target, (Stage::Clean, false), output).await,
+            Self::Abort(lead) => lead.run(target, (Stage::Wired, true), output).await,
+            Self::Watch => guided::watch(&target.client()?, output).await,
+            Self::Log { verify } => log::run(&target.client()?, verify, output).await,
+        }
+    }
+}
+
+fn status(answer: &Migration) -> String {
+    let mut rows = match (&answer.progress, &answer.guided) {
+        // After the seal the old store is expected to go stale, so its lag and parity are not shown.
+        (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided),
+        (Progress::Multi(status), _) => {
+            let stage =
+                answer.stage.map_or_else(|| status.phase.as_str().to_owned(), |at| format!("{at}: {}", at.about()));
+            let mut rows = Rows::new("stage", &stage);
+            rows.add("store", answer.store);
+            rows.add("primary", status.primary);
+            add_store_rows(&mut rows, status, answer);
+            rows
+        }
+        (Progress::Solo { primary, .. }, _) => {
+            let mut rows = Rows::new("stage", "solo: this node has one store, so there is nothing to migrate");
+            rows.add("store", answer.store);
+            rows.add("primary", primary);
+            rows
+        }
+    };
+    if let Some(runtime) = &answer.runtime_config {
+        rows.add(
+            "runtime config",
+            match &runtime.last_error {
+                Some(error) => format!("NOT READ: {error}"),
+                None => format!("read, {} changes", runtime.reloads),
+            },
+        );
+    }
+    rows.0.into_text()
+}
+
+/// Returns the status of a sealed or finished migration: since when, and the remaining steps.
+fn completed_rows(guided: &GuidedMove) -> Rows {
+    let means = match guided.stage {
+        Stage::Clean => "the migration is over",
+        _ => "rollback is no longer possible, and one step remains",
+    };
+    let mut rows = Rows::new("stage", &format!("{} since {} UTC: {means}", guided.stage, date(guided.since_unix_ms)));
+    rows.add("store", guided.to);
+    rows.add("old store", format!("{}, no longer read or written", guided.from));
+    guided.next_steps.iter().for_each(|step| rows.add("left to do", step));
+    rows
+}
+
+fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &Migration) {
+    rows.add("secondary", status.secondary);
+    rows.add("mirror", if status.mirror_enabled { "on" } else { "off" });
+    rows.add("mirror lag", millis(status.mirror_lag_ms));
+    rows.add("outbox", format!("{} keys, oldest {}", status.outbox_len, millis(status.oldest_outbox_age_ms)));
+    rows.add("backfill", backfill(&status.backfill));
+    rows.add("flips", status.flips_total);
+    rows.add("rollback", rollback(status.rollback));
+    rows.add("parity", parity_summary(status));
+    for gate in status.gates.iter().filter(|gate| !gate.open) {
+        rows.add(format!("{} gate", gate.state()), format!("{}: {}", gate.name, gate.reason));
+    }
+    for LargeValue { key, size, limit } in &status.large_values {
+        rows.add("large value", format!("{key}: {size} of at most {limit} bytes in {}", status.secondary));
+    }
+    for ShadowStatus { ring, compared, mismatched, .. } in &answer.shadow_lookups {
+        rows.add("shadow lookups", format!("{ring}: {compared} compared, {mismatched} mismatched"));
+    }
+    if let Some(PendingFlip { to, since_ms, reason }) = &status.pending_flip {
+        rows.add("pending flip", format!("to {to}, for {}: {reason}", millis(*since_ms)));
+    }
+    if let Some(restore) = &status.restore {
+        let progress = format!("{} of {} keys of {}", restore.joined, restore.keys, status.secondary);
+        let holds = if restore.holds { "; reads and writes wait for the restore" } else { "" };
+        rows.add("restore", format!("{progress}, for {}{holds}", millis(restore.since_ms)));
+        if let Some(error) = &restore.last_error {
+            rows.add("restore error", error);
+        }
+    } else if status.waiting_for_runtime {
+        rows.add("waiting", "for the first runtime configuration");
+    }
+    if let Some(error) = &status.last_error_secondary {
+        rows.add("last error", error);
+    }
+}
+
+/// A table with a name and a value in each row.
+struct Rows(Table);
+
+impl Rows {
+    fn new(name: &str, value: &str) -> Self {
+        Self(Table::new(&[name, value]))
+    }
+
+    fn add(&mut self, name: impl Display, value: impl Display) {
+        self.0.row([cell(name), cell(value)]);
+    }
+}
+
+fn backfill(backfill: &BackfillStatus) -> String {
+    let progress = format!("{} of {} keys", backfill.done, backfill.keys);
+    match (backfill.running, backfill.verified) {
+        (true, _) => format!("running, {progress}"),
+        (false, true) => format!("verified, {progress}"),
+        (false, false) if backfill.too_large > 0 => {
+            format!("NOT VERIFIED, {progress}; {} too large", backfill.too_large)
+        }
+        (false, false) => "not verified".to_owned(),
+    }
+}
+
+fn parity_summary(status: &MigrationStatus) -> String {
+    let error = status.parity_error.as_ref().map(|error| format!("; the last attempt failed: {error}"));
+    let state = match &status.parity {
+        None => "not compared yet".to_owned(),
+        Some(parity) => {
+            let state = match (parity.equal, parity.secondary_has_all) {
+                (true, _) => "equal",
+                (false, true) if parity.replica_set_delta > 0.0 => {
+                    "the secondary has extra data or writes are in flight"
+                }
+                (false, true) => "the secondary has extra data",
+                (false, false) => "THE SECONDARY IS MISSING DATA",
+            };
+            format!(
+                "{state}, {} would move in a flip, compared {} ago",
+                percent(parity.ownership_delta),
+                millis(parity.age_ms)
+            )
+        }
+    };
+    state + &error.unwrap_or_default()
+}
+
+fn percent(share: f64) -> String {
+    format!("{:.2} %", 100.0 * share)
+}
+
+/// The response of the parity route.
+#[derive(serde::Deserialize)]
+struct Parity {
+    #[serde(flatten)]
+    compared: ParityReport,
+    /// The keys for which the node has no ring or codec.
+    #[serde(default)]
+    not_compared: Ids,
+    /// The reason why those keys could not be listed.
+    not_compared_error: Option<String>,
+}
+
+fn parity(Parity { compared: report, not_compared, not_compared_error }: &Parity) -> String {
+    let verdict = match (report.equal, not_compared.count == 0 && not_compared_error.is_none()) {
+        (true, true) => "equal",
+        (true, false) => "equal in the compared keys, UNKNOWN for the others",
+        (false, _) => "DIFFERENT",
+    };
+    let mut rows = Rows::new("verdict", verdict);
+    rows.add("primary", report.primary);
+    rows.add("secondary", report.secondary);
+    let (owners, replicas) = (percent(report.ownership_delta), percent(report.replica_set_delta));
+    rows.add("a flip moves", format!("{owners} of the ring, replica sets {replicas}"));
+    rows.add("keys", format_sides(report.keys));
+    rows.add("keys missing in secondary", ids(&report.only_primary));
+    rows.add("keys missing in primary", ids(&report.only_secondary));
+    rows.add("keys that cannot be read", ids(&report.unreadable));
+    match not_compared_error {
+        Some(error) => rows.add("keys not compared", format!("unknown: {error}")),
+        None if not_compared.count > 0 => rows.add("keys not compared", ids(not_compared)),
+        None => {}
+    }
+    for (key, ring) in &report.rings {
+        ring_parity(&mut rows, key, ring);
+    }
+    for (key, value) in &report.values {
+        let (secondary, primary) = (value.missing_in_secondary, value.missing_in_primary);
+        rows.add(key, format!("entries missing in secondary {secondary}, in primary {primary}"));
+    }
+    rows.0.into_text()
+}
+
+fn ring_parity(rows: &mut Rows, key: &str, ring: &RingParity) {
+    let mut add = |name: &str, value: String| rows.add(format!("{key}: {name}"), value);
+    add("instances", format_sides(ring.instances));
+    add("only in primary", ids(&ring.only_primary));
+    add("only in secondary", ids(&ring.only_secondary));
+    add("differing", ids(&ring.differing));
+    let Fields { addr, state, tokens, zone, registered, other } = ring.fields;
+    let fields = [
+        ("addr", addr),
+        ("state", state),
+        ("tokens", tokens),
+        ("zone", zone),
+        ("registered", registered),
+        ("other", other),
+    ];
+    let fields: Vec<_> =
+        fields.iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{name} {count}")).collect();
+    if !fields.is_empty() {
+        add("fields", fields.join(", "));
+    }
+    add("in flight", ring.in_flight.to_string());
+    add("tombstones", format_sides(ring.tombstones));
+    let Heartbeats { p50, p99, max } = ring.heartbeats;
+    add("heartbeat difference", format!("p50 {p50} s, p99 {p99} s, max {max} s"));
+}
+
+fn format_sides(sides: Sides<usize>) -> String {
+    let equal = if sides.primary == sides.secondary { "=" } else { "≠" };
+    format!("{} {equal} {}", sides.primary, sides.secondary)
+}
+
+/// Formats a count and its ids as `3: a, b, c`, or `0`.
+fn ids(Ids { count, ids }: &Ids) -> String {
+    let more = if *count > ids.len() { ", …" } else { "" };
+    if *count == 0 { "0".to_owned() } else { format!("{count}: {}{more}", ids.join(", ")) }
+}

@@ -1,0 +1,437 @@
+//! Guided migration commands (`annulus migrate mirror`, `flip` and so on): send an order to one node, which leads the
+//! fleet, and show its progress.
+
+use std::collections::BTreeSet;
+use std::io::{self, BufRead, IsTerminal as _};
+use std::ops::Deref;
+use std::process::ExitCode;
+use std::time::{Duration, Instant, SystemTime};
+
+use annulus::config::{format_duration, parse_duration};
+use annulus::http::types::{GuideOrder, GuideStatus, Rings};
+use annulus::migration::{Countdown, Epoch, Stage, Step};
+use annulus_core::guide::check_sequence;
+use anyhow::Context as _;
+use hyper::Method;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::{Deserialize, Serialize};
+
+use super::canary::{CanarySelector, select};
+use super::health_check::Check;
+use super::plan::{MigrationPlan, current_stage, manual_steps};
+use crate::client::{ApiResponse, Client, NodeArgs};
+use crate::output::log::print_stderr;
+use crate::output::table::Table;
+use crate::output::{Format, cell, escape, print_text, whole_seconds};
+
+const PATH: &str = "/api/v1/migration/guide";
+
+/// Interval between progress requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Interval at which an unchanged progress line is printed again with the time left.
+const REPRINT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Consecutive polls without a leader after which the leader is considered gone.
+const MAX_LEADERLESS_POLLS: u32 = 30;
+
+/// How long to keep retrying a node that stops responding. It may be busy with its own flip and still be leading.
+const UNRESPONSIVE_TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct LeadArgs {
+    /// Reason to record in the migration log.
+    #[arg(long, default_value = "")]
+    reason: String,
+    /// Treat a closed gate as open and record why, for example 'size=the large value is unused'. May be repeated.
+    #[arg(long = "override", value_name = "GATE=REASON", value_parser = gate)]
+    overrides: Vec<(String, String)>,
+    /// Show the plan without changing anything.
+    #[arg(long)]
+    dry_run: bool,
+    /// Wait until this time before starting, for example 2027-01-31T02:00:00Z. The command must keep running.
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_rfc3339)]
+    at: Option<SystemTime>,
+    /// Return as soon as the node accepts the order, without waiting for the fleet.
+    #[arg(long)]
+    no_wait: bool,
+    /// Whether the operator must confirm the seal.
+    #[arg(skip)]
+    confirms: bool,
+}
+
+/// A node's guided migration status, with the fields that earlier releases do not send.
+#[derive(Deserialize)]
+struct Status {
+    #[serde(flatten)]
+    guide: GuideStatus,
+    countdown: Option<Countdown>,
+    #[serde(default)]
+    accepts_strict: bool,
+}
+
+impl Deref for Status {
+    type Target = GuideStatus;
+
+    fn deref(&self) -> &GuideStatus {
+        &self.guide
+    }
+}
+
+/// Canary options of `migrate flip`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CanaryArgs {
+    /// Flip these nodes first and monitor them before the rest follow. A comma-separated list of node ids, `zone=NAME`,
+    /// or a percentage such as `5%`. The fleet rolls back if a canary stays unready or its two stores diverge.
+    #[arg(long, value_name = "NODES", value_delimiter = ',')]
+    canary: Vec<CanarySelector>,
+    /// How long to monitor the canaries. Default: 30s.
+    #[arg(long, value_name = "DURATION", requires = "canary", value_parser = parse_duration)]
+    soak: Option<Duration>,
+}
+
+pub(crate) fn gate(text: &str) -> Result<(String, String), String> {
+    let (gate, reason) = text.split_once('=').ok_or("expected GATE=REASON")?;
+    if reason.trim().is_empty() {
+        Err("the reason must not be empty".to_owned())
+    } else {
+        Ok((gate.to_owned(), reason.to_owned()))
+    }
+}
+
+impl LeadArgs {
+    /// Moves the fleet to a stage and shows its progress. Exits with 1 if the fleet does not reach the stage.
+    pub(crate) async fn run(
+        self,
+        target: &NodeArgs,
+        direction: (Stage, bool),
+        output: Format,
+    ) -> anyhow::Result<ExitCode> {
+        self.lead(target, direction, None, None, output).await
+    }
+
+    /// Seals the migration. On a terminal, asks for confirmation first unless `yes` is set.
+    pub(crate) async fn seal(self, target: &NodeArgs, yes: bool, output: Format) -> anyhow::Result<ExitCode> {
+        let confirms = !yes && io::stdin().is_terminal() && io::stderr().is_terminal();
+        Self { confirms, ..self }.run(target, (Stage::Sealed, false), output).await
+    }
+
+    /// Flips the fleet to the new store, canaries first, and rolls back if `check` fails.
+    pub(crate) async fn flip(
+        self,
+        target: &NodeArgs,
+        canary: CanaryArgs,
+        check: Option<Check>,
+        output: Format,
+    ) -> anyhow::Result<ExitCode> {
+        anyhow::ensure!(
+            !(self.no_wait && check.is_some()),
+            "--no-wait cannot be used with --check or --check-query: the command must keep running to run the check"
+        );
+        if let Some(check) = check.as_ref().filter(|_| !self.dry_run) {
+            check.verify().await?;
+        }
+        self.lead(target, (Stage::Flipped, false), Some(canary), check, output).await
+    }
+
+    async fn lead(
+        self,
+        target: &NodeArgs,
+        (goal, back): (Stage, bool),
+        canary: Option<CanaryArgs>,
+        check: Option<Check>,
+        output: Format,
+    ) -> anyhow::Result<ExitCode> {
+        let client = target.client()?;
+        let mut strict = false;
+        if goal >= Stage::Sealed {
+            let status: ApiResponse<Status> = client.get(PATH).await?;
+            let stage = current_stage(&status);
+            // Dry runs and nodes of earlier releases depend on this check. Other nodes repeat it when they decide.
+            check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
+            strict = status.accepts_strict;
+            if self.confirms && !self.dry_run && stage < Stage::Sealed {
+                confirm_seal(io::stdin().lock())?;
+            }
+        }
+        let (selectors, soak_ms) = canary.map(|canary| (canary.canary, canary.soak)).unwrap_or_default();
+        let mut order = GuideOrder {
+            back,
+            reason: self.reason,
+            canary: first(&client, &selectors).await?,
+            soak_ms: soak_ms.map(|soak| soak.as_millis() as u64),
+            overrides: self.overrides.into_iter().collect(),
+            ..GuideOrder::to(goal)
+        };
+        if self.dry_run {
+            let checked = check.map_or(Duration::ZERO, |mut check| check.remaining());
+            return MigrationPlan::build(&client, order, checked).await?.print(output);
+        }
+        if let Some(at) = self.at {
+            let wait = at
+                .duration_since(SystemTime::now())
+                .ok()
+                .context("the time given with --at is in the past; omit --at to start now")?;
+            // Validate the order now, while the operator is still at the terminal.
+            send_order(&client, &GuideOrder { check_only: true, ..order.clone() }, strict).await?;
+            print_stderr(&format!("annulus: begins in {}", format_duration(Duration::from_secs(wait.as_secs()))));
+            tokio::time::sleep(wait).await;
+            // Membership may have changed during the wait.
+            order.canary = first(&client, &selectors).await?;
+        }
+        let status = send_order(&client, &order, strict).await?;
+        if self.no_wait {
+            output.print(&status, || text(&status))?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        follow(&client, Some(goal), check, output).await
+    }
+}
+
+/// Asks the operator to confirm the seal, and reads the response from `input`.
+fn confirm_seal(mut input: impl BufRead) -> anyhow::Result<()> {
+    print_stderr("Sealing stops all writes to the old store and cannot be undone. Type `yes` to continue:");
+    let mut response = String::new();
+    input.read_line(&mut response).context("cannot read the confirmation")?;
+    anyhow::ensure!(
+        response.trim().eq_ignore_ascii_case("yes"),
+        "nothing was changed: the seal was not confirmed. Use --yes to skip the question"
+    );
+    Ok(())
+}
+
+/// Resolves `--canary` to node ids.
+async fn first(client: &Client, selectors: &[CanarySelector]) -> anyhow::Result<BTreeSet<String>> {
+    if selectors.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
+    let rings: ApiResponse<Rings> = client.get("/api/v1/rings").await?;
+    let instances = rings.rings.iter().flat_map(|ring| &ring.instances);
+    let zones = instances.map(|instance| (instance.id.clone(), instance.zone.clone())).collect();
+    let nodes: Vec<&str> = status.fleet.nodes.keys().map(String::as_str).collect();
+    let picked = select(selectors, &nodes, &status.node, &zones).map_err(anyhow::Error::msg)?;
+    if picked.contains(&status.node) && picked.len() < nodes.len() {
+        print_stderr(&format!(
+            "annulus: {} is both the leader and a canary. If the flip crashes that node, no node will roll the \
+             fleet back. Choose another leader with --node",
+            escape(&status.node)
+        ));
+    }
+    Ok(picked)
+}
+
+/// Sends an order. With `strict`, the node rejects it if it skips the flip or the seal.
+async fn send_order(client: &Client, order: &GuideOrder, strict: bool) -> anyhow::Result<ApiResponse<GuideStatus>> {
+    let query = if strict { "?strict=true" } else { "" };
+    client.request(Method::POST, &format!("{PATH}{query}"), Some(serde_json::to_string(order)?)).await
+}
+
+/// A command's JSON output, extended with the suggested next commands.
+#[derive(Serialize)]
+pub(crate) struct WithNextSteps<'a, T> {
+    #[serde(flatten)]
+    answer: &'a T,
+    next_steps: Vec<String>,
+}
+
+/// Adds the next steps to JSON output. The list is empty if the node has no guided migration. Text output does not use
+/// the list, so the request is skipped.
+pub(crate) async fn with_next_steps<'a, T>(client: &Client, answer: &'a T, output: Format) -> WithNextSteps<'a, T> {
+    let status = match output {
+        Format::Json => client.get::<GuideStatus>(PATH).await.ok(),
+        Format::Text => None,
+    };
+    WithNextSteps { answer, next_steps: status.map(|status| status.next_steps.clone()).unwrap_or_default() }
+}
+
+/// Shows the fleet's progress until no node is leading.
+pub(crate) async fn watch(client: &Client, output: Format) -> anyhow::Result<ExitCode> {
+    follow(client, None, None, output).await
+}
+
+async fn follow(
+    client: &Client,
+    mut goal: Option<Stage>,
+    mut check: Option<Check>,
+    output: Format,
+) -> anyhow::Result<ExitCode> {
+    let (mut shown, mut alone, mut called_back, mut heard) = (String::new(), 0, false, None);
+    let (bar, mut shown_at) = (bar(output), Instant::now());
+    loop {
+        let failed = match &mut check {
+            Some(check) => check.poll().await.err(),
+            None => None,
+        };
+        if let Some(reason) = failed {
+            print_stderr(&format!("annulus: the check failed, rolling back: {}", escape(&reason)));
+            let ordered = roll_back(client, &reason).await;
+            let stage = ordered
+                .context("the rollback could not be started; run `annulus migrate rollback` against another node")?;
+            (check, called_back, goal) = (None, true, Some(stage));
+        }
+        let status: ApiResponse<Status> = match client.get(PATH).await {
+            // Retry, so that the check keeps running.
+            Err(_) if heard.is_some_and(|heard: Instant| heard.elapsed() < UNRESPONSIVE_TIMEOUT) => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            answer => answer?,
+        };
+        heard = Some(Instant::now());
+        let line = progress(&status);
+        let left = status.countdown.filter(|_| !status.waits.is_empty()).map(time_left).unwrap_or_default();
+        // Without a terminal there is no bar to show the countdown, so the line is repeated.
+        let repeats = bar.is_hidden() && !left.is_empty() && shown_at.elapsed() >= REPRINT_INTERVAL;
+        // JSON output has only the final status.
+        if matches!(output, Format::Text) && (line != shown || repeats) {
+            bar.suspend(|| print_text(&format!("{}{left}", escape(&line))))?;
+            (shown, shown_at) = (line, Instant::now());
+        }
+        let is_at_goal = |epoch: &Epoch| epoch.step == Step::Rest && epoch.stage == epoch.goal;
+        let is_over = !status.leads && status.epoch.as_ref().is_none_or(is_at_goal);
+        let leads = status.leads || status.fleet.nodes.values().flatten().any(|ack| ack.leads);
+        alone = if leads { 0 } else { alone + 1 };
+        anyhow::ensure!(
+            is_over || alone < MAX_LEADERLESS_POLLS,
+            "the migration has no leader. Run the command again against any node; `annulus migrate log` shows the \
+             decisions so far"
+        );
+        let is_there = status.epoch.as_ref().is_some_and(|epoch| goal.is_none_or(|goal| epoch.stage == goal));
+        let checked =
+            check.as_mut().filter(|_| is_over && is_there).map(Check::remaining).filter(|left| !left.is_zero());
+        let checking = checked.map(|left| format!("; the check ends in {}", whole_seconds(left.as_millis() as u64)));
+        show_progress(&bar, &status, &checking.unwrap_or(left));
+        if is_over && checked.is_none() {
+            bar.finish_and_clear();
+            output.print(&status, || text(&status))?;
+            return Ok(if is_there && !called_back { ExitCode::SUCCESS } else { ExitCode::FAILURE });
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Orders a rollback from any point of the flip and returns the target stage. Retries, so that one lost response does
+/// not leave an unhealthy fleet on the new store.
+async fn roll_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
+    let begun = Instant::now();
+    loop {
+        match send_rollback(client, reason).await {
+            Err(_) if begun.elapsed() < UNRESPONSIVE_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
+            ordered => return ordered,
+        }
+    }
+}
+
+async fn send_rollback(client: &Client, reason: &str) -> anyhow::Result<Stage> {
+    let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
+    // A fleet that has not reached Shadow stays at its stage. A rollback to a later stage would be rejected, and the
+    // flip would continue.
+    let goal = status.epoch.as_ref().map_or(Stage::Shadow, |epoch| epoch.stage.min(Stage::Shadow));
+    let reason = format!("the check failed: {reason}");
+    send_order(client, &GuideOrder { back: true, reason, ..GuideOrder::to(goal) }, false).await?;
+    Ok(goal)
+}
+
+/// Returns a progress bar that is visible only on a terminal.
+fn bar(output: Format) -> ProgressBar {
+    if matches!(output, Format::Json) {
+        return ProgressBar::hidden();
+    }
+    let style = ProgressStyle::with_template("{spinner} {bar:24} {msg} ({elapsed})");
+    ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+}
+
+/// Formats a countdown as the end of a progress line.
+fn time_left(countdown: Countdown) -> String {
+    let seconds = |ms: u64| whole_seconds(ms.saturating_add(999));
+    let timeout = seconds(countdown.timeout_ms);
+    match (countdown.soak_ms, countdown.steady_ms) {
+        (Some(soak), _) => format!("; the soak ends in {}", seconds(soak)),
+        (None, Some(steady)) => format!("; the ring is steady in {}, the step times out in {timeout}", seconds(steady)),
+        (None, None) => format!("; the step times out in {timeout}"),
+    }
+}
+
+/// Updates the bar with the number of nodes that have reached the next stage, and the time left.
+fn show_progress(bar: &ProgressBar, status: &GuideStatus, left: &str) {
+    let Some(epoch) = &status.epoch else { return };
+    let next = match &epoch.step {
+        Step::Prepare { next } | Step::Commit { next, .. } => *next,
+        Step::Rest | Step::Return => epoch.stage,
+    };
+    let there = status.fleet.nodes.values().flatten().filter(|ack| ack.stage == next).count();
+    bar.set_length(status.fleet.nodes.len() as u64);
+    bar.set_position(there as u64);
+    let nodes = status.fleet.nodes.len();
+    bar.set_message(format!("{there} of {nodes} nodes at stage {next}, target {}{left}", epoch.goal));
+}
+
+/// Describes the fleet's current step in one line.
+fn progress(status: &GuideStatus) -> String {
+    let Some(epoch) = &status.epoch else { return "no decisions yet".to_owned() };
+    let what = match &epoch.step {
+        Step::Rest => format!("all nodes are at {}", epoch.stage),
+        Step::Prepare { next } => format!("{} → {next}: checking gates", epoch.stage),
+        Step::Commit { next, only: Some(only) } => {
+            format!("{} → {next}: {} first", epoch.stage, only.iter().cloned().collect::<Vec<_>>().join(", "))
+        }
+        Step::Commit { next, only: None } => format!("{} → {next}: switching all nodes", epoch.stage),
+        Step::Return => format!("rolling back to {}", epoch.stage),
+    };
+    let waits = status.waits.iter().take(3).cloned().collect::<Vec<_>>().join("; ");
+    if waits.is_empty() { what } else { format!("{what}; waiting for {waits}") }
+}
+
+fn text(status: &GuideStatus) -> String {
+    let mut table = Table::new(&["NODE", "STAGE", "GATES CLOSED"]);
+    for (node, ack) in &status.fleet.nodes {
+        let closed = ack.as_ref().map(|ack| ack.closed.keys().cloned().collect::<Vec<_>>().join(", "));
+        let at = ack.as_ref().map_or("no response", |ack| ack.stage.as_str());
+        table.row([cell(node), cell(at), cell(closed.unwrap_or_default())]);
+    }
+    for node in &status.fleet.gone {
+        table.row([cell(node), cell("not seen"), cell("")]);
+    }
+    let mut text = table.into_text();
+    if let Some(epoch) = &status.epoch {
+        text += &manual_steps(status, (epoch.from, epoch.to), epoch.stage);
+        if epoch.stage != epoch.goal || !epoch.reason.is_empty() {
+            text += &format!("{}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
+        }
+    }
+    for (step, word) in status.next_steps.iter().zip(["next"].into_iter().chain(std::iter::repeat("or"))) {
+        text += &format!("{word}: {}\n", escape(step));
+    }
+    text
+}
+
+/// Prints the plan for reaching `goal`.
+pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow::Result<ExitCode> {
+    let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
+    let order = GuideOrder { back: goal < current_stage(&status), ..GuideOrder::to(goal) };
+    MigrationPlan::build(client, order, Duration::ZERO).await?.print(output)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_yes_confirms_the_seal() {
+        for (response, confirms) in [("yes\n", true), (" YES\r\n", true), ("\n", false), ("no\n", false), ("", false)] {
+            assert_eq!(confirm_seal(response.as_bytes()).is_ok(), confirms, "{response:?}");
+        }
+    }
+
+    #[test]
+    fn the_status_of_an_earlier_release_has_no_countdown_and_gets_no_strict_orders() {
+        let fleet = json!({ "nodes": {}, "others": [] });
+        let old = json!({ "node": "a", "epoch": null, "leads": true, "waits": [], "fleet": fleet, "next_steps": [] });
+        let status = Status::deserialize(&old).unwrap();
+        assert_eq!((status.leads, status.countdown, status.accepts_strict), (true, None, false));
+    }
+}

@@ -1,0 +1,148 @@
+//! `annulus migrate preflight`: checks whether each node, and the fleet as a whole, can flip safely.
+
+use std::process::ExitCode;
+
+use annulus::http::types::Preflight;
+use annulus::migration::{Blocker, FlipVerdict, GateState};
+use anyhow::Context as _;
+use serde::Serialize;
+
+use super::guided::with_next_steps;
+use crate::client::{ApiResponse, FleetArgs, NodeArgs};
+use crate::output::table::Table;
+use crate::output::{Format, cell, escape, rollback, stage};
+
+/// The gate that is unknown while some members were not checked.
+const OTHERS_GATE: &str = "others";
+
+/// The output: the verdict and each node's response.
+#[derive(Serialize)]
+struct FleetReport {
+    safe: bool,
+    /// Every blocker as one message.
+    in_the_way: Vec<String>,
+    warnings: Vec<String>,
+    #[serde(flatten)]
+    verdict: FlipVerdict,
+    nodes: Vec<ApiResponse<Preflight>>,
+}
+
+/// Parses an override, and rejects a name that is not a gate.
+pub(crate) fn gate(text: &str) -> Result<(String, String), String> {
+    let (name, reason) = crate::commands::migrate::guided::gate(text)?;
+    if Preflight::gate_names().any(|known| known == name) {
+        return Ok((name, reason));
+    }
+    Err(format!("there is no gate {name}; valid gates are {}", Preflight::gate_names().collect::<Vec<_>>().join(", ")))
+}
+
+pub(crate) async fn run(
+    target: &NodeArgs,
+    scope: &FleetArgs,
+    overrides: &[(String, String)],
+    output: Format,
+) -> anyhow::Result<ExitCode> {
+    let mut nodes: Vec<ApiResponse<Preflight>> = Vec::new();
+    let mut silent = Vec::new();
+    let clients = target.read_clients().await?;
+    let alone = clients.len() == 1;
+    let mut answered = None;
+    for client in &clients {
+        match client.get("/api/v1/migration/preflight").await {
+            Ok(answer) => {
+                nodes.push(answer);
+                answered = answered.or(Some(client));
+            }
+            // With several nodes, an unreachable node is reported as a blocker and the others are still checked.
+            Err(error) if !alone => silent.push(format!("{error:#}")),
+            Err(error) => return Err(error),
+        }
+    }
+    let said: Vec<&Preflight> = nodes.iter().map(|node| &**node).collect();
+    let overridden: Vec<&str> =
+        overrides.iter().map(|(gate, _)| &**gate).chain(scope.partial.then_some(OTHERS_GATE)).collect();
+    let mut verdict = Preflight::verdict(&said, &overridden);
+    verdict.blockers.extend(silent.into_iter().map(|error| Blocker::of_fleet("response", GateState::Unknown, error)));
+    let mut warnings = warnings(&said);
+    warnings.extend(verdict.overridden.iter().map(ToString::to_string));
+    let in_the_way = verdict.blockers.iter().map(message).collect();
+    let fleet = FleetReport { safe: verdict.is_safe(), in_the_way, warnings, verdict, nodes };
+    let first = answered.or(clients.first()).context("no node was named")?;
+    output.print(&with_next_steps(first, &fleet, output).await, || text(&fleet))?;
+    Ok(if fleet.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn message(blocker: &Blocker) -> String {
+    if blocker.gate != OTHERS_GATE {
+        return blocker.to_string();
+    }
+    format!("{blocker}; use --all or name every node with --node, or use --partial if you check them separately")
+}
+
+/// Returns warnings about gates that are open but close to their limit.
+fn warnings(nodes: &[&Preflight]) -> Vec<String> {
+    let gates = nodes.iter().flat_map(|node| node.gates.iter().map(|gate| (&node.node, gate)));
+    gates.filter_map(|(name, gate)| Some(format!("{name}: {}", gate.warning.as_ref()?))).collect()
+}
+
+fn text(fleet: &FleetReport) -> String {
+    let mut table = Table::new(&["NODE", "STAGE", "PRIMARY", "WOULD FLIP TO", "GATES", "ROLLBACK"]);
+    for node in &fleet.nodes {
+        let open = node.gates.iter().filter(|gate| gate.open).count();
+        let unknown = match node.gates.iter().filter(|gate| gate.state() == GateState::Unknown).count() {
+            0 => String::new(),
+            unknown => format!(", {unknown} unknown"),
+        };
+        table.row([
+            cell(&node.node),
+            cell(stage(node)),
+            cell(node.primary),
+            cell(node.to),
+            format!("{open} of {} open{unknown}", node.gates.len()),
+            rollback(node.rollback),
+        ]);
+    }
+    let mut text = table.into_text();
+    text.push_str(if fleet.safe { "\nsafe: nothing blocks the flip\n" } else { "\nNOT SAFE YET:\n" });
+    for (blocker, reason) in fleet.verdict.blockers.iter().zip(&fleet.in_the_way) {
+        text.push_str(&format!("  {} [{}: {}]\n", escape(reason), escape(&blocker.gate), blocker.state));
+    }
+    fleet.warnings.iter().for_each(|warning| text.push_str(&format!("warning: {}\n", escape(warning))));
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    fn node(name: &str, open: bool, primary: &str, members: &[&str]) -> Preflight {
+        let answer = json!({
+            "node": name, "primary": primary, "to": "etcd", "version": "1", "rings": {}, "runtime_config_hash": "",
+            "runtime_config_healthy": true, "phase": "dual", "safe": open, "pending_flip": null, "members": members,
+            "rollback": { "state": "safe" }, "gates": [{ "name": "outbox", "open": open, "reason": "3 keys wait" }],
+        });
+        serde_json::from_value(answer).unwrap()
+    }
+
+    #[test]
+    fn preflight_collects_blockers_and_warnings_from_every_node() {
+        let (a, b) = (node("a", true, "consul", &["a", "b"]), node("b", true, "consul", &["a", "b"]));
+        let ready = [&a, &b];
+        let in_the_way = |nodes: &[&Preflight]| -> Vec<String> {
+            Preflight::verdict(nodes, &[]).blockers.iter().map(ToString::to_string).collect()
+        };
+        assert!(in_the_way(&ready).is_empty());
+        let waits = node("b", false, "consul", &["a", "b"]);
+        assert_eq!(in_the_way(&[&a, &waits]), ["b: 3 keys wait"]);
+        let apart = node("b", true, "memberlist", &["a", "b"]);
+        assert_eq!(in_the_way(&[&a, &apart]), ["the nodes read different stores: a / b"]);
+        assert_eq!(in_the_way(&[&a]), ["cluster members not checked: b"]);
+        assert!(warnings(&ready).is_empty());
+        let mut near = b.clone();
+        near.gates[0].warning = Some("near the limit of consul".to_owned());
+        assert_eq!(warnings(&[&a, &near]), ["b: near the limit of consul"]);
+    }
+}

@@ -1,0 +1,7 @@
+//! Tests of `annulus agent`: its settings, and faults in its environment.
+
+pub(crate) mod clock_skew;
+pub(crate) mod config_validation;
+pub(crate) mod consul_environment;
+pub(crate) mod process_environment;
+pub(crate) mod settings;

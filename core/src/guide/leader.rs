@@ -1,0 +1,191 @@
+//! Applies timeouts to the leader's decisions, using the leader's own clock.
+
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::ack::{Ack, Fleet};
+use super::advance::{Next, advance};
+use super::epoch::{Epoch, EpochId, Step};
+use super::summary::summarize;
+use crate::migration::{Objection, millis};
+
+/// How long a canary may be unhealthy before the flip is rolled back.
+const MAX_CANARY_UNHEALTHY: Duration = Duration::from_secs(15);
+
+/// Timeouts for the steps of a guided migration. After a timeout the fleet stays in, or returns to, its current stage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Patience {
+    /// Time for all nodes to report that they can proceed, including any backfill. Default: 10 min.
+    pub prepare: Duration,
+    /// Time for all nodes to enter the stage. Default: 1 min.
+    pub commit: Duration,
+}
+
+impl Default for Patience {
+    fn default() -> Self {
+        Self { prepare: Duration::from_secs(600), commit: Duration::from_secs(60) }
+    }
+}
+
+/// The time left in the step that a guided migration is waiting for, by the leader's clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Countdown {
+    /// Milliseconds until the step times out, unless the fleet makes progress.
+    pub timeout_ms: u64,
+    /// Milliseconds until the canaries have been healthy for the soak time. Set while they are being observed.
+    pub soak_ms: Option<u64>,
+    /// Milliseconds until the leader's rings have been unchanged for `migration.steady_for`. Set while the flip waits
+    /// for that. A node that started more recently needs longer.
+    pub steady_ms: Option<u64>,
+}
+
+/// The leader's timers: how long the latest decision has been in effect, and how long the canaries have been healthy.
+///
+/// They use the leader's monotonic clock, because other nodes' wall clocks may be hours off and its own may be
+/// adjusted.
+#[derive(Clone, Debug, Default)]
+pub struct Leader(Option<StepTimers>);
+
+#[derive(Clone, Debug)]
+struct StepTimers {
+    id: EpochId,
+    step: Step,
+    since: Instant,
+    /// The timestamp of each canary's latest acknowledgement. It is from the canary's clock, so only changes matter.
+    ack_times: Vec<Option<i64>>,
+    changed: Instant,
+    /// Whether all canaries have flipped.
+    arrived: bool,
+    /// Since when a canary has been unhealthy or not flipped. Reset once, when all canaries have flipped.
+    unhealthy_since: Option<Instant>,
+    /// Since when the step has been blocked.
+    waits: Option<Instant>,
+}
+
+impl Leader {
+    /// Returns the next action. If a step times out, the resulting decision's reason names the blockers.
+    ///
+    /// A leader that sees only a [minority](Fleet::minority) of the fleet waits indefinitely.
+    #[must_use]
+    pub fn decide(
+        &mut self,
+        (id, latest): (&EpochId, &Epoch),
+        fleet: &Fleet,
+        patience: Patience,
+        now: Instant,
+    ) -> Next {
+        let before = self.0.take();
+        if let Some(reason) = fleet.minority(&latest.overrides) {
+            // The timers were dropped above, so they restart when a majority is visible again.
+            return Next::Wait(vec![reason]);
+        }
+        let timers = self.0.insert(StepTimers::after(before, (id, latest), now));
+        timers.update_canaries((id, latest), fleet, patience, now);
+        let soak = Duration::from_millis(latest.soak_ms);
+        let soaked = now.saturating_duration_since(timers.changed) > soak;
+        let waits = match advance((id, latest), fleet, false, soaked) {
+            Next::Wait(waits) => Some(waits),
+            Next::Soak => None,
+            next => return next,
+        };
+        timers.waits = timers.waits.or(Some(now)).filter(|_| waits.is_some());
+        if now.saturating_duration_since(timers.since) <= timers.timeout(soak, patience) {
+            return waits.map_or(Next::Soak, Next::Wait);
+        }
+        match advance((id, latest), fleet, true, soaked) {
+            Next::Issue(epoch) if epoch.goal != latest.goal => {
+                let waited = waits.map_or_else(|| "the canaries to stay healthy".to_owned(), |waits| summarize(&waits));
+                Next::Issue(Box::new(Epoch { reason: format!("timed out waiting for: {waited}"), ..*epoch }))
+            }
+            next => next,
+        }
+    }
+
+    /// Returns the time left for the latest decision, or `None` if its timers are not running. The caller fills in
+    /// `steady_ms`.
+    pub(super) fn countdown(
+        &self,
+        (id, latest): (&EpochId, &Epoch),
+        patience: Patience,
+        now: Instant,
+    ) -> Option<Countdown> {
+        let timers = self.0.as_ref().filter(|timers| timers.id == *id)?;
+        let left = |limit: Duration, since: Instant| millis(limit.saturating_sub(now.saturating_duration_since(since)));
+        let soak = Duration::from_millis(latest.soak_ms);
+        Some(Countdown {
+            timeout_ms: left(timers.timeout(soak, patience), timers.since),
+            soak_ms: (timers.arrived && timers.waits.is_none()).then(|| left(soak, timers.changed)),
+            steady_ms: None,
+        })
+    }
+}
+
+impl StepTimers {
+    /// Returns the timers for the latest decision, given the previous timers.
+    fn after(before: Option<Self>, (id, latest): (&EpochId, &Epoch), now: Instant) -> Self {
+        let since = match before {
+            Some(same) if same.id == *id => return same,
+            // A canary commit is reissued when a canary loses its state. Keep the start time so that repeated reissues
+            // still time out.
+            Some(before) if before.step == latest.step && before.is_canary() => before.since,
+            _ => now,
+        };
+        let (id, step) = (id.clone(), latest.step.clone());
+        Self {
+            id,
+            step,
+            since,
+            ack_times: Vec::new(),
+            changed: now,
+            arrived: false,
+            unhealthy_since: None,
+            waits: None,
+        }
+    }
+
+    /// Returns whether the step is a canary commit.
+    const fn is_canary(&self) -> bool {
+        matches!(self.step, Step::Commit { only: Some(_), .. })
+    }
+
+    /// Updates the canaries' health timers.
+    fn update_canaries(&mut self, (id, latest): (&EpochId, &Epoch), fleet: &Fleet, patience: Patience, now: Instant) {
+        let Step::Commit { next, only: Some(only) } = &latest.step else { return };
+        let acks: Vec<Option<&Ack>> = only.iter().map(|node| fleet.nodes.get(node)?.as_ref()).collect();
+        let ack_times: Vec<Option<i64>> = acks.iter().map(|ack| ack.map(|ack| ack.unix_ms)).collect();
+        if self.ack_times != ack_times {
+            (self.ack_times, self.changed) = (ack_times, now);
+        }
+        let is_there = |ack: &Ack| ack.epoch == *id && ack.stage == *next;
+        if !self.arrived && acks.iter().all(|ack| ack.is_some_and(is_there)) {
+            (self.arrived, self.unhealthy_since) = (true, None);
+        }
+        // Every flip triggers a new backfill and comparison. Tolerate their closed gates until the commit timeout.
+        let settles = now.saturating_duration_since(self.since) <= patience.commit;
+        let is_expected =
+            |why: &Objection| matches!(why, Objection::BackfillRuns { .. } | Objection::NotCompared { .. });
+        let is_healthy =
+            |ack: &Ack| is_there(ack) && ack.blocking_gates(latest).all(|(_, why)| settles && is_expected(why));
+        let all_healthy = acks.iter().all(|ack| ack.is_some_and(is_healthy));
+        self.unhealthy_since = self.unhealthy_since.or(Some(now)).filter(|_| !all_healthy);
+    }
+
+    /// Returns how long after its start the step times out.
+    fn timeout(&self, soak: Duration, patience: Patience) -> Duration {
+        match &self.step {
+            Step::Prepare { .. } => patience.prepare,
+            _ if !self.is_canary() => patience.commit,
+            // Neither a briefly unhealthy canary nor a newly started node that has not answered causes a rollback. The
+            // overall limit stops a flapping canary from keeping the fleet split forever.
+            _ => {
+                let after = |at: Instant, limit| at.saturating_duration_since(self.since).saturating_add(limit);
+                let to_arrive = if self.arrived { Duration::ZERO } else { patience.commit };
+                let unhealthy_since = self.unhealthy_since.map(|at| after(at, MAX_CANARY_UNHEALTHY).max(to_arrive));
+                let blocked = self.waits.map(|at| after(at, patience.prepare).max(patience.commit));
+                unhealthy_since.into_iter().chain(blocked).fold(soak.saturating_add(patience.prepare), Duration::min)
+            }
+        }
+    }
+}

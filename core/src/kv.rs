@@ -1,0 +1,48 @@
+//! The key-value layer: the store trait, mergeable values, codecs and the gossip store.
+//!
+//! - [`store`]: the trait that all stores implement.
+//! - [`value`], [`codec`]: stored values and their encoding. [`cbor`] is a codec for any serde type.
+//! - [`LwwMap`], [`LwwSet`], [`LwwRegister`], [`Counter`], [`MergeMap`]: ready-made mergeable values.
+//! - `fault`: catches panics in application codecs and types, and reports them as [`Panicked`].
+//! - [`beacons`]: measures gossip propagation delay.
+//! - [`json`]: keeps JSON values encoded in memory, and checks JSON input.
+//! - [`laws`]: checks the merge laws for application types.
+//! - [`client`]: the client for applications.
+//! - [`gossip`], [`pair`]: the gossip store and its wire format.
+//! - [`heartbeat_tracker`]: compact heartbeats for the entries of a value.
+
+pub mod admission;
+pub mod beacons;
+pub mod cbor;
+pub mod client;
+pub mod codec;
+pub mod gossip;
+pub mod heartbeat_tracker;
+pub mod json;
+pub mod laws;
+mod local_cas;
+pub mod pair;
+mod panic_guard;
+pub(crate) mod snappy;
+pub mod store;
+pub mod types;
+pub mod value;
+
+pub use admission::{Admitted, Known, Refused};
+pub use cbor::CborCodec;
+pub use client::{Changed, Kv, UpdateError};
+pub use codec::{Codec, CodecError, Codecs};
+pub use gossip::{GossipConfig, GossipStore};
+pub use local_cas::cas_here;
+pub use panic_guard::Panicked;
+pub use store::{
+    BoxFuture, CasAction, CasFn, CasOutcome, Decide, Entry, FailedServer, KeyChange, SharedStore, Store, StoreError,
+    StoreKind, ValueSize, Watch,
+};
+pub use types::counter::Counter;
+pub use types::digest_map::DigestMap;
+pub use types::lww_map::{LwwMap, LwwValue};
+pub use types::lww_register::LwwRegister;
+pub use types::lww_set::LwwSet;
+pub use types::merge_map::{MergeMap, MergeValue};
+pub use value::{Joined, Mergeable, TypeMismatch, Value, ValueError};

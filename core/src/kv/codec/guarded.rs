@@ -1,0 +1,164 @@
+//! Wrappers that catch panics in registered codecs, which are application code.
+
+use std::sync::Arc;
+
+use super::{Codec, CodecError};
+use crate::clock::Now;
+use crate::kv::admission::{Admitted, Known};
+use crate::kv::heartbeat_tracker::HeartbeatTracker;
+use crate::kv::panic_guard::{Label, Panicked, guarded};
+use crate::kv::value::{Joined, Value, ValueError};
+
+/// A registered codec and the keys that it covers.
+pub(super) struct Route {
+    pub(super) covers: KeyScope,
+    /// A whole key or a prefix.
+    pub(super) name: String,
+    /// Cached at registration, so that codec lookups run no application code.
+    pub(super) id: String,
+    /// Cached at registration.
+    pub(super) goes_first: bool,
+    /// Cached at registration.
+    pub(super) known_to_others: bool,
+    /// Whether the key exists only in gossip.
+    pub(super) apart: bool,
+    /// The label for recording faults, if the route covers a single key.
+    pub(super) label: Option<Arc<Label>>,
+    /// `None` only during drop.
+    pub(super) codec: Option<Arc<dyn Codec>>,
+}
+
+impl Drop for Route {
+    fn drop(&mut self) {
+        let codec = self.codec.take();
+        let _ = guarded("drop", move || drop(codec));
+    }
+}
+
+/// The codec for one key. Catches panics in the application's codec and records them under the key.
+pub(crate) struct KeyCodec {
+    pub(super) route: Arc<Route>,
+    pub(super) label: Arc<Label>,
+}
+
+impl KeyCodec {
+    fn run<R>(&self, operation: &'static str, f: impl FnOnce(&dyn Codec) -> R) -> Result<R, Panicked> {
+        let Some(codec) = self.route.codec.as_deref() else {
+            return Err(Panicked { operation, message: "the codec was already dropped".to_owned() });
+        };
+        guarded(operation, || f(codec)).inspect_err(|fault| self.label.record(fault))
+    }
+
+    /// Like `run`, for fallible calls.
+    fn call<R>(
+        &self,
+        operation: &'static str,
+        f: impl FnOnce(&dyn Codec) -> Result<R, CodecError>,
+    ) -> Result<R, CodecError> {
+        self.run(operation, f).unwrap_or_else(|fault| {
+            let (codec, reason) = (self.route.id.clone(), fault.to_string());
+            Err(CodecError { codec, reason, panicked: Some(fault) })
+        })
+    }
+
+    fn labelled(&self, value: Value) -> Value {
+        value.set_label(&self.label);
+        value
+    }
+
+    /// Like [`Codec::admit`], but returns a panic as an error, so that it can be distinguished from a refusal.
+    pub(in crate::kv) fn try_admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Result<Admitted, Panicked> {
+        let admitted = self.run("admit", |codec| codec.admit(incoming, known, now))?;
+        admitted.value.set_label(&self.label);
+        Ok(admitted)
+    }
+}
+
+/// Forwards every method, including those with defaults. A default would silently replace the codec's own method.
+impl Codec for KeyCodec {
+    fn id(&self) -> &str {
+        &self.route.id
+    }
+
+    fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
+        // Every stored or sent value passes through here, so label it to attribute later faults to the key.
+        value.set_label(&self.label);
+        self.call("encode", |codec| codec.encode(value))
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError> {
+        self.call("decode", |codec| codec.decode(bytes)).map(|value| self.labelled(value))
+    }
+
+    fn decode_sharing(&self, bytes: &[u8], stored: &Value) -> Result<Value, CodecError> {
+        self.call("decode", |codec| codec.decode_sharing(bytes, stored)).map(|value| self.labelled(value))
+    }
+
+    fn empty(&self) -> Option<Value> {
+        self.run("empty", |codec| codec.empty()).ok().flatten().map(|value| self.labelled(value))
+    }
+
+    fn join(&self, stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
+        let joined = self.run("join", |codec| codec.join(stored, update, now))??;
+        joined.value.set_label(&self.label);
+        joined.change.iter().for_each(|change| change.set_label(&self.label));
+        Ok(joined)
+    }
+
+    fn delta(&self, new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value>, ValueError> {
+        new.set_label(&self.label);
+        let delta = self.run("delta", |codec| codec.delta(new, base, now))??;
+        delta.iter().for_each(|delta| delta.set_label(&self.label));
+        Ok(delta)
+    }
+
+    fn goes_first(&self) -> bool {
+        self.route.goes_first
+    }
+
+    fn is_known_to_others(&self) -> bool {
+        self.route.known_to_others
+    }
+
+    fn is_all_of(&self, change: &Value, update: &Value) -> bool {
+        self.run("is_all_of", |codec| codec.is_all_of(change, update)).unwrap_or(false)
+    }
+
+    fn roll(&self, key: &str) -> Option<Box<dyn HeartbeatTracker>> {
+        self.run("roll", |codec| codec.roll(key)).ok().flatten()
+    }
+
+    fn admit(&self, incoming: Value, known: Known<'_>, now: Now) -> Admitted {
+        let unjudged = incoming.clone();
+        self.try_admit(incoming, known, now).unwrap_or_else(|_| {
+            // If admission panicked, substitute a value that adds nothing.
+            known.value.cloned().or_else(|| self.empty()).unwrap_or(unjudged).into()
+        })
+    }
+
+    fn to_json(&self, value: &Value) -> Result<serde_json::Value, CodecError> {
+        self.call("to_json", |codec| codec.to_json(value))
+    }
+
+    fn parse_json(&self, json: serde_json::Value) -> Result<Value, CodecError> {
+        self.call("parse_json", |codec| codec.parse_json(json)).map(|value| self.labelled(value))
+    }
+}
+
+/// The keys that a registration covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum KeyScope {
+    /// Exactly this key. A key that only starts with the name may be a copy, a backup or another ring.
+    Key,
+    /// All keys with this prefix.
+    Prefix,
+}
+
+impl Route {
+    pub(super) fn matches(&self, key: &str) -> bool {
+        match self.covers {
+            KeyScope::Key => key == self.name,
+            KeyScope::Prefix => key.starts_with(self.name.as_str()),
+        }
+    }
+}

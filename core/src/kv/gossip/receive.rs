@@ -1,0 +1,292 @@
+//! Validation, admission and merging of pairs received from peers.
+//!
+//! Source: dskit de1ec7541c44, kv/memberlist/memberlist_client.go, `NotifyMsg`, `mergeValueForKey`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::duplicates::message_marker;
+use super::history::Direction;
+use super::liveness::Liveness;
+use super::merge::{self, Merged};
+use super::state::{FUTURE_REPORT_INTERVAL, LIMIT_REPORT_INTERVAL, REFUSED_REPORT_INTERVAL, Stored, pair};
+use super::write::{CommitError, Origin, new_key};
+use super::{GossipStore, MessageWay, Output};
+use crate::clock::Now;
+use crate::kv::admission::{Admitted, Known};
+use crate::kv::codec::{Codec, KeyCodec};
+use crate::kv::pair::{KeyValuePair, MAX_VALUE_LEN, PairError};
+use crate::kv::value::{Value, ValueError};
+use crate::wire::message::UserBroadcast;
+
+/// The admitted part of a peer's update to a key.
+#[derive(Clone, Copy)]
+pub(super) struct Update<'a> {
+    pub(super) value: &'a Value,
+    /// The received bytes, if the whole update was admitted.
+    pub(super) bytes: Option<&'a Bytes>,
+    pub(super) liveness: Liveness,
+}
+
+/// The reason why a peer's pair was rejected.
+pub(super) enum Rejection {
+    /// The codec refused the value, or its type differs from the stored one.
+    Value,
+    /// Application code panicked.
+    Panicked,
+}
+
+impl From<ValueError> for Rejection {
+    fn from(error: ValueError) -> Self {
+        match error {
+            ValueError::Type(_) => Self::Value,
+            ValueError::Panicked(_) => Self::Panicked,
+        }
+    }
+}
+
+impl GossipStore {
+    /// Merges a broadcast pair. Seven in eight duplicate a pair that was just merged, and are skipped without decoding
+    /// unless the history is enabled.
+    pub(super) fn merge_broadcast(&mut self, now: Now, message: Bytes) {
+        let mark = message_marker(&message, now);
+        if self.duplicates.has(&mark) && !self.history_enabled() {
+            return;
+        }
+        let (version, refused) = (self.contents.lock().last_version, self.stats.entries_refused);
+        self.merge_pair(now, KeyValuePair::from_bytes(message), Origin::Remote, MessageWay::Broadcast);
+        // Do not mark a refused update as a duplicate, because it may be accepted next time.
+        if self.contents.lock().last_version != version && self.stats.entries_refused == refused {
+            self.duplicates.record(mark, self.prints.len());
+        }
+    }
+
+    /// Merges a pair from a peer. If application code panics, drops the pair and quarantines its key.
+    pub(super) fn merge_pair(
+        &mut self,
+        now: Now,
+        pair: Result<KeyValuePair, PairError>,
+        origin: Origin,
+        way: MessageWay,
+    ) {
+        let Ok(pair) = pair else {
+            self.stats.invalid_pair += 1;
+            return;
+        };
+        let codecs = self.codecs.clone();
+        let faults = codecs.faults();
+        if faults.in_quarantine(&pair.key, now.mono) {
+            self.stats.quarantined += 1;
+            return;
+        }
+        let (before, version) = (faults.of_key(&pair.key), self.version_before(&pair.key));
+        let taken = self.merge_valid_pair(now, &pair, origin);
+        let names = if taken.is_ok() { self.names_in(&pair) } else { Vec::new() };
+        self.record_received(now, way, &pair, &names, version);
+        // Include panics that did not affect this pair, such as in dropping the old value. They are likely to recur.
+        if faults.of_key(&pair.key) != before {
+            self.stats.panicked += 1;
+            faults.quarantine(&pair.key, now.mono);
+        } else if taken.is_err() {
+            self.stats.invalid_value += 1;
+        }
+    }
+
+    /// Merges a pair whose writer awaits an acknowledgement. Returns `true` if all of it is now stored.
+    pub(super) fn merge_acked_pair(&mut self, now: Now, pair: Result<KeyValuePair, PairError>) -> bool {
+        let (sent, refused) = (pair.as_ref().ok().cloned(), self.stats.entries_refused);
+        self.merge_pair(now, pair, Origin::Remote, MessageWay::Broadcast);
+        self.stats.entries_refused == refused && sent.is_some_and(|sent| self.covers(now, &sent))
+    }
+
+    /// Returns `true` if the pair would add nothing to the stored value. Checking the result is simpler than tracking
+    /// the many reasons for dropping a pair.
+    fn covers(&self, now: Now, pair: &KeyValuePair) -> bool {
+        let Some(stored) = self.lookup(&pair.key) else { return false };
+        let adds_nothing = |sent: Value| matches!(merge::joined(&*stored.codec, &stored.value, &sent, now), Ok(None));
+        stored.codec.id() == pair.codec
+            && !self.codecs.faults().in_quarantine(&pair.key, now.mono)
+            && Liveness::of(pair).is_ok_and(|sent| sent <= stored.liveness)
+            && decode(&*stored.codec, &pair.value, Some(&stored.value)).is_ok_and(adds_nothing)
+    }
+
+    fn merge_valid_pair(&mut self, now: Now, pair: &KeyValuePair, origin: Origin) -> Result<(), Rejection> {
+        let Some(codec) = self.codecs.key_codec_with_id(&pair.key, &pair.codec) else {
+            self.stats.invalid_key += 1;
+            if !pair.deleted && self.codecs.has_codec_id(&pair.codec) {
+                self.contents.lock().unknown.record(now.mono, &pair.key, &pair.codec);
+            }
+            return Ok(());
+        };
+        let Ok(liveness) = Liveness::of(pair) else {
+            self.stats.invalid_time += 1;
+            return Ok(());
+        };
+        if !self.check_timestamp(now, &pair.key, liveness) {
+            return Ok(());
+        }
+        let stored = self.lookup(&pair.key);
+        if stored.as_ref().is_some_and(|stored| stored.is_identical(pair, liveness)) {
+            return Ok(());
+        }
+        let value = decode(&*codec, &pair.value, stored.as_ref().map(|stored| &stored.value))?;
+        let admitted = self.admitted(now, &pair.key, &codec, value.clone(), liveness, stored.as_ref())?;
+        let Some(admitted) = admitted else { return Ok(()) };
+        let bytes = Some(&pair.value).filter(|_| admitted.is_same(&value));
+        self.merge_remote(now, &pair.key, codec, Update { value: &admitted, bytes, liveness }, stored, origin)
+    }
+
+    /// Checks the timestamp of a pair's creation or delete. Rejects only deletes that can have no effect here.
+    fn check_timestamp(&mut self, now: Now, key: &str, liveness: Liveness) -> bool {
+        let stored = self.contents.lock().entries.get(key).map(|stored| stored.liveness);
+        if liveness.expired(now, self.config.obsolete_timeout) {
+            // The delete has expired everywhere, and a peer that sends no timestamps may have recreated the key. Apply
+            // it only to a key known to be older, which happens if the sender's clock is behind or the local one is
+            // ahead.
+            return stored.is_some_and(|stored| !stored.deleted && stored.millis > 0 && stored < liveness);
+        }
+        let Some(ahead) = liveness.ahead(now, self.config.max_clock_skew) else { return true };
+        self.stats.dated_ahead += u64::from(stored.is_none_or(|stored| stored < liveness));
+        let mut state = self.contents.lock();
+        if state
+            .future_reported_at
+            .is_none_or(|told| now.mono.saturating_duration_since(told) >= FUTURE_REPORT_INTERVAL)
+        {
+            state.future_reported_at = Some(now.mono);
+            state.outputs.push_back(Output::DatedAhead { key: key.into(), ahead });
+        }
+        // For an unknown key, such a delete would be retained for as long as the clock error.
+        stored.is_some() || !liveness.deleted
+    }
+
+    /// Returns the part of a peer's value that may be joined, or `None` if nothing remains.
+    pub(super) fn admitted(
+        &mut self,
+        now: Now,
+        key: &str,
+        codec: &KeyCodec,
+        value: Value,
+        liveness: Liveness,
+        stored: Option<&Stored>,
+    ) -> Result<Option<Value>, Rejection> {
+        let known = stored.map_or_else(Known::default, |stored| Known {
+            value: Some(&stored.value),
+            forgotten: stored.forgotten.as_ref(),
+        });
+        let admitted = codec.try_admit(value, known, now).map_err(|_| Rejection::Panicked)?;
+        let Admitted { value, refused, ahead, reply } = admitted;
+        if refused.is_empty() {
+            return Ok(Some(value));
+        }
+        self.stats.entries_refused.add(refused);
+        let reply = reply.and_then(|reply| Some((pair(key, codec, &reply, stored?.liveness).ok()?, reply.content())));
+        if let Some((pair, content)) = &reply {
+            let version = self.contents.current_version(key);
+            self.record(now, Direction::Sent, MessageWay::Broadcast, pair, content, version);
+        }
+        let mut state = self.contents.lock();
+        let name: Arc<str> = key.into();
+        if let Some((pair, content)) = reply {
+            let (version, payload, annulus_only) = (state.last_version, pair.to_bytes(), self.is_annulus_only(codec));
+            let broadcast = UserBroadcast {
+                key: name.clone(),
+                content,
+                version,
+                local: false,
+                annulus_only,
+                payload,
+                beats: Vec::new(),
+                retires: Vec::new(),
+            };
+            state.outputs.push_back(Output::Broadcast(broadcast));
+        }
+        state.refused.add(refused);
+        let told = state.refused_reported_at.map(|told| now.mono.saturating_duration_since(told));
+        if told.is_none_or(|ago| ago >= REFUSED_REPORT_INTERVAL) {
+            state.refused_reported_at = Some(now.mono);
+            let refused = std::mem::take(&mut state.refused);
+            state.outputs.push_back(Output::Refused { key: name, refused, ahead });
+        }
+        Ok((liveness.deleted || !value.is_empty()).then_some(value))
+    }
+
+    pub(super) fn merge_remote(
+        &mut self,
+        now: Now,
+        key: &str,
+        codec: Arc<KeyCodec>,
+        update: Update<'_>,
+        stored: Option<Stored>,
+        origin: Origin,
+    ) -> Result<(), Rejection> {
+        let Update { value: incoming, bytes, liveness } = update;
+        let left_timeout = self.config.left_timeout;
+        let (next, merged, origin) = match stored {
+            None => {
+                let first = merge::first(&*codec, incoming, now)?
+                    .and_then(|first| first.without_expired(None, now, left_timeout));
+                let merged = match first {
+                    Some(merged) => merged,
+                    // Store the delete even without entries, because the value may arrive later by another path.
+                    None if liveness.deleted => Merged::whole(incoming.without_tombstones(None).0),
+                    None => return Ok(()),
+                };
+                (new_key(codec, merged.value.clone(), liveness), merged, origin)
+            }
+            Some(mut stored) => {
+                let joined = merge::joined(&*codec, &stored.value, incoming, now)?;
+                let joined = joined.and_then(|joined| joined.without_expired(Some(&stored.value), now, left_timeout));
+                let turned = liveness > stored.liveness;
+                stored.liveness = stored.liveness.max(liveness);
+                stored.codec = codec;
+                let merged = match joined {
+                    Some(merged) => merged,
+                    None if turned => Merged::whole(stored.value.clone()),
+                    None => return Ok(()),
+                };
+                (stored, merged, Origin::Remote)
+            }
+        };
+        let bytes = bytes.filter(|_| next.codec.is_all_of(&merged.change, incoming)).cloned();
+        match self.commit(now, key, next, merged, bytes, origin) {
+            Ok(_) => {}
+            Err(CommitError::Encode) => return Err(Rejection::Value),
+            Err(CommitError::Panicked(_)) => return Err(Rejection::Panicked),
+            Err(CommitError::TooLarge(size)) => {
+                self.report_limit(
+                    now,
+                    key,
+                    format!("the merged value would have {size} bytes, more than the limit of {MAX_VALUE_LEN}"),
+                );
+            }
+            Err(CommitError::NoRoom(reason)) => self.report_limit(now, key, reason),
+        }
+        Ok(())
+    }
+
+    /// Counts and reports a valid update that was dropped because of a store limit.
+    fn report_limit(&mut self, now: Now, key: &str, reason: String) {
+        self.stats.dropped += 1;
+        let mut state = self.contents.lock();
+        if state.limit_reported_at.is_none_or(|told| now.mono.saturating_duration_since(told) >= LIMIT_REPORT_INTERVAL)
+        {
+            state.limit_reported_at = Some(now.mono);
+            state.outputs.push_back(Output::NoRoom { key: key.into(), reason });
+        }
+    }
+}
+
+/// Decodes a value. dskit's protobuf codecs never emit zero bytes, but its receivers treat them as the Snappy block of
+/// an empty message, so this does too.
+fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Value, Rejection> {
+    let decoded = match stored {
+        Some(stored) => codec.decode_sharing(bytes, stored),
+        None => codec.decode(bytes),
+    };
+    let decoded = match decoded {
+        Err(error) if bytes.is_empty() && error.panicked().is_none() => codec.decode(&[0]),
+        decoded => decoded,
+    };
+    decoded.map_err(|error| if error.panicked().is_some() { Rejection::Panicked } else { Rejection::Value })
+}

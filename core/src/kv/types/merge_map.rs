@@ -1,0 +1,258 @@
+//! A mergeable map of mergeable values.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::digest_map::{DigestMap, MapEntry, digest_of};
+use super::lww_map::micros;
+use crate::clock::Now;
+use crate::kv::value::Mergeable;
+use crate::shared_map::Change;
+
+/// A map from names to mergeable values, such as counters by tenant or sets by zone.
+///
+/// Concurrent changes to an entry are merged by the value's own rules, even if two nodes create the entry at the same
+/// time. A removal discards all concurrent writes to the entry, and a recreated entry starts empty.
+///
+/// ```
+/// # use annulus_core as annulus;
+/// use annulus::clock::Now;
+/// use annulus::kv::{Counter, MergeMap, Mergeable};
+///
+/// let now = Now::read();
+/// let mut here = MergeMap::<Counter>::new();
+/// here.update("tenant-7", |requests| requests.add("node-1", 1));
+/// let mut there = here.clone();
+/// here.update("tenant-7", |requests| requests.add("node-1", 1));
+/// there.update("tenant-7", |requests| requests.add("node-2", 5));
+/// here.join(&there, now);
+/// assert_eq!(here.get("tenant-7").map(Counter::value), Some(7));
+/// ```
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(transparent, bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
+pub struct MergeMap<V> {
+    entries: DigestMap<Generation<V>>,
+}
+
+/// One generation of an entry, between two removals. Without a value it is a tombstone.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
+struct Generation<V> {
+    #[serde(default = "Option::default", skip_serializing_if = "Option::is_none")]
+    value: Option<V>,
+    /// When the entry was last removed, in microseconds since the Unix epoch, or 0 if never.
+    since: i64,
+}
+
+/// The bounds required of values in a [`MergeMap`]. Implemented for every type that qualifies. `Serialize` must be
+/// deterministic.
+pub trait MergeValue: Mergeable + PartialEq + Serialize + DeserializeOwned {}
+
+impl<V: Mergeable + PartialEq + Serialize + DeserializeOwned> MergeValue for V {}
+
+impl<V: MergeValue> MapEntry for Generation<V> {
+    fn digest(&self, key: &str) -> u128 {
+        let value = serde_cbor::to_vec(&self.value).unwrap_or_default();
+        digest_of([key.as_bytes(), &self.since.to_le_bytes(), &value])
+    }
+
+    fn same_digest(&self, other: &Self) -> bool {
+        self == other
+    }
+
+    /// Also `true` if the value contains tombstones, so that a sweep finds them.
+    fn is_tombstone(&self) -> bool {
+        self.value.as_ref().is_none_or(|value| value.clone().remove_tombstones(None) > 0)
+    }
+}
+
+impl<V: MergeValue> Generation<V> {
+    /// Returns the tombstone that ends this generation.
+    fn removed(&self, now: Now) -> Self {
+        Self { value: None, since: micros(now).max(self.since.saturating_add(1)) }
+    }
+
+    /// Returns the change that `theirs` would make to this entry, if any.
+    fn change_from(&self, theirs: &Self, now: Now) -> Option<Self> {
+        match theirs.since.cmp(&self.since) {
+            std::cmp::Ordering::Greater => Some(theirs.clone()),
+            std::cmp::Ordering::Less => None,
+            std::cmp::Ordering::Equal => match (&self.value, &theirs.value) {
+                (_, None) => None,
+                // The entry was recreated after that removal.
+                (None, Some(_)) => Some(theirs.clone()),
+                (Some(mine), Some(theirs)) => {
+                    let change = mine.clone().join(theirs, now)?;
+                    Some(Self { value: Some(change), since: self.since })
+                }
+            },
+        }
+    }
+}
+
+impl<V> MergeMap<V> {
+    /// Creates an empty map.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self { entries: DigestMap::new() }
+    }
+
+    /// Returns the value for a name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&V> {
+        self.entries.get(name).and_then(|life| life.value.as_ref())
+    }
+
+    /// Iterates over the entries in name order, skipping removed ones.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
+        self.entries.iter().filter_map(|(name, life)| Some((&**name, life.value.as_ref()?)))
+    }
+}
+
+impl<V: MergeValue> MergeMap<V> {
+    /// Modifies an entry in place. A missing entry is first created with the default value.
+    pub fn update(&mut self, name: &str, change: impl FnOnce(&mut V))
+    where
+        V: Default,
+    {
+        let known = self.entries.get(name);
+        let mut life = match known.filter(|life| life.value.is_some()) {
+            Some(life) => life.clone(),
+            None => Generation { value: Some(V::default()), since: known.map_or(0, |removed| removed.since) },
+        };
+        if let Some(value) = &mut life.value {
+            change(value);
+        }
+        self.entries.insert(name.into(), life);
+    }
+
+    /// Removes an entry. Returns `true` if it existed.
+    pub fn remove(&mut self, now: Now, name: &str) -> bool {
+        let Some(known) = self.entries.get(name).filter(|life| life.value.is_some()) else { return false };
+        let removed = known.removed(now);
+        self.entries.insert(name.into(), removed);
+        true
+    }
+
+    fn joined(&mut self, name: &Arc<str>, news: &Generation<V>, now: Now) {
+        let mut life = news.clone();
+        if let Some(known) = self.entries.get(name).filter(|known| known.since == news.since)
+            && let (Some(mine), Some(theirs)) = (&known.value, &news.value)
+        {
+            let mut both = mine.clone();
+            both.join(theirs, now);
+            life.value = Some(both);
+        }
+        self.entries.insert(name.clone(), life);
+    }
+}
+
+impl<V: MergeValue> Mergeable for MergeMap<V> {
+    fn join(&mut self, other: &Self, now: Now) -> Option<Self> {
+        let mut change = DigestMap::new();
+        for Change { key, before, after } in other.entries.changes_since(&self.entries) {
+            let Some(theirs) = after else { continue };
+            if let Some(news) =
+                before.map_or_else(|| Some(Generation::clone(theirs)), |mine| mine.change_from(theirs, now))
+            {
+                change.insert(key.clone(), news);
+            }
+        }
+        for (name, news) in change.iter_shared() {
+            self.joined(name, news, now);
+        }
+        (!change.is_empty()).then_some(Self { entries: change })
+    }
+
+    fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self> {
+        let nothing = Self::new();
+        let mut delta = DigestMap::new();
+        for Change { key, before, after } in self.entries.changes_since(&base.unwrap_or(&nothing).entries) {
+            let changed = match (before, after) {
+                (None, Some(new)) => Some(Generation::clone(new)),
+                (Some(old), Some(new)) => match (&old.value, &new.value) {
+                    (Some(base), Some(value)) if old.since == new.since => {
+                        value.delta(Some(base), now).map(|value| Generation { value: Some(value), since: new.since })
+                    }
+                    // The writer that created the entry saw a map without the tombstone.
+                    (None, Some(_)) => Some(Generation { value: new.value.clone(), since: old.since.max(new.since) }),
+                    _ => old.change_from(new, now),
+                },
+                // A missing tombstone is not a removal, because readers receive maps without tombstones.
+                (Some(old), None) if old.value.is_some() => Some(old.removed(now)),
+                _ => None,
+            };
+            if let Some(changed) = changed {
+                delta.insert(key.clone(), changed);
+            }
+        }
+        (!delta.is_empty()).then_some(Self { entries: delta })
+    }
+
+    fn content(&self) -> Vec<String> {
+        self.entries.keys().map(ToString::to_string).collect()
+    }
+
+    fn changed_since(&self, earlier: &Self) -> Vec<String> {
+        self.entries.changes_since(&earlier.entries).map(|change| change.key.to_string()).collect()
+    }
+
+    fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
+        let is_old = |since: i64| before_unix_secs.is_none_or(|before| since < before.saturating_mul(1_000_000));
+        let names: Vec<Arc<str>> = self.entries.tombstones().map(|(name, ())| name.clone()).collect();
+        let mut removed = 0;
+        for name in names {
+            let Some(life) = self.entries.get(&name) else { continue };
+            match &life.value {
+                None if is_old(life.since) => {
+                    self.entries.remove(&name);
+                    removed += 1;
+                }
+                None => {}
+                Some(value) => {
+                    let mut value = value.clone();
+                    let inside = value.remove_tombstones(before_unix_secs);
+                    if inside > 0 {
+                        let since = life.since;
+                        self.entries.insert(name, Generation { value: Some(value), since });
+                        removed += inside;
+                    }
+                }
+            }
+        }
+        removed
+    }
+
+    fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+}
+
+impl<V> Default for MergeMap<V> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl<V: fmt::Debug> fmt::Debug for MergeMap<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let entries = self.entries.iter().map(|(name, life)| (name, (life.value.as_ref(), life.since)));
+        f.debug_map().entries(entries).finish()
+    }
+}
+
+#[cfg(test)]
+proptest::proptest! {
+    #[test]
+    fn digests_are_equal_exactly_when_all_fields_are(lives in [("[ab]", 0..2_i64, 0..3_u64), ("[ab]", 0..2, 0..3)]) {
+        let [one, other] = lives.clone().map(|(key, since, count)| {
+            let mut counter = crate::kv::Counter::default();
+            counter.add("n", count);
+            Generation { value: (count > 0).then_some(counter), since }.digest(&key)
+        });
+        assert_eq!(one == other, lives[0] == lives[1]);
+    }
+}

@@ -1,0 +1,64 @@
+//! Mergeable pairs of values that are written together.
+
+use crate::clock::Now;
+use crate::kv::value::Mergeable;
+
+/// A pair of mergeable values. Each part is merged by its own rules, and a change to both is a single write. The
+/// default of each part must be an empty value, so that joining it changes nothing.
+///
+/// ```
+/// # use annulus_core as annulus;
+/// use annulus::clock::Now;
+/// use annulus::kv::{LwwMap, LwwSet};
+///
+/// let now = Now::read();
+/// let (mut limits, mut blocked) = <(LwwMap<u32>, LwwSet)>::default();
+/// limits.insert(now, "tenant-7", 100);
+/// blocked.insert(now, "tenant-8");
+/// ```
+impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
+    fn join(&mut self, other: &Self, now: Now) -> Option<Self> {
+        both(self.0.join(&other.0, now), self.1.join(&other.1, now))
+    }
+
+    fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self> {
+        both(self.0.delta(base.map(|base| &base.0), now), self.1.delta(base.map(|base| &base.1), now))
+    }
+
+    fn content(&self) -> Vec<String> {
+        // Distinguish a non-empty part without entry names from an empty part.
+        let whole = |names: Vec<String>, is_empty: bool| {
+            if names.is_empty() && !is_empty { vec![String::new()] } else { names }
+        };
+        let (first, second) = (whole(self.0.content(), self.0.is_empty()), whole(self.1.content(), self.1.is_empty()));
+        numbered(first, second)
+    }
+
+    /// Returns the changed names of both parts. A part without entry names contributes none, as it does on its own.
+    fn changed_since(&self, earlier: &Self) -> Vec<String> {
+        numbered(self.0.changed_since(&earlier.0), self.1.changed_since(&earlier.1))
+    }
+
+    fn remove_tombstones(&mut self, before_unix_secs: Option<i64>) -> usize {
+        self.0.remove_tombstones(before_unix_secs) + self.1.remove_tombstones(before_unix_secs)
+    }
+
+    fn forgotten(&self, earlier: Option<&Self>, before_unix_secs: Option<i64>) -> Option<Self> {
+        let first = self.0.forgotten(earlier.map(|earlier| &earlier.0), before_unix_secs);
+        both(first, self.1.forgotten(earlier.map(|earlier| &earlier.1), before_unix_secs))
+    }
+
+    fn is_empty(&self) -> bool {
+        self.0.is_empty() && self.1.is_empty()
+    }
+}
+
+/// Returns the names of both parts, each prefixed with its part's index.
+fn numbered(first: Vec<String>, second: Vec<String>) -> Vec<String> {
+    let first = first.into_iter().map(|name| format!("0/{name}"));
+    first.chain(second.into_iter().map(|name| format!("1/{name}"))).collect()
+}
+
+fn both<A: Default, B: Default>(one: Option<A>, other: Option<B>) -> Option<(A, B)> {
+    (one.is_some() || other.is_some()).then(|| (one.unwrap_or_default(), other.unwrap_or_default()))
+}

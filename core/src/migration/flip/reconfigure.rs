@@ -1,0 +1,140 @@
+//! Applies changes of the primary store, the mirror setting and the key prefixes.
+
+use super::Swap;
+use crate::clock::Now;
+use crate::migration::config::RuntimeMulti;
+use crate::migration::core::MultiCore;
+use crate::migration::gates::heartbeats::IdsByRing;
+use crate::migration::requests::job::Requester;
+use crate::migration::status::event::MigrationEvent;
+use crate::migration::write_path::deletions;
+
+impl MultiCore {
+    /// Applies a runtime configuration.
+    pub(crate) fn runtime(&mut self, now: Now, runtime: RuntimeMulti) {
+        let config = &self.shared.config;
+        let wanted = match runtime.primary.map(|kind| (kind, config.side_of(kind))) {
+            None => None,
+            Some((_, Some(side))) => Some(side),
+            Some((kind, None)) => {
+                let (a, b) = (config.primary, config.secondary);
+                let reason = format!("primary store {kind} is neither {a} nor {b}: nothing was changed");
+                return self.shared.event(MigrationEvent::RuntimeRefused { reason });
+            }
+        };
+        if let Some(on) = runtime.mirror_enabled.filter(|on| *on != self.shared.durable.mirror) {
+            self.switch_mirror(on, now);
+        }
+        let first = std::mem::take(&mut self.shared.durable.waiting);
+        if let Some(side) = wanted {
+            self.flip.request(&mut self.shared, side, now);
+            // A node that has not read or written yet has nothing to compare or carry over, so it flips at once.
+            if first
+                && self.shared.durable.known.is_empty()
+                && let Some(swap) = self.flip.swap(&mut self.shared, now)
+            {
+                self.swap(now, swap);
+            }
+        }
+        if first {
+            self.restore.check_at_startup(&mut self.shared, now);
+            self.after_crash.check_at_startup(&mut self.shared, now);
+        }
+        self.shared.publish();
+        if first && !self.shared.holds_ops() {
+            self.shared.send_requests(now, |requester| requester == Requester::AfterCrash);
+            self.ops.release(&mut self.shared, now);
+        }
+    }
+
+    fn switch_mirror(&mut self, on: bool, now: Now) {
+        let shared = &mut self.shared;
+        shared.durable.mirror = on;
+        self.store_mismatch.restart(shared);
+        self.heartbeats.restart(shared);
+        self.parity.set_foreign(IdsByRing::new(), now);
+        self.unmirrored = None;
+        self.evidence.clear();
+        if on {
+            self.after_crash.cancel(shared);
+            shared.event(MigrationEvent::MirrorEnabled);
+            self.sizes.forget_learned_limits();
+            self.backfill.start(shared, now);
+        } else {
+            self.restore.cancel(shared);
+            self.backfill.cancel(shared);
+            shared.event(MigrationEvent::MirrorDisabled);
+        }
+    }
+
+    /// Replaces the key prefixes. If any were added, restarts the backfill, comparison and size check.
+    pub(crate) fn prefixes(&mut self, now: Now, prefixes: Vec<String>) {
+        let shared = &mut self.shared;
+        let came = prefixes.iter().any(|prefix| !shared.config.prefixes.contains(prefix));
+        shared.config.prefixes = prefixes;
+        if !came {
+            return;
+        }
+        self.sizes.restart(shared);
+        if shared.durable.mirror {
+            self.backfill.start(shared, now);
+            self.parity.compare_now(now);
+        }
+    }
+
+    /// Starts or advances a pending flip.
+    pub(crate) fn step_flip(&mut self, now: Now) {
+        // The carry-over must not start with an entry whose removal is being confirmed.
+        if self.shared.carry_over_to.is_none() && self.removals.is_confirming() {
+            return;
+        }
+        let closed = if self.flip.waits_for_gates(&self.shared) { self.closed_gates(now) } else { Vec::new() };
+        if let Some(swap) = self.flip.step(&mut self.shared, closed, now) {
+            self.swap(now, swap);
+        }
+    }
+
+    /// Makes the secondary the primary. The new view is published first, because later operations and tasks belong to
+    /// it.
+    fn swap(&mut self, now: Now, swap: Swap) {
+        let shared = &mut self.shared;
+        let from = shared.primary_kind();
+        let durable = &mut shared.durable;
+        durable.primary = swap.to;
+        durable.generation += 1;
+        durable.totals.flips += 1;
+        durable.totals.last_flip_took = Some(swap.took);
+        durable.safe_at = Some(now.mono);
+        // Drop entries with future timestamps: they were not carried over, and nodes that start later never see them.
+        let known = durable.known.iter();
+        let stripped: Vec<_> = known
+            .filter_map(|(key, value)| {
+                Some((key.clone(), crate::ring::merge::future_timestamps::stripped(value, now)?))
+            })
+            .collect();
+        for (key, value) in stripped {
+            durable.known.insert(key, value);
+        }
+        let generation = durable.generation;
+        self.restore.cancel(shared);
+        self.after_crash.cancel(shared);
+        shared.publish();
+        shared.event(MigrationEvent::Flipped { from, to: shared.primary_kind(), took: swap.took, generation });
+        deletions::flipped(shared, now);
+        self.ops.flipped(shared, now);
+        self.removals.flipped(shared);
+        // Earlier results apply to the opposite direction.
+        self.sizes.restart(shared);
+        self.parity.restart(shared);
+        self.store_mismatch.restart(shared);
+        self.heartbeats.restart(shared);
+        self.unmirrored = None;
+        self.evidence.clear();
+        if shared.durable.mirror {
+            self.backfill.start_after_flip(shared, now);
+        } else {
+            self.backfill.cancel(shared);
+        }
+        self.dispatch_signals(now);
+    }
+}

@@ -1,0 +1,175 @@
+//! The gates that need evidence about the rest of the fleet: `members`, `versions`, `heartbeats`, `mirroring` and
+//! `prefix`.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::heartbeats::Evidence;
+use super::objection::Objection;
+use super::peers::{Match, PeerKind, match_instances};
+use super::{HEARTBEATS, MEMBERS, MIRRORING, PREFIX, VERSIONS};
+use crate::clock::Now;
+use crate::kv::StoreKind;
+use crate::migration::core::MultiCore;
+use crate::migration::status::Gate;
+use crate::ring::Desc;
+use crate::swim::Mirroring;
+
+/// Maximum number of names listed in a blocker.
+const MAX_LISTED_NAMES: usize = 10;
+
+/// The last result of `evidence_gates`, with the second and the rings' digest for which it holds. An evaluation visits
+/// every instance, which is too slow to repeat for each heartbeat.
+#[derive(Debug, Default)]
+pub(crate) struct EvidenceCache(RefCell<Option<(i64, u128, Vec<Gate>)>>);
+
+impl EvidenceCache {
+    /// Discards the result, because an input other than the rings and the time has changed.
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// A live instance and the member that runs it.
+struct Live<'a> {
+    key: &'a str,
+    id: &'a str,
+    member: Match<'a>,
+}
+
+impl Live<'_> {
+    const fn kind(&self) -> Option<PeerKind> {
+        match self.member {
+            Match::Member(peer) => Some(peer.kind),
+            Match::Ambiguous | Match::Missing => None,
+        }
+    }
+}
+
+impl MultiCore {
+    /// Evaluates the gates of this module. Those about mirroring exist only while this node mirrors, and those about
+    /// members only if one store is gossip.
+    pub(crate) fn evidence_gates(&self, now: Now) -> Vec<Gate> {
+        let rings = self.shared.durable.known.values().filter_map(|value| value.downcast_ref::<Desc>());
+        let (second, digest) = (now.unix_secs(), rings.map(Desc::digest).fold(0, u128::wrapping_add));
+        let mut cached = self.evidence.0.borrow_mut();
+        cached.take_if(|(at, of, _)| (*at, *of) != (second, digest));
+        cached.get_or_insert_with(|| (second, digest, self.evaluate_evidence(now))).2.clone()
+    }
+
+    fn evaluate_evidence(&self, now: Now) -> Vec<Gate> {
+        let peers = self.members.as_deref().unwrap_or_default();
+        let mut live = Vec::new();
+        for (key, instances) in self.heartbeats.live(&self.shared, now) {
+            let matched = instances.iter().zip(match_instances(&instances, peers));
+            live.extend(matched.map(|((id, _), member)| Live { key, id, member }));
+        }
+        let (mut gates, gossips) = (Vec::new(), self.uses_gossip());
+        if gossips {
+            gates.extend([Gate::new(MEMBERS, self.members_gate(&live)), Gate::new(VERSIONS, self.versions_gate())]);
+        }
+        if self.shared.durable.mirror {
+            gates.push(Gate::new(HEARTBEATS, self.heartbeats_gate(&live, now)));
+            gates.extend(gossips.then(|| Gate::new(MIRRORING, self.mirroring_gate(&live))));
+            gates.extend(self.prefix_gate().map(|state| Gate::new(PREFIX, state)));
+        }
+        gates
+    }
+
+    fn members_gate(&self, live: &[Live<'_>]) -> Result<String, Objection> {
+        let members = self.members.as_ref().ok_or(Objection::MembersUnknown)?.len();
+        if let Some((instances, such_as)) = select(live, |one| one.member == Match::Missing) {
+            return Err(Objection::NotMembers { instances, such_as });
+        }
+        if let Some((instances, such_as)) = select(live, |one| one.member == Match::Ambiguous) {
+            return Err(Objection::MembersAmbiguous { instances, such_as });
+        }
+        Ok(format!("every live instance is one of the {members} members"))
+    }
+
+    fn versions_gate(&self) -> Result<String, Objection> {
+        let peers = self.members.as_ref().ok_or(Objection::MembersUnknown)?;
+        let outdated = peers.iter().filter(|peer| peer.kind == PeerKind::Outdated);
+        match summarize_names(outdated.map(|peer| &*peer.name)) {
+            Some((members, such_as)) => Err(Objection::OutdatedMembers { members, such_as }),
+            None => Ok("no member runs an outdated version of Annulus".to_owned()),
+        }
+    }
+
+    fn heartbeats_gate(&self, live: &[Live<'_>], now: Now) -> Result<String, Objection> {
+        let (shared, store) = (&self.shared, self.shared.other_kind());
+        let evidence = |one: &Live<'_>| self.heartbeats.evidence(shared, one.key, one.id, now);
+        if let Some((instances, such_as)) = select(live, |one| evidence(one) == Evidence::Stalled) {
+            return Err(Objection::HeartbeatsStalled { store, instances, such_as });
+        }
+        if let Some((instances, such_as)) = summarize_names(self.heartbeats.removed_in_secondary()) {
+            return Err(Objection::RemovedInSecondary { store, instances, such_as });
+        }
+        let awaited = live.iter().filter(|one| {
+            let needed = if one.kind() == Some(PeerKind::Reports(Mirroring::On)) { 1 } else { 2 };
+            matches!(evidence(one), Evidence::Advances(advances) if advances < needed)
+        });
+        if let Some((instances, such_as)) = summarize_names(awaited.map(|one| one.id)) {
+            return Err(Objection::HeartbeatsAwaited { store, instances, such_as });
+        }
+        let extras = self.heartbeats.foreign(shared, Duration::ZERO, now);
+        match summarize_names(extras.values().flatten().map(|id| &**id)) {
+            Some((instances, such_as)) => Err(Objection::ForeignHeartbeats { store, instances, such_as }),
+            None if self.retains_lost => Err(Objection::PrimaryLostEntries { store: shared.primary_kind() }),
+            None => Ok(format!("every live instance writes heartbeats to {store}")),
+        }
+    }
+
+    fn mirroring_gate(&self, live: &[Live<'_>]) -> Result<String, Objection> {
+        self.members.as_ref().ok_or(Objection::MembersUnknown)?;
+        let store = self.shared.other_kind();
+        let is_off = |one: &Live<'_>| match one.kind() {
+            Some(PeerKind::Reports(Mirroring::Off)) => true,
+            Some(PeerKind::Reports(Mirroring::GossipOnly)) => store != StoreKind::Memberlist,
+            _ => false,
+        };
+        if let Some((instances, such_as)) = select(live, is_off) {
+            return Err(Objection::NotMirroring { store, instances, such_as });
+        }
+        // Outdated members close `versions` instead, because they accept an override of that gate.
+        match select(live, |one| matches!(one.kind(), None | Some(PeerKind::Foreign))) {
+            Some((instances, such_as)) => Err(Objection::MirroringUnknown { instances, such_as }),
+            None => Ok(format!("no live instance reports that it does not write to {store}")),
+        }
+    }
+
+    fn prefix_gate(&self) -> Option<Result<String, Objection>> {
+        let (prefix, store) = (self.shared.config.shared_prefix.clone()?, self.shared.primary_kind());
+        Some(match self.unmirrored.as_ref() {
+            None => Err(Objection::PrefixNotListed { store, prefix, error: None }),
+            Some(Err(error)) => Err(Objection::PrefixNotListed { store, prefix, error: Some(error.clone()) }),
+            Some(Ok(keys)) => match summarize_names(keys.iter().map(String::as_str)) {
+                Some((keys, such_as)) => Err(Objection::UnmirroredKeys { store, keys, such_as }),
+                None => Ok(format!("this node mirrors every key under {prefix:?}")),
+            },
+        })
+    }
+
+    /// Records a listing of unmirrored keys. A failure keeps the previous result, so that an outage of the primary does
+    /// not block the flip away from it.
+    pub(crate) fn record_unmirrored(&mut self, store: StoreKind, keys: Result<Vec<String>, String>) {
+        if store == self.shared.primary_kind() && (keys.is_ok() || !matches!(self.unmirrored, Some(Ok(_)))) {
+            self.unmirrored = Some(keys);
+            self.evidence.clear();
+        }
+    }
+}
+
+fn select(live: &[Live<'_>], wanted: impl Fn(&Live<'_>) -> bool) -> Option<(usize, String)> {
+    summarize_names(live.iter().filter(|one| wanted(one)).map(|one| one.id))
+}
+
+/// Returns the number of distinct names and a list of the first few, or `None` if there are none.
+pub(crate) fn summarize_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<(usize, String)> {
+    let names: BTreeSet<_> = names.collect();
+    let shown: Vec<String> = names.iter().take(MAX_LISTED_NAMES).map(|name| name.chars().take(200).collect()).collect();
+    let more = names.len() - shown.len();
+    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+    (!names.is_empty()).then(|| (names.len(), shown.join(", ") + &more))
+}

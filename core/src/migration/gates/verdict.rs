@@ -1,0 +1,96 @@
+//! Combines the gates of all nodes into one verdict on a flip.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::Serialize;
+
+use super::evidence::summarize_names;
+use super::objection::Objection;
+use super::{HEARTBEATS, MIRROR, OTHERS, VERSIONS};
+use crate::migration::status::{Gate, GateState};
+
+/// Whether a fleet can flip safely.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct FlipVerdict {
+    /// The closed and unknown gates that block the flip.
+    pub blockers: Vec<Blocker>,
+    /// The closed and unknown gates that the operator has overridden.
+    pub overridden: Vec<Blocker>,
+}
+
+/// A gate that is not open.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Blocker {
+    /// The node that evaluated the gate, or `None` if the gate concerns the whole fleet.
+    pub node: Option<String>,
+    /// The gate's name.
+    pub gate: String,
+    /// Whether the gate is closed or unknown.
+    pub state: GateState,
+    /// A human-readable reason.
+    pub reason: String,
+}
+
+impl FlipVerdict {
+    /// Combines the gates of `nodes`, given by name.
+    ///
+    /// Every name in `members` must be among the nodes; otherwise the gate `others` is unknown. Gates named in
+    /// `overrides` do not block.
+    #[must_use]
+    pub fn of(nodes: &[(&str, &[Gate])], members: &[&str], overrides: &[&str]) -> Self {
+        let mut found = Vec::new();
+        for (node, gates) in nodes {
+            let gate = |name: &str| gates.iter().find(|gate| gate.name == name);
+            // An earlier version has no `heartbeats` gate. Without gossip, nothing else identifies it.
+            let is_outdated = gate(MIRROR).is_some_and(|gate| gate.open) && gate(HEARTBEATS).is_none();
+            let outdated = is_outdated.then(|| {
+                Gate::new(VERSIONS, Err(Objection::OutdatedMembers { members: 1, such_as: (*node).to_owned() }))
+            });
+            let blocking = gates.iter().chain(&outdated).filter(|gate| !gate.open);
+            found.extend(blocking.map(|gate| Blocker {
+                node: Some((*node).to_owned()),
+                gate: gate.name.to_string(),
+                state: gate.state(),
+                reason: gate.reason.clone(),
+            }));
+        }
+        let asked: BTreeSet<&str> = nodes.iter().map(|(node, _)| *node).collect();
+        if let Some((_, names)) = summarize_names(members.iter().copied().filter(|member| !asked.contains(member))) {
+            let reason = format!("cluster members not checked: {names}");
+            found.push(Blocker::of_fleet(OTHERS, GateState::Unknown, reason));
+        }
+        let (overridden, mut blockers): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(|blocker| overrides.contains(&&*blocker.gate));
+        if nodes.is_empty() {
+            blockers.push(Blocker::of_fleet(OTHERS, GateState::Unknown, "no node was checked".to_owned()));
+        }
+        Self { blockers, overridden }
+    }
+
+    /// Returns `true` if nothing blocks the flip.
+    #[must_use]
+    pub const fn is_safe(&self) -> bool {
+        self.blockers.is_empty()
+    }
+}
+
+impl Blocker {
+    /// Creates a blocker that concerns the whole fleet.
+    #[must_use]
+    pub fn of_fleet(gate: &str, state: GateState, reason: String) -> Self {
+        Self { node: None, gate: gate.to_owned(), state, reason }
+    }
+}
+
+impl fmt::Display for Blocker {
+    /// Writes the node, if any, and the reason.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.node {
+            Some(node) => write!(f, "{node}: {}", self.reason),
+            None => f.write_str(&self.reason),
+        }
+    }
+}

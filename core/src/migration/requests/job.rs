@@ -1,0 +1,151 @@
+//! Identifies each store request and the state machine that made it.
+
+use std::sync::Arc;
+
+use crate::migration::config::side::Side;
+
+/// A state machine that makes store requests. Those that users or a flip wait for come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Requester {
+    Restore,
+    Flip,
+    Removals,
+    Deletions,
+    Backfill,
+    Parity,
+    Sizes,
+    StoreMismatch,
+    Heartbeats,
+    AfterCrash,
+}
+
+impl Requester {
+    /// Returns the maximum number of concurrent requests for this machine.
+    pub(crate) const fn limit(self) -> usize {
+        match self {
+            Self::Restore | Self::Backfill => 16,
+            Self::Parity => 8,
+            Self::Deletions | Self::Sizes | Self::AfterCrash => 4,
+            // Already bounded: one per prefix (`Flip`) or per ring (the others).
+            Self::Flip | Self::Removals | Self::StoreMismatch | Self::Heartbeats => usize::MAX,
+        }
+    }
+
+    /// Returns whether the machine's requests are retried during an outage, one at a time and with backoff. Other
+    /// machines receive the error and continue without the result.
+    pub(crate) const fn retries_outages(self) -> bool {
+        matches!(self, Self::Restore | Self::Backfill)
+    }
+}
+
+/// The purpose of a request. Among ready requests, the smallest job is sent first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Job {
+    Restore(RestoreJob),
+    /// Lists the old primary's keys under a prefix.
+    Flip(String),
+    Removals(RemovalsJob),
+    /// Checks whether a key still exists after an unconfirmed delete.
+    Deletions(Arc<str>),
+    Backfill(BackfillJob),
+    Parity(ParityJob),
+    Sizes(SizesJob),
+    /// Reads a ring from the secondary.
+    StoreMismatch(Arc<str>),
+    /// Samples a ring in the secondary.
+    Heartbeats(Arc<str>),
+    AfterCrash(AfterCrashJob),
+}
+
+impl Job {
+    pub(crate) const fn requester(&self) -> Requester {
+        match self {
+            Self::Restore(_) => Requester::Restore,
+            Self::Flip(_) => Requester::Flip,
+            Self::Removals(_) => Requester::Removals,
+            Self::Deletions(_) => Requester::Deletions,
+            Self::Backfill(_) => Requester::Backfill,
+            Self::Parity(_) => Requester::Parity,
+            Self::Sizes(_) => Requester::Sizes,
+            Self::StoreMismatch(_) => Requester::StoreMismatch,
+            Self::Heartbeats(_) => Requester::Heartbeats,
+            Self::AfterCrash(_) => Requester::AfterCrash,
+        }
+    }
+}
+
+/// A request of the restore. Later steps sort first, so that values are not all held in memory at once.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RestoreJob {
+    /// Merges the secondary's value into the primary.
+    Write(Arc<str>),
+    /// Reads a ring from the secondary.
+    Ring(Arc<str>),
+    /// Reads a ring from the secondary, for this node's instance only.
+    Instance(Arc<str>),
+    /// Reads any other key from the secondary.
+    Read(Arc<str>),
+    /// Lists the secondary's keys.
+    Keys(String),
+    /// Checks whether the primary has a ring and this node's instance in it.
+    PrimaryRing(Arc<str>),
+    /// Checks whether a key in the primary has live entries.
+    PrimaryValue(Arc<str>),
+    /// Lists the primary's keys.
+    PrimaryKeys(String),
+}
+
+/// A read of a ring whose entries the primary may have removed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum RemovalsJob {
+    /// Reads the primary, to confirm what a watch delivered.
+    Confirm(Arc<str>),
+    /// Reads this store, to follow the entries that the other one lacks.
+    Follow(Side, Arc<str>),
+}
+
+/// A request of the backfill. Later steps sort first, so that values are not all held in memory at once.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum BackfillJob {
+    /// Reads a key from the secondary.
+    Check(Arc<str>),
+    /// Reads a key from the primary.
+    Read(Arc<str>),
+    /// Lists the primary's keys under a prefix.
+    List(String),
+}
+
+/// A request of a comparison.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ParityJob {
+    /// Lists a store's keys.
+    List(Side, String),
+    /// Reads a key from a store.
+    Read(Reading, Arc<str>),
+}
+
+/// One of a comparison's reads of a key. Later reads sort first, so that started keys are finished first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reading {
+    LastAgain,
+    SecondaryAgain,
+    Last,
+    Secondary,
+    First,
+}
+
+/// A request of the size check to the primary. Reads sort before listings, so that started work is finished first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SizesJob {
+    Read(Arc<str>),
+    List(String),
+}
+
+/// A request of the check after a fleet-wide crash with mirroring off.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AfterCrashJob {
+    /// Reads a key from the secondary.
+    Read(Arc<str>),
+    /// Lists a store's keys.
+    List(Side, String),
+}

@@ -1,0 +1,151 @@
+//! State that survives a restart of the multi store's actor.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::clock::Now;
+use crate::kv::Value;
+use crate::migration::config::MultiConfig;
+use crate::migration::config::side::Side;
+use crate::migration::message::OpId;
+use crate::migration::removals::{Absences, Corrections};
+use crate::migration::write_path::outbox::Outbox;
+use crate::shared_map::SharedMap;
+
+/// The part of a [`crate::migration::MultiCore`] that survives an actor restart: phase, outbox, intents and known values.
+///
+/// Cloning only increments a few reference counts. The maps are shared, and a later change copies only a small part of
+/// them.
+#[derive(Clone, Debug)]
+pub struct Durable {
+    pub(crate) primary: Side,
+    pub(crate) mirror: bool,
+    pub(crate) generation: u64,
+    pub(crate) waiting: bool,
+    /// The target of a pending flip.
+    pub(crate) pending: Option<Side>,
+    /// For each key, the merge of all values delivered to readers or acknowledged to writers.
+    pub(crate) known: SharedMap<Arc<str>, Value>,
+    /// The ring entries for which the primary overrules `known`.
+    pub(crate) corrections: Corrections,
+    /// The ring entries that the primary lacks and the other store may still have.
+    pub(crate) absences: Absences,
+    /// Pending writes for side A and side B.
+    pub(crate) outbox: [Outbox; 2],
+    /// The changes that running operations are about to make.
+    pub(crate) intents: SharedMap<OpId, Intent>,
+    /// Deletes whose outcome is unknown.
+    pub(crate) unconfirmed: SharedMap<Arc<str>, UnconfirmedDelete>,
+    /// The last outbox position assigned.
+    pub(crate) seq: u64,
+    pub(crate) last_task: u64,
+    pub(crate) totals: Totals,
+    /// When the secondary last had all the data.
+    pub(crate) safe_at: Option<Instant>,
+    /// After a flip with mirroring on: backfill runs that start before this time delay copying keys that only the new
+    /// primary has.
+    pub(crate) settles_until: Option<Instant>,
+    /// The progress of a restore.
+    pub(crate) restore_stage: RestoreStage,
+    /// After a start with an empty gossip store and mirroring off: the number of checks that found keys in the
+    /// secondary.
+    pub(crate) after_crash: Option<u32>,
+    /// The error from a primary that rejects ring writes.
+    pub(crate) refused: Option<RefusedWrite>,
+}
+
+/// The change that a running operation is about to make, and on which side.
+#[derive(Clone, Debug)]
+pub(crate) struct Intent {
+    pub(crate) key: Arc<str>,
+    pub(crate) side: Side,
+    pub(crate) delta: Value,
+}
+
+/// Counters for the status.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) mirrored: u64,
+    pub(crate) errors: u64,
+    /// Queued writes that were dropped because their key was deleted.
+    pub(crate) dropped: u64,
+    pub(crate) flips: u64,
+    pub(crate) last_flip_took: Option<Duration>,
+    /// The delay of the last mirrored write, and when it was delivered.
+    pub(crate) last_lag: Option<(Duration, Instant)>,
+    pub(crate) last_error: Option<String>,
+}
+
+impl Durable {
+    pub(crate) fn new(config: &MultiConfig) -> Self {
+        Self {
+            primary: Side::A,
+            mirror: config.mirror_enabled,
+            generation: 0,
+            waiting: config.wait_for_runtime,
+            pending: None,
+            known: SharedMap::default(),
+            corrections: Corrections::default(),
+            absences: Absences::default(),
+            outbox: [Outbox::default(), Outbox::default()],
+            intents: SharedMap::default(),
+            unconfirmed: SharedMap::default(),
+            seq: 0,
+            last_task: 0,
+            totals: Totals::default(),
+            safe_at: None,
+            settles_until: None,
+            restore_stage: RestoreStage::None,
+            after_crash: None,
+            refused: None,
+        }
+    }
+
+    /// Returns the number of queued keys in both outboxes.
+    pub(crate) fn outbox_len(&self) -> usize {
+        self.outbox.iter().map(Outbox::len).sum()
+    }
+
+    /// Returns the age of the oldest unacknowledged write.
+    pub(crate) fn oldest_write(&self, now: Now) -> Option<Duration> {
+        let oldest = self.outbox.iter().filter_map(Outbox::oldest).min()?;
+        Some(now.mono.saturating_duration_since(oldest))
+    }
+}
+
+/// A delete that may or may not have been applied.
+#[derive(Clone, Debug)]
+pub(crate) struct UnconfirmedDelete {
+    /// The side that the delete was sent to.
+    pub(crate) side: Side,
+    /// The number of checks so far.
+    pub(crate) times: u32,
+    /// When the next check is due.
+    pub(crate) due: Instant,
+    /// When to stop checking. A store that still has the key is checked for a while, because the delete may be in
+    /// flight. Checks of a former primary also end, because other nodes may write the key to the new one.
+    pub(crate) until: Option<Instant>,
+}
+
+/// An ongoing failure of ring writes to a store.
+#[derive(Clone, Debug)]
+pub(crate) struct RefusedWrite {
+    pub(crate) side: Side,
+    pub(crate) since: Instant,
+    /// The time of the latest failure.
+    pub(crate) at: Instant,
+    pub(crate) answer: String,
+}
+
+/// The progress of a restore, kept so that a restarted actor can continue it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RestoreStage {
+    /// No restore is running.
+    #[default]
+    None,
+    /// Checking whether the primary has any live data.
+    Checking,
+    /// Merging the secondary into the primary. The primary is not checked again, because this node may have written its
+    /// data.
+    Copying,
+}

@@ -1,0 +1,26 @@
+//! Helpers for merging values and expiring tombstones.
+
+use std::time::Duration;
+
+use crate::clock::Now;
+use crate::kv::Value;
+use crate::ring::merge::future_timestamps;
+
+/// Interval between checks for expired tombstones.
+pub(crate) const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Returns the value without tombstones older than `ttl`, or `None` if it has none. A zero `ttl` disables expiry.
+pub(crate) fn without_expired_tombstones(value: &Value, ttl: Duration, now: Now) -> Option<Value> {
+    if ttl.is_zero() {
+        return None;
+    }
+    let before = now.unix_secs().saturating_sub(i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX));
+    let (pruned, forgotten) = value.without_tombstones(Some(before));
+    (forgotten > 0).then_some(pruned)
+}
+
+/// Returns `a ⊔ b`, where an entry of `a` with a future timestamp loses to an entry of `b` without one. A key's codec
+/// fixes its type; if the types differ anyway, returns `b`.
+pub(crate) fn joined(a: &Value, b: &Value, now: Now) -> Value {
+    future_timestamps::join(a, b, now).map_or_else(|_| b.clone(), |joined| joined.value)
+}

@@ -1,0 +1,34 @@
+//! The decisions behind this module's guarantees, as a trait that tests can override.
+//!
+//! A test supplies a policy with one deliberate fault to prove that the test suites detect it. Production code uses
+//! only [`DefaultPolicy`].
+
+use std::fmt;
+
+use crate::clock::Now;
+use crate::kv::Value;
+use crate::migration::parity::missing::{Missing, missing};
+
+/// See the [module documentation](self).
+pub(crate) trait Policy: fmt::Debug + Send + Sync {
+    /// Returns the data to send so that a store with `found` contains `wanted`. Never removes secondary-only data.
+    fn missing(&self, found: Option<&Value>, wanted: &Value, now: Now) -> Option<Missing> {
+        missing(found, wanted, now)
+    }
+
+    /// Returns whether a flip copies the known values, and late writes to the old primary, into the new primary.
+    fn carries_over(&self) -> bool {
+        true
+    }
+
+    /// Returns whether writes are mirrored when a failing primary does not acknowledge them.
+    fn mirrors_unacknowledged(&self) -> bool {
+        true
+    }
+}
+
+/// The production policy.
+#[derive(Debug)]
+pub(crate) struct DefaultPolicy;
+
+impl Policy for DefaultPolicy {}

@@ -1,0 +1,53 @@
+//! Assembles the migration status from the state machines.
+
+use super::{MigrationStatus, ParitySummary, millis};
+use crate::clock::Now;
+use crate::migration::core::MultiCore;
+
+impl MultiCore {
+    /// Returns the current status.
+    #[must_use]
+    pub fn status(&self, now: Now) -> MigrationStatus {
+        let (view, shared) = (self.view(), &self.shared);
+        let (durable, totals) = (&shared.durable, &shared.durable.totals);
+        MigrationStatus {
+            phase: view.phase,
+            primary: view.primary_kind,
+            secondary: shared.other_kind(),
+            mirror_enabled: view.mirror_enabled,
+            generation: view.generation,
+            outbox_len: self.outbox_len(),
+            oldest_outbox_age_ms: durable.oldest_write(now).map_or(0, millis),
+            mirror_lag_ms: millis(shared.mirror_lag(now)),
+            backfill: self.backfill.status(),
+            large_values: self.sizes.large_values(),
+            pending_flip: self.flip.status(shared, now),
+            in_flight: self.ops.len(),
+            restore: self.restore.status(shared, now),
+            last_error_secondary: totals.last_error.clone(),
+            waiting_for_runtime: view.waiting_for_runtime,
+            mirrored_total: totals.mirrored,
+            mirror_errors_total: totals.errors,
+            mirror_dropped_total: totals.dropped,
+            outbox_high_water: self.reporter.high_water,
+            flips_total: totals.flips,
+            last_flip_took_ms: totals.last_flip_took.map(millis),
+            gates: self.gates(now),
+            rollback: self.rollback(now),
+            parity: self.parity.last.as_ref().map(|(at, report)| ParitySummary {
+                age_ms: millis(now.mono.saturating_duration_since(*at)),
+                equal: report.equal,
+                secondary_has_all: report.secondary_has_all,
+                ownership_delta: report.ownership_delta,
+                replica_set_delta: report.replica_set_delta,
+            }),
+            parity_error: self.parity.error.clone(),
+        }
+    }
+
+    /// Returns the number of keys with writes queued for a store.
+    #[must_use]
+    pub fn outbox_len(&self) -> usize {
+        self.shared.durable.outbox_len()
+    }
+}

@@ -1,0 +1,113 @@
+//! Migration problems for the node's problem list.
+
+use super::{MAX_LISTED_KEYS, Rollback};
+use crate::clock::Now;
+use crate::migration::config::side::Side;
+use crate::migration::core::MultiCore;
+use crate::migration::gates::evidence::summarize_names;
+
+/// A current problem with the migration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MigrationProblem {
+    /// The problem code, such as `mirror_behind`.
+    pub code: &'static str,
+    /// The affected ring key or store.
+    pub subject: String,
+    /// A message with the problem, its impact and the remedy.
+    pub text: String,
+}
+
+impl MultiCore {
+    /// Returns the current problems, if any.
+    #[must_use]
+    pub fn problems(&self, now: Now) -> Vec<MigrationProblem> {
+        let of_rings = self.store_mismatch.problems(&self.shared, now).map(|(key, text)| MigrationProblem {
+            code: "fleet_on_other_store",
+            subject: key.to_string(),
+            text,
+        });
+        let of_stores = [self.restore_waits(now), self.only_in_other_store(now), self.mirror_behind(now)];
+        of_stores.into_iter().flatten().chain(of_rings).chain(self.foreign_instances(now)).collect()
+    }
+
+    /// Reports the instances that write only to the secondary, unless an outage of the primary explains them.
+    fn foreign_instances(&self, now: Now) -> impl Iterator<Item = MigrationProblem> {
+        let (primary, other) = (self.shared.primary_kind(), self.shared.other_kind());
+        let rings = self.parity.foreign.iter().filter(move |_| self.shared.refused(now).is_none());
+        rings.filter_map(move |(key, ids)| {
+            let (count, names) = summarize_names(ids.iter().map(|id| &**id))?;
+            let text = format!(
+                "{count} instances write heartbeats to {other} but are not in the primary store {primary} ({names}). \
+                 A flip would give them a part of the ring. If they belong to another cluster, separate the clusters \
+                 with memberlist.cluster_label or kv.prefix; otherwise configure them to write to both stores"
+            );
+            Some(MigrationProblem { code: "foreign_instances", subject: key.to_string(), text })
+        })
+    }
+
+    fn restore_waits(&self, now: Now) -> Option<MigrationProblem> {
+        let (since, error) = self.restore.overdue(&self.shared, now)?;
+        let (primary, other) = (self.shared.primary_kind(), self.shared.other_kind());
+        let text = format!(
+            "this node started with no data in {primary} and has been trying to restore from {other} for {} s: \
+             {error}. Until it succeeds, keys that are not rewritten are missing, and instances without a tokens \
+             file may have generated new tokens. Make {other} available again",
+            since.as_secs()
+        );
+        Some(MigrationProblem { code: "restore_waits", subject: other.to_string(), text })
+    }
+
+    fn only_in_other_store(&self, now: Now) -> Option<MigrationProblem> {
+        let shared = &self.shared;
+        let keys = if shared.durable.mirror {
+            self.parity.settled_secondary_only(now, shared.grace())
+        } else {
+            self.after_crash.found(shared)
+        };
+        if keys.is_empty() || self.restore.is_running() {
+            return None;
+        }
+        let named = keys.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
+        let (primary, other) = (shared.primary_kind(), shared.other_kind());
+        let text = format!(
+            "{other} has {} keys that are missing from the primary store {primary} ({named}). If they belong to this \
+             cluster (the whole fleet crashed, or a store was rolled back or came back empty), copy them with \
+             `annulus migrate restore`. If they are unused, delete them, or a flip will make them visible",
+            keys.len()
+        );
+        Some(MigrationProblem { code: "only_in_other_store", subject: other.to_string(), text })
+    }
+
+    /// Reports that local writes are not reaching the secondary, which makes a flip or rollback to it unsafe.
+    fn mirror_behind(&self, now: Now) -> Option<MigrationProblem> {
+        let (shared, other) = (&self.shared, self.shared.other_kind());
+        if !shared.durable.mirror {
+            return None;
+        }
+        let outbox = &shared.durable.outbox[shared.other().index()];
+        let waits = outbox.oldest().map(|oldest| now.mono.saturating_duration_since(oldest));
+        // Allow enough time that a restart of the store does not raise a problem.
+        let allowed = shared.config.request_timeout().max(shared.config.heartbeat_timeout / 4);
+        let waiting = waits.filter(|waits| *waits > allowed).map(|waits| {
+            let answer = outbox.error().unwrap_or("no response");
+            format!("{} keys are queued for {other}, the oldest for {} s: {answer}", outbox.len(), waits.as_secs())
+        });
+        let unstorable = shared.keys_gate().map(|gate| gate.reason);
+        let too_large = self.sizes.too_large_for(shared).map(|objection| objection.to_string());
+        let lacks: Vec<_> = [waiting, too_large, unstorable].into_iter().flatten().collect();
+        if lacks.is_empty() {
+            return None;
+        }
+        let impact = match self.rollback(now) {
+            Rollback::Impossible => "That store is being retired: turn mirroring off".to_owned(),
+            Rollback::Stale { age_ms } if shared.durable.primary == Side::B => format!(
+                "A rollback to {other} has been unsafe for {} s. Queued writes are sent automatically once {other} \
+                 accepts them: check its permissions, free space and limits",
+                age_ms / 1000
+            ),
+            _ => format!("{other} is not ready to become primary. Queued writes are retried automatically"),
+        };
+        let text = format!("{}. {impact}", lacks.join("; "));
+        Some(MigrationProblem { code: "mirror_behind", subject: other.to_string(), text })
+    }
+}

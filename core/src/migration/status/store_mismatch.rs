@@ -1,0 +1,128 @@
+//! Detects from heartbeats that the rest of the fleet uses this node's secondary store.
+//!
+//! No record shows which store other nodes read, but heartbeats show where they write. If a node does not mirror and
+//! finds fresh heartbeats in its secondary, the others are mirroring or have flipped. Most likely its runtime file
+//! lacks the `multi_kv_config` section. Nodes that read that store cannot see it.
+//!
+//! A node that mirrors is visible to the others. But if their heartbeats are fresh only in its secondary, it is reading
+//! stale data.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::MAX_LISTED_KEYS;
+use crate::clock::Now;
+use crate::kv::StoreError;
+use crate::migration::message::{Task, TaskResult};
+use crate::migration::requests::job::{Job, Requester};
+use crate::migration::shared::Shared;
+use crate::ring::Desc;
+
+/// Maximum interval between checks. A check reads each ring once.
+const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Observations of other instances in the secondary store.
+#[derive(Debug, Default)]
+pub(crate) struct StoreMismatch {
+    due: Option<Instant>,
+    /// By ring key: since when the fleet has been writing to the secondary, and the instances last seen there.
+    rings: BTreeMap<Arc<str>, Sighting>,
+}
+
+#[derive(Debug)]
+struct Sighting {
+    since: Instant,
+    count: usize,
+    ids: Vec<Arc<str>>,
+}
+
+impl StoreMismatch {
+    /// Discards the observations after a flip or a change of the mirror setting.
+    pub(crate) fn restart(&mut self, shared: &mut Shared) {
+        *self = Self::default();
+        shared.requests.cancel_all(Requester::StoreMismatch);
+    }
+
+    pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        self.due.filter(|due| *due > now)
+    }
+
+    /// Reads the rings from the secondary when a check is due.
+    pub(crate) fn step(&mut self, shared: &mut Shared, now: Now) {
+        if shared.config.rings.is_empty() || self.due.is_some_and(|due| due > now.mono) {
+            return;
+        }
+        self.due = Some(now.mono + (shared.config.heartbeat_timeout / 4).min(MAX_CHECK_INTERVAL));
+        let other = shared.other();
+        for key in shared.config.rings.keys().map(|key| Arc::<str>::from(key.as_str())).collect::<Vec<_>>() {
+            let job = Job::StoreMismatch(key.clone());
+            if !shared.requests.is_open(&job) {
+                shared.requests.submit(job, other, Task::Get { key });
+            }
+        }
+    }
+
+    pub(crate) fn on_result(
+        &mut self,
+        shared: &Shared,
+        now: Now,
+        key: Arc<str>,
+        result: Result<TaskResult, StoreError>,
+    ) {
+        // A failed read gives no information about the fleet.
+        let Ok(TaskResult::Value(found)) = result else { return };
+        let mirror = shared.durable.mirror;
+        let secondary_ring = found.as_ref().and_then(|value| value.downcast_ref::<Desc>());
+        let primary_ring = shared.durable.known.get(&key).and_then(|value| value.downcast_ref::<Desc>());
+        let timeout = i64::try_from(shared.config.heartbeat_timeout.as_secs()).unwrap_or(i64::MAX);
+        let fresh = secondary_ring.into_iter().flat_map(Desc::live).filter(|(id, one)| {
+            ***id != *shared.config.own && one.timestamp.abs_diff(now.unix_secs()) <= timeout.unsigned_abs()
+        });
+        // `behind`: instances that are fresh in the secondary but stale in the primary.
+        let shown = |id: &Arc<str>| {
+            primary_ring.and_then(|primary_ring| primary_ring.instances.get(id)).map_or(i64::MIN, |one| one.timestamp)
+        };
+        let (behind, level): (Vec<_>, Vec<_>) =
+            fresh.partition(|(id, one)| one.timestamp.saturating_sub(shown(id)) > timeout / 2);
+        let away = if mirror { behind.len() > level.len() } else { !(behind.is_empty() && level.is_empty()) };
+        // If the primary rejects writes, that is the real problem and is reported separately.
+        if !away || shared.refused(now).is_some() {
+            self.rings.remove(&key);
+            return;
+        }
+        let seen = behind.iter().chain(if mirror { &[][..] } else { &level });
+        let ids: Vec<_> = seen.clone().take(MAX_LISTED_KEYS).map(|(id, _)| (*id).clone()).collect();
+        let count = seen.count();
+        let since = self.rings.get(&key).map_or(now.mono, |sighting| sighting.since);
+        self.rings.insert(key, Sighting { since, count, ids });
+    }
+
+    /// Returns a message for each ring where the mismatch has lasted longer than all nodes need to reload a runtime
+    /// file.
+    pub(crate) fn problems(&self, shared: &Shared, now: Now) -> impl Iterator<Item = (&Arc<str>, String)> {
+        let (primary, other, mirror) = (shared.primary_kind(), shared.other_kind(), shared.durable.mirror);
+        let timeout = shared.config.heartbeat_timeout;
+        let lasts = move |sighting: &Sighting| now.mono.saturating_duration_since(sighting.since) >= timeout;
+        self.rings.iter().filter(move |(_, sighting)| lasts(sighting)).map(move |(key, sighting)| {
+            let ids = sighting.ids.iter().map(|id| &**id).collect::<Vec<_>>().join(", ");
+            let (seconds, count) = (now.mono.saturating_duration_since(sighting.since).as_secs(), sighting.count);
+            let impact = if mirror {
+                format!(
+                    "but those heartbeats are stale in the primary store {primary}, so this node treats live \
+                     instances as dead"
+                )
+            } else {
+                format!(
+                    "but this node writes its heartbeat only to {primary}, so nodes that read {other} cannot see it"
+                )
+            };
+            let text = format!(
+                "for {seconds} s {other} has had fresh heartbeats from {count} instances ({ids}), {impact}. This node's \
+                 multi_kv_config differs from the fleet's: compare runtime_config_hash, and give this node the same \
+                 runtime file"
+            );
+            (key, text)
+        })
+    }
+}

@@ -1,0 +1,152 @@
+//! Tests each rule of the multi store in isolation by feeding inputs to a core and checking its outputs.
+
+mod flips;
+mod lifecycle;
+mod unconfirmed;
+mod writes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::*;
+use super::map::Map;
+use super::world::{millis, mirror, secs, to};
+use crate::clock::Now;
+use crate::kv::{StoreError, StoreKind, Value};
+
+/// A core with its clock and recorded outputs.
+pub(super) struct Harness {
+    pub(super) core: MultiCore,
+    pub(super) now: Now,
+    pub(super) out: Vec<Output>,
+}
+
+const ID: OpId = OpId(1);
+
+fn key() -> Arc<str> {
+    "ring".into()
+}
+
+fn map(name: &str) -> Map {
+    Map::one(name, 1, Some(1))
+}
+
+fn delta(name: &str) -> Value {
+    map(name).value()
+}
+
+fn down(store: StoreKind) -> StoreError {
+    StoreError::Unavailable { store, reason: "down".into() }
+}
+
+impl Harness {
+    pub(super) fn with(config: MultiConfig) -> Self {
+        let now = Now::read();
+        // The continuous comparison has its own tests.
+        Self::comparing(MultiConfig { parity_period: Duration::from_secs(100_000), ..config }, now)
+    }
+
+    /// Creates a bench that keeps the configured parity comparison period.
+    pub(super) fn comparing(config: MultiConfig, now: Now) -> Self {
+        let mut bench = Self { core: MultiCore::new(config, now), now, out: Vec::new() };
+        bench.collect();
+        bench
+    }
+
+    pub(super) fn new() -> Self {
+        Self::with(MultiConfig::default())
+    }
+
+    /// Creates a bench with mirroring on and an empty backfill completed.
+    pub(super) fn dual() -> Self {
+        let mut bench = Self::new();
+        bench.runtime(mirror(true));
+        let list = bench.tasks().pop().unwrap().0;
+        bench.task_done(list, Ok(TaskResult::Keys(Vec::new())));
+        bench.out.clear();
+        bench
+    }
+
+    pub(super) fn collect(&mut self) {
+        while let Some(output) = self.core.poll_output() {
+            self.out.push(output);
+        }
+    }
+
+    /// Clears the recorded outputs and handles `input`.
+    pub(super) fn input(&mut self, input: Input) {
+        self.out.clear();
+        self.core.handle(self.now, input);
+        self.collect();
+    }
+
+    pub(super) fn runtime(&mut self, runtime: RuntimeMulti) {
+        self.input(Input::Runtime(runtime));
+    }
+
+    pub(super) fn task_done(&mut self, id: TaskId, result: Result<TaskResult, StoreError>) {
+        self.input(Input::TaskDone { id, result });
+    }
+
+    pub(super) fn wait(&mut self, by: Duration) {
+        self.now = self.now + by;
+        self.input(Input::Tick);
+    }
+
+    pub(super) fn op(&mut self, kind: OpKind) {
+        self.input(Input::Op { id: ID, key: key(), kind });
+    }
+
+    pub(super) fn done(&mut self, side: Side, result: Result<OpEffect, StoreError>) {
+        self.input(Input::OpDone { id: ID, side, result });
+    }
+
+    pub(super) fn deliver(&mut self, side: Side, value: Value) {
+        self.input(Input::Delivered { key: key(), side, value: Some(value) });
+    }
+
+    pub(super) fn tasks(&self) -> Vec<(TaskId, Side, Task)> {
+        let task = |output: &Output| match output {
+            Output::Task { id, side, task } => Some((*id, *side, task.clone())),
+            _ => None,
+        };
+        self.out.iter().filter_map(task).collect()
+    }
+
+    /// Returns the ID, side and delta of the only task, which must be a join.
+    fn join(&self) -> (TaskId, Side, Map) {
+        match &self.tasks()[..] {
+            [(id, side, Task::Join { delta, .. })] => (*id, *side, Map::of(delta).clone()),
+            other => panic!("expected exactly one join: {other:?}"),
+        }
+    }
+
+    /// Returns `Some(true)` if the operation was answered with success.
+    fn reply(&self) -> Option<bool> {
+        self.out.iter().find_map(|output| match output {
+            Output::Reply { verdict, .. } => Some(matches!(verdict, Verdict::Done)),
+            _ => None,
+        })
+    }
+
+    fn runs_on(&self) -> Option<Side> {
+        self.out.iter().find_map(|output| match output {
+            Output::RunOp { side, .. } => Some(*side),
+            _ => None,
+        })
+    }
+
+    /// Returns the value that a reader gets when the primary holds `found`.
+    pub(super) fn read(&mut self, found: Option<Value>) -> Option<Value> {
+        let side = self.view().primary;
+        self.core.read(self.now, &key(), side, found)
+    }
+
+    pub(super) fn view(&self) -> View {
+        self.core.view()
+    }
+
+    pub(super) fn emitted(&self, wanted: impl Fn(&MigrationEvent) -> bool) -> bool {
+        self.out.iter().any(|output| matches!(output, Output::Event(event) if wanted(event)))
+    }
+}

@@ -1,0 +1,382 @@
+//! Routes user operations to a store, decides when to reply, and mirrors their changes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::deletions;
+use super::outbox::{Reason, is_outage};
+use crate::clock::Now;
+use crate::kv::{StoreError, StoreKind, Value};
+use crate::migration::config::side::Side;
+use crate::migration::message::{OpEffect, OpId, OpKind, Output, Verdict};
+use crate::migration::shared::durable::Intent;
+use crate::migration::shared::{Shared, Signal};
+
+/// An unfinished operation.
+#[derive(Debug)]
+pub(crate) struct Op {
+    key: Arc<str>,
+    kind: OpKind,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    /// Held until the first runtime configuration arrives or a restore releases it.
+    Held,
+    Running {
+        side: Side,
+        /// When to mirror the operation's δ anyway if the store has not responded.
+        mirror_at: Option<Instant>,
+        /// When to rerun the operation on the new primary, if it is still running on the old one after a flip.
+        rerun_at: Option<Instant>,
+    },
+    /// The primary failed before the callback ran, so the callback is running on the last known value.
+    OnCached { failed: Side, error: StoreError },
+    /// Written to the old primary after a flip. Waiting for delivery to the new primary up to `position`.
+    Joining { wrote: Side, into: Side, position: u64 },
+}
+
+/// Returns whether a failed write may have been applied, or should be mirrored despite the primary's failure. Returns
+/// `false` for a conflict, an aborted callback or an invalid value, where the primary itself is healthy.
+pub(crate) const fn should_mirror_after(error: &StoreError) -> bool {
+    !matches!(
+        error,
+        StoreError::Conflict { .. }
+            | StoreError::Aborted(_)
+            | StoreError::Type { .. }
+            | StoreError::NoCodec { .. }
+            | StoreError::Panicked { .. }
+    )
+}
+
+/// The unfinished user operations.
+#[derive(Debug, Default)]
+pub(crate) struct Ops(BTreeMap<OpId, Op>);
+
+impl Ops {
+    /// Returns the number of unfinished operations, including held ones.
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn begin(&mut self, shared: &mut Shared, id: OpId, key: Arc<str>, kind: OpKind, now: Now) {
+        // Reject unstorable keys, with two exceptions. Deletes must be able to remove existing ones. Ring keys were
+        // validated with the configuration, and a later rejection by one store must not keep this node out of the
+        // other.
+        if !matches!(kind, OpKind::Delete)
+            && !shared.config.rings.contains_key(&*key)
+            && let Some(error) = shared.unstorable_error(&key)
+        {
+            return self.reply(shared, id, Verdict::Failed(error));
+        }
+        self.0.insert(id, Op { key, kind, state: State::Held });
+        if !shared.holds_ops() {
+            self.run(shared, id, now);
+        }
+    }
+
+    /// Runs or reruns the operation on the current primary. An earlier run's intent stays recorded: if the caller is
+    /// gone there is no further run, and the intent is the only record of the change.
+    fn run(&mut self, shared: &mut Shared, id: OpId, now: Now) {
+        let side = shared.durable.primary;
+        let Some(op) = self.0.get_mut(&id) else { return };
+        let before = std::mem::replace(&mut op.state, State::Running { side, mirror_at: None, rerun_at: None });
+        shared.effects.push_back(Output::RunOp { id, side });
+        if let (OpKind::Delete, State::Running { side: left, .. }) = (&op.kind, before) {
+            deletions::unanswered(shared, &op.key, left, now);
+        }
+    }
+
+    /// Runs the operations that were held for the first runtime configuration or for a restore.
+    pub(crate) fn release(&mut self, shared: &mut Shared, now: Now) {
+        for id in self.held() {
+            self.run(shared, id, now);
+        }
+    }
+
+    /// Fails an operation because the multi store is closed.
+    pub(crate) fn refuse(&mut self, shared: &mut Shared, id: OpId) {
+        self.reply(shared, id, Verdict::Failed(StoreError::Closed(StoreKind::Multi)));
+    }
+
+    pub(crate) fn fail_held(&mut self, shared: &mut Shared) {
+        for id in self.held() {
+            self.refuse(shared, id);
+        }
+    }
+
+    pub(crate) fn fail_all(&mut self, shared: &mut Shared) {
+        for id in self.0.keys().copied().collect::<Vec<_>>() {
+            self.refuse(shared, id);
+        }
+    }
+
+    fn held(&self) -> Vec<OpId> {
+        self.0.iter().filter(|(_, op)| matches!(op.state, State::Held)).map(|(id, _)| *id).collect()
+    }
+
+    fn reply(&mut self, shared: &mut Shared, id: OpId, verdict: Verdict) {
+        self.0.remove(&id);
+        take_intent(shared, id);
+        shared.effects.push_back(Output::Reply { id, verdict });
+    }
+
+    /// Records the change that a running operation is about to make.
+    pub(crate) fn intent(&mut self, shared: &mut Shared, id: OpId, delta: Value, now: Now) {
+        let patience = shared.config.request_timeout();
+        let Some(Op { key, state: State::Running { side, mirror_at, .. }, .. }) = self.0.get_mut(&id) else { return };
+        *mirror_at = Some(now.mono + patience);
+        let intent = Intent { key: key.clone(), side: *side, delta };
+        shared.durable.intents.insert(id, intent);
+    }
+
+    /// Handles an operation that its caller cancelled.
+    pub(crate) fn dropped(&mut self, shared: &mut Shared, id: OpId, now: Now) {
+        self.0.remove(&id);
+        if let Some(intent) = take_intent(shared, id) {
+            outcome_unknown(shared, &intent, now);
+        }
+    }
+
+    /// Handles the result of a run on `side`.
+    pub(crate) fn done(
+        &mut self,
+        shared: &mut Shared,
+        id: OpId,
+        side: Side,
+        result: Result<OpEffect, StoreError>,
+        now: Now,
+    ) {
+        let Some(op) = self.0.get(&id) else { return };
+        // Ignore the result of a superseded run.
+        if !matches!(op.state, State::Running { side: runs_on, .. } if runs_on == side) {
+            return;
+        }
+        let (key, kind) = (op.key.clone(), op.kind.clone());
+        let at_primary = side == shared.durable.primary;
+        if let Err(error) = &result
+            && !at_primary
+            && is_outage(error)
+        {
+            return self.run(shared, id, now);
+        }
+        if at_primary {
+            match &result {
+                Ok(OpEffect::Written(_)) => shared.record_write(&key, side, None, now),
+                Err(error) => shared.record_write(&key, side, Some(error), now),
+                Ok(_) => {}
+            }
+        }
+        // Ignore an intent left by an earlier run on the other side.
+        let intent = take_intent(shared, id).filter(|intent| intent.side == side);
+        match result {
+            Ok(OpEffect::Written(delta)) => {
+                deletions::settled(shared, &key);
+                shared.remember(&key, &delta, now);
+                self.acknowledged(shared, id, side, &key, Some(&delta), now);
+            }
+            Ok(OpEffect::Deleted) => {
+                deletions::settled(shared, &key);
+                shared.forget_deleted(&key);
+                self.acknowledged(shared, id, side, &key, None, now);
+            }
+            // "Unchanged" on the old primary does not imply the same on the new one.
+            Ok(OpEffect::Unchanged) if !at_primary => self.run(shared, id, now),
+            Ok(OpEffect::Unchanged) => {
+                if intent.is_some() {
+                    shared.signal(Signal::Recheck(key));
+                }
+                self.reply(shared, id, Verdict::Done);
+            }
+            Ok(OpEffect::Read) => self.reply(shared, id, Verdict::Done),
+            Err(error) if at_primary && shared.durable.mirror => {
+                self.failed_at_primary(shared, id, (key, kind), intent, error, now);
+            }
+            Err(error) => self.reply(shared, id, Verdict::Failed(error)),
+        }
+    }
+
+    /// Handles an acknowledged write, or a delete if `delta` is `None`, and queues it for the other side if needed.
+    /// Replies at once if `side` is primary, and otherwise after the new primary also has it.
+    fn acknowledged(
+        &mut self,
+        shared: &mut Shared,
+        id: OpId,
+        side: Side,
+        key: &Arc<str>,
+        delta: Option<&Value>,
+        now: Now,
+    ) {
+        let other = side.other();
+        let left_behind = side != shared.durable.primary && shared.policy.carries_over();
+        if !left_behind && !shared.mirrors_to(other) {
+            return self.reply(shared, id, Verdict::Done);
+        }
+        let position = match delta {
+            Some(delta) => shared.enqueue(other, key, delta, Reason::Owed, now),
+            None => shared.enqueue_delete(other, key, now),
+        };
+        // The key was written before it was known to be unstorable. No delete is sent, so do not wait for one.
+        let unstorable = delta.is_none() && shared.config.keys.refusal(other, key).is_some();
+        match self.0.get_mut(&id) {
+            Some(op) if left_behind && !unstorable => op.state = State::Joining { wrote: side, into: other, position },
+            _ => self.reply(shared, id, Verdict::Done),
+        }
+    }
+
+    /// Mirrors a write that failed on the primary, so that the secondary stays current. The caller still gets the
+    /// error.
+    fn failed_at_primary(
+        &mut self,
+        shared: &mut Shared,
+        id: OpId,
+        (key, kind): (Arc<str>, OpKind),
+        intent: Option<Intent>,
+        error: StoreError,
+        now: Now,
+    ) {
+        if !shared.policy.mirrors_unacknowledged() {
+            return self.reply(shared, id, Verdict::Failed(error));
+        }
+        let (primary, other) = (shared.durable.primary, shared.other());
+        let had_intent = intent.is_some();
+        let delta = intent.map(|intent| intent.delta).or(match &kind {
+            OpKind::Join(value) => Some(value.clone()),
+            _ => None,
+        });
+        let owed = should_mirror_after(&error) && !is_permanent_rejection(shared, &key, &error);
+        match delta {
+            Some(delta) if owed => {
+                deletions::settled(shared, &key);
+                shared.enqueue(other, &key, &delta, Reason::Owed, now);
+            }
+            None if owed && matches!(kind, OpKind::Cas) => {
+                let base = shared.durable.known.get(&key).cloned();
+                if let Some(op) = self.0.get_mut(&id) {
+                    op.state = State::OnCached { failed: primary, error };
+                    shared.effects.push_back(Output::RunOpOnCached { id, base });
+                }
+                return;
+            }
+            _ if had_intent => shared.signal(Signal::Recheck(key)),
+            _ if matches!(kind, OpKind::Delete) && is_outage(&error) => {
+                deletions::unanswered(shared, &key, primary, now);
+            }
+            _ => {}
+        }
+        self.reply(shared, id, Verdict::Failed(error));
+    }
+
+    /// Handles the delta from running a CAS callback on the last known value after the primary failed.
+    pub(crate) fn on_cached_done(&mut self, shared: &mut Shared, id: OpId, delta: Option<Value>, now: Now) {
+        if !matches!(self.0.get(&id), Some(Op { state: State::OnCached { .. }, .. })) {
+            return;
+        }
+        let Some(Op { key, state: State::OnCached { failed, error }, .. }) = self.0.remove(&id) else { return };
+        if let Some(delta) = delta
+            && shared.durable.mirror
+        {
+            deletions::settled(shared, &key);
+            // Send it to the side that did not fail, even if a flip has made that side primary.
+            shared.enqueue(failed.other(), &key, &delta, Reason::Owed, now);
+        }
+        self.reply(shared, id, Verdict::Failed(error));
+    }
+
+    /// Replies to the operations that waited for delivery of `key` to `side` up to position `up_to`.
+    pub(crate) fn on_delivered(
+        &mut self,
+        shared: &mut Shared,
+        side: Side,
+        key: &Arc<str>,
+        up_to: u64,
+        error: Option<&StoreError>,
+    ) {
+        let waiting = self.0.iter().filter(|(_, op)| match op.state {
+            State::Joining { into, position, .. } => into == side && position <= up_to && op.key == *key,
+            _ => false,
+        });
+        for id in waiting.map(|(id, _)| *id).collect::<Vec<_>>() {
+            // After a failure the write is in the old primary and the outbox, but not yet visible in the new primary.
+            self.reply(shared, id, error.cloned().map_or(Verdict::Done, Verdict::Failed));
+        }
+    }
+
+    /// Updates unfinished operations after a flip.
+    pub(crate) fn flipped(&mut self, shared: &mut Shared, now: Now) {
+        let primary = shared.durable.primary;
+        let deadline = now.mono + shared.config.request_timeout();
+        let mut answered = Vec::new();
+        for (id, op) in &mut self.0 {
+            match &mut op.state {
+                State::Running { side, rerun_at, .. } => *rerun_at = (*side != primary).then_some(deadline),
+                State::Joining { wrote, .. } if *wrote == primary => answered.push(*id),
+                _ => {}
+            }
+        }
+        for id in answered {
+            self.reply(shared, id, Verdict::Done);
+        }
+    }
+
+    /// Handles expired mirror and rerun deadlines.
+    pub(crate) fn step(&mut self, shared: &mut Shared, now: Now) {
+        let due = |at: &Option<Instant>| at.is_some_and(|at| at <= now.mono);
+        let mut rerun = Vec::new();
+        let mut unanswered = Vec::new();
+        for (id, op) in &mut self.0 {
+            if let State::Running { side, mirror_at, rerun_at } = &mut op.state {
+                if due(rerun_at) {
+                    rerun.push(*id);
+                } else if due(mirror_at) {
+                    *mirror_at = None;
+                    unanswered.push((*id, *side));
+                }
+            }
+        }
+        for (id, side) in unanswered {
+            if side == shared.durable.primary
+                && shared.durable.mirror
+                && shared.policy.mirrors_unacknowledged()
+                && let Some(Intent { key, delta, .. }) = shared.durable.intents.get(&id).cloned()
+            {
+                shared.enqueue(side.other(), &key, &delta, Reason::Owed, now);
+            }
+        }
+        for id in rerun {
+            self.run(shared, id, now);
+        }
+    }
+
+    pub(crate) fn next_deadline(&self) -> Option<Instant> {
+        let times = |op: &Op| match &op.state {
+            State::Running { mirror_at, rerun_at, .. } => [*mirror_at, *rerun_at],
+            _ => [None, None],
+        };
+        self.0.values().flat_map(times).flatten().min()
+    }
+}
+
+fn take_intent(shared: &mut Shared, id: OpId) -> Option<Intent> {
+    let intent = shared.durable.intents.get(&id).cloned()?;
+    shared.durable.intents.remove(&id);
+    Some(intent)
+}
+
+/// Handles a write whose outcome will never be known, by queueing it for the other side if that side needs it.
+pub(crate) fn outcome_unknown(shared: &mut Shared, intent: &Intent, now: Now) {
+    let other = intent.side.other();
+    if shared.mirrors_to(other) || intent.side != shared.durable.primary {
+        shared.enqueue(other, &intent.key, &intent.delta, Reason::Owed, now);
+    }
+}
+
+/// Returns whether a healthy primary rejected the write. The caller gets that error, so the write must not be mirrored.
+///
+/// Rings are exempt. Their writes are periodic heartbeats, which must keep reaching the secondary even if the account
+/// on the primary is read-only.
+fn is_permanent_rejection(shared: &Shared, key: &str, error: &StoreError) -> bool {
+    matches!(error, StoreError::Refused { .. } | StoreError::TooLarge { .. }) && !shared.config.rings.contains_key(key)
+}

@@ -1,0 +1,64 @@
+//! The hash ring: its stored value, merging, key ownership and instance lifecycle.
+//!
+//! # Layout
+//! - [`desc`], [`codec`]: the ring value (instances with tokens, states and heartbeats) and its wire format.
+//! - [`merge::lattice`], [`merge::dskit`]: the order-independent merge and dskit's merge. [`merge::rules`] selects one.
+//! - [`merge::admission`], [`merge::future_timestamps`]: filtering of remote entries and of future timestamps.
+//! - [`tokens`]: key hashing, token generation and conflict resolution.
+//! - [`lookup::snapshot`]: an immutable ring for lookups, built on `roster` (instances) and `topology` (ownership).
+//! - [`lookup::replication`], [`lookup::operation`], [`lookup::options`]: quorums, lookup operations and lookup settings.
+//! - [`fan_out`]: calling replicas until a quorum responds.
+//! - `shuffle`: shuffle sharding for tenants.
+//! - [`lookup::ranges`], [`plan`]: key ranges, their movement, and the effect of a planned change.
+//! - [`health::clock`], `writes`: keeping instances healthy while the store is unreachable or rejects writes.
+//! - [`health::clock_offset`]: estimation of the local clock's error.
+//! - `roll`: compact heartbeats.
+//! - [`partition`]: partitions of a data set that instances own jointly.
+//! - [`lifecycle`]: an instance's states from PENDING to LEFT.
+//!
+//! ```
+//! use annulus_core::ring::{Desc, Instance, Operation, RingOptions, Snapshot, key_hash};
+//! use std::{sync::Arc, time::Duration};
+//!
+//! let mut desc = Desc::default();
+//! desc.instances.insert("a".into(), Instance { timestamp: 100, tokens: [7, 9].into(), ..Instance::default() });
+//! let options = RingOptions { replication_factor: 1, ..RingOptions::default() };
+//! let ring = Arc::new(Snapshot::build(&desc, &options, Duration::from_secs(110)));
+//! let set = ring.get(key_hash("user-7"), Operation::Write)?;
+//! assert_eq!(set.ids().collect::<Vec<_>>(), ["a"]);
+//! # Ok::<(), annulus_core::ring::RingError>(())
+//! ```
+
+pub mod codec;
+pub mod desc;
+pub mod fan_out;
+pub mod health;
+mod heartbeat_tracker;
+pub mod lifecycle;
+pub mod lookup;
+pub mod merge;
+pub mod parity;
+pub mod partition;
+pub mod plan;
+mod protobuf;
+pub mod tokens;
+
+pub use codec::RingCodec;
+pub use desc::{Desc, Instance, InstanceState, digest};
+pub use fan_out::{Batch, CallError, Quorum, Rest};
+pub use health::clock::HealthClock;
+pub use health::clock_offset::{ClockEstimate, ClockOffset, Offsets};
+pub use health::sightings::{MemberVerdict, Sightings};
+pub use lifecycle::{Edit, Input, Lifecycle, LifecycleConfig, LifecycleDurable, Output};
+pub use lookup::operation::{Operation, UnknownOperation};
+pub use lookup::options::{LookupStrategy, RingOptions};
+pub use lookup::ranges::{KeyRange, RangeMove, Shift};
+pub use lookup::replication::{RingError, Strategy};
+pub use lookup::ring_instance::RingInstance;
+pub use lookup::snapshot::{Heartbeat, InstanceCounts, Owner, Replicas, ReplicationSet, Shard, Snapshot};
+pub use merge::dskit::merge_dskit;
+pub use merge::rules::{MergeStrategy, RingRules};
+pub use parity::{Differences, RingParity};
+pub use plan::{Balance, Plan, PlanError, PlannedChange, PlannedInstance};
+pub use protobuf::UnknownFields;
+pub use tokens::{TokenGenerator, key_hash, owner_map};

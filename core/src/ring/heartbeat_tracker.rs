@@ -1,0 +1,199 @@
+//! Compact ten-byte heartbeats for rings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use siphasher::sip128::SipHasher13;
+
+use super::desc::{Desc, Instance};
+use crate::kv::Value;
+use crate::kv::heartbeat_tracker::{FingerprintChanges, HeartbeatTracker};
+use crate::kv::types::digest_map::digest_of;
+use crate::wire::compact::Beat;
+
+/// After this many seconds of silence, an instance counts as dead rather than as having an overdue heartbeat.
+const DEAD_AFTER_SECS: i64 = 300;
+
+/// See [`HeartbeatTracker`].
+#[derive(Debug)]
+pub(super) struct RingHeartbeatTracker {
+    /// The key's contribution to every fingerprint.
+    key: u64,
+    /// A cheap clone of the last ring seen.
+    seen: Desc,
+    /// Instance fingerprints, keyed by the [`id_hash`] their ids.
+    prints: BTreeMap<u128, u64>,
+    /// The estimated heartbeat period in sixteenths of a second, or 0 before the first heartbeat.
+    period: i64,
+}
+
+/// Hashes an id. Numeric keys avoid a cache miss for each string compared during a search in a large ring.
+fn id_hash(id: &str) -> u128 {
+    SipHasher13::new().hash(id.as_bytes()).as_u128()
+}
+
+impl RingHeartbeatTracker {
+    /// Creates a tracker for an empty ring under `key`.
+    pub(super) fn new(key: &str) -> Self {
+        Self { key: digest_of([key.as_bytes()]) as u64, seen: Desc::default(), prints: BTreeMap::new(), period: 0 }
+    }
+
+    fn fingerprint(&self, id: &str, instance: &Instance) -> u64 {
+        self.key.wrapping_add(instance.digest(id) as u64)
+    }
+}
+
+impl HeartbeatTracker for RingHeartbeatTracker {
+    fn update(&mut self, value: &Value) -> FingerprintChanges {
+        let (Some(ring), mut followed) = (value.downcast_ref::<Desc>(), FingerprintChanges::default()) else {
+            return FingerprintChanges::default();
+        };
+        for change in ring.changes_since(&self.seen) {
+            let after = change.after.filter(|instance| !instance.state.is_left());
+            if let (Some(before), Some(after)) = (change.before, after)
+                && before.same_known_content(after)
+            {
+                let gap = 16 * after.timestamp.saturating_sub(before.timestamp).clamp(0, DEAD_AFTER_SECS);
+                self.period = if self.period == 0 { gap } else { (7 * self.period + gap) / 8 };
+                continue;
+            }
+            let new = after.map(|instance| self.fingerprint(change.key, instance));
+            let old = match new {
+                Some(new) => self.prints.insert(id_hash(change.key), new),
+                None => self.prints.remove(&id_hash(change.key)),
+            };
+            if old != new {
+                followed.gone.extend(old.map(|print| (print, change.key.clone())));
+                followed.new.extend(new.map(|print| (print, change.key.clone())));
+            }
+        }
+        self.seen = ring.clone();
+        followed
+    }
+
+    fn beats(&self, change: &Value) -> Option<Vec<Beat>> {
+        let change = change.downcast_ref::<Desc>().filter(|change| change.unknown == self.seen.unknown)?;
+        let beat = |(id, instance): (&Arc<str>, &Instance)| {
+            // Fingerprints do not cover unknown fields, so such entries are sent in full.
+            let known = self.seen.instances.get(id).filter(|known| known.same_content(instance))?;
+            let print = self.prints.get(&id_hash(id)).filter(|_| instance.unknown.is_empty())?;
+            (known.timestamp < instance.timestamp)
+                .then_some(Beat { fingerprint: *print, timestamp: instance.timestamp })
+        };
+        change.instances.iter().map(beat).collect()
+    }
+
+    fn change(&self, stored: &Value, beats: &[(Arc<str>, i64)]) -> Option<Value> {
+        let ring = stored.downcast_ref::<Desc>()?;
+        let renewed = |(id, date): &(Arc<str>, i64)| {
+            let (id, known) = ring.instances.get_entry(id)?;
+            let is_news = known.timestamp < *date && !known.state.is_left();
+            is_news.then(|| (id.clone(), Arc::new(Instance { timestamp: *date, ..Instance::clone(known) })))
+        };
+        let change = Desc { instances: beats.iter().filter_map(renewed).collect(), unknown: ring.unknown.clone() };
+        (!change.instances.is_empty()).then(|| Value::new(change))
+    }
+
+    fn timestamps(&self, value: &Value) -> Vec<Beat> {
+        let Some(ring) = value.downcast_ref::<Desc>() else { return Vec::new() };
+        let beat = |(id, instance): (&Arc<str>, &Instance)| {
+            Some(Beat { fingerprint: *self.prints.get(&id_hash(id))?, timestamp: instance.timestamp })
+        };
+        ring.live().filter_map(beat).collect()
+    }
+
+    fn part(&self, value: &Value, names: &[Arc<str>]) -> Option<Value> {
+        let ring = value.downcast_ref::<Desc>()?;
+        let entries = names.iter().filter_map(|id| ring.instances.get_entry(id));
+        let instances = entries.map(|(id, instance)| (id.clone(), instance.clone())).collect();
+        let part = Desc { instances, unknown: ring.unknown.clone() };
+        (!part.instances.is_empty()).then(|| Value::new(part))
+    }
+
+    fn newer(&self, value: &Value, theirs: &Value) -> Vec<Arc<str>> {
+        let Some((ring, theirs)) = value.downcast_ref::<Desc>().zip(theirs.downcast_ref::<Desc>()) else {
+            return Vec::new();
+        };
+        let is_newer =
+            |id: &str, their: &Instance| ring.instances.get(id).is_some_and(|ours| ours.version_cmp(their).is_gt());
+        theirs.instances.iter().filter(|(id, their)| is_newer(id, their)).map(|(id, _)| id.clone()).collect()
+    }
+
+    fn stalest(&self, value: &Value, now_unix_secs: i64, count: usize) -> Vec<Beat> {
+        let Some(ring) = value.downcast_ref::<Desc>() else { return Vec::new() };
+        // A heartbeat is overdue after one and a half periods.
+        let late = self.period * 3 / 32 + 1;
+        let lives = |date: i64| (late..DEAD_AFTER_SECS).contains(&now_unix_secs.saturating_sub(date));
+        let mut beats: Vec<Beat> = ring
+            .live()
+            .filter(|(_, instance)| lives(instance.timestamp))
+            .filter_map(|(id, instance)| {
+                Some(Beat { fingerprint: *self.prints.get(&id_hash(id))?, timestamp: instance.timestamp })
+            })
+            .collect();
+        if beats.len() > count {
+            beats.select_nth_unstable_by_key(count, |beat| beat.timestamp);
+            beats.truncate(count);
+        }
+        beats
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use crate::ring::InstanceState;
+
+    fn instance(timestamp: i64, tokens: &[u32]) -> Instance {
+        Instance { timestamp, tokens: tokens.into(), ..Instance::default() }
+    }
+
+    fn ring(instances: &[(&str, Instance)]) -> Desc {
+        let instances = instances.iter().map(|(id, instance)| (Arc::from(*id), instance.clone())).collect();
+        Desc { instances, ..Desc::default() }
+    }
+
+    #[test]
+    fn only_a_timestamp_only_update_is_a_compact_heartbeat() {
+        let stored = ring(&[("a", instance(10, &[1])), ("b", instance(10, &[2]))]);
+        let mut roll = RingHeartbeatTracker::new("ring");
+        assert_eq!(roll.update(&Value::new(stored.clone())).new.len(), 2);
+        let beat = Value::new(ring(&[("a", instance(15, &[1]))]));
+        let beats = roll.beats(&beat).unwrap();
+        assert_eq!(beats, [Beat { fingerprint: roll.prints[&id_hash("a")], timestamp: 15 }]);
+        for other in [("a", instance(15, &[3])), ("c", instance(15, &[1])), ("a", instance(10, &[1]))] {
+            assert_eq!(roll.beats(&Value::new(ring(&[other]))), None);
+        }
+        // The compact heartbeat has the same effect as the full entry.
+        let heard = roll.change(&Value::new(stored.clone()), &[("a".into(), 15), ("b".into(), 9), ("x".into(), 99)]);
+        assert_eq!(heard.unwrap().downcast_ref::<Desc>(), beat.downcast_ref::<Desc>());
+        let mut later = stored;
+        later.instances.insert("a".into(), instance(15, &[1]));
+        assert_eq!(
+            roll.update(&Value::new(later)),
+            FingerprintChanges::default(),
+            "the fingerprint excludes the timestamp"
+        );
+    }
+
+    #[test]
+    fn fingerprints_track_entry_changes_and_differ_by_key() {
+        let (mut roll, mut other) = (RingHeartbeatTracker::new("a/ring"), RingHeartbeatTracker::new("b/ring"));
+        let mut desc = ring(&[("a", instance(10, &[1])), ("b", instance(10, &[2]))]);
+        let first = roll.update(&Value::new(desc.clone()));
+        assert_ne!(first.new, other.update(&Value::new(desc.clone())).new);
+        desc.instances.insert("a".into(), Instance { state: InstanceState::Left, ..instance(11, &[]) });
+        desc.instances.insert("b".into(), instance(11, &[3]));
+        let second = roll.update(&Value::new(desc.clone()));
+        assert_eq!(second.gone, first.new);
+        assert_eq!(second.new.len(), 1, "a left instance has no fingerprint");
+        let newer =
+            roll.newer(&Value::new(desc), &Value::new(ring(&[("a", instance(10, &[1])), ("b", instance(12, &[2]))])));
+        assert_eq!(newer, [Arc::from("a")]);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,397 @@
+//! The lifecycle of one instance in one ring: PENDING → JOINING → ACTIVE → LEAVING → removed.
+//!
+//! This is a state machine without I/O. It requests one compare-and-swap at a time ([`Output::Cas`]) and receives the
+//! result ([`Input::CasDone`]). Store failures never stop it: writes are retried with backoff, each state follows from
+//! the last successful write, and shutdown takes bounded time.
+//!
+//! The instance is the sole authority on its entry. If anything else changes or removes the entry, the next heartbeat
+//! restores it with the same tokens and registration time.
+//!
+//! Source: dskit de1ec7541c44, ring/basic_lifecycler.go, `registerInstance`, `unregisterInstance`.
+
+mod auto_forget;
+mod config;
+mod duplicate_id;
+mod edit;
+mod readiness;
+mod repair;
+mod token_conflicts;
+mod transitions;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rand::RngExt;
+use rand::rngs::SmallRng;
+
+pub use auto_forget::{DeferredRemovals, Forget};
+pub use config::LifecycleConfig;
+pub use edit::{Action, Edit, Findings, Foreign, Outcome, SurrenderedTokens};
+
+use self::auto_forget::Evidence;
+use self::duplicate_id::DuplicateIdDetector;
+use self::repair::RepairSchedule;
+use self::token_conflicts::{ConflictTracker, MissingTokens};
+use super::desc::{Desc, Instance, InstanceState};
+use crate::backoff::Backoff;
+use crate::clock::Now;
+
+/// The initial backoff after a failed write.
+const MIN_BACKOFF: Duration = Duration::from_millis(100);
+/// The maximum backoff when heartbeats are disabled.
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
+/// The maximum wait for the instance named in `join_behind`.
+const MAX_JOIN_BEHIND_WAIT: Duration = Duration::from_secs(300);
+/// The minimum time for which a shutdown retries a write before giving up.
+const MIN_SHUTDOWN_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An event for the lifecycle to process.
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// Time has passed.
+    Tick,
+    /// A compare-and-swap finished. Send exactly one for each [`Output::Cas`].
+    CasDone {
+        /// The id from [`Output::Cas`].
+        id: u64,
+        /// The instance's stored entry after the operation (`None` if it has none), or the store's error. A failed
+        /// write may still have been applied.
+        result: Result<Option<Instance>, String>,
+        /// The findings from the last application of the edit.
+        findings: Box<Findings>,
+    },
+    /// The store's watch delivered the ring.
+    Observed {
+        /// The value, with or without tombstones.
+        desc: Desc,
+    },
+    /// The complete gossip membership. Member names are instance ids.
+    Members {
+        /// Members that are dead or have left.
+        gone: BTreeSet<Arc<str>>,
+        /// Members that are alive.
+        live: BTreeSet<Arc<str>>,
+    },
+    /// Set or clear the read-only flag.
+    SetReadOnly(bool),
+    /// The hand-over with this id has finished.
+    HandedOver(u64),
+    /// Leave the ring. Ends with [`Output::Finished`].
+    Shutdown,
+}
+
+/// An action for the caller to perform, or an event to report.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Output {
+    /// Run a compare-and-swap on the ring's key. Call [`Edit::apply`] on the current value, write the result unless it
+    /// is `None`, and respond with [`Input::CasDone`].
+    Cas {
+        /// The id to pass back.
+        id: u64,
+        /// The edit to apply.
+        edit: Box<Edit>,
+    },
+    /// The instance changed state. The store may not reflect the change yet.
+    StateChanged {
+        /// The previous state.
+        from: InstanceState,
+        /// The new state.
+        to: InstanceState,
+    },
+    /// Persist these tokens for the next run.
+    SaveTokens(Vec<u32>),
+    /// Tokens were regenerated because they conflicted with those of live instances.
+    Redrawn(SurrenderedTokens),
+    /// Another process is writing this instance's entry. Emitted for each such write that is detected.
+    Rival {
+        /// The other process's address.
+        addr: String,
+        /// Whether the other process registered first.
+        earlier: bool,
+    },
+    /// The application must fetch or transfer its data before the instance proceeds. Respond with
+    /// [`Input::HandedOver`].
+    HandOver {
+        /// The id to pass back.
+        id: u64,
+        /// `true` if the instance is LEAVING, `false` if it is JOINING.
+        leaving: bool,
+    },
+    /// The hand-over timed out, and the instance proceeds without it.
+    HandOverLate,
+    /// The instance became ready. Emitted once.
+    Ready,
+    /// Shutdown is complete. The entry was removed or kept as configured, unless [`Lifecycle::unwritten`] reports that
+    /// the store was unreachable.
+    Finished,
+}
+
+/// The current phase of the lifecycle.
+#[derive(Clone, Debug, PartialEq)]
+enum Phase {
+    /// Not yet in the ring.
+    Registering,
+    /// PENDING until the deadline, then takes tokens.
+    Waiting { until: Instant },
+    /// JOINING until the deadline, then checks its tokens for conflicts.
+    Observing { until: Instant },
+    /// ACTIVE.
+    Active,
+    /// LEAVING, but not yet written to the store. Stops trying at `give_up`.
+    Leaving { give_up: Instant },
+    /// LEAVING, until the final sleep is over.
+    Sleeping { until: Instant },
+    /// Removing its entry. Stops trying at `give_up`.
+    Unregistering { give_up: Instant },
+    /// Done.
+    Finished,
+}
+
+/// State that survives a restart of the lifecycle's actor within one process. See [`Lifecycle::resume`].
+#[derive(Clone, Debug)]
+pub struct LifecycleDurable {
+    phase: Phase,
+    /// The intended entry. Its timestamp is the last one known to be stored.
+    own: Instance,
+    /// The tokens last emitted in [`Output::SaveTokens`], or read from the file.
+    saved: Arc<[u32]>,
+    next_id: u64,
+    /// A wall-clock time that never goes back.
+    clock: Now,
+    /// When the store last confirmed the entry.
+    confirmed: Option<Instant>,
+    /// The last ring delivered by the watch.
+    seen: Option<Desc>,
+    /// If this instance owns none of its tokens, the instances that own them.
+    tokens_lost_to: Vec<Arc<str>>,
+    ready_since: Option<Instant>,
+    /// The address of an earlier process with this id that may still be running, and until when it delays readiness.
+    predecessor: Option<(Arc<str>, Instant)>,
+    ready: bool,
+    /// A description of the shutdown write that has not succeeded, if any.
+    unwritten: Option<&'static str>,
+    /// The id and deadline of the current hand-over.
+    hand_over: Option<(u64, Instant)>,
+    /// Whether the instance was ACTIVE when shutdown began. Only then does it have data to hand over.
+    served: bool,
+}
+
+impl LifecycleDurable {
+    /// Returns the instance's intended entry.
+    #[must_use]
+    pub const fn entry(&self) -> &Instance {
+        &self.own
+    }
+}
+
+/// The lifecycle state machine.
+#[derive(Debug)]
+pub struct Lifecycle {
+    config: LifecycleConfig,
+    id: Arc<str>,
+    rng: SmallRng,
+    life: LifecycleDurable,
+    /// The id and edit of the running compare-and-swap.
+    in_flight: Option<(u64, Edit)>,
+    /// When the next heartbeat is due.
+    heartbeat_at: Option<Instant>,
+    /// Schedules repairs of the entry after foreign changes.
+    repairs: RepairSchedule,
+    /// Schedules the regeneration of contested tokens, and the claiming of tokens that have become free.
+    regenerations: RepairSchedule,
+    regenerate: bool,
+    rivals: DuplicateIdDetector,
+    conflicts: ConflictTracker,
+    awaited: MissingTokens,
+    /// Evidence for removing dead instances.
+    evidence: Evidence,
+    /// Whether this state machine has written the entry, and so knows its expected content.
+    wrote: bool,
+    /// Whether a change other than a heartbeat is waiting to be written.
+    dirty: bool,
+    failures: u32,
+    retry_at: Option<Instant>,
+    /// The time of creation or of the last input. Serves as the deadline for immediate work.
+    last: Instant,
+    outputs: VecDeque<Output>,
+}
+
+impl Lifecycle {
+    /// Creates a lifecycle. Its first [`Lifecycle::next_deadline`] is `now`.
+    #[must_use]
+    pub fn new(config: LifecycleConfig, rng: SmallRng, now: Now) -> Self {
+        let mut own = Instance {
+            addr: config.addr.as_str().into(),
+            zone: config.zone.as_str().into(),
+            state: InstanceState::Pending,
+            tokens: config.tokens.clone().into(),
+            versions: config.versions.clone(),
+            read_only: config.read_only,
+            read_only_updated_timestamp: config.read_only_updated_timestamp,
+            ..Instance::default()
+        };
+        own.normalize();
+        let life = LifecycleDurable {
+            phase: Phase::Registering,
+            saved: own.tokens.clone(),
+            own,
+            next_id: 1,
+            clock: now,
+            confirmed: None,
+            seen: None,
+            tokens_lost_to: Vec::new(),
+            ready_since: None,
+            predecessor: None,
+            ready: false,
+            unwritten: None,
+            hand_over: None,
+            served: false,
+        };
+        Self::resume(config, rng, now, life)
+    }
+
+    /// Resumes a lifecycle whose actor died. An interrupted write is planned again, and its late result is ignored.
+    #[must_use]
+    pub fn resume(config: LifecycleConfig, rng: SmallRng, now: Now, durable: LifecycleDurable) -> Self {
+        let registered = durable.phase != Phase::Registering;
+        let repairs = || RepairSchedule::new(config.heartbeat_period);
+        let (repairs, regenerations) = (repairs(), repairs());
+        let rivals = DuplicateIdDetector::new(config.rival_window());
+        let evidence = Evidence::new(config.heartbeat_period, config.heartbeat_timeout);
+        // Request the hand-over again, because its task may have died with the actor.
+        let leaving = durable.own.state == InstanceState::Leaving;
+        let outputs = durable.hand_over.iter().map(|(id, _)| Output::HandOver { id: *id, leaving }).collect();
+        Self {
+            id: config.id.as_str().into(),
+            heartbeat_at: (registered && !config.heartbeat_period.is_zero()).then_some(now.mono),
+            dirty: registered,
+            config,
+            rng,
+            life: durable,
+            in_flight: None,
+            repairs,
+            regenerations,
+            regenerate: false,
+            rivals,
+            conflicts: ConflictTracker::default(),
+            awaited: MissingTokens::default(),
+            evidence,
+            wrote: false,
+            failures: 0,
+            retry_at: None,
+            last: now.mono,
+            outputs,
+        }
+    }
+
+    /// Returns the state to pass to [`Lifecycle::resume`].
+    #[must_use]
+    pub fn durable(&self) -> LifecycleDurable {
+        self.life.clone()
+    }
+
+    /// Processes an input. Check [`Lifecycle::poll_output`] and [`Lifecycle::next_deadline`] afterwards.
+    pub fn handle(&mut self, now: Now, input: Input) {
+        self.last = now.mono;
+        let clock = self.life.clock + now.mono.saturating_duration_since(self.life.clock.mono);
+        self.life.clock = Now { unix: now.unix.max(clock.unix), ..now };
+        match input {
+            Input::Tick => {}
+            Input::CasDone { id, result, findings } => self.cas_done(now, id, result, *findings),
+            Input::Observed { desc } => self.observed(now, desc),
+            Input::Members { gone, live } => self.evidence.verdicts(gone, &live),
+            Input::SetReadOnly(read_only) => {
+                if self.life.own.read_only != read_only {
+                    self.life.own.read_only = read_only;
+                    self.life.own.read_only_updated_timestamp = now.unix_secs();
+                    self.dirty = true;
+                }
+            }
+            Input::HandedOver(id) => {
+                // Leave an expired hand-over in place, so that it is reported as late.
+                let _ = self.life.hand_over.take_if(|(known, until)| *known == id && now.mono < *until);
+            }
+            Input::Shutdown => self.shutdown(now),
+        }
+        self.advance(now);
+        self.watch_readiness(now);
+    }
+
+    /// Returns the next output.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Returns the instance's state. It is never LEFT: it is PENDING before registration and LEAVING after removal.
+    #[must_use]
+    pub fn state(&self) -> InstanceState {
+        self.life.own.state
+    }
+
+    /// Returns the instance's tokens, sorted.
+    #[must_use]
+    pub fn tokens(&self) -> &[u32] {
+        &self.life.own.tokens
+    }
+
+    /// Returns the instance's intended entry.
+    #[must_use]
+    pub fn entry(&self) -> &Instance {
+        &self.life.own
+    }
+
+    /// Returns `true` once [`Output::Finished`] has been emitted.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        self.life.phase == Phase::Finished
+    }
+
+    /// Describes the write that failed during shutdown, or returns `None` if all succeeded. After such a failure, peers
+    /// may treat the instance as alive or wait for it.
+    #[must_use]
+    pub fn unwritten(&self) -> Option<&'static str> {
+        self.life.unwritten
+    }
+
+    /// Returns `true` once shutdown has been requested.
+    #[must_use]
+    pub fn is_leaving(&self) -> bool {
+        use Phase::{Finished, Leaving, Sleeping, Unregistering};
+        matches!(self.life.phase, Leaving { .. } | Sleeping { .. } | Unregistering { .. } | Finished)
+    }
+
+    fn set_state(&mut self, to: InstanceState) {
+        let from = std::mem::replace(&mut self.life.own.state, to);
+        if from != to {
+            self.outputs.push_back(Output::StateChanged { from, to });
+        }
+    }
+
+    /// Returns the time until the next heartbeat, with ±10 % jitter to spread out instances that started together.
+    fn next_heartbeat_delay(&mut self) -> Option<Duration> {
+        let period = self.config.heartbeat_period;
+        (!period.is_zero()).then(|| period.mul_f64(self.rng.random_range(0.9..=1.1)))
+    }
+
+    /// Returns the randomised backoff after a failed write. It grows up to the heartbeat period.
+    fn backoff(&mut self) -> Duration {
+        let most = Some(self.config.heartbeat_period)
+            .filter(|period| !period.is_zero())
+            .unwrap_or(MAX_BACKOFF)
+            .max(MIN_BACKOFF);
+        self.failures = self.failures.saturating_add(1);
+        let bound = Backoff::new(MIN_BACKOFF, most).delay_after(self.failures);
+        self.rng.random_range(MIN_BACKOFF..=bound)
+    }
+
+    /// Returns how long a shutdown retries one write. There are two, LEAVING and the removal. They share the leave
+    /// timeout, less a second in which the node can report the write that failed.
+    fn shutdown_write_timeout(&self) -> Duration {
+        let share = self.config.leave_timeout.saturating_sub(Duration::from_secs(1)) / 2;
+        self.config.heartbeat_period.max(MIN_SHUTDOWN_WRITE_TIMEOUT).max(share)
+    }
+}
+
+#[cfg(test)]
+mod tests;

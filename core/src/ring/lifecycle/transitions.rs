@@ -1,0 +1,368 @@
+//! The lifecycle's transitions: choosing the next write and handling its result.
+
+use std::time::Instant;
+
+use rand::RngExt;
+
+use super::duplicate_id::DuplicateVerdict;
+use super::edit::horizon;
+use super::token_conflicts::Yield;
+use super::{Action, Edit, Findings, Foreign, Lifecycle, MAX_JOIN_BEHIND_WAIT, Output, Phase};
+use crate::clock::Now;
+use crate::ring::desc::{Desc, Instance, InstanceState};
+
+impl Lifecycle {
+    /// Returns the latest time at which to call [`Lifecycle::handle`] with [`super::Input::Tick`].
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        // Writes wait for the running operation and for any backoff.
+        let write = match self.life.phase {
+            Phase::Finished => return None,
+            Phase::Registering | Phase::Leaving { .. } | Phase::Unregistering { .. } => Some(self.last),
+            _ if self.dirty => Some(self.last),
+            Phase::Waiting { until } | Phase::Observing { until } => {
+                let until = self.phase_end(until);
+                Some(self.heartbeat_at.map_or(until, |at| at.min(until)))
+            }
+            Phase::Active | Phase::Sleeping { .. } => self.heartbeat_at,
+        };
+        let write = write.into_iter().chain(self.repairs.due()).chain(self.regenerations.due()).min();
+        let write =
+            write.filter(|_| self.in_flight.is_none()).map(|at| self.retry_at.map_or(at, |retry| retry.max(at)));
+        // These deadlines do not depend on the store.
+        let end = match self.life.phase {
+            Phase::Leaving { give_up } | Phase::Unregistering { give_up } => Some(give_up),
+            Phase::Sleeping { until } => Some(self.phase_end(until)),
+            _ => None,
+        };
+        [write, end, self.ready_deadline()].into_iter().flatten().min()
+    }
+
+    /// Returns when a phase ends: at `until`, or later while waiting for a hand-over or for `join_behind`.
+    fn phase_end(&self, until: Instant) -> Instant {
+        if let Some((_, give_up)) = self.life.hand_over {
+            return until.max(give_up);
+        }
+        let behind = self.config.join_behind.as_deref().filter(|_| matches!(self.life.phase, Phase::Waiting { .. }));
+        let has_joined = |id: &str| {
+            let entry = self.life.seen.as_ref().and_then(|desc| desc.instances.get(id));
+            entry.is_some_and(|entry| !entry.tokens.is_empty())
+        };
+        if behind.is_some_and(|id| !has_joined(id)) { until + MAX_JOIN_BEHIND_WAIT } else { until }
+    }
+
+    /// Asks the application to fetch or transfer its data, if hand-over is enabled.
+    fn hand_over(&mut self, now: Now, leaving: bool) {
+        self.life.hand_over = self.config.hand_over.map(|longest| (self.life.next_id, now.mono + longest));
+        if let Some((id, _)) = self.life.hand_over {
+            self.life.next_id += 1;
+            self.outputs.push_back(Output::HandOver { id, leaving });
+        }
+    }
+
+    /// Abandons an unfinished hand-over and reports it as late.
+    fn end_hand_over(&mut self) {
+        if self.life.hand_over.take().is_some() {
+            self.outputs.push_back(Output::HandOverLate);
+        }
+    }
+
+    /// Performs all transitions that are due and starts the next write.
+    pub(super) fn advance(&mut self, now: Now) {
+        match self.life.phase {
+            Phase::Leaving { give_up } if now.mono >= give_up => {
+                self.life.unwritten = Some(
+                    "the LEAVING state could not be written to the ring, so other nodes may still send requests \
+                         to this instance",
+                );
+                self.sleep(now);
+            }
+            Phase::Unregistering { give_up } if now.mono >= give_up => {
+                self.life.unwritten = Some("this instance's entry could not be removed and may stay in the ring");
+                self.finish();
+            }
+            _ => {}
+        }
+        if matches!(self.life.phase, Phase::Sleeping { until } if now.mono >= self.phase_end(until)) {
+            self.end_hand_over();
+            if self.config.unregister_on_shutdown {
+                self.unregister(now);
+            } else {
+                self.finish();
+            }
+        }
+        if self.in_flight.is_some() || self.retry_at.is_some_and(|at| now.mono < at) {
+            return;
+        }
+        self.dirty |= self.repairs.begin(now.mono);
+        self.regenerate |= self.regenerations.begin(now.mono);
+        let Some(action) = self.next_action(now) else { return };
+        if action == Action::Verify {
+            self.end_hand_over();
+        }
+        self.dirty = false;
+        self.regenerate = false;
+        self.retry_at = None;
+        let edit = Edit {
+            id: self.id.clone(),
+            entry: self.life.own.clone(),
+            action,
+            num_tokens: self.config.num_tokens,
+            generator: self.config.generator,
+            hands_over: self.config.hand_over.is_some(),
+            passed: self.life.clock.unix_secs(),
+            heartbeat_timeout: self.config.heartbeat_timeout,
+            seed: self.rng.random(),
+        };
+        let id = self.life.next_id;
+        self.life.next_id += 1;
+        self.in_flight = Some((id, edit.clone()));
+        self.outputs.push_back(Output::Cas { id, edit: Box::new(edit) });
+    }
+
+    fn next_action(&self, now: Now) -> Option<Action> {
+        let heartbeat = || {
+            let due = self.heartbeat_at.is_some_and(|at| now.mono >= at);
+            let forget = self.config.forget_after().map(|after| self.evidence.forget(now.mono, after));
+            (due || self.dirty).then_some(Action::Publish { forget })
+        };
+        let observes = !self.config.observe_period.is_zero() || self.config.hand_over.is_some();
+        match self.life.phase {
+            Phase::Registering => Some(Action::Register),
+            Phase::Waiting { until } if now.mono >= self.phase_end(until) => {
+                let to = if observes { InstanceState::Joining } else { InstanceState::Active };
+                Some(Action::Join { to })
+            }
+            Phase::Observing { until } if now.mono >= self.phase_end(until) => Some(Action::Verify),
+            // An instance without tokens has no data, so it joins again.
+            Phase::Active if self.regenerate && observes && self.life.own.tokens.is_empty() => {
+                Some(Action::Join { to: InstanceState::Joining })
+            }
+            Phase::Active if self.regenerate => Some(Action::RegenerateTokens),
+            Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active | Phase::Sleeping { .. } => heartbeat(),
+            Phase::Leaving { .. } => Some(Action::Publish { forget: None }),
+            Phase::Unregistering { .. } => Some(Action::Unregister),
+            Phase::Finished => None,
+        }
+    }
+
+    pub(super) fn cas_done(&mut self, now: Now, id: u64, result: Result<Option<Instance>, String>, findings: Findings) {
+        let Some((_, edit)) = self.in_flight.take_if(|(running, _)| *running == id) else { return };
+        let Ok(stored) = result else {
+            self.regenerate |= matches!(edit.action, Action::RegenerateTokens | Action::Join { .. });
+            return self.cas_failed(now);
+        };
+        if edit.action == Action::Unregister {
+            if matches!(self.life.phase, Phase::Unregistering { .. }) {
+                self.life.unwritten = None;
+                self.finish();
+            }
+            return;
+        }
+        // Every other action leaves an entry. If there is none, it was removed concurrently.
+        let Some(stored) = stored.filter(|stored| !stored.state.is_left()) else {
+            return self.cas_failed(now);
+        };
+        match findings.foreign {
+            Some(foreign) if edit.action == Action::Register => {
+                let age = u64::try_from(now.unix_secs().saturating_sub(foreign.timestamp)).unwrap_or(0);
+                if age <= self.config.heartbeat_timeout.as_secs() {
+                    self.wait_for_predecessor(now, &foreign);
+                }
+                self.rivals.found(now.mono, foreign.addr);
+            }
+            // Only after this state machine's first write, because the previous actor may have written other content.
+            Some(foreign) if self.wrote => self.foreign(now, &foreign),
+            _ => {}
+        }
+        if let Some(given_up) = findings.given_up {
+            self.outputs.push_back(Output::Redrawn(given_up));
+        }
+        self.failures = 0;
+        self.retry_at = None;
+        self.wrote = true;
+        self.evidence.confirmed(now.mono);
+        self.life.confirmed = Some(now.mono);
+        self.life.own.timestamp = stored.timestamp;
+        self.heartbeat_at = self.next_heartbeat_delay().map(|pause| now.mono + pause);
+        self.adopt(&edit, &stored);
+        if edit.entry.state == InstanceState::Leaving {
+            self.life.unwritten = None;
+        }
+        match (&edit.action, &self.life.phase) {
+            (Action::Register, Phase::Registering)
+            | (Action::Join { .. }, Phase::Waiting { .. } | Phase::Active)
+            | (Action::Verify, Phase::Observing { .. }) => self.enter(now, stored.state),
+            (Action::Publish { .. }, Phase::Leaving { .. }) if edit.entry.state == InstanceState::Leaving => {
+                self.sleep(now);
+                self.advance(now);
+            }
+            // A shutdown began during the write, so its result is obsolete.
+            _ => {}
+        }
+        if !matches!(edit.action, Action::Publish { .. }) {
+            // The watch may have delivered the new ring before this result.
+            self.check_token_conflicts(now);
+        }
+    }
+
+    fn cas_failed(&mut self, now: Now) {
+        self.evidence.failed(now.mono);
+        // The failed write may have carried more than a heartbeat.
+        self.dirty = self.life.phase != Phase::Registering;
+        let pause = self.backoff();
+        self.retry_at = Some(now.mono + pause);
+    }
+
+    /// Adopts the values that an edit chose inside the compare-and-swap. A heartbeat chooses none.
+    fn adopt(&mut self, edit: &Edit, stored: &Instance) {
+        if matches!(edit.action, Action::Publish { .. }) {
+            return;
+        }
+        let own = &mut self.life.own;
+        own.tokens = stored.tokens.clone();
+        if edit.action == Action::Register {
+            own.registered_timestamp = stored.registered_timestamp;
+            own.unknown.clone_from(&stored.unknown);
+            // Keep the local flag if it changed during registration.
+            if own.read_only_updated_timestamp == edit.entry.read_only_updated_timestamp {
+                own.read_only = stored.read_only;
+                own.read_only_updated_timestamp = stored.read_only_updated_timestamp;
+            }
+        }
+        if !own.tokens.is_empty() && own.tokens != self.life.saved {
+            self.life.saved = own.tokens.clone();
+            self.outputs.push_back(Output::SaveTokens(own.tokens.to_vec()));
+        }
+    }
+
+    /// Enters the phase for the state that was written.
+    fn enter(&mut self, now: Now, state: InstanceState) {
+        self.life.phase = match state {
+            InstanceState::Active => Phase::Active,
+            InstanceState::Joining => Phase::Observing { until: now.mono + self.config.observe_period },
+            _ => Phase::Waiting { until: now.mono + self.config.join_after },
+        };
+        self.set_state(state);
+        if state == InstanceState::Joining {
+            self.hand_over(now, false);
+        }
+    }
+
+    /// Processes a ring from the watch: updates the evidence, and checks for damage and token conflicts.
+    pub(super) fn observed(&mut self, now: Now, desc: Desc) {
+        if self.config.forget_after().is_some() {
+            self.evidence.observed(now.mono, &desc, &self.id);
+        }
+        self.check_own_entry(now, &desc);
+        self.life.seen = Some(desc);
+        self.check_token_conflicts(now);
+    }
+
+    /// Checks whether this instance owns any token, whether a live instance owns one that it claims, and whether one
+    /// that it lacks has become free.
+    fn check_token_conflicts(&mut self, now: Now) {
+        let (own, Some(desc)) = (&self.life.own, &self.life.seen) else { return };
+        let claims = self.conflicts.claims(desc, &self.id, own, self.config.heartbeat_timeout, now);
+        let robbed = !own.tokens.is_empty() && claims.by_owners.tokens.len() == own.tokens.len();
+        let contested = !claims.to_living(Yield::ToOwners).tokens.is_empty();
+        let serves = self.life.phase == Phase::Active;
+        let (free, holders) =
+            if serves { self.awaited.check(desc, own, &self.config, now) } else { (false, Vec::new()) };
+        self.life.tokens_lost_to = match (own.tokens.is_empty(), robbed) {
+            (true, _) => holders,
+            (false, true) => claims.by_owners.by,
+            (false, false) => Vec::new(),
+        };
+        if serves && (contested || free) {
+            self.regenerations.damaged(now.mono, self.in_flight.is_some());
+        } else {
+            self.regenerations.whole();
+        }
+    }
+
+    /// Handles a write to this instance's entry by another process.
+    fn foreign(&mut self, now: Now, foreign: &Foreign) {
+        // A leaving instance may already have a successor.
+        let serves = matches!(self.life.phase, Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active);
+        if !serves {
+            return;
+        }
+        let DuplicateVerdict { confirmed, earlier } =
+            self.rivals.record_foreign_write(now.mono, foreign, &self.life.own);
+        if earlier {
+            self.wait_for_predecessor(now, foreign);
+        }
+        if confirmed {
+            self.outputs.push_back(Output::Rival { addr: foreign.addr.to_string(), earlier });
+        }
+    }
+
+    /// Schedules a rewrite if the entry was changed or removed, as often as [`RepairSchedule`](super::repair::RepairSchedule) allows.
+    fn check_own_entry(&mut self, now: Now, desc: &Desc) {
+        let registered = !matches!(self.life.phase, Phase::Registering | Phase::Unregistering { .. } | Phase::Finished);
+        if !registered {
+            return self.repairs.whole();
+        }
+        let is_ahead = |seen: &Instance| horizon(Some(desc), now, seen.timestamp).is_ahead(seen.timestamp);
+        // A future timestamp is not foreign: this instance wrote it while its clock was wrong, and a peer kept it.
+        let seen = desc.instances.get(&self.id);
+        let seen = seen.filter(|seen| !seen.state.is_left() && !is_ahead(seen));
+        if let Some(seen) = seen.filter(|_| self.wrote && self.failures == 0) {
+            let (own, quiet) = (&self.life.own, self.in_flight.is_none());
+            let moved = seen.addr != own.addr && seen.timestamp >= own.timestamp;
+            // Even with the same address, a heartbeat newer than the last one written is foreign.
+            if moved || (quiet && seen.timestamp > own.timestamp) {
+                self.foreign(now, &Foreign::of(seen, own));
+            }
+        }
+        let damaged = match desc.instances.get(&self.id) {
+            // An older entry is not damage, because the watch may lag behind the last write.
+            Some(seen) => {
+                is_ahead(seen) || (seen.timestamp >= self.life.own.timestamp && !seen.same_content(&self.life.own))
+            }
+            None => true,
+        };
+        if damaged {
+            self.repairs.damaged(now.mono, self.in_flight.is_some());
+        } else {
+            self.repairs.whole();
+        }
+    }
+
+    pub(super) fn shutdown(&mut self, now: Now) {
+        match self.life.phase {
+            Phase::Leaving { .. } | Phase::Sleeping { .. } | Phase::Unregistering { .. } | Phase::Finished => {}
+            // No write has been started, so there is nothing to remove.
+            Phase::Registering if self.life.next_id == 1 => self.finish(),
+            // The registration may have been applied even if it was reported as failed.
+            Phase::Registering if self.config.unregister_on_shutdown => self.unregister(now),
+            Phase::Registering => self.finish(),
+            Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active => {
+                self.life.served = self.life.own.state == InstanceState::Active;
+                self.set_state(InstanceState::Leaving);
+                self.life.phase = Phase::Leaving { give_up: now.mono + self.shutdown_write_timeout() };
+                // Reset the backoff, so that shutdown writes immediately.
+                self.retry_at = None;
+                self.failures = 0;
+            }
+        }
+    }
+
+    fn sleep(&mut self, now: Now) {
+        self.life.phase = Phase::Sleeping { until: now.mono + self.config.final_sleep };
+        self.life.hand_over = None;
+        if self.life.served {
+            self.hand_over(now, true);
+        }
+    }
+
+    fn unregister(&mut self, now: Now) {
+        self.life.phase = Phase::Unregistering { give_up: now.mono + self.shutdown_write_timeout() };
+    }
+
+    fn finish(&mut self) {
+        self.life.phase = Phase::Finished;
+        self.outputs.push_back(Output::Finished);
+    }
+}

@@ -1,0 +1,11 @@
+//! Key lookups: immutable snapshots, token ownership, replication and shuffle sharding.
+
+pub mod operation;
+pub mod options;
+pub mod ranges;
+pub mod replication;
+pub(super) mod ring_instance;
+pub(super) mod roster;
+pub(super) mod shuffle;
+pub mod snapshot;
+pub(super) mod topology;

@@ -1,0 +1,143 @@
+//! Builds snapshots, from scratch or incrementally from the previous one.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::health::{self, Health, Times};
+use super::{Layout, Snapshot, quorum};
+use crate::ring::desc::{Desc, Instance};
+use crate::ring::health::sightings::{NO_SIGHTINGS, Sightings};
+use crate::ring::lookup::options::RingOptions;
+use crate::ring::lookup::roster::{Roster, is_visible, visible_instances};
+use crate::ring::lookup::shuffle::ShardCache;
+use crate::ring::lookup::topology::Topology;
+use crate::shared_map::Change;
+
+impl Layout {
+    /// Builds the indexes, reusing the unchanged parts of `before`.
+    fn build(ring: &Desc, options: &RingOptions, before: Option<&Self>) -> Self {
+        let roster = match before {
+            Some(before) => Roster::of(ring, options, &before.roster),
+            None => Roster::of(ring, options, &Roster::default()),
+        };
+        let digest = match options.excluded_zones.is_empty() {
+            true => ring.digest(),
+            false => visible_instances(ring, options).fold(0, |sum: u128, (id, one)| sum.wrapping_add(one.digest(id))),
+        };
+        let topology = Topology::build(&roster, options, before.map(|before| (&before.topology, &before.roster)));
+        let replicas = topology.settled(0).len();
+        let spare = replicas.checked_sub(quorum(replicas, options));
+        Self {
+            options: options.clone(),
+            roster,
+            topology,
+            digest,
+            spare,
+            shards: ShardCache::new(digest),
+            turns: AtomicUsize::new(0),
+        }
+    }
+}
+
+impl Snapshot {
+    /// Builds a snapshot from scratch. Heartbeats are evaluated at `health_at`, a time since the Unix epoch.
+    #[must_use]
+    pub fn build(ring: &Desc, options: &RingOptions, health_at: Duration) -> Self {
+        let times = Times { health: health_at, clock: health_at };
+        Self::evaluate(Arc::new(Layout::build(ring, options, None)), ring, times, &NO_SIGHTINGS)
+    }
+
+    /// Builds a snapshot for a new value of the same ring or a new time, reusing this one. A heartbeat touches only its
+    /// own instance. The indexes are updated only if an instance was added, removed or changed.
+    #[must_use]
+    pub fn with_health(&self, ring: &Desc, health_at: Duration) -> Self {
+        self.with_times(ring, health_at, health_at, &NO_SIGHTINGS)
+    }
+
+    /// Like [`Snapshot::with_health`], for when `health_at` lags the wall `clock`, such as after a store outage. Future
+    /// timestamps are detected against `clock`, and count from when `sightings` first saw them.
+    #[must_use]
+    pub fn with_times(&self, ring: &Desc, health_at: Duration, clock: Duration, sightings: &Sightings) -> Self {
+        let (times, options) = (Times { health: health_at, clock }, &self.layout.options);
+        let mut beats: SmallVec<[(&str, i64); 8]> = SmallVec::new();
+        for Change { key: id, before, after } in ring.changes_since(&self.ring) {
+            let is_visible = |entry: &&Arc<Instance>| is_visible(entry, options);
+            match (before.filter(is_visible), after.filter(is_visible)) {
+                (None, None) => {}
+                (Some(old), Some(new)) if old.same_known_content(new) => beats.push((&**id, new.timestamp)),
+                _ => {
+                    let layout = Layout::build(ring, options, Some(&self.layout));
+                    return Self::evaluate(Arc::new(layout), ring, times, sightings);
+                }
+            }
+        }
+        self.beat(&beats, ring, times, sightings)
+            .unwrap_or_else(|| Self::evaluate(self.layout.clone(), ring, times, sightings))
+    }
+
+    /// Estimates the work to build a snapshot of `ring` from this one, in tokens to sort. Returns 0 if only heartbeats
+    /// changed. Use it to decide whether to build on a latency-sensitive thread.
+    #[must_use]
+    pub fn tokens_to_arrange(&self, ring: &Desc) -> usize {
+        /// Updating one token in a large ring costs as much as sorting this many in a full rebuild.
+        const TOKEN_UPDATE_COST: usize = 100;
+        let options = &self.layout.options;
+        let (mut gone, mut new) = (0, 0);
+        for Change { before, after, .. } in ring.changes_since(&self.ring) {
+            let is_visible = |one: &&Arc<Instance>| is_visible(one, options);
+            let (before, after) = (before.filter(is_visible), after.filter(is_visible));
+            if !before.zip(after).is_some_and(|(old, new)| old.same_known_content(new)) {
+                gone += before.map_or(0, |one| one.tokens.len());
+                new += after.map_or(0, |one| one.tokens.len());
+            }
+        }
+        ((gone + new) * TOKEN_UPDATE_COST).min(self.layout.topology.tokens() + new)
+    }
+
+    /// Applies heartbeats by id. Returns `None` if all instances must be re-evaluated.
+    fn beat(&self, beats: &[(&str, i64)], ring: &Desc, times: Times, sightings: &Sightings) -> Option<Self> {
+        let plain = |(_, timestamp): &(&str, i64)| self.health.is_plain(*timestamp, times);
+        let goes_on = times.clock >= self.times.clock
+            && times.health >= self.times.health
+            && self.next_health_change.is_none_or(|next| times.health < next)
+            && sightings.revision() == self.sightings;
+        if !goes_on || !self.health.is_plain(0, times) || !beats.iter().all(plain) {
+            return None;
+        }
+        let (mut health, mut next) = (self.health.clone(), self.next_health_change);
+        for (id, timestamp) in beats {
+            let end = health::expiry_of(sightings.judged(id, *timestamp), self.layout.options.heartbeat_timeout);
+            let end = end.filter(|end| times.health < *end);
+            // Usually all instances were healthy and this one still is, so the lookup by id can be skipped.
+            if end.is_none() || !health.are_all_fresh() {
+                let number = self.layout.roster.number_of(id)?;
+                if health.is_fresh(number) != end.is_some() {
+                    Arc::make_mut(&mut health).change(number, self.at(number), end.is_some());
+                }
+            }
+            // An older heartbeat's expiry may remain here, which only causes one extra check.
+            next = next.into_iter().chain(end).min();
+        }
+        let (layout, ring, sightings) = (self.layout.clone(), ring.clone(), self.sightings);
+        Some(Self { layout, ring, health, times, next_health_change: next, sightings })
+    }
+
+    /// Evaluates the health of all instances.
+    fn evaluate(layout: Arc<Layout>, ring: &Desc, times: Times, sightings: &Sightings) -> Self {
+        let timestamps: Vec<i64> =
+            visible_instances(ring, &layout.options).map(|(_, instance)| instance.timestamp).collect();
+        let timeout = layout.options.heartbeat_timeout;
+        let (health, next) = Health::evaluate(&layout.roster, &timestamps, timeout, times, sightings);
+        Self {
+            layout,
+            ring: ring.clone(),
+            health: Arc::new(health),
+            times,
+            next_health_change: next,
+            sightings: sightings.revision(),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The slow path for replication sets, and whole-ring sets.
+//!
+//! Source: dskit de1ec7541c44, ring/ring.go, `GetReplicationSetForOperation`.
+
+use std::sync::Arc;
+
+use super::{ReplicationSet, Snapshot, quorum};
+use crate::ring::lookup::operation::Operation;
+use crate::ring::lookup::options::LookupStrategy;
+use crate::ring::lookup::replication::{RingError, SelectedReplicas, Strategy};
+use crate::ring::lookup::ring_instance::RingInstance;
+use crate::ring::lookup::topology::{Members, Topology};
+
+impl Snapshot {
+    /// The general lookup, for when a replica is unhealthy, joining or leaving, or there are too few.
+    #[cold]
+    pub(super) fn choose_healthy(
+        &self,
+        topology: &Topology,
+        key: u32,
+        op: Operation,
+        strategy: Strategy,
+    ) -> Result<SelectedReplicas, RingError> {
+        if topology.tokens() == 0 {
+            return Err(RingError::Empty);
+        }
+        let replicas = topology.replicas(key, op);
+        let healthy = |number: &&u32| self.health.serves(**number, op);
+        let members: Members = replicas.iter().filter(healthy).copied().collect();
+        let required = match strategy {
+            Strategy::Quorum => quorum(replicas.len(), &self.layout.options),
+            Strategy::IgnoreUnhealthy => 1,
+        };
+        match members.len().checked_sub(required) {
+            Some(max_errors) => Ok(SelectedReplicas { members, max_errors, max_unavailable_zones: 0 }),
+            None => Err(self.too_few(&replicas, op, required, strategy)),
+        }
+    }
+
+    #[cold]
+    fn too_few(&self, replicas: &[u32], op: Operation, required: usize, strategy: Strategy) -> RingError {
+        let unhealthy = replicas.iter().filter(|number| !self.health.serves(**number, op));
+        let unhealthy: Vec<Arc<str>> = unhealthy.map(|number| self.at(*number).addr.clone()).collect();
+        match strategy {
+            Strategy::Quorum => RingError::TooFewReplicas {
+                required,
+                found: replicas.len() - unhealthy.len(),
+                zone_aware: self.layout.options.zone_awareness,
+                unhealthy,
+            },
+            Strategy::IgnoreUnhealthy => RingError::NoReplica { unhealthy },
+        }
+    }
+
+    /// Returns instances that together hold all keys, for operations on the whole ring. With zone awareness, a zone
+    /// with any unhealthy instance is omitted entirely and counts against [`ReplicationSet::max_unavailable_zones`].
+    ///
+    /// The result is cached until an instance's health changes.
+    ///
+    /// # Errors
+    /// Returns [`RingError`] if the ring is empty, or if so many instances or zones are unhealthy that keys may be
+    /// missing.
+    pub fn get_all(self: &Arc<Self>, op: Operation) -> Result<ReplicationSet, RingError> {
+        match self.health.whole(op, || self.choose_all(op, self.layout.roster.numbered())) {
+            Ok(chosen) => {
+                // `from_slice` copies in bulk, whereas `clone` copies element by element.
+                let chosen = SelectedReplicas { members: Members::from_slice(&chosen.members), ..*chosen };
+                Ok(ReplicationSet { snapshot: self.clone(), chosen })
+            }
+            Err(error) => Err(error.clone()),
+        }
+    }
+
+    /// Returns the set that covers all keys of these instances, which must be in id order.
+    pub(super) fn choose_all<'a>(
+        &self,
+        op: Operation,
+        ring: impl Iterator<Item = (u32, &'a RingInstance)> + Clone,
+    ) -> Result<SelectedReplicas, RingError> {
+        if ring.clone().all(|(_, one)| one.tokens.is_empty()) {
+            return Err(RingError::Empty);
+        }
+        let rf = self.layout.options.replication_factor.max(1);
+        let strict = self.layout.options.lookup_strategy == LookupStrategy::Dskit;
+        let counts = |one: &RingInstance| strict || !one.tokens.is_empty();
+        let all = || ring.clone().filter(|(_, one)| counts(one));
+        let healthy = |number: u32| self.health.serves(number, op);
+        if self.layout.options.zone_awareness {
+            let mut failing: Vec<&str> =
+                all().filter(|(number, _)| !healthy(*number)).map(|(_, one)| &*one.zone).collect();
+            failing.sort_unstable();
+            failing.dedup();
+            let mut zones: Vec<&str> = all().map(|(_, one)| &*one.zone).collect();
+            zones.sort_unstable();
+            zones.dedup();
+            let tolerated = zones.len().min(rf) / 2;
+            let left = tolerated.checked_sub(failing.len()).ok_or(RingError::TooManyUnhealthy)?;
+            let holds = |one: &RingInstance| failing.binary_search(&&*one.zone).is_err();
+            let members = all().filter(|(_, one)| holds(one)).map(|(number, _)| number).collect();
+            return Ok(SelectedReplicas { members, max_errors: 0, max_unavailable_zones: left });
+        }
+        let members: Members = all().map(|(number, _)| number).filter(|number| healthy(*number)).collect();
+        let required = all().count().max(rf) - rf / 2;
+        let max_errors = members.len().checked_sub(required).ok_or(RingError::TooManyUnhealthy)?;
+        Ok(SelectedReplicas { members, max_errors, max_unavailable_zones: 0 })
+    }
+}

@@ -1,0 +1,358 @@
+//! The broadcast queues, and the policy for filling packets from them.
+//!
+//! Every node that receives a broadcast sends it a limited number of times ([`retransmit_limit`]). Push/pull repairs
+//! the members that it misses.
+//!
+//! There are separate queues for membership messages, local user broadcasts and relayed user broadcasts. The last two
+//! exist a second time for Annulus-only value types. Local broadcasts are sent before relayed ones.
+//!
+//! Membership messages have priority, but cannot starve user broadcasts. While both are queued, packets alternate
+//! between reserving a third for user broadcasts and putting them first. memberlist (v0.6.0, broadcast.go,
+//! `getBroadcasts`) gives them only the leftover space, which may be none in a large cluster
+//! (hashicorp/memberlist#299).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::beat_queue::BeatQueue;
+use super::transmit_queue::{Broadcast, TransmitQueue};
+use crate::swim::stats::QueuedUpdates;
+use crate::wire::compact::BEAT_LEN;
+use crate::wire::message::{Message, NodeName, UserBroadcast};
+use crate::wire::{COMPOUND_PART, encode_message};
+
+/// Maximum number of user broadcasts in one queue. Above it, the most transmitted one is dropped, because it is the
+/// most likely to have reached all members.
+pub const MAX_USER_QUEUE: usize = 16_384;
+
+/// Approximate memory limit of one queue of user broadcasts, in bytes. Above it, the largest broadcast is dropped and
+/// left to push/pull.
+pub const MAX_USER_QUEUE_BYTES: usize = 64 << 20;
+
+/// Minimum number of transmissions of a user broadcast. It then misses a given member with probability `e⁻¹²`.
+/// memberlist sends it 4 to 8 times in clusters of under a hundred members.
+pub(crate) const MIN_TRANSMITS: u32 = 12;
+
+/// Returns how many times each node transmits a broadcast.
+///
+/// The limit is `mult × ⌈log10(members + 1)⌉`, as in memberlist. For up to nine members that is only 4, so one
+/// broadcast in twenty would miss a member even without packet loss. Below ten members, the limit is therefore at least
+/// three rounds of gossip.
+///
+/// Source: memberlist v0.6.0, util.go, `retransmitLimit`.
+#[must_use]
+pub fn retransmit_limit(mult: u32, members: usize, gossip_nodes: usize) -> u32 {
+    let upstream = mult.saturating_mul((members as f64 + 1.0).log10().ceil() as u32);
+    if members < 10 {
+        upstream.max(u32::try_from(gossip_nodes).unwrap_or(u32::MAX).saturating_mul(3))
+    } else {
+        upstream
+    }
+}
+
+/// The latest membership message about a member.
+#[derive(Debug)]
+pub(crate) struct MemberBroadcast {
+    name: NodeName,
+    message: Bytes,
+}
+
+impl Broadcast for MemberBroadcast {
+    type Part = NodeName;
+
+    fn parts(&self) -> &[NodeName] {
+        std::slice::from_ref(&self.name)
+    }
+
+    fn also_supersedes(&self) -> Option<NodeName> {
+        None
+    }
+
+    fn version(&self) -> u64 {
+        0
+    }
+
+    fn message(&self) -> &Bytes {
+        &self.message
+    }
+}
+
+/// A key and the name of an entry in its value. The name is `None` for a broadcast without entries.
+type UserPart = (Arc<str>, Option<Arc<str>>);
+
+/// An encoded user broadcast.
+#[derive(Debug)]
+pub(crate) struct KeyBroadcast {
+    parts: Vec<UserPart>,
+    version: u64,
+    message: Bytes,
+}
+
+impl KeyBroadcast {
+    fn new(key: &Arc<str>, content: &[String], version: u64, message: Bytes) -> Self {
+        let mut parts: Vec<UserPart> =
+            content.iter().map(|name| (key.clone(), Some(Arc::from(name.as_str())))).collect();
+        if parts.is_empty() {
+            parts.push((key.clone(), None));
+        }
+        Self { parts, version, message }
+    }
+}
+
+impl Broadcast for KeyBroadcast {
+    type Part = UserPart;
+
+    fn parts(&self) -> &[UserPart] {
+        &self.parts
+    }
+
+    /// Any broadcast for a key supersedes one without entries.
+    fn also_supersedes(&self) -> Option<UserPart> {
+        self.parts.first().map(|(key, _)| (key.clone(), None))
+    }
+
+    fn version(&self) -> u64 {
+        self.version
+    }
+
+    fn message(&self) -> &Bytes {
+        &self.message
+    }
+}
+
+/// The kinds of live peers in the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Audience {
+    /// Whether any supports the compact encoding.
+    pub(crate) compact: bool,
+    /// Whether any does not support the compact encoding.
+    pub(crate) others: bool,
+    /// Whether any supports Annulus-only value types.
+    pub(crate) own_types: bool,
+}
+
+/// The queues of local and relayed user broadcasts.
+#[derive(Debug)]
+struct UserQueues {
+    local: TransmitQueue<KeyBroadcast>,
+    relayed: TransmitQueue<KeyBroadcast>,
+}
+
+impl UserQueues {
+    fn new() -> Self {
+        Self { local: TransmitQueue::new(), relayed: TransmitQueue::new() }
+    }
+
+    fn len(&self) -> usize {
+        self.local.len() + self.relayed.len()
+    }
+
+    /// Returns their total size as compound parts, in bytes.
+    fn size(&self) -> usize {
+        self.local.waiting + self.relayed.waiting + COMPOUND_PART * self.len()
+    }
+}
+
+/// The queues, and how they share packets.
+#[derive(Debug)]
+pub(crate) struct Broadcasts {
+    pub(crate) members: TransmitQueue<MemberBroadcast>,
+    to_all: UserQueues,
+    /// Broadcasts of Annulus-only value types.
+    to_annulus: UserQueues,
+    /// Heartbeats for members that support the compact encoding.
+    pub(crate) beats: BeatQueue,
+    /// Heartbeats in the full encoding, for all other members. They use memberlist's lower transmit limit, because a
+    /// member that misses one gets the next.
+    full_beats: TransmitQueue<KeyBroadcast>,
+    /// Whether user broadcasts go first. Alternates while membership messages are also queued.
+    user_first: bool,
+    /// Whether the last gossip round was skipped.
+    skipped: bool,
+    /// Whether all local writes since the last `take_wrote_beats` were heartbeats. `None` if there were no writes.
+    wrote_beats: Option<bool>,
+}
+
+impl Broadcasts {
+    pub(crate) fn new() -> Self {
+        Self {
+            members: TransmitQueue::new(),
+            to_all: UserQueues::new(),
+            to_annulus: UserQueues::new(),
+            beats: BeatQueue::default(),
+            full_beats: TransmitQueue::new(),
+            user_first: false,
+            skipped: false,
+            wrote_beats: None,
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.members.len() + self.to_all.len() + self.to_annulus.len() + self.beats.len() + self.full_beats.len()
+    }
+
+    /// Returns whether nothing but compact heartbeats is queued.
+    pub(crate) fn has_only_beats(&self) -> bool {
+        self.beats.len() == self.len()
+    }
+
+    /// Returns whether this node has written heartbeats, and nothing else, since the last call.
+    pub(crate) fn take_wrote_beats(&mut self) -> bool {
+        self.wrote_beats.take() == Some(true)
+    }
+
+    /// Returns whether to skip this gossip round. Every other round is skipped while only heartbeats are queued.
+    pub(crate) fn should_skip_round(&mut self) -> bool {
+        self.skipped = self.has_only_beats() && !self.skipped;
+        self.skipped
+    }
+
+    /// Returns the number of queued local user broadcasts.
+    pub(crate) fn own_len(&self) -> usize {
+        self.to_all.local.len() + self.to_annulus.local.len()
+    }
+
+    /// Returns the number and size of the queued user broadcasts.
+    pub(crate) fn queued_updates(&self) -> QueuedUpdates {
+        let queues = [&self.to_all.relayed, &self.to_annulus.relayed, &self.full_beats];
+        let bytes = queues.into_iter().chain([&self.to_all.local, &self.to_annulus.local]).map(|queue| queue.waiting);
+        QueuedUpdates {
+            local: self.own_len(),
+            relayed: queues.into_iter().map(TransmitQueue::len).sum::<usize>() + self.beats.len(),
+            bytes: bytes.sum::<usize>() + self.beats.len() * BEAT_LEN,
+        }
+    }
+
+    /// Returns whether any broadcast of an Annulus-only value type is queued.
+    pub(crate) fn has_annulus_only(&self) -> bool {
+        self.to_annulus.len() > 0
+    }
+
+    /// Clears the queues that have no recipients left.
+    pub(crate) fn clear_without_recipients(&mut self, audience: Audience) {
+        if !audience.own_types && self.to_annulus.len() > 0 {
+            self.to_annulus = UserQueues::new();
+        }
+        if !audience.others && self.full_beats.len() > 0 {
+            self.full_beats = TransmitQueue::new();
+        }
+    }
+
+    pub(crate) fn push_member(&mut self, name: NodeName, message: Bytes) {
+        self.members.push(MemberBroadcast { name, message });
+    }
+
+    /// Queues a user broadcast for `audience`. Returns the number of broadcasts evicted from a full queue.
+    pub(crate) fn push_user(&mut self, broadcast: UserBroadcast, audience: Audience) -> usize {
+        let UserBroadcast { key, content, version, local, annulus_only, payload, beats, retires } = broadcast;
+        retires.into_iter().for_each(|print| self.beats.retire(print));
+        let is_beat = !beats.is_empty();
+        if local {
+            self.wrote_beats = Some(is_beat && self.wrote_beats != Some(false));
+        }
+        let is_compact = is_beat && audience.compact;
+        if is_compact {
+            beats.into_iter().for_each(|beat| self.beats.push(beat));
+        }
+        // Skip the full encoding if no current member needs it. Later members get the value with the full state.
+        let no_recipients = if annulus_only { !audience.own_types } else { is_compact && !audience.others };
+        if payload.is_empty() || no_recipients {
+            return 0;
+        }
+        let message = encode_message(&Message::User(payload));
+        let updates = if annulus_only { &mut self.to_annulus } else { &mut self.to_all };
+        let queue = match local {
+            _ if is_compact && !annulus_only => &mut self.full_beats,
+            true => &mut updates.local,
+            false if is_beat && !annulus_only => &mut self.full_beats,
+            false => &mut updates.relayed,
+        };
+        queue.push(KeyBroadcast::new(&key, &content, version, message));
+        let mut dropped = 0;
+        while queue.memory > MAX_USER_QUEUE_BYTES && queue.len() > 1 {
+            queue.drop_largest();
+            dropped += 1;
+        }
+        if queue.len() > MAX_USER_QUEUE {
+            queue.drop_last();
+            dropped += 1;
+        }
+        dropped
+    }
+
+    /// Queues a broadcast as if no member supported the compact encoding.
+    #[cfg(test)]
+    pub(crate) fn push_user_without_compact(&mut self, broadcast: UserBroadcast) -> usize {
+        self.push_user(broadcast, Audience { others: true, ..Audience::default() })
+    }
+
+    /// Fills `budget` bytes of a compound. `limit` and `user_limit` are the transmit limits of membership messages and
+    /// user broadcasts. `own_types` is whether the recipient supports Annulus-only value types.
+    pub(crate) fn fetch(&mut self, budget: usize, [limit, user_limit]: [u32; 2], own_types: bool) -> Vec<Bytes> {
+        let user_queued = self.to_all.size() + if own_types { self.to_annulus.size() } else { 0 };
+        if user_queued == 0 || self.members.len() == 0 {
+            let mut parts = self.members.fetch(budget, COMPOUND_PART, limit);
+            if parts.is_empty() {
+                parts = self.fetch_user(budget, user_limit, own_types);
+            }
+            return parts;
+        }
+        self.user_first = !self.user_first;
+        if self.user_first {
+            // On this turn, even a user broadcast that needs the whole packet gets it.
+            let mut parts = self.fetch_user(budget, user_limit, own_types);
+            parts.extend(self.members.fetch(budget.saturating_sub(size(&parts)), COMPOUND_PART, limit));
+            return parts;
+        }
+        let reserved = (budget / 3).min(user_queued);
+        let mut parts = self.members.fetch(budget - reserved, COMPOUND_PART, limit);
+        parts.extend(self.fetch_user(budget - size(&parts), user_limit, own_types));
+        parts
+    }
+
+    /// Fills `budget` bytes with heartbeats in the full encoding.
+    pub(crate) fn fetch_full_beats(&mut self, budget: usize, limit: u32) -> Vec<Bytes> {
+        self.full_beats.fetch(budget, COMPOUND_PART, limit)
+    }
+
+    /// Returns up to `count` full heartbeats longer than `size`, as happens over UDP with a few hundred tokens.
+    pub(crate) fn fetch_oversized_full_beats(&mut self, size: usize, count: usize, limit: u32) -> Vec<Bytes> {
+        self.full_beats.fetch_longer_than(size, count, limit)
+    }
+
+    /// Fills `budget` bytes with user broadcasts.
+    pub(crate) fn fetch_user(&mut self, budget: usize, limit: u32, own_types: bool) -> Vec<Bytes> {
+        let mut parts = Vec::new();
+        for queue in self.updates(own_types) {
+            parts.extend(queue.fetch(budget.saturating_sub(size(&parts)), COMPOUND_PART, limit));
+        }
+        parts
+    }
+
+    /// Returns up to `count` user broadcasts that are longer than `size` and so do not fit in a packet.
+    pub(crate) fn fetch_oversized(&mut self, size: usize, count: usize, limit: u32, own_types: bool) -> Vec<Bytes> {
+        let mut messages = Vec::new();
+        for queue in self.updates(own_types) {
+            messages.extend(queue.fetch_longer_than(size, count - messages.len(), limit));
+        }
+        messages
+    }
+
+    /// Returns the user queues in priority order, including those for Annulus-only value types if `own_types` is set.
+    fn updates(&mut self, own_types: bool) -> impl Iterator<Item = &mut TransmitQueue<KeyBroadcast>> {
+        let (all, annulus_only) = (&mut self.to_all, &mut self.to_annulus);
+        let queues = [
+            (true, &mut all.local),
+            (own_types, &mut annulus_only.local),
+            (true, &mut all.relayed),
+            (own_types, &mut annulus_only.relayed),
+        ];
+        queues.into_iter().filter(|(is_told, _)| *is_told).map(|(_, queue)| queue)
+    }
+}
+
+/// Returns the size of these parts in a compound, in bytes.
+fn size(parts: &[Bytes]) -> usize {
+    parts.iter().map(|part| part.len() + COMPOUND_PART).sum()
+}

@@ -1,0 +1,232 @@
+//! A queue whose entries are each sent a limited number of times.
+//!
+//! Broadcasts are selected by fewest transmissions, then largest size that fits, then newest. A broadcast is dropped as
+//! soon as newer ones cover all of its content.
+//!
+//! Source: memberlist v0.6.0, queue.go, `GetBroadcasts` and `queueBroadcast`, where one broadcast replaces another by
+//! its name alone.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+/// Approximate memory used by the name of one part of a broadcast, in bytes.
+const NAME_COST: usize = 64;
+
+/// A message to be gossiped to all members.
+pub(crate) trait Broadcast {
+    /// Identifies one item of content, such as a member or an entry of a value.
+    type Part: Ord + Clone;
+    /// Returns the parts that this broadcast covers. Never empty.
+    fn parts(&self) -> &[Self::Part];
+    /// Returns an additional part that this broadcast supersedes.
+    fn also_supersedes(&self) -> Option<Self::Part>;
+    /// Returns the version. A broadcast never supersedes one with a higher version.
+    fn version(&self) -> u64;
+    /// Returns the encoded message.
+    fn message(&self) -> &Bytes;
+}
+
+/// Send order: fewest transmissions first, then largest, then newest.
+type Rank = (u32, Reverse<usize>, Reverse<u64>);
+
+/// A queued broadcast.
+#[derive(Debug)]
+struct Slot<T> {
+    rank: Rank,
+    item: T,
+    /// The number of its parts that have not been superseded. The broadcast is dropped when this reaches zero.
+    latest: usize,
+}
+
+/// A transmit-limited queue.
+///
+/// A broadcast is dropped once all of its parts are superseded. An index of the newest broadcast per part makes the
+/// cost of a push proportional to its own parts, regardless of the number and size of the queued broadcasts.
+#[derive(Debug)]
+pub(crate) struct TransmitQueue<T: Broadcast> {
+    order: BTreeSet<Rank>,
+    /// Keyed by the ID in the rank.
+    slots: BTreeMap<u64, Slot<T>>,
+    /// The ID of the newest queued broadcast for each part.
+    newest: BTreeMap<T::Part, u64>,
+    next_id: u64,
+    /// Sum of the lengths of all messages, in bytes.
+    pub(crate) waiting: usize,
+    /// Approximate memory use, in bytes.
+    pub(crate) memory: usize,
+}
+
+impl<T: Broadcast> TransmitQueue<T> {
+    pub(crate) fn new() -> Self {
+        Self {
+            order: BTreeSet::new(),
+            slots: BTreeMap::new(),
+            newest: BTreeMap::new(),
+            next_id: 0,
+            waiting: 0,
+            memory: 0,
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// Returns whether a queued broadcast covers `part`.
+    pub(crate) fn has(&self, part: &T::Part) -> bool {
+        self.newest.contains_key(part)
+    }
+
+    pub(crate) fn push(&mut self, item: T) {
+        let id = self.next_id;
+        self.next_id += 1;
+        if let Some(part) = item.also_supersedes() {
+            self.replace(&part, &item);
+        }
+        let mut latest = 0;
+        for part in item.parts() {
+            if self.newest.get(part) != Some(&id) && self.replace(part, &item) {
+                self.newest.insert(part.clone(), id);
+                latest += 1;
+            }
+        }
+        let rank = (0, Reverse(item.message().len()), Reverse(id));
+        self.waiting += item.message().len();
+        self.memory += memory(&item);
+        self.order.insert(rank);
+        self.slots.insert(id, Slot { rank, item, latest });
+    }
+
+    /// Supersedes `part` in the broadcast that holds it. Returns `false` if that one has a higher version than `item`.
+    fn replace(&mut self, part: &T::Part, item: &T) -> bool {
+        let Some(id) = self.newest.get(part).copied() else { return true };
+        let Some(older) = self.slots.get_mut(&id) else { return true };
+        if older.item.version() > item.version() {
+            return false;
+        }
+        older.latest = older.latest.saturating_sub(1);
+        let superfluous = older.latest == 0;
+        self.newest.remove(part);
+        if superfluous {
+            self.drop(id);
+        }
+        true
+    }
+
+    /// Drops the most often sent, smallest, oldest one.
+    pub(crate) fn drop_last(&mut self) {
+        if let Some((_, _, Reverse(id))) = self.order.last().copied() {
+            self.drop(id);
+        }
+    }
+
+    /// Drops the largest broadcast. Ties go to the most transmitted one.
+    pub(crate) fn drop_largest(&mut self) {
+        // A tier holds the broadcasts with the same transmit count, largest first.
+        let mut largest: Option<Rank> = None;
+        let mut tier = Some(0);
+        while let Some(at) = tier {
+            if let Some(rank) = self.next_in_tier(at, usize::MAX)
+                && largest.is_none_or(|(_, Reverse(len), _)| rank.1.0 >= len)
+            {
+                largest = Some(rank);
+            }
+            tier = self.next_tier(at);
+        }
+        if let Some((_, _, Reverse(id))) = largest {
+            self.drop(id);
+        }
+    }
+
+    /// Takes messages that fit into `budget` bytes, each costing `overhead` more than its length, and counts a
+    /// transmission for each.
+    pub(crate) fn fetch(&mut self, budget: usize, overhead: usize, limit: u32) -> Vec<Bytes> {
+        let mut left = budget;
+        let mut taken = Vec::new();
+        let mut tier = 0;
+        while let Some(room) = left.checked_sub(overhead) {
+            match self.next_in_tier(tier, room) {
+                Some(rank) => {
+                    self.order.remove(&rank);
+                    left = room - rank.1.0;
+                    taken.push(rank);
+                }
+                None => match self.next_tier(tier) {
+                    Some(next) => tier = next,
+                    None => break,
+                },
+            }
+        }
+        self.requeue_sent(taken, limit)
+    }
+
+    /// Takes up to `count` messages that are longer than `size`, and counts a transmission for each.
+    pub(crate) fn fetch_longer_than(&mut self, size: usize, count: usize, limit: u32) -> Vec<Bytes> {
+        let mut taken = Vec::new();
+        let mut tier = 0;
+        while taken.len() < count {
+            match self.next_in_tier(tier, usize::MAX).filter(|(_, Reverse(len), _)| *len > size) {
+                Some(rank) => {
+                    self.order.remove(&rank);
+                    taken.push(rank);
+                }
+                None => match self.next_tier(tier) {
+                    Some(next) => tier = next,
+                    None => break,
+                },
+            }
+        }
+        self.requeue_sent(taken, limit)
+    }
+
+    /// Returns the largest message of up to `room` bytes among those sent `tier` times.
+    fn next_in_tier(&self, tier: u32, room: usize) -> Option<Rank> {
+        let from = (tier, Reverse(room), Reverse(u64::MAX));
+        let to = (tier, Reverse(0), Reverse(0));
+        self.order.range(from..=to).next().copied()
+    }
+
+    fn next_tier(&self, tier: u32) -> Option<u32> {
+        let from = (tier.checked_add(1)?, Reverse(usize::MAX), Reverse(u64::MAX));
+        self.order.range(from..).next().map(|rank| rank.0)
+    }
+
+    /// Requeues the selected broadcasts that are still below `limit`, and returns all their messages. This runs after
+    /// the selection, so that no message is selected twice.
+    fn requeue_sent(&mut self, taken: Vec<Rank>, limit: u32) -> Vec<Bytes> {
+        let mut messages = Vec::with_capacity(taken.len());
+        for (transmits, len, id) in taken {
+            let Some(slot) = self.slots.get_mut(&id.0) else { continue };
+            messages.push(slot.item.message().clone());
+            if transmits + 1 < limit {
+                slot.rank = (transmits + 1, len, id);
+                self.order.insert(slot.rank);
+            } else {
+                self.drop(id.0);
+            }
+        }
+        messages
+    }
+
+    fn drop(&mut self, id: u64) {
+        let Some(slot) = self.slots.remove(&id) else { return };
+        self.order.remove(&slot.rank);
+        self.waiting -= slot.item.message().len();
+        self.memory -= memory(&slot.item);
+        if slot.latest == 0 {
+            return;
+        }
+        for part in slot.item.parts() {
+            if self.newest.get(part) == Some(&id) {
+                self.newest.remove(part);
+            }
+        }
+    }
+}
+
+/// Estimates the memory used by a broadcast.
+fn memory(item: &impl Broadcast) -> usize {
+    item.message().len() + NAME_COST * item.parts().len()
+}

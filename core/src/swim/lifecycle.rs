@@ -1,0 +1,7 @@
+//! Joining, rejoining and leaving the cluster.
+
+pub(super) mod catch_up;
+pub(super) mod duplicate_name;
+pub(super) mod join;
+pub(super) mod leave;
+pub(super) mod rejoin;

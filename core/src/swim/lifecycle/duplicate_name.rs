@@ -1,0 +1,107 @@
+//! Detects that this node started while another process, its twin, was running under the same name.
+//!
+//! The response to a join lists the name at the twin's address. It does the same after a crash and a restart at
+//! a new address, so the node pings that address. Only a running twin responds.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use crate::swim::api::Output;
+use crate::swim::push_pull::merge::is_at;
+use crate::swim::shared::Shared;
+use crate::swim::timers::Timer;
+use crate::wire::message::{MemberState, Message, Ping, PushNode};
+
+/// How long after its start a node counts as the later of two. An older node may be serving already.
+const STARTUP_PERIOD: Duration = Duration::from_secs(60);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for the first ack.
+const FIRST_ACK_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a twin that has responded may be silent before it counts as stopped.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(crate) struct Twin {
+    /// The end of the startup period. `None` once the order of the two processes is decided.
+    starting_until: Option<Instant>,
+    check: Option<Check>,
+}
+
+#[derive(Debug)]
+struct Check {
+    addr: SocketAddr,
+    ping: Ping,
+    /// When the check ends unless an ack arrives.
+    until: Instant,
+}
+
+impl Twin {
+    /// Creates the state of a process that has just started.
+    pub(crate) fn starting(now: Instant) -> Self {
+        Self { starting_until: Some(now + STARTUP_PERIOD), check: None }
+    }
+
+    /// Handles the members in a peer's request. If the twin is first seen in a request, this node came first.
+    pub(crate) fn requested(&mut self, nodes: &[PushNode], shared: &Shared) {
+        if self.starting_until.is_some() && other_address(nodes, shared).is_some() {
+            self.starting_until = None;
+        }
+    }
+
+    /// Handles the members in the response to a join through `seed`, before they are merged.
+    pub(crate) fn joined(&mut self, now: Instant, seed: SocketAddr, nodes: &[PushNode], shared: &mut Shared) {
+        if self.starting_until.is_none_or(|until| now > until) {
+            return;
+        }
+        let Some(addr) = other_address(nodes, shared) else { return };
+        // The twin always lists itself, so its response does not count against a node that is already in a cluster.
+        if addr == seed && shared.has_live_peers() {
+            return;
+        }
+        self.starting_until = None;
+        let seq_no = shared.effects.next_seq_no();
+        let ping = Ping { seq_no, node: shared.local.name.clone(), source: shared.source() };
+        self.check = Some(Check { addr, ping, until: now + FIRST_ACK_TIMEOUT });
+        shared.effects.push(Output::Twin { addr, running: true });
+        self.due(now, shared);
+    }
+
+    /// Handles [`Timer::Twin`]: pings the twin again, or ends the check.
+    pub(crate) fn due(&mut self, now: Instant, shared: &mut Shared) {
+        let Some(check) = &self.check else { return };
+        if now >= check.until {
+            return self.end(shared);
+        }
+        shared.send(check.addr, &Message::Ping(check.ping.clone()));
+        shared.effects.timers.schedule(now + PING_INTERVAL, Timer::Twin);
+    }
+
+    /// Ends the check if its ping comes back, which means that the other address leads to this node too.
+    pub(crate) fn pinged(&mut self, ping: &Ping, shared: &mut Shared) {
+        if self.check.as_ref().is_some_and(|check| check.ping == *ping) {
+            self.end(shared);
+        }
+    }
+
+    /// Handles an ack. Returns `true` if it came from the twin.
+    pub(crate) fn ack(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) -> bool {
+        let Some(check) = self.check.as_mut().filter(|check| check.ping.seq_no == seq_no) else { return false };
+        check.until = now + SILENCE_TIMEOUT;
+        shared.effects.push(Output::Twin { addr: check.addr, running: true });
+        true
+    }
+
+    fn end(&mut self, shared: &mut Shared) {
+        if let Some(Check { addr, .. }) = self.check.take() {
+            shared.effects.push(Output::Twin { addr, running: false });
+        }
+    }
+}
+
+/// Returns the address at which a peer lists this node's name as alive, unless it is this node's or is not allowed.
+fn other_address(nodes: &[PushNode], shared: &Shared) -> Option<SocketAddr> {
+    let node = nodes.iter().find(|node| shared.is_self(&node.name))?;
+    let (ip, networks) = (node.addr.to_ip()?, &shared.config.allowed_networks);
+    let is_other = node.state == Some(MemberState::Alive) && !is_at(node, shared.local.addr);
+    (is_other && (networks.is_empty() || networks.allows(ip))).then(|| SocketAddr::new(ip, node.port))
+}

@@ -1,0 +1,7 @@
+//! The member table, its entries and their metadata.
+
+pub(super) mod local_node;
+pub(super) mod member;
+pub(super) mod place;
+pub(super) mod table;
+pub(super) mod trailer;

@@ -1,0 +1,267 @@
+//! The trailer that Annulus appends to a member's metadata to advertise its capabilities.
+//!
+//! A member's metadata belongs to its application. Annulus appends a list of entries (type, length, value), their total
+//! length, and a four-byte marker. Other implementations are unaffected: Serf's metadata starts with 255 and is
+//! self-delimiting, and dskit's starts with 1. No entry type has either value, so a lone trailer is mistaken for
+//! neither.
+//!
+//! A node with zone-aware routing also puts dskit's [`Place`] at the very start of the metadata. A trailer entry
+//! records its length, to separate it from the application's metadata.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::place::{MAX_PLACE, Place};
+use crate::wire::MAX_META;
+
+/// Maximum length of the application's metadata, in bytes. It leaves space for the zone prefix and for the trailer
+/// entries that Annulus nodes depend on.
+pub const MAX_APPLICATION_META: usize = MAX_META - FOOTER_LEN - 4 - MAX_PLACE - 3;
+
+/// The marker that ends a trailer.
+const MAGIC: [u8; 4] = *b"ann\xb5";
+
+/// Size of the total-length byte and the marker.
+const FOOTER_LEN: usize = 1 + MAGIC.len();
+
+/// The entry type for the address of the node's HTTP API.
+const API: u8 = 2;
+
+/// The entry type for support of the [compact encoding](crate::wire::compact). It has no value.
+const COMPACT: u8 = 3;
+
+/// The entry type for support of Annulus-only value types. It has no value.
+const OWN_TYPES: u8 = 4;
+
+/// The entry type for the length of the prefix before the application's metadata.
+const PREFIX_LEN: u8 = 5;
+
+/// The entry type for [`Mirroring`]. Its value is one byte.
+const MIRRORING: u8 = 6;
+
+/// A node's report of the stores that it writes to.
+///
+/// The report also identifies a version whose flip never restores departed instances.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mirroring {
+    /// The node has two stores and writes only to its primary.
+    Off = 0,
+    /// The node writes to both of its stores.
+    On = 1,
+    /// Gossip is the node's only store.
+    GossipOnly = 2,
+}
+
+impl Mirroring {
+    /// Decodes an entry's value. An unknown value is no evidence of mirroring.
+    const fn read(value: &[u8]) -> Self {
+        match value {
+            [1, ..] => Self::On,
+            [2, ..] => Self::GossipOnly,
+            _ => Self::Off,
+        }
+    }
+}
+
+/// The Annulus-specific part of a member's metadata. Unknown entries from later versions are ignored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Trailer {
+    /// The address of the node's HTTP API: a URL, or a port on the member's IP address, such as `:8080` for HTTP or
+    /// `https:8443` for HTTPS.
+    pub api: Option<String>,
+    /// Whether the node supports the [compact encoding](crate::wire::compact).
+    pub compact: bool,
+    /// Whether the node supports Annulus-only value types. See
+    /// [`Codec::is_known_to_others`](crate::kv::Codec::is_known_to_others).
+    pub own_types: bool,
+    /// The stores that the node writes to. `None` for earlier versions.
+    pub mirroring: Option<Mirroring>,
+    /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
+    pub front: Bytes,
+}
+
+impl Trailer {
+    /// Parses the trailer of a member's metadata. Returns `None` if there is none.
+    #[must_use]
+    pub fn of(meta: &[u8]) -> Option<Self> {
+        let begin = begin(meta)?;
+        let mut trailer = Self::default();
+        for (number, value) in entries(meta, begin) {
+            match number {
+                API => trailer.api = std::str::from_utf8(value).ok().map(str::to_owned),
+                COMPACT => trailer.compact = true,
+                OWN_TYPES => trailer.own_types = true,
+                MIRRORING => trailer.mirroring = Some(Mirroring::read(value)),
+                PREFIX_LEN => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
+                _ => {}
+            }
+        }
+        Some(trailer)
+    }
+
+    /// Returns the application's metadata with the prefix and the trailer added. Entries that do not fit are omitted,
+    /// and the metadata is returned unchanged if none remain.
+    #[must_use]
+    pub fn around(&self, application: &Bytes) -> Bytes {
+        let room = MAX_META.saturating_sub(application.len() + FOOTER_LEN);
+        let has_front = !self.front.is_empty() && self.front.len() + 3 <= room;
+        let front = if has_front { &self.front[..] } else { &[] };
+        let room = room.saturating_sub(front.len()).min(255);
+        let (front_len, api) = ([front.len() as u8], self.api.as_deref().unwrap_or_default().as_bytes());
+        let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8)];
+        let all: [(u8, &[u8], bool); 5] = [
+            (PREFIX_LEN, &front_len, has_front),
+            (OWN_TYPES, &[], self.own_types),
+            (COMPACT, &[], self.compact),
+            (MIRRORING, &mirroring, self.mirroring.is_some()),
+            (API, api, !api.is_empty()),
+        ];
+        let mut entries = Vec::new();
+        for (number, value, is_said) in all {
+            if is_said && entries.len() + 2 + value.len() <= room {
+                entries.extend([number, value.len() as u8]);
+                entries.extend(value);
+            }
+        }
+        if entries.is_empty() {
+            return application.clone();
+        }
+        let mut meta = BytesMut::with_capacity(front.len() + application.len() + entries.len() + FOOTER_LEN);
+        meta.put_slice(front);
+        meta.put_slice(application);
+        meta.put_slice(&entries);
+        meta.put_u8(entries.len() as u8);
+        meta.put_slice(&MAGIC);
+        meta.freeze()
+    }
+}
+
+/// Returns the application's part of the announced metadata.
+pub(crate) fn application(meta: &Bytes) -> Bytes {
+    begin(meta).map_or_else(|| meta.clone(), |begin| meta.slice(front(meta, begin)..begin))
+}
+
+impl<'a> Place<'a> {
+    /// Extracts the place from a member's complete announced metadata. Returns `None` if the member does not use
+    /// zone-aware routing.
+    #[must_use]
+    pub fn of(announced: &'a [u8]) -> Option<Self> {
+        // A dskit member's metadata is only the place. On an Annulus node the application's metadata could start with
+        // the same bytes, so the trailer must mark the prefix.
+        let len = begin(announced).map_or(announced.len(), |begin| front(announced, begin));
+        Self::read(&announced[..len]).filter(|(_, read)| *read == len).map(|(place, _)| place)
+    }
+}
+
+/// Returns the length of the prefix before the application's metadata. `begin` is the offset of the trailer.
+fn front(meta: &[u8], begin: usize) -> usize {
+    let said = entries(meta, begin).find_map(|(number, value)| (number == PREFIX_LEN).then(|| value.first())?);
+    said.map(|len| usize::from(*len)).filter(|len| *len <= begin).unwrap_or_default()
+}
+
+/// Iterates over the type and value of each entry in the trailer at offset `begin`.
+fn entries(meta: &[u8], begin: usize) -> impl Iterator<Item = (u8, &[u8])> {
+    let mut rest = meta.get(begin..meta.len() - FOOTER_LEN).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let [number, len, more @ ..] = rest else { return None };
+        let (value, next) = more.split_at_checked(usize::from(*len))?;
+        rest = next;
+        Some((*number, value))
+    })
+}
+
+/// Returns the offset of the trailer, if there is one.
+fn begin(meta: &[u8]) -> Option<usize> {
+    let before = meta.strip_suffix(&MAGIC)?;
+    let (len, before) = before.split_last()?;
+    let begin = before.len().checked_sub(usize::from(*len))?;
+    // Require complete entries, in case other metadata happens to end with the marker.
+    let mut rest = &before[begin..];
+    while let [_, len, more @ ..] = rest {
+        rest = more.get(usize::from(*len)..)?;
+    }
+    rest.is_empty().then_some(begin)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::swim::members::place::NodeRole;
+
+    fn api(url: &str) -> Trailer {
+        Trailer { api: Some(url.to_owned()), ..Trailer::default() }
+    }
+
+    #[test]
+    fn application_metadata_and_trailer_round_trip() {
+        for application in [&b""[..], b"rack 7", b"\xff\x81\xa1a", b"\x01zone", b"ann\xb5", &[7; 480]] {
+            let application = Bytes::copy_from_slice(application);
+            let all = api(":8080").around(&application);
+            assert!(all.len() <= MAX_META);
+            assert_eq!((super::application(&all), Trailer::of(&all)), (application, Some(api(":8080"))));
+        }
+        let alone = api(":1").around(&Bytes::new());
+        assert!(![1, 255].contains(&alone[0]), "neither dskit's metadata nor Serf's");
+    }
+
+    #[test]
+    fn metadata_starts_with_the_dskit_zone_prefix_and_round_trips() {
+        let place = Place { zone: "zone-a", role: NodeRole::Bridge };
+        let said = Trailer { compact: true, front: place.encode().unwrap(), ..api(":8080") };
+        for application in [&b""[..], b"rack 7", b"\x01\x01\x01b", &[7; MAX_APPLICATION_META]] {
+            let application = Bytes::copy_from_slice(application);
+            let all = said.around(&application);
+            assert!(all.starts_with(b"\x01\x02\x06zone-a") && all.len() <= MAX_META);
+            assert_eq!((super::application(&all), Place::of(&all)), (application, Some(place)));
+            assert!(Trailer::of(&all).unwrap().compact);
+        }
+        assert_eq!(Trailer::of(&said.around(&Bytes::new())), Some(said));
+        // Real dskit metadata, then metadata that only resembles it.
+        assert_eq!(Place::of(b"\x01\x02\x06zone-a"), Some(place));
+        let alike = Bytes::from_static(b"\x01\x02\x06zone-a");
+        assert_eq!((Place::of(&api(":1").around(&alike)), Place::of(b"\x01\x02\x01ab")), (None, None));
+    }
+
+    #[test]
+    fn application_metadata_takes_priority_when_space_runs_out() {
+        for (application, url) in [(vec![7; MAX_META], ":8080".to_owned()), (vec![7; 10], "x".repeat(254))] {
+            let application = Bytes::from(application);
+            assert_eq!(api(&url).around(&application), application);
+        }
+        assert_eq!(Trailer::default().around(&Bytes::from_static(b"a")), "a");
+        // Capability flags take priority over the API address.
+        let both = Trailer { compact: true, ..api("http://ring.example.com") };
+        let all = both.around(&Bytes::from(vec![7; MAX_META - FOOTER_LEN - 10]));
+        assert_eq!(Trailer::of(&all), Some(Trailer { compact: true, ..Trailer::default() }));
+        assert_eq!(Trailer::of(&both.around(&Bytes::new())), Some(both));
+    }
+
+    #[test]
+    fn mirroring_round_trips() {
+        for mirroring in [None, Some(Mirroring::Off), Some(Mirroring::On), Some(Mirroring::GossipOnly)] {
+            let trailer = Trailer { mirroring, ..api(":1") };
+            assert_eq!(Trailer::of(&trailer.around(&Bytes::from_static(b"app"))), Some(trailer));
+        }
+    }
+
+    #[test]
+    fn unknown_trailer_entries_are_skipped() {
+        let all = Bytes::from_static(b"app\x09\x01x\x02\x02:1\x08\x00\x09ann\xb5");
+        assert_eq!((application(&all), Trailer::of(&all)), (Bytes::from_static(b"app"), Some(api(":1"))));
+    }
+
+    proptest! {
+        #[test]
+        fn arbitrary_metadata_parses_without_panic(meta in proptest::collection::vec(any::<u8>(), 0..64), marked in any::<bool>()) {
+            let meta = Bytes::from([meta, if marked { MAGIC.to_vec() } else { Vec::new() }].concat());
+            let application = application(&meta);
+            let is_inside = |part: &Bytes| part.is_empty() || meta.windows(part.len()).any(|window| window == part);
+            prop_assert!(is_inside(&application));
+            let _ = Place::of(&meta);
+            prop_assert_eq!(application.len() < meta.len(), Trailer::of(&meta).is_some());
+        }
+    }
+}

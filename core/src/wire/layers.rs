@@ -1,0 +1,8 @@
+//! The layers that wrap a message: label, encryption, checksum, compression and compound.
+
+pub mod compound;
+pub mod compress;
+pub mod crc;
+pub mod crypt;
+pub mod label;
+pub(super) mod lzw;

@@ -1,0 +1,10 @@
+//! Node events, active problems, and the detectors that raise them.
+
+pub(crate) mod events;
+pub(super) mod failed_servers;
+pub(super) mod isolated_ring;
+pub(crate) mod lost_broadcasts;
+pub(crate) mod problems;
+pub(crate) mod rejected_peers;
+pub(super) mod report_limiter;
+pub(super) mod user_panics;

@@ -1,0 +1,367 @@
+//! Node events, published to the application, the log and the status pages.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use annulus_core::escape::printable;
+use annulus_core::rate::{Rate, TokenBucket};
+use annulus_core::ring::InstanceState;
+use parking_lot::Mutex;
+use serde::Serialize;
+use tokio::sync::broadcast;
+
+use super::problems::{Problem, ProblemRegistry, RaiseOutcome, Severity};
+use crate::actors::supervision::exit::Exit;
+use crate::actors::supervision::guard::Death;
+use crate::env::Env;
+
+/// An event on a node.
+#[derive(Clone, Debug, Serialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum NodeEvent {
+    /// A member joined, or rejoined after being declared dead.
+    MemberJoined {
+        /// The member's name.
+        name: String,
+    },
+    /// A member changed its metadata.
+    MemberUpdated {
+        /// The member's name.
+        name: String,
+    },
+    /// A member failed to answer probes. It is declared dead unless it refutes the suspicion in time.
+    MemberSuspected {
+        /// The member's name.
+        name: String,
+    },
+    /// A suspected member refuted the suspicion.
+    MemberRecovered {
+        /// The member's name.
+        name: String,
+    },
+    /// A member was declared dead.
+    MemberFailed {
+        /// The member's name.
+        name: String,
+    },
+    /// A member left the cluster.
+    MemberLeft {
+        /// The member's name.
+        name: String,
+    },
+    /// Two members claim the same name; the first one is kept. Reported once a minute per name, for at most 64 names.
+    /// `annulus_packets_refused_total{reason="alive_conflict"}` counts all occurrences.
+    MemberConflict {
+        /// The contested name.
+        name: String,
+        /// The address of the rejected member.
+        other: String,
+    },
+    /// The set of instances, their tokens or their states changed.
+    RingChanged {
+        /// The ring's name.
+        ring: String,
+        /// Number of instances after the change.
+        instances: usize,
+    },
+    /// A partition ring's partitions, their states or their owners changed.
+    PartitionRingChanged {
+        /// The ring's name.
+        ring: String,
+        /// Number of partitions after the change.
+        partitions: usize,
+    },
+    /// This node's own instance changed its state.
+    InstanceState {
+        /// The ring's name.
+        ring: String,
+        /// The previous state.
+        from: InstanceState,
+        /// The new state.
+        to: InstanceState,
+    },
+    /// Entries from other nodes were rejected because of their timestamps. Either a clock is wrong, or a node that was
+    /// cut off still holds instances that have been removed. Reported at most once a minute.
+    EntriesRefused {
+        /// The key of the most recently rejected entry.
+        key: String,
+        /// Number of rejected entries since the last event, by reason.
+        refused: annulus_core::kv::Refused,
+    },
+    /// The runtime configuration changed.
+    RuntimeConfigChanged {
+        /// SHA-256 of the new configuration.
+        hash: String,
+    },
+    /// The runtime configuration was rejected. The last good one stays in effect.
+    RuntimeConfigRefused {
+        /// Why it was rejected.
+        reason: String,
+    },
+    /// The node started with a runtime configuration that names no primary, although an earlier one named a store other
+    /// than the static primary. This means that `multi_kv_config` was removed before the static configuration was
+    /// updated. The node reads and writes the static primary, while other nodes may still use the other store.
+    RuntimePrimaryGone {
+        /// The primary that the runtime configuration last named.
+        last: String,
+        /// The store that is primary on this node.
+        primary: String,
+    },
+    /// A step of a migration.
+    Migration {
+        /// The step's name, such as `mirror_enabled`, `phase` or `gate_closed`. It matches the log field `step`; the
+        /// names are listed in `docs/operations.md`. Details are available only as text, in `what`.
+        step: &'static str,
+        /// A human-readable description.
+        what: String,
+    },
+    /// This node flipped: it switched its primary to the other store.
+    Flipped {
+        /// The previous primary.
+        from: annulus_core::kv::StoreKind,
+        /// The new primary.
+        to: annulus_core::kv::StoreKind,
+        /// Time from the decision to the switch.
+        took: Duration,
+    },
+    /// A problem was raised; see [`Node::problems`](crate::Node::problems).
+    ProblemBegan {
+        /// The problem code.
+        code: &'static str,
+        /// The affected member, ring, key, file or setting.
+        subject: String,
+        /// What is wrong, and what to do.
+        text: String,
+    },
+    /// A problem was resolved.
+    ProblemEnded {
+        /// The problem code.
+        code: &'static str,
+        /// The affected member, ring, key, file or setting.
+        subject: String,
+    },
+    /// The node has ended. This is the last event of every event stream.
+    Ended {
+        /// How the node ended.
+        exit: Exit,
+    },
+    /// An actor crashed or stopped, and was restarted.
+    ActorRestarted {
+        /// The actor's name.
+        actor: String,
+        /// The cause of the restart.
+        death: Death,
+    },
+}
+
+/// Publishes events and tracks problems. A slow subscriber misses the oldest events and learns how many it missed.
+///
+/// The event buffer (100 KB) is allocated on the first subscription.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct EventHub(Arc<Hub>);
+
+#[derive(Debug, Default)]
+struct Hub {
+    env: Env,
+    readers: OnceLock<broadcast::Sender<NodeEvent>>,
+    limits: Mutex<LogLimits>,
+    problems: ProblemRegistry,
+}
+
+/// Number of events buffered for a subscriber.
+const EVENT_BUFFER: usize = 1024;
+
+impl EventHub {
+    pub(crate) fn new(env: Env) -> Self {
+        Self(Arc::new(Hub { env, ..Hub::default() }))
+    }
+
+    /// Returns the environment whose clock timestamps events and problems.
+    pub(crate) fn env(&self) -> &Env {
+        &self.0.env
+    }
+
+    /// Raises a problem that lasts until [`EventHub::clear`] is called. Call this every time the condition is detected:
+    /// the problem is logged when it begins and then once a minute. `code` is used by alerts and listed in
+    /// `docs/operations.md`. `text` states what is wrong, why it matters and what to do.
+    pub(crate) fn raise(&self, code: &'static str, subject: &str, severity: Severity, text: impl Into<String>) {
+        self.record(code, subject, severity, text.into(), None);
+    }
+
+    /// Like [`EventHub::raise`], for conditions whose end cannot be observed. The problem expires if it is not raised
+    /// again within `lasts`.
+    pub(crate) fn raise_for(
+        &self,
+        lasts: Duration,
+        code: &'static str,
+        subject: &str,
+        severity: Severity,
+        text: impl Into<String>,
+    ) {
+        self.record(code, subject, severity, text.into(), Some(lasts));
+    }
+
+    fn record(&self, code: &'static str, subject: &str, severity: Severity, text: String, lasts: Option<Duration>) {
+        let now = self.0.env.instant();
+        self.expire(now);
+        match self.0.problems.record(now, (code, subject), text.clone(), severity, lasts) {
+            RaiseOutcome::New => {
+                tracing::warn!(problem = code, subject, "{}", printable(&text));
+                self.publish_unlogged(NodeEvent::ProblemBegan { code, subject: subject.to_owned(), text });
+            }
+            RaiseOutcome::LogAgain => tracing::warn!(problem = code, subject, "still: {}", printable(&text)),
+            RaiseOutcome::Suppressed => {}
+        }
+    }
+
+    /// Clears a problem. Does nothing if it is not active.
+    pub(crate) fn clear(&self, code: &'static str, subject: &str) {
+        if self.0.problems.end(code, subject) {
+            self.ended(code, subject.to_owned());
+        }
+    }
+
+    /// Returns the problem board, after removing expired problems.
+    pub(crate) fn problems(&self) -> &ProblemRegistry {
+        self.expire(self.0.env.instant());
+        &self.0.problems
+    }
+
+    /// Returns all active problems, ordered by code and subject.
+    pub(crate) fn current_problems(&self) -> Vec<Problem> {
+        self.problems().list(self.0.env.instant())
+    }
+
+    fn expire(&self, now: Instant) {
+        for (code, subject) in self.0.problems.expire(now) {
+            self.ended(code, subject);
+        }
+    }
+
+    fn ended(&self, code: &'static str, subject: String) {
+        tracing::info!(problem = code, subject, "problem resolved");
+        self.publish_unlogged(NodeEvent::ProblemEnded { code, subject });
+    }
+
+    pub(crate) fn publish(&self, event: NodeEvent) {
+        let now = self.0.env.instant();
+        let line = self.0.limits.lock().of(&event).map_or(Some(0), |limit| limit.line(now));
+        match line {
+            Some(0) => tracing::info!(event = ?event),
+            Some(unlogged) => {
+                tracing::info!(event = ?event, unlogged, "earlier member events were not logged (rate limit)");
+            }
+            None => {}
+        }
+        self.publish_unlogged(event);
+    }
+
+    /// Publishes an event without logging it, for callers that have logged it already.
+    pub(crate) fn publish_unlogged(&self, event: NodeEvent) {
+        if let Some(readers) = self.0.readers.get() {
+            // Sending fails only if there are no subscribers.
+            let _ = readers.send(event);
+        }
+    }
+
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<NodeEvent> {
+        self.0.readers.get_or_init(|| broadcast::Sender::new(EVENT_BUFFER)).subscribe()
+    }
+}
+
+/// Rate limits for logging member events. Peers control how often these occur, and without gossip encryption anyone can
+/// trigger them with forged packets.
+#[derive(Debug)]
+struct LogLimits {
+    /// Joins, failures and leaves. The burst is large enough to log the start or partition of a large cluster in full.
+    join_leave: LogLimit,
+    /// All other member events.
+    other: LogLimit,
+}
+
+impl Default for LogLimits {
+    fn default() -> Self {
+        let (join_leave, other) = (Rate { per_second: 100.0, burst: 10_000 }, Rate { per_second: 10.0, burst: 100 });
+        Self { join_leave: LogLimit::new(join_leave), other: LogLimit::new(other) }
+    }
+}
+
+impl LogLimits {
+    /// Returns the limit that applies to `event`, if any.
+    fn of(&mut self, event: &NodeEvent) -> Option<&mut LogLimit> {
+        match event {
+            NodeEvent::MemberJoined { .. } | NodeEvent::MemberFailed { .. } | NodeEvent::MemberLeft { .. } => {
+                Some(&mut self.join_leave)
+            }
+            NodeEvent::MemberSuspected { .. }
+            | NodeEvent::MemberRecovered { .. }
+            | NodeEvent::MemberUpdated { .. }
+            | NodeEvent::MemberConflict { .. } => Some(&mut self.other),
+            _ => None,
+        }
+    }
+}
+
+/// A rate limit for one kind of log line.
+#[derive(Debug)]
+struct LogLimit {
+    rate: Rate,
+    bucket: TokenBucket,
+    /// Lines suppressed since the last one was written.
+    unlogged: u64,
+}
+
+impl LogLimit {
+    fn new(rate: Rate) -> Self {
+        Self { rate, bucket: TokenBucket::default(), unlogged: 0 }
+    }
+
+    /// Returns the number of lines suppressed before this one, or `None` if this one must be suppressed too.
+    fn line(&mut self, now: Instant) -> Option<u64> {
+        if !self.bucket.try_acquire(now, self.rate) {
+            self.unlogged += 1;
+            return None;
+        }
+        Some(std::mem::take(&mut self.unlogged))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_flood_of_events_about_members_is_logged_at_a_bounded_rate_and_the_rest_is_counted() {
+        let (mut limits, start) = (LogLimits::default(), Instant::now());
+        let mut line = |event: NodeEvent, ms| {
+            let now = start + Duration::from_millis(ms);
+            limits.of(&event).map_or(Some(0), |limit| limit.line(now))
+        };
+        let suspected = || NodeEvent::MemberSuspected { name: "n".into() };
+        let recovered = || NodeEvent::MemberRecovered { name: "n".into() };
+        let written = (0..1_000).flat_map(|_| [line(suspected(), 0), line(recovered(), 0)]).flatten().count();
+        assert_eq!(written, 100);
+        assert_eq!(line(suspected(), 50), None);
+        assert_eq!(line(recovered(), 150), Some(1_901), "includes the suppressed count");
+        // Joins, leaves and local events are not affected by that limit.
+        assert_eq!(line(NodeEvent::MemberFailed { name: "n".into() }, 150), Some(0));
+        assert_eq!(line(NodeEvent::RingChanged { ring: "r".into(), instances: 1 }, 150), Some(0));
+        let joined = (0..20_000).filter(|_| line(NodeEvent::MemberJoined { name: "n".into() }, 150).is_some()).count();
+        assert_eq!(joined, 9_999);
+    }
+
+    #[test]
+    fn events_suppressed_from_the_log_still_reach_subscribers() {
+        let hub = EventHub::default();
+        let mut reader = hub.subscribe();
+        for _ in 0..500 {
+            hub.publish(NodeEvent::MemberSuspected { name: "n".into() });
+        }
+        for _ in 0..500 {
+            reader.try_recv().unwrap();
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Detects a node whose ring key differs from that of all other nodes, due to a typo in `kv.prefix` or `rings[].key`.
+//!
+//! Such a node is a normal gossip member, but is the only instance of its own ring. It still receives the other nodes'
+//! ring, under a key that it does not use. That distinguishes it from the first node of a new ring.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::kv::gossip::Contents;
+use annulus_core::ring::codec::RING_CODEC_ID;
+use annulus_core::wire::message::NodeName;
+use arc_swap::ArcSwap;
+use tokio::sync::watch;
+
+use super::events::EventHub;
+use super::problems::Severity;
+use crate::actors::membership::members::Members;
+use crate::actors::ring::watcher::shared::RingShared;
+use crate::actors::supervision::exit::Exit;
+
+/// Interval between checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum keys listed in the problem text.
+const MAX_LISTED_KEYS: usize = 8;
+
+const CODE: &str = "unknown_ring";
+
+/// A ring that this node has joined.
+pub(crate) struct JoinedRing {
+    pub(crate) shared: Arc<RingShared>,
+    /// How long the ring may contain only this node while the other instances' heartbeats arrive.
+    pub(crate) patience: Duration,
+}
+
+/// Checks the joined rings until the node ends. `name` is this node's member name.
+pub(crate) async fn run_checks(
+    rings: Vec<JoinedRing>,
+    name: NodeName,
+    members: Arc<ArcSwap<Members>>,
+    contents: Contents,
+    events: EventHub,
+    mut exit: watch::Receiver<Option<Exit>>,
+) {
+    let mut since = vec![None; rings.len()];
+    let work = async {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let now = events.env().instant();
+            let foreign = contents.unknown_keys(now, RING_CODEC_ID);
+            for (ring, since) in rings.iter().zip(&mut since) {
+                let RingShared { name: ring_name, key, own, .. } = &*ring.shared;
+                let own = own.as_deref().unwrap_or_default();
+                let has_other_instances = ring.shared.snapshot.load().desc().live().any(|(id, _)| **id != *own);
+                let others = members.load().list.iter().filter(|one| one.is_live() && one.name != name).count();
+                match isolation_warning(key, has_other_instances, others, &foreign) {
+                    None => {
+                        *since = None;
+                        events.clear(CODE, ring_name);
+                    }
+                    Some(text) if now - *since.get_or_insert(now) >= ring.patience.max(CHECK_INTERVAL) => {
+                        events.raise(CODE, ring_name, Severity::Warning, text);
+                    }
+                    Some(_) => {}
+                }
+            }
+        }
+    };
+    tokio::select! {
+        () = work => {}
+        _ = exit.wait_for(Option::is_some) => {}
+    }
+}
+
+/// Returns the problem text if the ring appears isolated. `has_other_instances` is whether the ring has other instances, `others`
+/// is the number of other live members, and `foreign` lists gossiped ring keys that this node does not use.
+fn isolation_warning(key: &str, has_other_instances: bool, others: usize, foreign: &[Arc<str>]) -> Option<String> {
+    if has_other_instances || others == 0 || foreign.is_empty() {
+        return None;
+    }
+    let named: Vec<String> = foreign.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect();
+    let more = match foreign.len().saturating_sub(MAX_LISTED_KEYS) {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    Some(format!(
+        "this node is the only instance in the ring with key {key:?}, although {others} other members are live. \
+         Those members gossip rings under keys that this node does not use: {}{more}. Compare kv.prefix and \
+         rings[].key with the other nodes. Ignore this if the ring is meant to have only this instance",
+        named.join(", ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn lone_ring_is_reported_when_peers_gossip_a_different_ring_key() {
+        let foreign = ["collectors/ring".into()];
+        let text = isolation_warning("colectors/ring", false, 2, &foreign).unwrap();
+        for part in [r#""colectors/ring""#, r#""collectors/ring""#, "2 other members", "kv.prefix", "rings[].key"] {
+            assert!(text.contains(part), "{part} in {text}");
+        }
+        assert_eq!(
+            isolation_warning("ring", true, 2, &foreign),
+            None,
+            "peers may have additional rings, as in a Mimir cluster"
+        );
+        assert_eq!(isolation_warning("ring", false, 0, &foreign), None, "an isolated node is reported separately");
+        assert_eq!(isolation_warning("ring", false, 2, &[]), None, "peers have no rings yet");
+    }
+
+    #[test]
+    fn problem_text_lists_a_limited_number_of_keys() {
+        let foreign: Vec<Arc<str>> = (0..12).map(|number| format!("ring-{number:02}").into()).collect();
+        let text = isolation_warning("ring", false, 1, &foreign).unwrap();
+        assert!(text.contains("\"ring-07\" and 4 more") && !text.contains("ring-08"), "{text}");
+    }
+}

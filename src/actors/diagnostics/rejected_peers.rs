@@ -1,0 +1,122 @@
+//! Reports peers whose gossip is rejected because of their label or keys. They belong to another cluster or are
+//! misconfigured.
+//!
+//! A misconfigured node only sees seeds that do not respond. The nodes that reject it know the cause, so they report it
+//! with its address. If the misconfigured node was a member before, it keeps receiving their packets for a while, and
+//! uses those to explain why its seeds do not respond.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use annulus_core::wire::{Label, WireError};
+use parking_lot::Mutex;
+
+use super::events::EventHub;
+use super::problems::Severity;
+use super::report_limiter::{PROBLEM_TTL, PeerReportLimiter};
+use crate::actors::membership::keys::WireOptions;
+
+/// Recently rejected peers.
+#[derive(Debug)]
+pub(crate) struct RejectedPeers {
+    events: EventHub,
+    wire: Arc<WireOptions>,
+    /// Each peer's rejected label, or `None` if it was rejected for its keys.
+    limiter: Mutex<PeerReportLimiter<Option<Label>>>,
+}
+
+impl RejectedPeers {
+    pub(crate) fn new(events: EventHub, wire: Arc<WireOptions>) -> Arc<Self> {
+        Arc::new(Self { events, wire, limiter: Mutex::default() })
+    }
+
+    /// Records that a packet or stream from `from` was rejected.
+    pub(crate) fn refused(&self, from: SocketAddr, error: &WireError) {
+        let ip = from.ip().to_canonical();
+        let label = match error {
+            WireError::WrongLabel { got } => Some(got.clone()),
+            WireError::NoKey | WireError::NotEncrypted | WireError::NotDecrypted => None,
+            _ => return,
+        };
+        if !self.limiter.lock().should_report(self.events.env().instant(), ip, label.clone()) {
+            return;
+        }
+        let subject = ip.to_string();
+        match label {
+            Some(got) => {
+                let options = self.wire.options();
+                let (theirs, own) = (describe_label(&got), describe_label(&options.label));
+                let text = format!(
+                    "gossip from this address is rejected because it has {theirs} and this node has {own}. If the \
+                     sender belongs to this cluster, it is isolated with a ring of its own: correct its \
+                     memberlist.cluster_label (`annulus label status` shows the labels in use). If it belongs to \
+                     another cluster, remove this cluster's addresses from its memberlist.join_members"
+                );
+                self.events.raise_for(PROBLEM_TTL, "foreign_label", &subject, Severity::Warning, text);
+            }
+            None => {
+                let text = format!(
+                    "gossip from this address is rejected: {error}. A node with different keys is isolated from its \
+                     cluster. Compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing \
+                     on both nodes (`annulus keys list` shows this node's keys)"
+                );
+                self.events.raise_for(PROBLEM_TTL, "foreign_keys", &subject, Severity::Warning, text);
+            }
+        }
+    }
+
+    /// Returns the label for which `ip` was recently rejected.
+    pub(crate) fn label_of(&self, ip: IpAddr) -> Option<Label> {
+        self.limiter.lock().last_fault(ip.to_canonical()).cloned().flatten()
+    }
+}
+
+/// Formats a label for use in a message.
+pub(crate) fn describe_label(label: &Label) -> String {
+    if label.is_empty() { "no label".to_owned() } else { format!("the label {label}") }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use annulus_core::wire::PacketOptions;
+
+    use super::*;
+    use crate::actors::diagnostics::report_limiter::MAX_ADDRESSES;
+
+    fn rejected_peers() -> (EventHub, Arc<RejectedPeers>) {
+        let events = EventHub::default();
+        let options = PacketOptions { label: Label::new("prod").unwrap(), ..PacketOptions::default() };
+        (events.clone(), RejectedPeers::new(events, WireOptions::new(options)))
+    }
+
+    fn wrong(label: &str) -> WireError {
+        WireError::WrongLabel { got: Label::new(label).unwrap() }
+    }
+
+    #[test]
+    fn foreign_peer_is_reported_with_its_address_and_both_labels() {
+        let (events, rejected_peers) = rejected_peers();
+        rejected_peers.refused("[::ffff:10.0.0.7]:4711".parse().unwrap(), &wrong("prdo"));
+        let problems = events.current_problems();
+        assert_eq!(problems.len(), 1);
+        assert_eq!((&*problems[0].code, problems[0].subject.as_str()), ("foreign_label", "10.0.0.7"));
+        assert!(problems[0].text.contains(r#""prdo""#) && problems[0].text.contains(r#""prod""#), "{problems:?}");
+        assert_eq!(rejected_peers.label_of("10.0.0.7".parse().unwrap()), Some(Label::new("prdo").unwrap()));
+        rejected_peers.refused("10.0.0.8:1".parse().unwrap(), &WireError::NotDecrypted);
+        rejected_peers.refused("10.0.0.9:1".parse().unwrap(), &WireError::Truncated);
+        let codes: Vec<_> = events.current_problems().into_iter().map(|problem| problem.code).collect();
+        assert_eq!(codes, ["foreign_keys", "foreign_label"], "a damaged packet is not a configuration problem");
+    }
+
+    #[test]
+    fn foreign_peers_cannot_flood_the_problem_list() {
+        let (events, rejected_peers) = rejected_peers();
+        for number in 0..1_000_u32 {
+            let ip = std::net::Ipv4Addr::from_bits(0x0a00_0000 + number);
+            rejected_peers.refused(SocketAddr::from((ip, 7946)), &wrong(&number.to_string()));
+        }
+        assert_eq!(events.current_problems().len(), MAX_ADDRESSES);
+    }
+}

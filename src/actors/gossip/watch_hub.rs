@@ -1,0 +1,298 @@
+//! The gossip store's published values and their watchers.
+//!
+//! The gossip actor publishes here. Readers and watchers never wait for the actor and are unaffected by its restarts. A
+//! watcher has one slot per key, so a slow watcher skips intermediate values but always gets the latest. Changes that a
+//! slow prefix watcher skips are counted; dskit would lose them.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use annulus_core::kv::{Entry, KeyChange, Watch};
+use futures_util::stream;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+/// Maximum prefixes with their own count of skipped changes. Callers can watch any number of prefixes.
+const MAX_COUNTED_PREFIXES: usize = 32;
+
+/// The name under which all further prefixes are counted.
+const OTHERS: &str = "(others)";
+
+/// Settings for notifying watchers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NotifyConfig {
+    /// Number of pending changes at which a prefix watcher counts as too slow.
+    pub(crate) buffer: usize,
+    /// Interval between notifications; zero notifies immediately.
+    pub(crate) interval: Duration,
+}
+
+impl Default for NotifyConfig {
+    fn default() -> Self {
+        Self { buffer: 128, interval: Duration::ZERO }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct WatchHub {
+    notifying: NotifyConfig,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    values: BTreeMap<Arc<str>, Entry>,
+    /// Watchers of single keys, indexed by key so that a change touches only the affected ones.
+    by_key: BTreeMap<String, Vec<Weak<Watcher>>>,
+    /// Watchers of prefixes, indexed by prefix.
+    by_prefix: BTreeMap<String, Vec<Weak<Watcher>>>,
+    /// The number of entries in both maps now, and after the last cleanup.
+    watchers: (usize, usize),
+    /// Keys that changed since the last notification, if notifications are batched.
+    unnotified: BTreeSet<Arc<str>>,
+    /// Number of skipped changes, by watched prefix.
+    skipped: BTreeMap<String, u64>,
+    closed: bool,
+}
+
+impl State {
+    /// Returns the counter of skipped changes for a prefix.
+    fn skipped<'a>(skipped: &'a mut BTreeMap<String, u64>, prefix: &str) -> &'a mut u64 {
+        let known = skipped.contains_key(prefix) || skipped.len() < MAX_COUNTED_PREFIXES;
+        skipped.entry(if known { prefix } else { OTHERS }.to_owned()).or_default()
+    }
+
+    /// Notifies the watchers of a key of its current value.
+    fn notify(&mut self, key: Arc<str>) {
+        let change = KeyChange { entry: self.values.get(&key).cloned(), key, fresh: true };
+        let Self { by_key, by_prefix, skipped, .. } = self;
+        offer(by_key, &change.key, &change);
+        let mut count = |prefix: &str, behind: u64| {
+            if behind > 0 {
+                *Self::skipped(skipped, prefix) += behind;
+            }
+        };
+        if by_prefix.len() <= change.key.len() {
+            by_prefix.retain(|prefix, watchers| {
+                if change.key.starts_with(prefix.as_str()) {
+                    count(prefix, offer_all(watchers, &change));
+                }
+                !watchers.is_empty()
+            });
+        } else {
+            // The key has fewer prefixes than there are watched prefixes, so look up each of its own.
+            for (end, _) in change.key.char_indices().chain([(change.key.len(), ' ')]) {
+                if let Some(prefix) = change.key.get(..end) {
+                    count(prefix, offer(by_prefix, prefix, &change));
+                }
+            }
+        }
+    }
+
+    /// Occasionally removes dropped watchers. Notifications alone would not, because callers can watch keys that never
+    /// change.
+    fn prune_watchers(&mut self) {
+        self.watchers.0 += 1;
+        if self.watchers.0 < 2 * self.watchers.1 + 64 {
+            return;
+        }
+        let mut left = 0;
+        for map in [&mut self.by_key, &mut self.by_prefix] {
+            map.retain(|_, watchers| {
+                watchers.retain(|watcher| watcher.strong_count() > 0);
+                left += watchers.len();
+                !watchers.is_empty()
+            });
+        }
+        self.watchers = (left, left);
+    }
+}
+
+struct Watcher {
+    slots: Mutex<Slots>,
+    changed: Notify,
+    /// Number of pending changes at which this watcher counts as too slow.
+    buffer: usize,
+}
+
+#[derive(Default)]
+struct Slots {
+    /// The latest change of each key, and the number of changes coalesced into it.
+    pending: BTreeMap<Arc<str>, (KeyChange, usize)>,
+    /// The pending keys, oldest first, so that a frequently changing key cannot starve the others.
+    order: VecDeque<Arc<str>>,
+    /// Total number of pending changes.
+    waiting: usize,
+    closed: bool,
+}
+
+impl Watcher {
+    /// Queues a change and returns whether the watcher is keeping up.
+    fn offer(&self, change: KeyChange) -> bool {
+        let mut slots = self.slots.lock();
+        let keeps_up = slots.waiting < self.buffer;
+        let changes = slots.pending.get(&change.key).map_or(0, |(_, changes)| *changes) + usize::from(keeps_up);
+        slots.waiting += usize::from(keeps_up);
+        let key = change.key.clone();
+        if slots.pending.insert(key.clone(), (change, changes)).is_none() {
+            slots.order.push_back(key);
+        }
+        drop(slots);
+        self.changed.notify_one();
+        keeps_up
+    }
+
+    fn close(&self) {
+        self.slots.lock().closed = true;
+        self.changed.notify_one();
+    }
+
+    async fn next(&self) -> Option<KeyChange> {
+        loop {
+            {
+                let mut slots = self.slots.lock();
+                if let Some((change, changes)) = slots.order.pop_front().and_then(|key| slots.pending.remove(&key)) {
+                    slots.waiting -= changes;
+                    return Some(change);
+                }
+                if slots.closed {
+                    return None;
+                }
+            }
+            // A notification between the check and this await is kept as a permit.
+            self.changed.notified().await;
+        }
+    }
+}
+
+impl WatchHub {
+    pub(crate) fn new(notifying: NotifyConfig) -> Self {
+        Self { notifying, state: Mutex::default() }
+    }
+
+    /// Returns the interval at which [`flush`](Self::flush) must be called, or `None` if notifications are immediate.
+    pub(crate) fn interval(&self) -> Option<Duration> {
+        Some(self.notifying.interval).filter(|interval| !interval.is_zero())
+    }
+
+    /// Returns the published value of a key.
+    pub(crate) fn get(&self, key: &str) -> Option<Entry> {
+        self.lock().values.get(key).cloned()
+    }
+
+    /// Returns all published keys with the prefix, in order.
+    pub(crate) fn list(&self, prefix: &str) -> Vec<String> {
+        let state = self.lock();
+        let from = (std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded);
+        let keys = state.values.range::<str, _>(from).map(|(key, _)| key.to_string());
+        keys.take_while(|key| key.starts_with(prefix)).collect()
+    }
+
+    /// Publishes a value, or a deletion if `entry` is `None`.
+    pub(crate) fn publish(&self, key: Arc<str>, entry: Option<Entry>) {
+        let mut state = self.lock();
+        match entry {
+            Some(entry) => state.values.insert(key.clone(), entry),
+            None => state.values.remove(&key),
+        };
+        if self.notifying.interval.is_zero() {
+            state.notify(key);
+        } else {
+            state.unnotified.insert(key);
+        }
+    }
+
+    /// Sends all batched notifications.
+    pub(crate) fn flush(&self) {
+        let mut state = self.lock();
+        std::mem::take(&mut state.unnotified).into_iter().for_each(|key| state.notify(key));
+    }
+
+    /// Returns the number of keys with a batched notification.
+    pub(crate) fn unnotified(&self) -> usize {
+        self.lock().unnotified.len()
+    }
+
+    /// Returns the number of changes that slow watchers skipped, by watched prefix. At most 32 prefixes are listed;
+    /// `(others)` counts the rest.
+    pub(crate) fn skipped(&self) -> BTreeMap<String, u64> {
+        self.lock().skipped.clone()
+    }
+
+    /// Watches one key, beginning with its current value.
+    pub(crate) fn watch_key(&self, key: &str) -> Watch {
+        let mut state = self.lock();
+        let first = KeyChange { key: key.into(), entry: state.values.get(key).cloned(), fresh: true };
+        let closed = state.closed;
+        state.prune_watchers();
+        watch(state.by_key.entry(key.to_owned()).or_default(), vec![first], closed, usize::MAX)
+    }
+
+    /// Watches all keys below a prefix, beginning with their current values.
+    pub(crate) fn watch_prefix(&self, prefix: &str) -> Watch {
+        let mut state = self.lock();
+        let from = (std::ops::Bound::Included(prefix), std::ops::Bound::Unbounded);
+        let below = state.values.range::<str, _>(from).take_while(|(key, _)| key.starts_with(prefix));
+        let first = below.map(|(key, entry)| KeyChange { key: key.clone(), entry: Some(entry.clone()), fresh: true });
+        let (first, closed) = (first.collect(), state.closed);
+        state.prune_watchers();
+        // Create the counter, so that it is reported even while it is zero.
+        State::skipped(&mut state.skipped, prefix);
+        watch(state.by_prefix.entry(prefix.to_owned()).or_default(), first, closed, self.notifying.buffer)
+    }
+
+    /// Ends all watches.
+    pub(crate) fn close(&self) {
+        self.flush();
+        let mut state = self.lock();
+        state.closed = true;
+        let (by_key, by_prefix) = (std::mem::take(&mut state.by_key), std::mem::take(&mut state.by_prefix));
+        for watcher in by_key.into_values().chain(by_prefix.into_values()).flatten() {
+            if let Some(watcher) = watcher.upgrade() {
+                watcher.close();
+            }
+        }
+    }
+
+    fn lock(&self) -> parking_lot::MutexGuard<'_, State> {
+        self.state.lock()
+    }
+}
+
+/// Adds a watcher that first receives `first`. These initial values do not count as changes.
+fn watch(watchers: &mut Vec<Weak<Watcher>>, first: Vec<KeyChange>, closed: bool, buffer: usize) -> Watch {
+    let order = first.iter().map(|change| change.key.clone()).collect();
+    let pending = first.into_iter().map(|change| (change.key.clone(), (change, 0))).collect();
+    let slots = Mutex::new(Slots { pending, order, ..Slots::default() });
+    let watcher = Arc::new(Watcher { slots, changed: Notify::new(), buffer });
+    if closed {
+        watcher.close();
+    } else {
+        watchers.push(Arc::downgrade(&watcher));
+    }
+    Box::pin(stream::unfold(watcher, |watcher| async move { watcher.next().await.map(|change| (change, watcher)) }))
+}
+
+/// Notifies the watchers of `of` and removes dropped ones. Returns the number of watchers that are too slow.
+fn offer(watchers: &mut BTreeMap<String, Vec<Weak<Watcher>>>, of: &str, change: &KeyChange) -> u64 {
+    let Some(watching) = watchers.get_mut(of) else { return 0 };
+    let behind = offer_all(watching, change);
+    if watching.is_empty() {
+        watchers.remove(of);
+    }
+    behind
+}
+
+fn offer_all(watchers: &mut Vec<Weak<Watcher>>, change: &KeyChange) -> u64 {
+    let mut behind = 0;
+    watchers.retain(|watcher| {
+        let Some(watcher) = watcher.upgrade() else { return false };
+        behind += u64::from(!watcher.offer(change.clone()));
+        true
+    });
+    behind
+}
+
+#[cfg(test)]
+mod tests;

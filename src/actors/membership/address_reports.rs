@@ -1,0 +1,162 @@
+//! Reports advertised addresses that cannot be dialed, or only from the same host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use annulus_core::wire::message::Alive;
+
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problems::Severity;
+use crate::actors::membership::members::Members;
+
+/// Maximum members reported individually. A sender can announce any number of names.
+const MAX_REPORTED_MEMBERS: usize = 16;
+
+/// Lifetime of the `undialable_member` problem. The member repeats its address with every push/pull.
+const PROBLEM_TTL: Duration = Duration::from_secs(150);
+
+const LOOPBACK: &str = "advertises_loopback";
+
+/// The members for which problems are currently raised.
+#[derive(Debug, Default)]
+pub(super) struct AddressReports {
+    undialable: BTreeMap<String, Instant>,
+    loopback: BTreeSet<String>,
+}
+
+impl AddressReports {
+    /// Reports an announcement that was rejected because of its address.
+    pub(super) fn undialable(&mut self, now: Instant, events: &EventHub, alive: &Alive, reason: &'static str) {
+        self.undialable.retain(|_, at| now.saturating_duration_since(*at) < PROBLEM_TTL);
+        let name = alive.node.to_string();
+        if self.undialable.len() >= MAX_REPORTED_MEMBERS && !self.undialable.contains_key(&name) {
+            return;
+        }
+        let address = match alive.addr.to_ip() {
+            Some(ip) => SocketAddr::new(ip, alive.port).to_string(),
+            None => format!("no address, port {}", alive.port),
+        };
+        let text = format!(
+            "this member advertises {address}, which cannot be dialed, so it is rejected ({reason}). That member \
+             sees the others, but they do not see it. Set memberlist.advertise_addr on that member to an address \
+             that the others can reach"
+        );
+        events.raise_for(PROBLEM_TTL, "undialable_member", &name, Severity::Warning, text);
+        self.undialable.insert(name, now);
+    }
+
+    /// Reports members, including this node, that advertise a loopback address in a cluster that spans hosts.
+    pub(super) fn loopback(
+        &mut self,
+        events: &EventHub,
+        own: (&str, SocketAddr),
+        members: &Members,
+        seeds: &[SocketAddr],
+    ) {
+        let (own, own_addr) = own;
+        let is_loopback = |address: &SocketAddr| address.ip().to_canonical().is_loopback();
+        let others = || {
+            let others = members.list.iter().filter(|member| member.is_live() && member.name.as_str() != own);
+            others.filter_map(|member| Some((member.name.as_str(), member.socket_addr()?)))
+        };
+        let mut found = BTreeSet::new();
+        if is_loopback(&own_addr) {
+            let mut all = others().map(|(_, address)| address).chain(seeds.iter().copied());
+            if let Some(elsewhere) = all.find(|address| !is_loopback(address)) {
+                let text = format!(
+                    "this node advertises the loopback address {own_addr}, but its peer {elsewhere} is on another \
+                     host. Other hosts cannot reach that address and will consider this node dead. Set \
+                     memberlist.advertise_addr, or bind to an address that they can reach"
+                );
+                events.raise(LOOPBACK, own, Severity::Warning, text);
+                found.insert(own.to_owned());
+            }
+        } else {
+            for (name, address) in others().filter(|(_, address)| is_loopback(address)).take(MAX_REPORTED_MEMBERS) {
+                let text = format!(
+                    "this member advertises the loopback address {address}. Other hosts cannot reach that address \
+                     and will consider the member dead. Set memberlist.advertise_addr on that member"
+                );
+                events.raise(LOOPBACK, name, Severity::Warning, text);
+                found.insert(name.to_owned());
+            }
+        }
+        for name in self.loopback.difference(&found) {
+            events.clear(LOOPBACK, name);
+        }
+        self.loopback = found;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::borrow::Cow;
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use annulus_core::swim::Member;
+    use annulus_core::wire::message::{MemberState, VSN, WireIp};
+
+    fn members(list: &[(&str, &str)]) -> Members {
+        let member = |(name, address): &(&str, &str)| {
+            let address: SocketAddr = address.parse().unwrap();
+            Arc::new(Member {
+                name: (*name).into(),
+                addr: WireIp::from(address.ip()),
+                port: address.port(),
+                meta: Bytes::new(),
+                announced: Bytes::new(),
+                incarnation: 1,
+                state: MemberState::Alive,
+                vsn: VSN,
+                since: Instant::now(),
+            })
+        };
+        Members { list: list.iter().map(member).collect(), ..Members::default() }
+    }
+
+    fn subjects(events: &EventHub) -> Vec<(Cow<'static, str>, String)> {
+        let problems = events.current_problems();
+        problems.into_iter().map(|problem| (problem.code, problem.subject)).collect()
+    }
+
+    #[test]
+    fn loopback_address_is_reported_only_with_a_remote_member_or_seed() {
+        let (events, mut reports) = (EventHub::default(), AddressReports::default());
+        let (here, there) = ("127.0.0.1:7946".parse().unwrap(), "10.0.0.1:7946".parse().unwrap());
+        let all_here = members(&[("me", "127.0.0.1:7946"), ("a", "127.0.0.1:1")]);
+        reports.loopback(&events, ("me", here), &all_here, &[here]);
+        assert!(subjects(&events).is_empty(), "a cluster on one machine");
+        reports.loopback(&events, ("me", here), &all_here, &["10.0.0.2:7946".parse().unwrap()]);
+        assert_eq!(subjects(&events), [(LOOPBACK.into(), "me".to_owned())], "with a remote seed");
+        reports.loopback(&events, ("me", here), &all_here, &[]);
+        assert!(subjects(&events).is_empty(), "over");
+        let mixed = members(&[("me", "10.0.0.1:7946"), ("a", "127.0.0.1:1"), ("b", "10.0.0.2:1")]);
+        reports.loopback(&events, ("me", there), &mixed, &[]);
+        assert_eq!(subjects(&events), [(LOOPBACK.into(), "a".to_owned())]);
+    }
+
+    #[test]
+    fn refused_announcements_are_reported_by_name_and_in_bounded_number() {
+        let (events, mut reports) = (EventHub::default(), AddressReports::default());
+        for number in 0..100 {
+            let alive = Alive {
+                incarnation: 1,
+                node: format!("n{number}").as_str().into(),
+                addr: WireIp::from("0.0.0.0".parse::<std::net::IpAddr>().unwrap()),
+                port: 7946,
+                meta: Bytes::new(),
+                vsn: Some(VSN),
+            };
+            reports.undialable(Instant::now(), &events, &alive, "alive_address_unspecified");
+        }
+        assert_eq!(subjects(&events).len(), MAX_REPORTED_MEMBERS);
+        let problems = events.current_problems();
+        assert!(problems[0].text.contains("0.0.0.0:7946"), "{}", problems[0].text);
+    }
+}

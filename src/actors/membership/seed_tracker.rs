@@ -1,0 +1,405 @@
+//! Tracks the status of each seed: when it was contacted, whether it responded, and why not.
+//!
+//! A node with a wrong label, wrong keys or wrong seeds runs and serves, but is isolated from its cluster. This module
+//! reports that per seed (`seed_unreachable`, `seed_unresolved`), and as `alone` if no other member is known. Readiness
+//! may depend on `alone`.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use annulus_core::swim::{Contact, ContactError, ContactErrorKind};
+use annulus_core::wire::PacketOptions;
+use parking_lot::{Mutex, MutexGuard};
+use serde::{Deserialize, Serialize};
+
+use super::members::Members;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problems::Severity;
+use crate::actors::diagnostics::rejected_peers::{RejectedPeers, describe_label};
+use crate::config::ReadyWithoutSeeds;
+
+/// Maximum seed problems reported individually.
+const MAX_PROBLEMS: usize = 32;
+
+/// Maximum reasons listed in one problem text.
+const MAX_REASONS: usize = 3;
+
+/// Maximum addresses kept per seed. DNS can return any number.
+const MAX_ADDRESSES: usize = 256;
+
+/// The status of one address of a seed, or of a seed that has no address.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeedStatus {
+    /// The seed as written in `memberlist.join_members`.
+    pub seed: String,
+    /// The address that the seed resolves to; `None` if its name could not be resolved.
+    pub address: Option<SocketAddr>,
+    /// The seed's state, which is one of:
+    ///
+    /// * `member`: it is a live member and need not be contacted.
+    /// * `answered`: the last contact succeeded.
+    /// * `ourselves`: the address is this node's own.
+    /// * `not_tried`: no contact has finished yet, for example because other seeds answered first.
+    /// * `unresolved`: DNS returned no address.
+    /// * The way in which the last contact failed: `refused`, `unreachable`, `timeout`, `closed`, `label`, `keys`,
+    ///   `tls`, `versions`, `rejected`, `unreadable` or `failed`.
+    pub outcome: Cow<'static, str>,
+    /// The error and its most likely cause, if the seed could not be resolved or contacted.
+    pub reason: Option<String>,
+    /// Time since the last contact attempt, in milliseconds.
+    pub last_attempt_ms_ago: Option<u64>,
+    /// Time since the last successful contact, in milliseconds.
+    pub last_success_ms_ago: Option<u64>,
+}
+
+impl SeedStatus {
+    fn failed(&self) -> bool {
+        self.reason.is_some() && self.address.is_some()
+    }
+}
+
+/// The phase of the first join.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum JoinPhase {
+    /// The quick attempts, during which the node accepts no writes.
+    #[default]
+    Quick,
+    /// The slower attempts that follow, up to `max_join_retries`.
+    Retrying,
+    /// Finished: a seed responded, or the attempts ran out.
+    Over,
+}
+
+/// A seed name and its current addresses.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SeedName {
+    pub(crate) name: String,
+    pub(crate) addresses: Vec<SocketAddr>,
+    /// The error if the last resolution failed wholly or partly. `addresses` then includes the previous addresses.
+    pub(crate) problem: Option<String>,
+    /// Whether the name is a literal address that needs no DNS lookup.
+    pub(crate) is_address: bool,
+}
+
+/// The node state needed to explain a seed's status.
+pub(crate) struct SeedContext<'a> {
+    pub(crate) members: &'a Members,
+    pub(crate) own: &'a str,
+    pub(crate) own_addr: SocketAddr,
+    pub(crate) options: &'a PacketOptions,
+    pub(crate) rejected_peers: &'a RejectedPeers,
+}
+
+/// The seeds of a node.
+#[derive(Debug)]
+pub(crate) struct SeedTracker {
+    readiness: ReadyWithoutSeeds,
+    book: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    names: Vec<SeedName>,
+    contacts: BTreeMap<SocketAddr, Contacted>,
+    phase: JoinPhase,
+    /// Whether another member has ever been seen.
+    had_peers: bool,
+    /// The problems that are currently raised.
+    reported: BTreeSet<(&'static str, String)>,
+    lookups: DnsStats,
+}
+
+/// Statistics on DNS lookups of seeds.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DnsStats {
+    /// Number of lookups.
+    pub(crate) all: u64,
+    /// Number of lookups that failed wholly or partly.
+    pub(crate) failed: u64,
+    /// The current number of addresses of each name.
+    pub(crate) results: Vec<(String, usize)>,
+}
+
+#[derive(Debug)]
+struct Contacted {
+    at: Instant,
+    answered_at: Option<Instant>,
+    outcome: Contact,
+}
+
+impl SeedTracker {
+    pub(crate) fn new(names: &[String], readiness: ReadyWithoutSeeds) -> Self {
+        let names = names.iter().map(|name| SeedName { name: name.clone(), ..SeedName::default() }).collect();
+        Self { readiness, book: Mutex::new(State { names, ..State::default() }) }
+    }
+
+    fn book(&self) -> MutexGuard<'_, State> {
+        self.book.lock()
+    }
+
+    pub(crate) fn phase(&self) -> JoinPhase {
+        self.book().phase
+    }
+
+    pub(crate) fn set_phase(&self, phase: JoinPhase) {
+        self.book().phase = phase;
+    }
+
+    /// Records a new resolution of the seed names, and counts its lookups.
+    pub(crate) fn resolved(&self, names: Vec<SeedName>) {
+        self.partly_resolved(names);
+        let State { names, lookups, .. } = &mut *self.book();
+        let looked_up: Vec<_> = names.iter().filter(|name| !name.is_address).collect();
+        lookups.all += looked_up.len() as u64;
+        lookups.failed += looked_up.iter().filter(|name| name.problem.is_some()).count() as u64;
+        lookups.results = looked_up.iter().map(|name| (name.name.clone(), name.addresses.len())).collect();
+    }
+
+    /// Records the addresses known so far, while some lookups are still running.
+    pub(crate) fn partly_resolved(&self, mut names: Vec<SeedName>) {
+        for name in &mut names {
+            name.addresses.truncate(MAX_ADDRESSES);
+        }
+        let mut book = self.book();
+        let current: HashSet<SocketAddr> = names.iter().flat_map(|name| name.addresses.iter().copied()).collect();
+        book.contacts.retain(|address, _| current.contains(address));
+        book.names = names;
+    }
+
+    /// Returns the DNS statistics.
+    pub(crate) fn lookups(&self) -> DnsStats {
+        self.book().lookups.clone()
+    }
+
+    /// Records the outcome of a contact. Addresses that belong to no seed are ignored.
+    pub(crate) fn contacted(&self, now: Instant, to: SocketAddr, outcome: Contact) {
+        let mut book = self.book();
+        if !book.names.iter().any(|name| name.addresses.contains(&to)) {
+            return;
+        }
+        let before = book.contacts.get(&to).and_then(|contacted| contacted.answered_at);
+        let answered_at = if outcome == Contact::Answered { Some(now) } else { before };
+        book.contacts.insert(to, Contacted { at: now, answered_at, outcome });
+    }
+
+    /// Returns the status of each seed.
+    pub(crate) fn list(&self, now: Instant, context: &SeedContext<'_>) -> Vec<SeedStatus> {
+        self.book().list(now, context)
+    }
+
+    /// Raises and clears the seed problems.
+    pub(crate) fn report(&self, now: Instant, context: &SeedContext<'_>, events: &EventHub) {
+        let mut book = self.book();
+        let has_peers = others(context).next().is_some();
+        book.had_peers |= has_peers;
+        // Nodes that start together need a moment to find each other.
+        if book.phase == JoinPhase::Quick || book.names.is_empty() {
+            return;
+        }
+        let members: HashSet<SocketAddr> = others(context).collect();
+        let (mut seeds, mut found) = (Vec::new(), Vec::new());
+        for name in &book.names {
+            let status_of = book.status_of(name, now, context, &members);
+            if let Some(problem) = &name.problem {
+                found.push(("seed_unresolved", name.name.clone(), Severity::Warning, unresolved(name, problem)));
+            }
+            let failed: Vec<_> = status_of.iter().filter(|seed| seed.failed()).collect();
+            if !failed.is_empty() {
+                let text = unreachable(&failed, name.addresses.len());
+                found.push(("seed_unreachable", name.name.clone(), Severity::Warning, text));
+            }
+            seeds.extend(status_of);
+        }
+        found.truncate(MAX_PROBLEMS);
+        if !has_peers {
+            let severity = match (self.readiness, book.phase) {
+                (ReadyWithoutSeeds::Never, _) => Severity::NotReady,
+                (ReadyWithoutSeeds::AfterRetries, JoinPhase::Retrying) => Severity::NotReady,
+                (ReadyWithoutSeeds::AfterRetries | ReadyWithoutSeeds::Always, _) => Severity::Warning,
+            };
+            let text = alone(&seeds, book.had_peers, self.readiness, severity);
+            found.push(("alone", context.own.to_owned(), severity, text));
+        }
+        let now: BTreeSet<_> = found.iter().map(|(code, subject, ..)| (*code, subject.clone())).collect();
+        for (code, subject) in book.reported.difference(&now) {
+            events.clear(code, subject);
+        }
+        for (code, subject, severity, text) in found {
+            events.raise(code, &subject, severity, text);
+        }
+        book.reported = now;
+    }
+}
+
+impl State {
+    fn list(&self, now: Instant, context: &SeedContext<'_>) -> Vec<SeedStatus> {
+        let members: HashSet<SocketAddr> = others(context).collect();
+        self.names.iter().flat_map(|name| self.status_of(name, now, context, &members)).collect()
+    }
+
+    /// Returns the status of one seed, with one entry per address.
+    fn status_of(
+        &self,
+        SeedName { name, addresses, problem, .. }: &SeedName,
+        now: Instant,
+        context: &SeedContext<'_>,
+        members: &HashSet<SocketAddr>,
+    ) -> Vec<SeedStatus> {
+        let ago = |at: Instant| u64::try_from(now.saturating_duration_since(at).as_millis()).unwrap_or(u64::MAX);
+        let mut list = Vec::new();
+        for address in addresses {
+            let contacted = self.contacts.get(address);
+            let (outcome, reason) = match contacted.map(|contacted| &contacted.outcome) {
+                _ if members.contains(address) => ("member", None),
+                _ if *address == context.own_addr => ("ourselves", None),
+                Some(Contact::Answered) => ("answered", None),
+                Some(Contact::OwnAddress) => ("ourselves", None),
+                Some(Contact::Failed(error)) => explain(error, *address, context),
+                None => ("not_tried", None),
+            };
+            list.push(SeedStatus {
+                seed: name.clone(),
+                address: Some(*address),
+                outcome: outcome.into(),
+                reason,
+                last_attempt_ms_ago: contacted.map(|contacted| ago(contacted.at)),
+                last_success_ms_ago: contacted.and_then(|contacted| contacted.answered_at).map(ago),
+            });
+        }
+        if addresses.is_empty() {
+            list.push(SeedStatus {
+                seed: name.clone(),
+                address: None,
+                outcome: if problem.is_some() { "unresolved" } else { "not_tried" }.into(),
+                reason: problem.clone(),
+                last_attempt_ms_ago: None,
+                last_success_ms_ago: None,
+            });
+        }
+        list
+    }
+}
+
+/// Returns the addresses of all other live members.
+fn others<'a>(context: &'a SeedContext<'_>) -> impl Iterator<Item = SocketAddr> + 'a {
+    let others = context.members.list.iter().filter(|member| member.is_live() && member.name.as_str() != context.own);
+    others.filter_map(|member| member.socket_addr())
+}
+
+/// Returns the outcome and most likely cause of a failed contact. A label received from that address is better evidence
+/// than the missing response, so it is used if known.
+fn explain(error: &ContactError, address: SocketAddr, context: &SeedContext<'_>) -> (&'static str, Option<String>) {
+    let own = describe_label(&context.options.label);
+    let heard = context.members.heard_labels.of(address).filter(|label| !context.options.accepts(label)).cloned();
+    let label = heard.or_else(|| context.rejected_peers.label_of(address.ip()));
+    let text = &error.text;
+    let (outcome, reason) = match (error.kind, label) {
+        (ContactErrorKind::Closed | ContactErrorKind::Label, Some(label)) => (
+            ContactErrorKind::Label,
+            format!(
+                "{text}; the peer uses {}, and this node has {own} (memberlist.cluster_label)",
+                describe_label(&label)
+            ),
+        ),
+        (ContactErrorKind::Closed, None) => (
+            ContactErrorKind::Closed,
+            format!(
+                "{text}. Most likely the peer has a different memberlist.cluster_label (this node has {own}). It may \
+                 also require TLS (memberlist.tls_enabled), or not be a gossip member at all"
+            ),
+        ),
+        (kind @ ContactErrorKind::Label, None) => {
+            (kind, format!("{text}, and this node has {own} (memberlist.cluster_label)"))
+        }
+        (kind @ ContactErrorKind::Keys, _) => (
+            kind,
+            format!("{text}: compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing"),
+        ),
+        (kind @ ContactErrorKind::Refused, _) => (
+            kind,
+            format!(
+                "nothing is listening at this address ({text}); check that the seed is running and that this is its \
+                 gossip port"
+            ),
+        ),
+        (kind @ ContactErrorKind::Timeout, _) => (
+            kind,
+            format!(
+                "{text}; check that the seed is running and that no firewall or network policy drops TCP to its \
+                 gossip port"
+            ),
+        ),
+        (kind @ ContactErrorKind::Unreadable, _) => (
+            kind,
+            format!("{text}; the service at this address uses another protocol, or the data is corrupted in transit"),
+        ),
+        (kind, _) => (kind, text.clone()),
+    };
+    (outcome.as_str(), Some(reason))
+}
+
+fn unresolved(name: &SeedName, problem: &str) -> String {
+    let instead = match name.addresses.len() {
+        0 => "so it cannot be contacted".to_owned(),
+        1 => "so its last known address is used".to_owned(),
+        many => format!("so its {many} last known addresses are used"),
+    };
+    format!("this seed cannot be resolved, {instead}: {problem}. Check DNS and memberlist.join_members")
+}
+
+fn unreachable(failed: &[&SeedStatus], addresses: usize) -> String {
+    let what = if addresses == 1 {
+        format!("this seed does not answer: {}", failed[0].reason.as_deref().unwrap_or_default())
+    } else {
+        let reasons = reasons(failed.iter().copied(), |seed| seed.address.map(|address| address.to_string()));
+        format!("{} of {addresses} addresses of this seed do not answer: {reasons}", failed.len())
+    };
+    format!(
+        "{what}. Nodes cannot join through this seed, and a network partition cannot heal if this is the only seed \
+         on the other side"
+    )
+}
+
+fn alone(seeds: &[SeedStatus], had_peers: bool, readiness: ReadyWithoutSeeds, severity: Severity) -> String {
+    let failed = || seeds.iter().filter(|seed| seed.reason.is_some());
+    let why = if failed().next().is_some() {
+        format!("seeds failed ({})", reasons(failed(), |seed| Some(seed.seed.clone())))
+    } else {
+        "the seeds point only to this node".to_owned()
+    };
+    let since = if had_peers { "is known any more" } else { "has been seen since startup" };
+    let until = match (severity, readiness) {
+        (Severity::Warning, _) => "",
+        (Severity::NotReady, ReadyWithoutSeeds::AfterRetries) => {
+            ". The node is not ready until a seed answers or memberlist.max_join_retries attempts have been made"
+        }
+        (Severity::NotReady, _) => {
+            ". The node is not ready until a seed answers (memberlist.ready_without_seeds: never)"
+        }
+    };
+    format!(
+        "no other member {since}: {why}. Check memberlist.join_members and the seeds. This node runs as a one-node \
+         cluster, gets no gossip about other instances, and keeps retrying{until}"
+    )
+}
+
+/// Joins the first few failure reasons, each prefixed with its subject.
+fn reasons<'a>(seeds: impl Iterator<Item = &'a SeedStatus>, subject: impl Fn(&SeedStatus) -> Option<String>) -> String {
+    let mut texts: Vec<String> = seeds
+        .map(|seed| {
+            let reason = seed.reason.as_deref().unwrap_or_default();
+            subject(seed).map_or(reason.to_owned(), |subject| format!("{subject}: {reason}"))
+        })
+        .collect();
+    let more = texts.len().saturating_sub(MAX_REASONS);
+    texts.truncate(MAX_REASONS);
+    if more > 0 {
+        texts.push(format!("and {more} more (`annulus members` lists all)"));
+    }
+    texts.join("; ")
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,211 @@
+#![allow(clippy::unwrap_used)]
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::swim::Member;
+use annulus_core::wire::Label;
+use annulus_core::wire::message::{MemberState, VSN, WireIp};
+
+use super::*;
+use crate::actors::membership::keys::WireOptions;
+
+const OWN: &str = "10.0.0.1:7946";
+
+struct World {
+    book: SeedTracker,
+    events: EventHub,
+    members: Members,
+    options: PacketOptions,
+    rejected_peers: Arc<RejectedPeers>,
+    now: Instant,
+}
+
+impl World {
+    fn new(seeds: &[&str], readiness: ReadyWithoutSeeds) -> Self {
+        let names: Vec<String> = seeds.iter().map(|seed| (*seed).to_owned()).collect();
+        let book = SeedTracker::new(&names, readiness);
+        book.resolved(names.iter().map(|name| describe_label(name, &[name.as_str()], None)).collect());
+        let options = PacketOptions { label: Label::new("prdo").unwrap(), ..PacketOptions::default() };
+        let events = EventHub::default();
+        let rejected_peers = RejectedPeers::new(EventHub::default(), WireOptions::new(options.clone()));
+        Self { book, events, members: Members::default(), options, rejected_peers, now: Instant::now() }
+    }
+
+    fn context(&self) -> SeedContext<'_> {
+        SeedContext {
+            members: &self.members,
+            own: "me",
+            own_addr: OWN.parse().unwrap(),
+            options: &self.options,
+            rejected_peers: &self.rejected_peers,
+        }
+    }
+
+    fn fails(&self, seed: &str, kind: ContactErrorKind) {
+        let error = ContactError::new(kind, "it did not");
+        self.book.contacted(self.now, seed.parse().unwrap(), Contact::Failed(error));
+    }
+
+    fn answers(&self, seed: &str) {
+        self.book.contacted(self.now, seed.parse().unwrap(), Contact::Answered);
+    }
+
+    fn members(&mut self, members: &[(&str, &str)]) {
+        let member = |(name, address): &(&str, &str)| {
+            let address: SocketAddr = address.parse().unwrap();
+            Arc::new(Member {
+                name: (*name).into(),
+                addr: WireIp::from(address.ip()),
+                port: address.port(),
+                meta: bytes::Bytes::new(),
+                announced: bytes::Bytes::new(),
+                incarnation: 1,
+                state: MemberState::Alive,
+                vsn: VSN,
+                since: self.now,
+            })
+        };
+        self.members.list = members.iter().map(member).collect();
+    }
+
+    /// Updates the problems and returns their codes and subjects, marking those with the severity `not_ready`.
+    fn problems(&self) -> Vec<String> {
+        self.book.report(self.now, &self.context(), &self.events);
+        let shown = |problem: crate::actors::diagnostics::problems::Problem| {
+            let mark = if problem.severity == Severity::NotReady { "!" } else { "" };
+            format!("{mark}{} {}", problem.code, problem.subject)
+        };
+        self.events.problems().list(Instant::now()).into_iter().map(shown).collect()
+    }
+
+    fn text(&self, code: &str) -> String {
+        let problems = self.events.problems().list(Instant::now());
+        problems.into_iter().find(|problem| problem.code == code).unwrap().text
+    }
+
+    fn outcomes(&self) -> Vec<Cow<'static, str>> {
+        self.book.list(self.now, &self.context()).into_iter().map(|seed| seed.outcome).collect()
+    }
+}
+
+fn describe_label(name: &str, addresses: &[&str], problem: Option<&str>) -> SeedName {
+    let addresses = addresses.iter().map(|address| address.parse().unwrap()).collect();
+    SeedName { name: name.to_owned(), addresses, problem: problem.map(str::to_owned), is_address: false }
+}
+
+const A: &str = "10.0.0.2:7946";
+const B: &str = "10.0.0.3:7946";
+
+#[test]
+fn unjoined_node_is_not_ready_until_retries_are_exhausted_and_reports_the_cause() {
+    let world = World::new(&[A, B], ReadyWithoutSeeds::AfterRetries);
+    world.fails(A, ContactErrorKind::Closed);
+    assert!(world.problems().is_empty(), "nodes starting together need time to find each other");
+    world.book.set_phase(JoinPhase::Retrying);
+    world.fails(B, ContactErrorKind::Refused);
+    let seeds = [format!("seed_unreachable {A}"), format!("seed_unreachable {B}")];
+    assert_eq!(world.problems(), [&["!alone me".to_owned()][..], &seeds].concat());
+    world.book.set_phase(JoinPhase::Over);
+    assert_eq!(world.problems(), [&["alone me".to_owned()][..], &seeds].concat());
+    let text = world.text("alone");
+    assert!(
+        text.contains(A) && text.contains(r#"the label "prdo""#) && text.contains("nothing is listening"),
+        "{text}"
+    );
+    assert_eq!(world.outcomes(), ["closed", "refused"]);
+}
+
+#[test]
+fn readiness_follows_the_setting_also_when_a_node_loses_the_others() {
+    for (readiness, at_first, later) in [
+        (ReadyWithoutSeeds::Always, "alone me", "alone me"),
+        (ReadyWithoutSeeds::AfterRetries, "!alone me", "alone me"),
+        (ReadyWithoutSeeds::Never, "!alone me", "!alone me"),
+    ] {
+        let mut world = World::new(&[A], readiness);
+        world.book.set_phase(JoinPhase::Retrying);
+        assert_eq!(world.problems(), [at_first]);
+        world.answers(A);
+        world.book.set_phase(JoinPhase::Over);
+        world.members(&[("me", OWN), ("a", A)]);
+        assert!(world.problems().is_empty(), "{readiness:?}");
+        world.members(&[("me", OWN)]);
+        assert_eq!(world.problems(), [later]);
+        assert!(world.text("alone").contains("any more"));
+    }
+}
+
+#[test]
+fn a_seed_that_is_a_member_needs_no_contact_and_one_that_answers_again_is_cleared() {
+    let mut world = World::new(&[A, B, OWN], ReadyWithoutSeeds::default());
+    world.book.set_phase(JoinPhase::Over);
+    world.members(&[("me", OWN), ("a", A)]);
+    world.fails(A, ContactErrorKind::Timeout);
+    world.fails(B, ContactErrorKind::Timeout);
+    assert_eq!(world.problems(), [format!("seed_unreachable {B}")]);
+    assert_eq!(world.outcomes(), ["member", "timeout", "ourselves"]);
+    world.answers(B);
+    assert!(world.problems().is_empty());
+    assert_eq!(world.outcomes(), ["member", "answered", "ourselves"]);
+}
+
+#[test]
+fn rejected_packet_from_a_seed_reveals_its_label() {
+    let world = World::new(&[A], ReadyWithoutSeeds::default());
+    world.book.set_phase(JoinPhase::Over);
+    world.fails(A, ContactErrorKind::Closed);
+    let prod = Label::new("prod").unwrap();
+    world.rejected_peers.refused(A.parse().unwrap(), &annulus_core::wire::WireError::WrongLabel { got: prod });
+    let list = world.book.list(world.now, &world.context());
+    assert_eq!(list[0].outcome, "label");
+    let reason = list[0].reason.as_deref().unwrap();
+    assert!(reason.contains(r#""prod""#) && reason.contains(r#""prdo""#), "{reason}");
+}
+
+#[test]
+fn seeds_pointing_only_to_the_local_node_are_reported() {
+    let world = World::new(&["127.0.0.1:7946"], ReadyWithoutSeeds::default());
+    world.book.set_phase(JoinPhase::Over);
+    world.book.contacted(world.now, "127.0.0.1:7946".parse().unwrap(), Contact::OwnAddress);
+    assert_eq!(world.problems(), ["alone me"]);
+    assert!(world.text("alone").contains("point only to this node"));
+    assert_eq!(world.outcomes(), ["ourselves"]);
+}
+
+#[test]
+fn unresolvable_seed_is_reported_with_or_without_cached_addresses() {
+    let mut world = World::new(&[], ReadyWithoutSeeds::default());
+    world.book.set_phase(JoinPhase::Over);
+    world.members(&[("me", OWN), ("a", A)]);
+    world.book.resolved(vec![
+        describe_label("dns+gone:7946", &[], Some("resolved to no address")),
+        describe_label("dns+stale:7946", &[A, B], Some("timed out")),
+    ]);
+    world.fails(B, ContactErrorKind::Refused);
+    let expected =
+        ["seed_unreachable dns+stale:7946", "seed_unresolved dns+gone:7946", "seed_unresolved dns+stale:7946"];
+    assert_eq!(world.problems(), expected);
+    assert!(world.text("seed_unreachable").starts_with(&format!("1 of 2 addresses of this seed do not answer: {B}: ")));
+    assert_eq!(world.outcomes(), ["unresolved", "member", "refused"]);
+    // After a DNS change, the problems of removed seeds are cleared.
+    world
+        .book
+        .resolved(vec![describe_label("dns+gone:7946", &[A], None), describe_label("dns+stale:7946", &[A], None)]);
+    assert!(world.problems().is_empty());
+}
+
+#[test]
+fn many_seeds_make_a_bounded_number_of_problems_and_short_texts() {
+    let seeds: Vec<String> = (0..200).map(|number| format!("10.1.{number}.1:7946")).collect();
+    let world = World::new(&seeds.iter().map(String::as_str).collect::<Vec<_>>(), ReadyWithoutSeeds::default());
+    world.book.set_phase(JoinPhase::Over);
+    for seed in &seeds {
+        world.fails(seed, ContactErrorKind::Timeout);
+    }
+    assert_eq!(world.problems().len(), MAX_PROBLEMS + 1);
+    let text = world.text("alone");
+    assert!(text.contains("and 197 more") && text.len() < 2_000, "{text}");
+    world.book.contacted(world.now + Duration::from_secs(1), "10.9.9.9:1".parse().unwrap(), Contact::Answered);
+    assert_eq!(world.outcomes().len(), 200, "non-seed addresses are not tracked");
+}

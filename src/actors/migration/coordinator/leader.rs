@@ -1,0 +1,101 @@
+//! The migration leader's I/O: reads the fleet's state for the coordinator and writes its decisions to both stores.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::guide::{Chain, NotStarted, Order, Proposal};
+use annulus_core::kv::{CasAction, StoreError, Value};
+
+use super::announce;
+use super::order::GuideOrder;
+use super::shared::{GuideShared, STORE_TIMEOUT};
+use crate::actors::protocol::{CompareStores, SetGoal};
+use crate::actors::supervision::ask::ask_once;
+
+/// Number of polls for the nodes' first acknowledgements, and the interval between them: ten seconds in total.
+const MAX_ACK_POLLS: u32 = 20;
+const ACK_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Sets the fleet's goal and makes this node the leader. Returns the decision chain including the new decision.
+pub(super) async fn begin(shared: Arc<GuideShared>, SetGoal { order, strict }: SetGoal) -> Result<Chain, String> {
+    let _turn = shared.turn.lock().await;
+    shared.merge_stored_decisions().await;
+    let mut fleet = shared.fleet().await;
+    let GuideOrder { goal, back, reason, canary, soak_ms, overrides, releases, check_only } = order;
+    let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);
+    let order = Order { goal, back, strict, reason, canary, soak_ms, overrides, releases };
+    let proposal = shared.state.lock().propose(order, &fleet, &shared.mirror.status.load())?;
+    for poll in 0.. {
+        match proposal.check_start(&fleet) {
+            Ok(()) => break,
+            Err(NotStarted::Waiting(_)) if poll < MAX_ACK_POLLS => tokio::time::sleep(ACK_POLL_INTERVAL).await,
+            Err(NotStarted::Waiting(reason) | NotStarted::Minority(reason)) => return Err(reason),
+        }
+        fleet = shared.fleet().await;
+    }
+    if check_only {
+        return Ok(shared.state.lock().chain().clone());
+    }
+    let chain = issue(&shared, proposal).await?;
+    shared.state.lock().take_lead();
+    Ok(chain)
+}
+
+/// Issues the next decision if one is due, and returns the resulting chain.
+pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
+    let _turn = shared.turn.try_lock().ok()?;
+    let confirmed = shared.state.lock().confirm_lead();
+    let taken_over = |leader: &String| {
+        tracing::warn!(target: "annulus::migration", %leader, "another node has taken over as migration leader");
+    };
+    let (id, latest) = confirmed.inspect_err(taken_over).ok()?;
+    announce::all(&shared, &id, &latest).await;
+    let fleet = shared.fleet().await;
+    let mut proposal = shared.state.lock().step((&id, &latest), &fleet, shared.env.instant())?;
+    if proposal.needs_comparison() {
+        let compared = ask_once(shared.compare.clone(), CompareStores).await.ok()?;
+        proposal = proposal.compared(compared.as_deref().map_err(String::as_str));
+    }
+    match issue(&shared, proposal).await {
+        Ok(chain) => Some(chain),
+        Err(error) => {
+            tracing::warn!(target: "annulus::migration", %error,
+                "could not record the next migration decision; retrying");
+            shared.state.lock().not_recorded(&error);
+            // If another node took over, the next turn detects it.
+            shared.merge_stored_decisions().await;
+            None
+        }
+    }
+}
+
+/// Writes a decision to both stores, or only to gossip while Consul or etcd is unreachable.
+async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String> {
+    let now = shared.env.now();
+    let decision = shared.state.lock().sign(proposal, now);
+    let written = decision.clone();
+    let write = move |current: Option<&Value>| {
+        let mut stored = current.and_then(|value| value.downcast_ref::<Chain>()).cloned().unwrap_or_default();
+        match written.merge_into(&mut stored, now) {
+            Ok(()) => CasAction::Write(Value::new(stored)),
+            Err(reason) => CasAction::Abort(reason),
+        }
+    };
+    let server = &shared.sides[0];
+    let late = StoreError::Timeout { store: server.kind(), after: STORE_TIMEOUT };
+    match tokio::time::timeout(STORE_TIMEOUT, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
+        Ok(_) => {}
+        Err(error @ (StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))) => {
+            tracing::warn!(target: "annulus::migration", %error,
+                "Consul or etcd is unavailable; writing the migration decision to gossip only");
+        }
+        Err(StoreError::Aborted(reason)) => return Err(reason),
+        Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.kind())),
+    }
+    shared.state.lock().recorded(&decision, now);
+    if let Err(error) = shared.sides[1].join(&shared.key, Value::new(decision.chain().clone())).await {
+        tracing::warn!(target: "annulus::migration", %error,
+            "the migration decision is recorded on this node but has not been gossiped yet");
+    }
+    Ok(decision.chain().clone())
+}

@@ -1,0 +1,210 @@
+//! State that survives restarts of the guide actor.
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use actix::{Addr, Recipient};
+use annulus_core::guide::{Ack, Chain, Coordinator, Countdown, Fleet, Follower, FollowerState, Stage, Step};
+use annulus_core::kv::{CasAction, LwwRegister, SharedStore, Value};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+
+use super::gates::GatedRing;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problems::Severity;
+use crate::actors::gossip::shared::GossipShared;
+use crate::actors::membership::members::Members;
+use crate::actors::migration::mirror::Mirror;
+use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::protocol::CompareStores;
+use crate::config::state_file;
+use crate::env::Env;
+
+/// The file in `node.data_dir` that holds the decision that this node follows.
+const FILE: &str = "migration.json";
+
+/// Timeout for reading or writing the decisions in one store.
+pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct GuideShared {
+    pub(crate) env: Env,
+    pub(crate) own: String,
+    /// The store whose compare-and-swap prevents conflicting decisions (Consul or etcd), then gossip.
+    pub(crate) sides: [SharedStore; 2],
+    pub(crate) gossip: Arc<GossipShared>,
+    /// The node's rings, which start after the guide.
+    pub(crate) rings: OnceLock<Vec<GatedRing>>,
+    /// Interval between beacons during a guided migration.
+    pub(crate) beacon_interval: Duration,
+    /// The key of the decisions in both stores.
+    pub(crate) key: String,
+    /// The key prefix of the acknowledgements in gossip.
+    pub(crate) ack_prefix: String,
+    pub(crate) members: Arc<ArcSwap<Members>>,
+    pub(crate) mirror: Arc<MirrorShared>,
+    pub(crate) mirror_actor: Addr<Mirror>,
+    pub(crate) compare: Recipient<CompareStores>,
+    pub(crate) events: EventHub,
+    /// The directory for state that survives a process restart, if configured.
+    pub(crate) data_dir: Option<PathBuf>,
+    /// Held while this node makes a decision.
+    pub(crate) turn: tokio::sync::Mutex<()>,
+    pub(crate) state: Mutex<Coordinator>,
+}
+
+impl GuideShared {
+    /// Loads the decision saved by an earlier run.
+    pub(crate) fn load_follower(data_dir: Option<&Path>, events: &EventHub) -> Follower {
+        let Some(file) = data_dir.map(|directory| directory.join(FILE)) else { return Follower::default() };
+        let read = match crate::text_file::read(&file, annulus_core::kv::pair::MAX_VALUE_LEN as u64) {
+            Ok(text) => serde_json::from_str::<FollowerState>(&text).map_err(|error| error.to_string()),
+            Err(error) if error.is_not_found() => return Follower::default(),
+            Err(error) => Err(error.to_string()),
+        };
+        match read {
+            Ok(memory) => Follower::resume(Some(memory)),
+            Err(error) => {
+                let text = format!(
+                    "cannot read the saved migration decision: {error}. This node follows the decisions in the stores \
+                     instead. Check that the file is readable and intact"
+                );
+                events.raise("migration_forgotten", &file.display().to_string(), Severity::Warning, text);
+                Follower::default()
+            }
+        }
+    }
+
+    /// Saves the decision that this node follows for the next start.
+    pub(super) fn save(&self, memory: &FollowerState) {
+        let Some(directory) = &self.data_dir else { return };
+        let (file, text) = (directory.join(FILE), serde_json::to_vec(memory).unwrap_or_default());
+        let subject = file.display().to_string();
+        match state_file::replace(&file, &text) {
+            Ok(()) => self.events.clear("not_saved", &subject),
+            Err(error) => {
+                // The existing file holds an outdated decision.
+                let _ = state_file::set_aside(&file);
+                let text = format!(
+                    "cannot save the current migration decision: {error}. Check the permissions and free space of \
+                     node.data_dir"
+                );
+                self.events.raise("not_saved", &subject, Severity::Warning, text);
+            }
+        }
+    }
+
+    /// Returns the decision chains of the stores that respond within `limit`.
+    pub(super) async fn read_decisions(&self, limit: Duration) -> Vec<Chain> {
+        let read = async |side: &SharedStore| {
+            let found = tokio::time::timeout(limit, side.get_latest(&self.key)).await.ok()?.ok().flatten()?;
+            found.value.downcast_ref::<Chain>().cloned()
+        };
+        let (one, other) = futures_util::join!(read(&self.sides[0]), read(&self.sides[1]));
+        one.into_iter().chain(other).collect()
+    }
+
+    /// Merges the decisions from both stores into the local chain.
+    pub(super) async fn merge_stored_decisions(&self) {
+        let found = self.read_decisions(STORE_TIMEOUT).await;
+        let (mut state, now) = (self.state.lock(), self.env.now());
+        found.iter().for_each(|chain| state.learn(chain, now));
+    }
+
+    /// Returns the stage that this node has reached, or `None` if no decision applies.
+    pub(crate) fn stage(&self) -> Option<Stage> {
+        self.state.lock().stage(&self.mirror.status.load())
+    }
+
+    /// Merges the locally known decisions into gossip.
+    pub(super) async fn gossip_decisions(&self) {
+        let chain = self.state.lock().chain().clone();
+        if chain.latest().is_some() {
+            // A failure is harmless: the leader writes them too.
+            let _ = self.sides[1].join(&self.key, Value::new(chain)).await;
+        }
+    }
+
+    /// Returns the gossip key of this node's acknowledgement.
+    pub(super) fn own_ack_key(&self) -> String {
+        format!("{}{}", self.ack_prefix, self.own)
+    }
+
+    /// Returns a node's latest acknowledgement from gossip.
+    async fn ack_of(&self, node: &str) -> Option<Ack> {
+        let found = self.sides[1].get(&format!("{}{node}", self.ack_prefix)).await.ok().flatten()?;
+        found.value.downcast_ref::<LwwRegister<Ack>>()?.get().cloned()
+    }
+
+    /// Writes this node's current acknowledgement.
+    pub(super) async fn write_ack(&self) {
+        let (key, now) = (self.own_ack_key(), self.env.now());
+        let Some(answer) = self.state.lock().ack().cloned() else { return };
+        let written = answer.clone();
+        let write = move |current: Option<&Value>| {
+            let known = current.and_then(|value| value.downcast_ref::<LwwRegister<Ack>>()).cloned();
+            let mut register = known.unwrap_or_default();
+            register.set(now, written.clone());
+            CasAction::Write(Value::new(register))
+        };
+        let is_written = self.sides[1].cas(&key, Box::new(write)).await.is_ok();
+        // A deleted acknowledgement can win over this one if the local clock was ahead when it was written.
+        if !is_written || self.ack_of(&self.own).await.as_ref() != Some(&answer) {
+            // The next turn rewrites it, with a timestamp after the stored one.
+            let mut state = self.state.lock();
+            if state.ack() == Some(&answer) {
+                state.ack_lost();
+            }
+        }
+    }
+
+    /// Deletes this node's acknowledgement when it leaves. If that fails, another node deletes it later; see
+    /// [`Self::remove_stale_acks`].
+    pub(crate) async fn leave(&self, limit: Duration) {
+        self.state.lock().leave();
+        let key = self.own_ack_key();
+        if matches!(self.sides[1].get(&key).await, Ok(Some(_))) {
+            let _ = tokio::time::timeout(limit, self.sides[1].delete(&key)).await;
+        }
+    }
+
+    /// Forgets long-missing participants and, if this node is responsible for cleanup, deletes their acknowledgements.
+    /// A node that was only partitioned notices the deletion when it reconnects and rewrites its acknowledgement.
+    pub(super) async fn remove_stale_acks(&self) {
+        let tidies = self.state.lock().clean_up(self.env.instant());
+        if !tidies {
+            return;
+        }
+        for key in self.sides[1].list(&self.ack_prefix).await.unwrap_or_default() {
+            let node = key.strip_prefix(&self.ack_prefix).unwrap_or_default();
+            let is_known = self.state.lock().is_participant(node);
+            if !is_known {
+                // The next cleanup retries a failed deletion.
+                let _ = self.sides[1].delete(&key).await;
+            }
+        }
+    }
+
+    /// Returns the live nodes with their latest acknowledgements, and the missing participants.
+    pub(crate) async fn fleet(&self) -> Fleet {
+        let mut fleet = self.state.lock().roster(&self.members.load().list, self.env.instant());
+        for (name, ack) in &mut fleet.nodes {
+            *ack = self.ack_of(name).await;
+        }
+        self.state.lock().compare_nodes(&mut fleet);
+        fleet
+    }
+
+    /// Returns the time left in the current step, if this node leads.
+    pub(crate) fn countdown(&self) -> Option<Countdown> {
+        let (state, now) = (self.state.lock(), self.env.instant());
+        let mut countdown = state.countdown(now)?;
+        let (_, latest) = state.chain().latest()?;
+        let is_flip = (latest.stage, &latest.step) == (Stage::Shadow, &Step::Prepare { next: Stage::Flipped });
+        if is_flip && !latest.overrides.contains_key("steady") {
+            let left = self.rings.get().into_iter().flatten().map(|ring| ring.gates.lock().steady_in(now)).max();
+            countdown.steady_ms = left.filter(|left| !left.is_zero()).map(|left| left.as_millis() as u64);
+        }
+        Some(countdown)
+    }
+}

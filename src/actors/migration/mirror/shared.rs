@@ -1,0 +1,85 @@
+//! State that survives restarts of the mirror actor.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+
+use actix::Recipient;
+use annulus_core::kv::{Codecs, SharedStore};
+use annulus_core::migration::{Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Side, View};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::history::HistoryRecorder;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::gossip::propagation::Propagation;
+use crate::actors::membership::members::Members;
+use crate::actors::protocol::SetMeta;
+use crate::env::Env;
+
+/// State that survives restarts of the actor.
+pub(crate) struct MirrorShared {
+    pub(crate) env: Env,
+    pub(crate) config: MultiConfig,
+    /// Determines which keys are mirrored. Codecs may be registered at any time.
+    pub(crate) codecs: Arc<Codecs>,
+    pub(crate) sides: [SharedStore; 2],
+    /// The members of the gossip cluster, when one of the stores is gossip.
+    pub(crate) members: Option<Arc<ArcSwap<Members>>>,
+    /// Announces the mirror setting to the members. Unset without gossip.
+    pub(crate) announce: OnceLock<Recipient<SetMeta>>,
+    /// Measures the gossip propagation delay, if enabled.
+    pub(crate) propagation: OnceLock<Arc<Propagation>>,
+    pub(crate) views: watch::Sender<View>,
+    pub(crate) corrections: watch::Sender<Corrections>,
+    pub(crate) status: ArcSwap<MigrationStatus>,
+    /// Notified after each publication of the status.
+    pub(crate) published: watch::Sender<()>,
+    pub(crate) history: HistoryRecorder,
+    pub(crate) events: EventHub,
+    pub(crate) durable: Mutex<Option<Durable>>,
+    /// The id of the next operation. Ids are never reused, because a callback queued in a store can outlive this actor
+    /// and report its intent to the restarted one.
+    pub(crate) next_op: AtomicU64,
+    pub(crate) drained: watch::Sender<bool>,
+}
+
+impl MirrorShared {
+    /// Creates the initial state.
+    pub(crate) fn new(
+        config: MultiConfig,
+        codecs: Arc<Codecs>,
+        sides: [SharedStore; 2],
+        members: Option<Arc<ArcSwap<Members>>>,
+        events: EventHub,
+    ) -> Arc<Self> {
+        let env = events.env().clone();
+        let now = env.now();
+        let core = MultiCore::new(config.clone(), now);
+        Arc::new(Self {
+            env,
+            announce: OnceLock::new(),
+            propagation: OnceLock::new(),
+            views: watch::Sender::new(core.view()),
+            corrections: watch::Sender::default(),
+            status: ArcSwap::from_pointee(core.status(now)),
+            published: watch::Sender::new(()),
+            history: HistoryRecorder::default(),
+            config,
+            codecs,
+            sides,
+            members,
+            events,
+            durable: Mutex::new(None),
+            next_op: AtomicU64::new(0),
+            drained: watch::Sender::new(false),
+        })
+    }
+
+    pub(crate) fn side(&self, side: Side) -> SharedStore {
+        match side {
+            Side::A => self.sides[0].clone(),
+            Side::B => self.sides[1].clone(),
+        }
+    }
+}

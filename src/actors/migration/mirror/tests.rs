@@ -1,0 +1,279 @@
+//! Tests of how the mirror actor handles cancelled callers and its own restarts.
+#![allow(clippy::unwrap_used)]
+
+use std::sync::atomic::AtomicBool;
+
+use actix::Addr;
+use annulus_core::backoff::Backoff;
+use annulus_core::clock::Now;
+use annulus_core::kv::{
+    BoxFuture, CasAction, CasFn, Codecs, Decide, Entry, LwwMap, SharedStore, Store, StoreKind, Watch,
+};
+use annulus_core::migration::RuntimeMulti;
+use futures_util::StreamExt as _;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::migration::multi_store::MultiStore;
+use crate::actors::protocol::{Drill, Fault};
+use crate::actors::supervision::guard::{self, ChildStatus, RestartPolicy};
+use crate::env::Env;
+use crate::stores::memory::Memory;
+
+type Flags = LwwMap<u32>;
+
+/// A store that passes each compare-and-swap to the test instead of completing it.
+struct Stuck {
+    inner: SharedStore,
+    asked: mpsc::UnboundedSender<Asked>,
+}
+
+/// A pending compare-and-swap.
+struct Asked {
+    f: CasFn,
+    answer: oneshot::Sender<Result<CasOutcome, StoreError>>,
+}
+
+impl Store for Stuck {
+    fn kind(&self) -> StoreKind {
+        StoreKind::Consul
+    }
+
+    fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        self.inner.get(key)
+    }
+
+    fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        self.inner.list(prefix)
+    }
+
+    fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        self.inner.get_latest(key)
+    }
+
+    fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        self.inner.list_latest(prefix)
+    }
+
+    fn cas(&self, _: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        let (answer, answered) = oneshot::channel();
+        self.asked.send(Asked { f, answer }).unwrap();
+        Box::pin(async { answered.await.unwrap() })
+    }
+
+    fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        self.inner.cas_with(key, decide)
+    }
+
+    fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        self.inner.join(key, delta)
+    }
+
+    fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
+        self.inner.delete(key)
+    }
+
+    fn watch_key(&self, key: &str) -> Watch {
+        self.inner.watch_key(key)
+    }
+
+    fn watch_prefix(&self, prefix: &str) -> Watch {
+        self.inner.watch_prefix(prefix)
+    }
+
+    fn refuses_key(&self, key: &str) -> Option<String> {
+        self.inner.refuses_key(key)
+    }
+
+    fn remembers_deletion(&self, key: &str) -> bool {
+        self.inner.remembers_deletion(key)
+    }
+}
+
+/// A multi store over a stuck Consul, with an in-memory store in place of gossip.
+struct Bench {
+    shared: Arc<MirrorShared>,
+    mirror: Addr<Mirror>,
+    multi: Arc<MultiStore>,
+    /// The requests sent to Consul.
+    asked: mpsc::UnboundedReceiver<Asked>,
+    /// Consul's contents.
+    consul: SharedStore,
+    /// The other store.
+    gossip: SharedStore,
+    deaths: mpsc::UnboundedReceiver<guard::ChildEvent>,
+    guarded: guard::Guarded,
+}
+
+impl Bench {
+    fn start(mirror_enabled: bool) -> Self {
+        let codecs = Arc::new(Codecs::default());
+        codecs.register("flags/", Arc::new(Flags::codec()));
+        let (asking, asked) = mpsc::unbounded_channel();
+        let gossip = Memory::new().store(codecs.clone());
+        let consul = Memory::new().store(codecs.clone());
+        let stuck = Arc::new(Stuck { inner: consul.clone(), asked: asking });
+        let config = MultiConfig {
+            mirror_enabled,
+            mirror_timeout: Duration::from_millis(200),
+            prefixes: codecs.prefixes(),
+            ..MultiConfig::default()
+        };
+        let shared = MirrorShared::new(config, codecs, [stuck, gossip.clone()], None, EventHub::default());
+        let (events, deaths) = mpsc::unbounded_channel();
+        let policy = RestartPolicy {
+            backoff: Backoff::new(Duration::from_millis(1), Duration::from_secs(2)),
+            ..RestartPolicy::default()
+        };
+        let (status, actor) = (ChildStatus::new("mirror"), Mirror::new(shared.clone()));
+        let (mirror, guarded) = guard::spawn(&Env::default(), status, policy, events, actor);
+        let multi = MultiStore::new(shared.clone(), &mirror);
+        Self { shared, mirror, multi, asked, consul, gossip, deaths, guarded }
+    }
+
+    async fn flip(&self, to: StoreKind) {
+        let runtime = RuntimeMulti { primary: Some(to), mirror_enabled: None };
+        self.mirror.send(Runtime(Ok(runtime))).await.unwrap();
+        self.shared.views.subscribe().wait_for(|view| view.primary_kind == to).await.unwrap();
+    }
+
+    /// Starts a compare-and-swap and cancels its caller once the request has reached Consul.
+    async fn abandoned(&mut self, key: &str, f: CasFn) -> Asked {
+        tokio::select! {
+            result = self.multi.cas(key, f) => panic!("{result:?}"),
+            asked = self.asked.recv() => asked.unwrap(),
+        }
+    }
+
+    async fn kill(&mut self) {
+        assert!(self.mirror.send(Drill(Fault::Panic)).await.is_err());
+        self.deaths.recv().await.unwrap();
+    }
+
+    async fn in_gossip(&self, key: &str) -> Flags {
+        let entry = self.gossip.get(key).await.unwrap();
+        entry.map(|entry| entry.value.downcast_ref::<Flags>().unwrap().clone()).unwrap_or_default()
+    }
+}
+
+/// Returns a callback that sets a flag with the current timestamp.
+fn sets(name: &'static str, value: u32) -> CasFn {
+    Box::new(move |current| {
+        let mut flags = current.and_then(|value| value.downcast_ref::<Flags>()).cloned().unwrap_or_default();
+        flags.insert(Now::read(), name, value);
+        CasAction::Write(Value::new(flags))
+    })
+}
+
+fn run<F: Future<Output = ()>>(test: impl FnOnce() -> F) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio::task::LocalSet::new().block_on(&runtime, test());
+}
+
+#[test]
+fn cancelled_write_is_not_retried_after_a_flip_and_cannot_overwrite_later_writes() {
+    run(|| async {
+        let mut bench = Bench::start(false);
+        let (ran, mut active) = (Arc::new(AtomicBool::new(false)), sets("state", 1));
+        // Signals when the callback is dropped, after which it cannot run again.
+        let (held, dropped) = oneshot::channel::<()>();
+        let callback = {
+            let ran = ran.clone();
+            Box::new(move |current: Option<&Value>| {
+                let _ = &held;
+                ran.store(true, Ordering::Relaxed);
+                active(current)
+            })
+        };
+        let first_run = bench.abandoned("flags/x", callback).await;
+        bench.flip(StoreKind::Memberlist).await;
+        bench.multi.cas("flags/x", sets("state", 2)).await.unwrap();
+        drop(first_run.f);
+        assert!(dropped.await.is_err());
+        assert!(!ran.load(Ordering::Relaxed));
+        assert_eq!(bench.in_gossip("flags/x").await.get("state"), Some(&2));
+    });
+}
+
+#[test]
+fn a_write_whose_caller_waits_runs_again_after_a_flip() {
+    run(|| async {
+        let mut bench = Bench::start(false);
+        let multi = bench.multi.clone();
+        let mut write = multi.cas("flags/x", sets("state", 1));
+        let first_run = tokio::select! {
+            result = &mut write => panic!("{result:?}"),
+            asked = bench.asked.recv() => asked.unwrap(),
+        };
+        bench.flip(StoreKind::Memberlist).await;
+        write.await.unwrap();
+        assert_eq!(bench.in_gossip("flags/x").await.get("state"), Some(&1));
+        assert!(first_run.answer.is_closed(), "the first run was dropped");
+    });
+}
+
+#[test]
+fn mirrored_write_joins_an_existing_value_and_does_not_recreate_a_missing_key() {
+    run(|| async {
+        let mut bench = Bench::start(true);
+        bench.flip(StoreKind::Memberlist).await;
+        bench.multi.cas("flags/x", sets("state", 1)).await.unwrap();
+        let Asked { mut f, .. } = bench.asked.recv().await.unwrap();
+        assert!(matches!(f(None), CasAction::Keep), "a missing key is not recreated without a deletion check");
+        let joined = f(Some(&Value::new(Flags::default())));
+        assert!(matches!(joined, CasAction::Join(_)), "{joined:?}");
+    });
+}
+
+#[test]
+fn stale_callback_of_a_dead_actor_does_not_affect_later_operations() {
+    run(|| async {
+        let mut bench = Bench::start(true);
+        let mut before = bench.abandoned("flags/before", sets("before", 1)).await;
+        bench.kill().await;
+        let after = bench.abandoned("flags/after", sets("after", 1)).await;
+        let mut mirrored = bench.gossip.watch_key("flags/after");
+        // The callback was queued in a store's mailbox.
+        (before.f)(None);
+        let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".to_owned() };
+        after.answer.send(Err(down)).unwrap();
+        while mirrored.next().await.unwrap().entry.is_none() {}
+        let flags = bench.in_gossip("flags/after").await;
+        assert_eq!((flags.get("after"), flags.get("before")), (Some(&1), None));
+    });
+}
+
+#[test]
+fn a_watch_of_a_prefix_forgets_keys_that_are_deleted() {
+    run(|| async {
+        let bench = Bench::start(false);
+        let mut watch = bench.multi.primary_watch(|store| store.watch_prefix("flags/"));
+        let mut flags = Flags::default();
+        flags.insert(Now::read(), "state", 1);
+        for n in 0..10 {
+            let key = format!("flags/{n}");
+            bench.consul.join(&key, Value::new(flags.clone())).await.unwrap();
+            while watch.next().await.unwrap().entry.is_none() {}
+            assert_eq!(watch.remembered(), 1);
+            bench.consul.delete(&key).await.unwrap();
+            while watch.next().await.unwrap().entry.is_some() {}
+            assert_eq!(watch.remembered(), 0, "{key}");
+        }
+    });
+}
+
+#[test]
+fn read_fails_as_closed_when_the_mirror_actor_has_stopped() {
+    run(|| async {
+        let bench = Bench::start(false);
+        let mut flags = Flags::default();
+        flags.insert(Now::read(), "state", 1);
+        bench.consul.join("flags/x", Value::new(flags)).await.unwrap();
+        assert!(bench.multi.get("flags/x").await.unwrap().is_some());
+        bench.guarded.control.send(guard::Control::Stop).unwrap();
+        bench.guarded.done.await.unwrap();
+        let read = bench.multi.get("flags/x").await;
+        assert!(matches!(read, Err(StoreError::Closed(StoreKind::Multi))), "{read:?}");
+    });
+}

@@ -1,0 +1,302 @@
+//! The `Store` implementation of the multi store, which presents two stores as one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use actix::{Actor, Addr, Context, Handler, Recipient};
+use annulus_core::kv::{
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, KeyChange, Store, StoreError, StoreKind, Value, ValueSize, Watch,
+};
+use annulus_core::migration::{Corrections, Side, View, WatchJoin};
+use futures_util::{StreamExt, stream};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::mirror::shared::MirrorShared;
+use crate::actors::protocol::{CompleteRead, Delivered, UserWrite, WriteRequest};
+use crate::actors::supervision::ask::ask;
+
+/// Maximum attempts of a request if the mirror actor crashes while handling it.
+const MAX_ATTEMPTS: u32 = 5;
+
+pub(crate) struct MultiStore {
+    shared: Arc<MirrorShared>,
+    operations: Recipient<WriteRequest>,
+    reads: Recipient<CompleteRead>,
+    deliveries: Recipient<Delivered>,
+}
+
+impl MultiStore {
+    pub(crate) fn new<A>(shared: Arc<MirrorShared>, mirror: &Addr<A>) -> Arc<Self>
+    where
+        A: Actor<Context = Context<A>> + Handler<WriteRequest> + Handler<CompleteRead> + Handler<Delivered>,
+    {
+        let (operations, reads) = (mirror.clone().recipient(), mirror.clone().recipient());
+        Arc::new(Self { shared, operations, reads, deliveries: mirror.clone().recipient() })
+    }
+
+    /// Runs an operation through the mirror actor. Retrying after a crash is safe, because joins are idempotent and
+    /// callbacks run again on the current value.
+    async fn operate(&self, key: Arc<str>, request: UserWrite) -> Result<CasOutcome, StoreError> {
+        let operation = || WriteRequest { key: key.clone(), request: request.clone() };
+        let answer = ask(self.operations.clone(), MAX_ATTEMPTS, operation).await;
+        answer.unwrap_or(Err(StoreError::Closed(StoreKind::Multi)))
+    }
+
+    /// Merges the value `found` in a store with the values already returned to readers.
+    async fn joined_with_known(
+        &self,
+        key: &Arc<str>,
+        side: Side,
+        found: Option<Value>,
+    ) -> Result<Option<Value>, StoreError> {
+        let read = || CompleteRead { key: key.clone(), side, found: found.clone() };
+        // Fail rather than return `found`, which may be older than a value that this node has already returned.
+        ask(self.reads.clone(), MAX_ATTEMPTS, read).await.map_err(|_| StoreError::Closed(StoreKind::Multi))
+    }
+
+    /// Returns a watch-only handle to the secondary store. Its watches switch sides on a flip.
+    pub(crate) fn shadow(self: &Arc<Self>) -> Arc<Shadow> {
+        Arc::new(Shadow(self.clone()))
+    }
+
+    fn watch(&self, open: impl Fn(&dyn Store) -> Watch + Send + Sync + 'static) -> Watch {
+        let primary_watch = self.primary_watch(open);
+        Box::pin(stream::unfold(primary_watch, |mut primary_watch| async move {
+            primary_watch.next().await.map(|change| (change, primary_watch))
+        }))
+    }
+
+    pub(crate) fn primary_watch(&self, open: impl Fn(&dyn Store) -> Watch + Send + Sync + 'static) -> PrimaryWatch {
+        let mut views = self.shared.views.subscribe();
+        let view = *views.borrow_and_update();
+        let mut corrections = self.shared.corrections.subscribe();
+        corrections.mark_changed();
+        PrimaryWatch {
+            shared: self.shared.clone(),
+            deliveries: self.deliveries.clone(),
+            open: Arc::new(open),
+            views,
+            corrections,
+            rings: BTreeMap::new(),
+            corrected: Vec::new(),
+            join: WatchJoin::new(view, self.shared.config.tombstone_ttl),
+            inner: None,
+        }
+    }
+}
+
+/// A function that opens a watch on a store.
+type OpenWatch = dyn Fn(&dyn Store) -> Watch + Send + Sync;
+
+/// A watch that follows the primary.
+pub(crate) struct PrimaryWatch {
+    shared: Arc<MirrorShared>,
+    deliveries: Recipient<Delivered>,
+    open: Arc<OpenWatch>,
+    views: watch::Receiver<View>,
+    corrections: watch::Receiver<Corrections>,
+    /// The version and freshness of each ring's last delivery, which a corrected value repeats.
+    rings: BTreeMap<Arc<str>, (u64, bool)>,
+    /// Corrected values that the reader has not received yet.
+    corrected: Vec<(Arc<str>, Value)>,
+    /// Tracks the watched store and the delivered values, so that a reader never sees older data after a flip.
+    join: WatchJoin,
+    /// Opened on the first poll after the primary is known.
+    inner: Option<Watch>,
+}
+
+impl PrimaryWatch {
+    /// Returns the number of keys whose delivered values are tracked.
+    #[cfg(test)]
+    pub(crate) fn remembered(&self) -> usize {
+        self.join.remembered()
+    }
+
+    pub(crate) async fn next(&mut self) -> Option<KeyChange> {
+        loop {
+            if let Some((key, value)) = self.corrected.pop() {
+                let (version, fresh) = self.rings.get(&key).copied().unwrap_or((0, true));
+                return Some(KeyChange { key, entry: Some(Entry { value, version }), fresh });
+            }
+            if self.inner.is_none() && !self.join.is_held() {
+                self.inner = Some((self.open)(&*self.shared.side(self.join.side())));
+            }
+            tokio::select! {
+                biased;
+                changed = self.views.changed() => {
+                    if changed.is_err() {
+                        return None;
+                    }
+                    self.follow();
+                }
+                changed = self.corrections.changed() => {
+                    changed.ok()?;
+                    self.corrected = self.join.correct(self.corrections.borrow_and_update().clone());
+                }
+                change = next_of(&mut self.inner) => return self.deliver(change?),
+            }
+        }
+    }
+
+    /// Closes the watch after a flip. It is reopened on the new primary, which immediately delivers its current value.
+    fn follow(&mut self) {
+        let view = *self.views.borrow_and_update();
+        if self.join.follow(view) {
+            self.inner = None;
+        }
+    }
+
+    fn deliver(&mut self, mut change: KeyChange) -> Option<KeyChange> {
+        let version = change.entry.as_ref().map_or(0, |entry| entry.version);
+        let reported = change.entry.take().map(|entry| entry.value);
+        let shown = if change.fresh {
+            let (key, side) = (change.key.clone(), self.join.side());
+            self.deliveries.do_send(Delivered { key, side, value: reported.clone() });
+            self.join.deliver(&change.key, reported, self.shared.env.now())
+        } else {
+            self.join.lost(&change.key, reported, self.shared.env.now())
+        };
+        if shown.as_ref().is_some_and(Corrections::can_affect) {
+            self.rings.insert(change.key.clone(), (version, change.fresh));
+        } else {
+            self.rings.remove(&change.key);
+        }
+        change.entry = shown.map(|value| Entry { value, version });
+        Some(change)
+    }
+}
+
+/// Returns the next change, or stays pending if the watch is not open.
+async fn next_of(inner: &mut Option<Watch>) -> Option<KeyChange> {
+    match inner {
+        Some(watch) => watch.next().await,
+        None => std::future::pending().await,
+    }
+}
+
+impl Store for MultiStore {
+    fn kind(&self) -> StoreKind {
+        StoreKind::Multi
+    }
+
+    fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        let key: Arc<str> = key.into();
+        Box::pin(async move {
+            loop {
+                let (side, generation) = self.current().await?;
+                let result = self.shared.side(side).get(&key).await;
+                // If the read failed during a flip, retry it on the new primary.
+                if result.is_err() && self.current().await?.1 != generation {
+                    continue;
+                }
+                let found = result?;
+                let version = found.as_ref().map_or(0, |entry| entry.version);
+                let value = found.map(|entry| entry.value);
+                // Right after a flip, the new primary may lag behind earlier reads. The core merges those in.
+                let value = self.joined_with_known(&key, side, value).await?;
+                return Ok(value.map(|value| Entry { value, version }));
+            }
+        })
+    }
+
+    fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        let prefix = prefix.to_owned();
+        Box::pin(async move {
+            loop {
+                let (side, generation) = self.current().await?;
+                let result = self.shared.side(side).list(&prefix).await;
+                if result.is_ok() || self.current().await?.1 == generation {
+                    return result;
+                }
+            }
+        })
+    }
+
+    fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        self.get(key)
+    }
+
+    fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        self.list(prefix)
+    }
+
+    fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        let key = key.into();
+        Box::pin(async move { self.operate(key, UserWrite::Cas(Arc::new(Mutex::new(f)))).await })
+    }
+
+    fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        let key = key.into();
+        Box::pin(async move { self.operate(key, UserWrite::Decide(Arc::new(Mutex::new(decide)))).await })
+    }
+
+    fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        let key = key.into();
+        Box::pin(async move { self.operate(key, UserWrite::Join(delta)).await })
+    }
+
+    fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
+        let key = key.into();
+        Box::pin(async move { self.operate(key, UserWrite::Delete).await.map(drop) })
+    }
+
+    fn watch_key(&self, key: &str) -> Watch {
+        let key = key.to_owned();
+        self.watch(move |store| store.watch_key(&key))
+    }
+
+    fn watch_prefix(&self, prefix: &str) -> Watch {
+        let prefix = prefix.to_owned();
+        self.watch(move |store| store.watch_prefix(&prefix))
+    }
+
+    /// The core checks at write time whether a key is valid in both stores.
+    fn refuses_key(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn remembers_deletion(&self, _: &str) -> bool {
+        false
+    }
+
+    /// Returns the size in the store where the value is closest to the limit.
+    fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
+        let sizes = [Side::A, Side::B].into_iter().filter_map(|side| self.shared.side(side).size_of(key, value));
+        sizes.min_by_key(|size| size.limit.saturating_sub(size.size))
+    }
+}
+
+impl MultiStore {
+    /// Waits until the primary is known and returns it with its generation.
+    async fn current(&self) -> Result<(Side, u64), StoreError> {
+        let mut views = self.shared.views.subscribe();
+        let known = views.wait_for(|view| !view.waiting_for_runtime).await;
+        known.map(|view| (view.primary, view.generation)).map_err(|_| StoreError::Closed(StoreKind::Multi))
+    }
+}
+
+/// The secondary store. Its watches deliver that store's values unmerged, and restart on the other side after a flip.
+pub(crate) struct Shadow(Arc<MultiStore>);
+
+impl Shadow {
+    pub(crate) fn watch_key(&self, key: &str) -> Watch {
+        let (shared, key) = (self.0.shared.clone(), key.to_owned());
+        let views = shared.views.subscribe();
+        let state = (shared, key, views, None::<(u64, Watch)>);
+        Box::pin(stream::unfold(state, |(shared, key, mut views, mut open)| async move {
+            loop {
+                let view = *views.borrow_and_update();
+                if open.as_ref().is_none_or(|(generation, _)| *generation != view.generation) {
+                    open = Some((view.generation, shared.side(view.primary.other()).watch_key(&key)));
+                }
+                let (_, inner) = open.as_mut()?;
+                tokio::select! {
+                    biased;
+                    changed = views.changed() => changed.ok()?,
+                    change = inner.next() => return change.map(|change| (change, (shared, key, views, open))),
+                }
+            }
+        }))
+    }
+}

@@ -1,0 +1,114 @@
+//! The file that preserves an instance's read-only flag while the instance is not in the ring.
+//!
+//! It is separate from the tokens file, whose format belongs to dskit.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use annulus_core::ring::Instance;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problems::Severity;
+use crate::config::{Config, RingConfig, state_file};
+use crate::text_file;
+
+/// Maximum file size.
+const MAX_SIZE: u64 = 4096;
+
+/// Lifetime of the problem about an unreadable file.
+const PROBLEM_TTL: Duration = Duration::from_secs(10 * 60);
+
+/// The file's content.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Flag {
+    pub(crate) read_only: bool,
+    /// When the flag last changed, in Unix seconds.
+    pub(crate) updated_timestamp: i64,
+}
+
+impl Flag {
+    pub(super) const fn of(entry: &Instance) -> Self {
+        Self { read_only: entry.read_only, updated_timestamp: entry.read_only_updated_timestamp }
+    }
+}
+
+/// The flag that was loaded, or the outcome of the last attempt to save it.
+#[derive(Clone, Debug)]
+pub(crate) struct Saved {
+    pub(crate) flag: Flag,
+    pub(crate) error: Option<String>,
+}
+
+pub(crate) struct ReadOnlyFile {
+    pub(crate) path: PathBuf,
+    pub(crate) saved: watch::Sender<Saved>,
+}
+
+impl ReadOnlyFile {
+    /// Loads a ring's file. Returns `None` if the node has neither a tokens file nor a data directory.
+    pub(crate) fn open(config: &Config, ring: &RingConfig, events: &EventHub) -> Option<Self> {
+        let path = path(config, ring)?;
+        let flag = load(&path).unwrap_or_else(|error| {
+            let text = format!(
+                "cannot read whether this instance was read-only in ring {}: {error}. Unless the ring still lists the \
+                 instance as read-only, it accepts writes. If it is being drained, run `annulus ring read-only` again",
+                ring.name
+            );
+            let subject = path.display().to_string();
+            events.raise_for(PROBLEM_TTL, "read_only_file_not_used", &subject, Severity::Warning, text);
+            Flag::default()
+        });
+        if flag.read_only {
+            tracing::warn!(ring = %ring.name, path = %path.display(),
+                "the instance was read-only when it stopped, and stays so until `annulus ring read-only --off`");
+        }
+        Some(Self { path, saved: watch::Sender::new(Saved { flag, error: None }) })
+    }
+
+    /// Records the outcome of a save, and raises or clears the problem.
+    pub(super) fn record(&self, flag: Flag, result: &io::Result<()>, events: &EventHub) {
+        let subject = self.path.display().to_string();
+        let error = result.as_ref().err().map(|error| {
+            format!(
+                "cannot save the read-only flag to {subject}: {error}. The instance may accept writes after a restart. \
+                 Check the directory's permissions and free space; saving is retried automatically"
+            )
+        });
+        match &error {
+            Some(text) => events.raise("not_saved", &subject, Severity::Warning, text.clone()),
+            None => events.clear("not_saved", &subject),
+        }
+        self.saved.send_replace(Saved { flag, error });
+    }
+}
+
+fn path(config: &Config, ring: &RingConfig) -> Option<PathBuf> {
+    if !ring.tokens_file_path.is_empty() {
+        return Some(format!("{}.read-only", ring.tokens_file_path).into());
+    }
+    // A ring's name may contain characters that a file name cannot.
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-_".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    let name: String = ring.name.bytes().map(encode).collect();
+    (!config.node.data_dir.is_empty()).then(|| Path::new(&config.node.data_dir).join(format!("{name}.read-only")))
+}
+
+fn load(path: &Path) -> io::Result<Flag> {
+    if path.try_exists()? {
+        return Ok(serde_json::from_str(&text_file::read(path, MAX_SIZE).map_err(io::Error::other)?)?);
+    }
+    if state_file::was_set_aside(path) {
+        return Err(io::Error::other("the last change could not be saved"));
+    }
+    Ok(Flag::default())
+}
+
+/// Replaces the file atomically. If that fails, moves the outdated file aside.
+pub(super) fn save(path: &Path, flag: Flag) -> io::Result<()> {
+    state_file::replace(path, &serde_json::to_vec(&flag)?).inspect_err(|_| drop(state_file::set_aside(path)))
+}

@@ -1,0 +1,227 @@
+//! The problems that the heartbeat actor raises about its instance.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::migration::MigrationStatus;
+use annulus_core::ring::lifecycle::{Findings, SurrenderedTokens};
+
+use super::shared::HeartbeatShared;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problems::Severity;
+use crate::config::RingConfig;
+
+/// Lifetime of a problem raised for a one-off event.
+const ONE_OFF_TTL: Duration = Duration::from_secs(10 * 60);
+
+/// Problem code: the store serves reads but rejects this node's heartbeat.
+const REFUSES_WRITES: &str = "primary_refuses_writes";
+
+/// Problem code: the node does not know yet which store is primary.
+const FILE_AWAITED: &str = "runtime_file_awaited";
+
+/// Returns the tokens loaded at startup. If loading failed, raises a problem and returns no tokens.
+pub(in crate::actors) fn loaded(
+    events: &EventHub,
+    ring: &RingConfig,
+    path: &Path,
+    tokens: Result<Vec<u32>, String>,
+) -> Vec<u32> {
+    let subject = path.display().to_string();
+    let tokens = match tokens {
+        Ok(tokens) => tokens,
+        Err(error) => {
+            let text = format!(
+                "the tokens file was not used: {error}. Unless the ring still lists this instance, the instance \
+                 generates new tokens and its keys move to other instances. Check the file"
+            );
+            events.raise_for(ONE_OFF_TTL, "tokens_file_not_used", &subject, Severity::Warning, text);
+            Vec::new()
+        }
+    };
+    let (found, wanted) = (tokens.len(), ring.num_tokens as usize);
+    if found > wanted {
+        tracing::warn!(
+            ring = %ring.name, path = %subject, found, wanted,
+            "the tokens file has more tokens than num_tokens; the extra tokens are dropped and their keys move to \
+             other instances"
+        );
+    }
+    tokens
+}
+
+/// Reports that conflicting tokens were regenerated.
+pub(super) fn tokens_regenerated(shared: &HeartbeatShared, given_up: &SurrenderedTokens) {
+    let file = shared.tokens_file.as_ref().map_or(String::new(), |path| format!(" (tokens file {})", path.display()));
+    let text = format!(
+        "{} tokens of instance {}{file} conflict with live instances ({}) and were regenerated. Give each instance \
+         its own tokens file; do not start instances from copies of one file",
+        given_up.tokens,
+        shared.config.id,
+        given_up.to.join(", ")
+    );
+    shared.events.raise_for(ONE_OFF_TTL, "tokens_redrawn", &shared.ring, Severity::Warning, text);
+}
+
+/// Reports the instances that hold all of this instance's tokens, or clears the problem if there are none.
+pub(super) fn tokens_held(shared: &HeartbeatShared, holders: &[Arc<str>]) {
+    if holders.is_empty() {
+        return shared.events.clear("tokens_held", &shared.ring);
+    }
+    let text = format!(
+        "instance {} owns no keys, because its tokens are held by {}. It takes them over as soon as they are free. If \
+         the holder will not return, remove it with `annulus ring forget`. If both are needed and use \
+         spread-minimizing tokens, end their ids with different numbers",
+        shared.config.id,
+        holders.join(", ")
+    );
+    shared.events.raise("tokens_held", &shared.ring, Severity::Warning, text);
+}
+
+/// Reports that the hand-over timed out.
+pub(super) fn hand_over_late(shared: &HeartbeatShared) {
+    let limit = humantime::format_duration(shared.config.hand_over.unwrap_or_default());
+    let text = format!(
+        "the application did not finish transferring data between the old and new owners within hand_over_timeout \
+         ({limit}), and the instance stopped waiting. Data written earlier may be missing on the new owners. Speed \
+         up the application's hand-over callback, or raise hand_over_timeout"
+    );
+    shared.events.raise_for(ONE_OFF_TTL, "hand_over_late", &shared.ring, Severity::Warning, text);
+}
+
+/// Reports that the hand-over callback panicked.
+pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error: &dyn std::error::Error) {
+    let what = if leaving { "sending the data of a leaving instance" } else { "fetching or sending data" };
+    let text = format!(
+        "the application's hand-over callback panicked while {what}: {error}. The instance continued without the \
+         transfer, so data written earlier may be missing on the new owners. Fix the callback"
+    );
+    shared.events.raise_for(ONE_OFF_TTL, "hand_over_panicked", &shared.ring, Severity::Warning, text);
+}
+
+/// Reports that another process writes this instance's entry.
+pub(super) fn duplicate_id(shared: &HeartbeatShared, addr: &str, earlier: bool) {
+    let config = &shared.config;
+    let theirs = if addr == config.addr {
+        format!("{addr} (the same as this node's)")
+    } else {
+        format!("{addr} (this node's is {})", config.addr)
+    };
+    let text = format!(
+        "another process with the address {theirs} is writing the ring entry of instance {}. Two nodes have the same \
+         node.id, so lookups alternate between them. Give each node its own node.id",
+        config.id
+    );
+    let (code, over, severity) = match earlier {
+        true => ("id_taken", "entry_overwritten", Severity::NotReady),
+        false => ("entry_overwritten", "id_taken", Severity::Warning),
+    };
+    shared.events.clear(over, &shared.ring);
+    // Both processes write at least once per heartbeat period, but their periods may differ.
+    let lasts = config.rival_window().max(3 * config.heartbeat_period);
+    shared.events.raise_for(lasts, code, &shared.ring, severity, text);
+}
+
+/// Logs the instances that auto-forget removed, and reports those that it held back.
+pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Findings) {
+    if !findings.forgotten.is_empty() {
+        tracing::info!(ring = %shared.ring, forgotten = findings.forgotten.join(", ").as_str(),
+            "removed long-dead instances from the ring (auto-forget)");
+    }
+    let Some(held) = &findings.held_back else {
+        if forgets {
+            shared.events.clear("auto_forget_held_back", &shared.ring);
+        }
+        return;
+    };
+    let why = match held.waits {
+        true => {
+            "this node's own heartbeats failed recently, so those of other instances may have failed too".to_owned()
+        }
+        false => format!(
+            "only {} of {} instances, including this one, have a recent heartbeat, so this node's view may be \
+             wrong. The node waits until gossip confirms that the other instances are gone, or until it has watched \
+             them for {}",
+            held.fresh,
+            held.all,
+            humantime::format_duration(
+                shared.config.heartbeat_timeout * shared.config.auto_forget_unhealthy_periods
+                    + 2 * shared.config.heartbeat_period
+            ),
+        ),
+    };
+    let text = format!(
+        "auto-forget is not removing {} dead instances ({}) because {why}. They remain owners of their keys. If you \
+         know that they are gone, run `{} ID`",
+        held.count,
+        held.dead.join(", "),
+        annulus_core::escape::shell_command("annulus ring forget", &[&shared.ring])
+    );
+    shared.events.raise("auto_forget_held_back", &shared.ring, Severity::Warning, text);
+}
+
+/// Reports the result of saving the tokens.
+pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Result<()>) {
+    let subject = path.display().to_string();
+    match result {
+        Ok(()) => shared.events.clear("not_saved", &subject),
+        Err(error) => shared.events.raise(
+            "not_saved",
+            &subject,
+            Severity::Warning,
+            format!(
+                "cannot save this instance's tokens: {error}. If the ring loses the instance, the next start \
+                 generates new tokens and its keys move to other instances. Check the directory's permissions and \
+                 free space; saving is retried automatically"
+            ),
+        ),
+    }
+}
+
+/// Clears the write problems. Also called when the store is unreachable, which the ring watcher reports.
+pub(super) fn clear_write_problems(shared: &HeartbeatShared) {
+    shared.events.clear(REFUSES_WRITES, &shared.ring);
+    shared.events.clear(FILE_AWAITED, &shared.ring);
+}
+
+/// Reports that the heartbeat is held back locally and has not reached a store.
+pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
+    shared.events.clear(REFUSES_WRITES, &shared.ring);
+    // A restore is reported separately, and the decisions of a guided migration arrive shortly.
+    if status.restore.is_some() || !shared.has_runtime_file {
+        return shared.events.clear(FILE_AWAITED, &shared.ring);
+    }
+    let text = format!(
+        "this node is waiting for its runtime file, which selects {} or {} as the primary store. Until the file \
+         loads, the node writes nothing and its instance is not in the ring. The stores are not at fault. Copy the \
+         other nodes' runtime file to the path in runtime_config.file; the node then continues automatically",
+        status.primary, status.secondary
+    );
+    shared.events.raise(FILE_AWAITED, &shared.ring, Severity::NotReady, text);
+}
+
+/// Reports that the store serves reads but fails heartbeats with `answer`. `stopped_for` is how long the health clock
+/// has been suspended, if no other node's heartbeats arrive either.
+pub(super) fn writes_refused(shared: &HeartbeatShared, answer: &str, stopped_for: Option<Duration>) {
+    shared.events.clear(FILE_AWAITED, &shared.ring);
+    let (severity, text) = if let Some(stopped_for) = stopped_for {
+        let text = format!(
+            "the store serves reads but does not accept this node's heartbeat: {answer}. No other heartbeat has \
+             arrived for {} s either, so each instance keeps the health status that it had then. Lookups continue, \
+             but failures go undetected and new instances cannot join. Restore write access (check the store's ACL \
+             policy or account, free space and quorum) or, if mirroring is on, flip to the other store",
+            stopped_for.as_secs()
+        );
+        (Severity::Warning, text)
+    } else {
+        let text = format!(
+            "the store does not accept this node's heartbeat: {answer}. Other nodes' heartbeats still arrive, so they \
+             will consider this instance dead after the heartbeat timeout. Check this node's ACL token or account for \
+             the store"
+        );
+        let looks_dead = shared.view.snapshot.load().heartbeat(&shared.config.id).is_some_and(|own| !own.fresh);
+        (if looks_dead { Severity::NotReady } else { Severity::Warning }, text)
+    };
+    shared.events.raise(REFUSES_WRITES, &shared.ring, severity, text);
+}

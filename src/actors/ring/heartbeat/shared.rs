@@ -1,0 +1,132 @@
+//! State that survives restarts of a heartbeat actor.
+
+use std::path::PathBuf;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+
+use annulus_core::kv::{SharedStore, StoreKind};
+use annulus_core::ring::lifecycle::{LifecycleConfig, LifecycleDurable};
+use annulus_core::ring::{InstanceState, Snapshot};
+use arc_swap::ArcSwap;
+use futures_util::future::{AbortHandle, BoxFuture};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::range_change::RangeChange;
+use super::read_only::ReadOnlyFile;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::membership::members::Members;
+use crate::actors::membership::shared::JoinState;
+use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::ring::watcher::shared::RingShared;
+use crate::actors::supervision::exit::Exit;
+use crate::env::Env;
+use crate::histogram::Histogram;
+
+/// The application's callback that fetches and sends data when key ownership changes.
+pub(crate) type HandOver = Arc<dyn Fn(RangeChange) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// The status of this node's instance in a ring.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct OwnInstance {
+    /// The instance's state; `PENDING` until it is registered.
+    pub state: InstanceState,
+    /// Number of tokens that the instance holds.
+    pub tokens: usize,
+    /// The reason why the instance is not ready to serve, or `None` if it is ready.
+    pub not_ready: Option<String>,
+    /// Number of heartbeats that the store acknowledged.
+    pub heartbeats: u64,
+    /// The error of the last write to the store, if it failed.
+    pub last_error: Option<String>,
+}
+
+/// Upper bounds of dskit's histogram buckets for an instance's shutdown duration, in seconds.
+const SHUTDOWN_BUCKETS: &[f64] = &[10.0, 20.0, 40.0, 80.0, 160.0, 320.0, 640.0, 1280.0];
+
+/// Lifecycle metrics of an instance.
+pub(crate) struct LifecycleMetrics {
+    /// Attempted heartbeats, including failed ones.
+    pub(crate) tried: AtomicU64,
+    /// Duration of the final hand-over: index 0 if it completed, index 1 if it did not.
+    pub(crate) hand_over_durations: [Histogram; 2],
+}
+
+impl Default for LifecycleMetrics {
+    fn default() -> Self {
+        Self {
+            tried: AtomicU64::new(0),
+            hand_over_durations: [Histogram::new(SHUTDOWN_BUCKETS), Histogram::new(SHUTDOWN_BUCKETS)],
+        }
+    }
+}
+
+/// State that survives restarts of the actor.
+pub(crate) struct HeartbeatShared {
+    pub(crate) env: Env,
+    pub(crate) ring: String,
+    pub(crate) key: String,
+    /// The ring snapshot used by lookups, and its health clock.
+    pub(crate) view: Arc<RingShared>,
+    pub(crate) config: LifecycleConfig,
+    pub(crate) tokens_file: Option<PathBuf>,
+    /// Tokens that have not been saved to the file yet.
+    pub(crate) unsaved: Mutex<Option<Vec<u32>>>,
+    /// `None` if the node has neither a tokens file nor a data directory.
+    pub(crate) read_only_file: Option<ReadOnlyFile>,
+    /// The gossip members, if the node gossips. Auto-forget uses them to confirm that an instance is dead.
+    pub(crate) members: Option<Arc<ArcSwap<Members>>>,
+    /// The state of the first join, if the node gossips.
+    pub(crate) joined: OnceLock<watch::Receiver<JoinState>>,
+    pub(crate) store: SharedStore,
+    /// The mirror, which holds writes back until the primary is known; `None` with a single store.
+    pub(crate) mirror: Option<Arc<MirrorShared>>,
+    /// Whether a runtime file is configured, which can select the primary.
+    pub(crate) has_runtime_file: bool,
+    pub(crate) own: ArcSwap<OwnInstance>,
+    pub(crate) events: EventHub,
+    pub(crate) durable: Mutex<Option<LifecycleDurable>>,
+    /// The application's hand-over callback.
+    pub(crate) hand_over: Option<HandOver>,
+    /// The snapshot last passed to the callback. Locked while the callback runs.
+    pub(crate) held: tokio::sync::Mutex<Option<Arc<Snapshot>>>,
+    /// Aborts the running hand-over.
+    pub(crate) handing_over: Mutex<Option<AbortHandle>>,
+    /// How the node ended, once it has.
+    pub(crate) exit: watch::Receiver<Option<Exit>>,
+    /// The result of leaving the ring, once finished. An error names the write that failed and the cause.
+    pub(crate) finished: watch::Sender<Option<Result<(), String>>>,
+    pub(crate) counts: LifecycleMetrics,
+}
+
+impl HeartbeatShared {
+    /// Returns whether writes are waiting for the first join, and so have not reached a store.
+    pub(super) fn awaits_seeds(&self) -> bool {
+        let primary = self.mirror.as_ref().map_or_else(|| self.store.kind(), |mirror| mirror.status.load().primary);
+        primary == StoreKind::Memberlist
+            && self.joined.get().is_some_and(|joined| *joined.borrow() == JoinState::Trying)
+    }
+
+    /// Returns `count`, or 0 once the instance has left.
+    pub(crate) fn unless_left(&self, count: usize) -> usize {
+        if self.finished.borrow().is_some() { 0 } else { count }
+    }
+
+    /// Returns a warning if an ordinary restart would lose the last change of the read-only flag.
+    pub(crate) fn read_only_warning(&self) -> Option<String> {
+        match &self.read_only_file {
+            Some(file) => file.saved.borrow().error.clone(),
+            None => (self.config.unregister_on_shutdown && self.is_read_only()).then(|| {
+                "the instance accepts writes again after a restart, because the node cannot save the read-only flag. \
+                 To keep the flag, set node.data_dir or rings[].tokens_file_path"
+                    .to_owned()
+            }),
+        }
+    }
+
+    /// Returns whether the instance is read-only.
+    pub(crate) fn is_read_only(&self) -> bool {
+        self.finished.borrow().is_none()
+            && self.durable.lock().as_ref().is_some_and(|durable| durable.entry().read_only)
+    }
+}

@@ -1,0 +1,218 @@
+//! The partition ring actor: watches a partition ring, publishes it for lookups and maintains this node's partitions in
+//! it. There is one per ring.
+
+mod reports;
+pub(crate) mod shared;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix::{
+    Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, StreamHandler, Supervised, WrapFuture,
+};
+use annulus_core::kv::KeyChange;
+use annulus_core::ring::partition::{PartitionFaults, PartitionLifecycler, PartitionMonitor, PartitionRingDesc};
+
+use self::shared::PartitionRingShared;
+use crate::actors::diagnostics::events::NodeEvent;
+use crate::actors::diagnostics::problems::Severity;
+use crate::actors::protocol::{Shutdown, drillable};
+
+/// Interval between reconciliations while the ring does not change, for time-based transitions.
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Minimum interval between writes.
+const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Problem code: the ring cannot be read.
+const STORE_LOST: &str = "store_lost";
+
+/// Problem code: the partitions cannot be written.
+const NOT_WRITTEN: &str = "partitions_not_written";
+
+pub(crate) struct PartitionRing {
+    shared: Arc<PartitionRingShared>,
+    /// Whether the store has delivered the ring since this actor started.
+    seen: bool,
+    /// Whether a write is in progress.
+    writing: bool,
+    /// Whether the pause after a write is still running. Without it, two nodes with the same id would overwrite each
+    /// other in a tight loop.
+    throttled: bool,
+    leaving: bool,
+    /// Whether the published ring is current.
+    fresh: bool,
+    monitor: PartitionMonitor,
+}
+
+impl PartitionRing {
+    pub(crate) fn new(shared: Arc<PartitionRingShared>) -> Self {
+        let monitor = shared.monitor.clone();
+        Self { shared, seen: false, writing: false, throttled: false, leaving: false, fresh: false, monitor }
+    }
+
+    /// Raises or clears the problems about partitions and their owners. An unreachable store has its own problem.
+    fn report(&mut self) {
+        let shared = &self.shared;
+        let (ring, instances) = (shared.ring.load_full(), shared.instances.as_ref().map(|ring| ring.load_full()));
+        let faults = if self.fresh {
+            self.monitor.check(shared.env.now(), &ring, instances.as_deref())
+        } else {
+            self.monitor = shared.monitor.clone();
+            PartitionFaults::default()
+        };
+        reports::faults(shared, &ring, instances.as_deref(), &faults);
+    }
+
+    /// Computes the tokens of this node's partitions on a blocking thread, as that can take a second.
+    fn prepare(&self, ctx: &mut Context<Self>) {
+        let (Some(config), None) = (self.shared.own.clone(), self.shared.keeper.get()) else { return };
+        let keeper = self.shared.env.spawn_blocking(move || PartitionLifecycler::new(config));
+        ctx.spawn(keeper.into_actor(self).map(|keeper, this, ctx| match keeper {
+            Ok(keeper) => {
+                let _ = this.shared.keeper.set(keeper);
+                this.reconcile(ctx);
+            }
+            Err(error) => {
+                tracing::error!(ring = %this.shared.name, %error,
+                    "could not compute the tokens of this node's partitions");
+                ctx.stop();
+            }
+        }));
+    }
+
+    /// Reconciles this node's partitions in the ring with their desired state.
+    fn reconcile(&mut self, ctx: &mut Context<Self>) {
+        if self.writing || self.throttled || self.leaving || !self.seen {
+            return;
+        }
+        let (shared, now) = (self.shared.clone(), self.shared.env.now().unix_secs());
+        let Some(keeper) = self.shared.keeper.get() else { return };
+        shared.reconciles.fetch_add(1, Ordering::Relaxed);
+        if keeper.reconcile(Some(shared.ring.load().desc()), now).is_none() {
+            return self.shared.events.clear(NOT_WRITTEN, &self.shared.name);
+        }
+        (self.writing, self.throttled) = (true, true);
+        let work = async move {
+            let keeper = shared.keeper.get();
+            let edit =
+                |ring: Option<&PartitionRingDesc>, now| Ok(keeper.and_then(|keeper| keeper.reconcile(ring, now)));
+            shared.edit(edit).await
+        };
+        ctx.spawn(work.into_actor(self).map(|written, this, ctx| {
+            this.writing = false;
+            ctx.run_later(MIN_WRITE_INTERVAL, |this, ctx| {
+                this.throttled = false;
+                this.reconcile(ctx);
+            });
+            // A successful write comes back through the watch.
+            if let Err(error) = written {
+                this.shared.reconciles_failed.fetch_add(1, Ordering::Relaxed);
+                let text = format!(
+                    "cannot write this node's partitions to the store: {error}. Until the write succeeds, other nodes \
+                     see them as missing or in their previous state. Check the store and this node's write access"
+                );
+                this.shared.events.raise(NOT_WRITTEN, &this.shared.name, Severity::Warning, text);
+            }
+        }));
+    }
+}
+
+impl Actor for PartitionRing {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        ctx.add_stream(self.shared.store.watch_key(&self.shared.key));
+        ctx.run_interval(RECONCILE_INTERVAL, |this, ctx| {
+            this.report();
+            this.reconcile(ctx);
+        });
+        self.prepare(ctx);
+        if self.leaving {
+            self.leave(ctx);
+        }
+    }
+}
+
+impl Supervised for PartitionRing {
+    fn restarting(&mut self, _: &mut Self::Context) {
+        // The ring stays published; `started` reopens the watch, which delivers the current value.
+        *self = Self { leaving: self.leaving, ..Self::new(self.shared.clone()) };
+    }
+}
+
+drillable!(PartitionRing);
+
+impl StreamHandler<KeyChange> for PartitionRing {
+    fn handle(&mut self, change: KeyChange, ctx: &mut Self::Context) {
+        self.fresh = change.fresh;
+        let shared = &self.shared;
+        if !change.fresh {
+            let text = format!(
+                "{} is unreachable, or its value for {:?} cannot be read. Lookups use the last known partition ring, \
+                 and partition states do not change. Check that the store is running and reachable from this node",
+                shared.store.kind(),
+                shared.key
+            );
+            return shared.events.raise(STORE_LOST, &shared.name, Severity::Warning, text);
+        }
+        shared.events.clear(STORE_LOST, &shared.name);
+        let ring = match &change.entry {
+            None => PartitionRingDesc::default(),
+            Some(entry) => match entry.value.downcast_ref::<PartitionRingDesc>() {
+                Some(ring) => ring.clone(),
+                None => {
+                    tracing::error!(ring = %shared.name, "the value under the ring's key is not a partition ring");
+                    return;
+                }
+            },
+        };
+        self.seen = true;
+        let before = shared.ring.load();
+        if ring != *before.desc() {
+            let partitions = ring.live().count();
+            shared.ring.store(Arc::new(before.updated(&ring)));
+            shared.published.send_modify(|count| *count += 1);
+            shared.events.publish(NodeEvent::PartitionRingChanged { ring: shared.name.clone(), partitions });
+        }
+        self.report();
+        self.reconcile(ctx);
+    }
+
+    /// The watch ends if the task that feeds it has crashed.
+    fn finished(&mut self, ctx: &mut Self::Context) {
+        tracing::error!(ring = %self.shared.name, "the watch on the partition ring ended; restarting its actor");
+        ctx.stop();
+    }
+}
+
+impl Handler<Shutdown> for PartitionRing {
+    type Result = ();
+
+    fn handle(&mut self, _: Shutdown, ctx: &mut Self::Context) {
+        self.leaving = true;
+        self.leave(ctx);
+    }
+}
+
+impl PartitionRing {
+    /// Handles shutdown. The node stays an owner of its partitions unless `remove_owner_on_shutdown` is set.
+    fn leave(&mut self, ctx: &mut Context<Self>) {
+        if self.writing {
+            // The pending write could undo the removal, so wait for it.
+            ctx.run_later(Duration::from_millis(50), Self::leave);
+            return;
+        }
+        let shared = self.shared.clone();
+        let work = async move {
+            match shared.keeper.get().filter(|_| shared.remove_owner) {
+                Some(keeper) => shared.edit(|ring, _| Ok(ring.and_then(|ring| keeper.leave(ring)))).await.map(drop),
+                None => Ok(()),
+            }
+        };
+        ctx.spawn(work.into_actor(self).map(|left, this, _| {
+            this.shared.finished.send_replace(Some(left.map_err(|error| error.to_string())));
+        }));
+    }
+}

@@ -1,0 +1,61 @@
+//! The problems that the partition ring actor raises about partitions and their owners.
+
+use annulus_core::ring::Snapshot;
+use annulus_core::ring::partition::{PartitionFaults, PartitionRing};
+
+use super::shared::PartitionRingShared;
+use crate::actors::diagnostics::problems::Severity;
+
+/// Maximum partitions listed in a problem's text, and maximum owners listed for each.
+const MAX_LISTED: usize = 8;
+
+/// Raises the problems for these faults, and clears the others.
+pub(super) fn faults(
+    shared: &PartitionRingShared,
+    ring: &PartitionRing,
+    instances: Option<&Snapshot>,
+    faults: &PartitionFaults,
+) {
+    let report = |code: &'static str, text: Option<String>| match text {
+        Some(text) => shared.events.raise(code, &shared.name, Severity::Warning, text),
+        None => shared.events.clear(code, &shared.name),
+    };
+    let none_active = faults.none_active.then(|| {
+        format!(
+            "no partition is ACTIVE, so no key can be written. Start the owners of a partition, or activate one with \
+             `annulus partitions state`. If the owners are running, check that they use the key {:?}",
+            shared.key
+        )
+    });
+    report("no_active_partition", none_active);
+    let unserved = list(ring, instances, &faults.unserved).map(|list| {
+        format!(
+            "these ACTIVE partitions have no live owner: {list}. Keys are still written to them, but cannot be read. \
+             Start an owner, or make the partitions INACTIVE with `annulus partitions state`"
+        )
+    });
+    report("partition_without_owner", unserved);
+    let retained = list(ring, instances, &faults.retained).map(|list| {
+        format!(
+            "these INACTIVE partitions are past delete_inactive_partition_after, but stay in the ring because of \
+             owners that are not running: {list}. Reads of all partitions fail meanwhile. If the owners will not \
+             return, remove them with `annulus partitions forget`"
+        )
+    });
+    report("partition_not_removed", retained);
+}
+
+/// Lists partitions with their owners, as in `1 (ingester-1 is missing)`. Returns `None` if there are none.
+fn list(ring: &PartitionRing, instances: Option<&Snapshot>, partitions: &[i32]) -> Option<String> {
+    let describe = |partition: &i32| {
+        let owners = ring.owner_health(*partition, instances).take(MAX_LISTED);
+        let owners: Vec<String> = owners.map(|(id, health)| format!("{id} is {health}")).collect();
+        format!("{partition} ({})", if owners.is_empty() { "no owners".to_owned() } else { owners.join(", ") })
+    };
+    let listed = partitions.iter().take(MAX_LISTED).map(describe).collect::<Vec<_>>().join(", ");
+    match partitions.len() {
+        0 => None,
+        1..=MAX_LISTED => Some(listed),
+        all => Some(format!("{listed} and {} more", all - MAX_LISTED)),
+    }
+}

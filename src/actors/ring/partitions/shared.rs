@@ -1,0 +1,103 @@
+//! State that survives restarts of a partition ring actor, and edits of the ring.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use annulus_core::kv::{CasAction, CasOutcome, SharedStore, StoreError, Value};
+use annulus_core::ring::Snapshot;
+use annulus_core::ring::partition::{
+    PartitionConfig, PartitionError, PartitionLifecycler, PartitionMonitor, PartitionRing, PartitionRingDesc,
+};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::actors::diagnostics::events::EventHub;
+use crate::env::Env;
+
+/// Timeout for an edit in the store.
+const EDIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The error returned when a partition ring cannot be changed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PartitionRingError {
+    /// The change is not allowed in the ring's current state.
+    #[error(transparent)]
+    Refused(#[from] PartitionError),
+    /// The store failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+pub(crate) struct PartitionRingShared {
+    pub(crate) env: Env,
+    /// The ring's name in configuration, metrics and URLs.
+    pub(crate) name: String,
+    /// The ring's key in the store, including the prefix.
+    pub(crate) key: String,
+    pub(crate) store: SharedStore,
+    pub(crate) ring: ArcSwap<PartitionRing>,
+    /// Incremented on each publication, so that tasks can wait for the next one.
+    pub(crate) published: watch::Sender<u64>,
+    pub(crate) events: EventHub,
+    /// The ring whose instances own the partitions, if the node has one.
+    pub(crate) instances: Option<Arc<ArcSwap<Snapshot>>>,
+    /// The initial state of the actor's monitor.
+    pub(crate) monitor: PartitionMonitor,
+    /// The partitions that this node owns; `None` if it only reads the ring.
+    pub(crate) own: Option<PartitionConfig>,
+    /// Reconciles those partitions. Set once their tokens have been computed.
+    pub(crate) keeper: OnceLock<PartitionLifecycler>,
+    pub(crate) remove_owner: bool,
+    /// The result of leaving the ring, once finished.
+    pub(crate) finished: watch::Sender<Option<Result<(), String>>>,
+    /// Number of reconciliations.
+    pub(crate) reconciles: AtomicU64,
+    /// Number of reconciliations whose write failed.
+    pub(crate) reconciles_failed: AtomicU64,
+}
+
+impl PartitionRingShared {
+    /// Edits the ring in this node's store. `edit` receives the ring, including removed entries, and the time in Unix
+    /// seconds. It returns the new ring, or `None` for no change, and may be called several times.
+    pub(crate) async fn edit<F>(&self, edit: F) -> Result<CasOutcome, PartitionRingError>
+    where
+        F: Fn(Option<&PartitionRingDesc>, i64) -> Result<Option<PartitionRingDesc>, PartitionError> + Send,
+    {
+        self.edit_in(&self.store, edit).await
+    }
+
+    /// Like `edit`, but through the caller's handle to the store.
+    pub(crate) async fn edit_in<F>(&self, store: &SharedStore, edit: F) -> Result<CasOutcome, PartitionRingError>
+    where
+        F: Fn(Option<&PartitionRingDesc>, i64) -> Result<Option<PartitionRingDesc>, PartitionError> + Send,
+    {
+        let refused = Arc::<Mutex<Option<PartitionError>>>::default();
+        let (told, env) = (refused.clone(), self.env.clone());
+        let callback = move |current: Option<&Value>| {
+            let ring = match current.map(|value| value.downcast_ref::<PartitionRingDesc>()) {
+                None => None,
+                Some(Some(ring)) => Some(ring),
+                Some(None) => return CasAction::Abort("the value under the ring's key is not a partition ring".into()),
+            };
+            match edit(ring, env.now().unix_secs()) {
+                Ok(Some(ring)) => CasAction::Write(Value::new(ring)),
+                Ok(None) => CasAction::Keep,
+                Err(error) => {
+                    let text = error.to_string();
+                    *told.lock() = Some(error);
+                    CasAction::Abort(text)
+                }
+            }
+        };
+        let late = StoreError::Timeout { store: store.kind(), after: EDIT_TIMEOUT };
+        let written = annulus_core::kv::cas_here(&**store, &self.key, callback);
+        let written = tokio::time::timeout(EDIT_TIMEOUT, written).await.unwrap_or(Err(late));
+        match refused.lock().take() {
+            Some(error) => Err(error.into()),
+            None => Ok(written?),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Detects wrong clocks, local or remote, from the heartbeat timestamps in a ring.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::clock::Now;
+use annulus_core::escape::shell_command;
+use annulus_core::ring::{ClockEstimate, ClockOffset, Desc, Offsets, Snapshot};
+
+use super::shared::RingShared;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problems::Severity;
+
+/// A clock offset is harmless and not reported unless it exceeds both this and the heartbeat timeout.
+const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(60);
+
+/// Maximum instances per ring that are reported individually.
+const MAX_REPORTED_INSTANCES: usize = 16;
+
+/// Tracks the timestamps of one ring.
+pub(super) struct ClockSkewDetector {
+    ring: String,
+    own: Option<String>,
+    clock: ClockOffset,
+    events: EventHub,
+    offsets: Offsets,
+    /// Instances reported for future timestamps at the last check.
+    ahead: BTreeSet<Arc<str>>,
+}
+
+impl ClockSkewDetector {
+    pub(super) fn new(shared: &RingShared) -> Self {
+        Self {
+            ring: shared.name.clone(),
+            own: shared.own.clone(),
+            clock: shared.clock.clone(),
+            events: shared.events.clone(),
+            offsets: Offsets::default(),
+            ahead: BTreeSet::new(),
+        }
+    }
+
+    /// Records the timestamps of a newly delivered ring.
+    pub(super) fn observe(&mut self, desc: &Desc, now: Now) {
+        self.offsets.observe(desc, self.own.as_deref(), now);
+    }
+
+    /// Raises and clears the clock problems.
+    pub(super) fn report(&mut self, snapshot: &Snapshot, now: Now) {
+        self.report_ahead(snapshot, now);
+        self.report_clock(snapshot, now);
+    }
+
+    fn report_ahead(&mut self, snapshot: &Snapshot, now: Now) {
+        let before = std::mem::take(&mut self.ahead);
+        let all = snapshot.dated_ahead().len();
+        for (one, timestamp) in snapshot.dated_ahead().take(MAX_REPORTED_INSTANCES) {
+            let ahead = format_offset(timestamp.saturating_sub(now.unix_secs()));
+            let more = if all > MAX_REPORTED_INSTANCES {
+                format!(" The same applies to {} other instances.", all - 1)
+            } else {
+                String::new()
+            };
+            let text = format!(
+                "the heartbeat of instance {} in ring {} is {ahead} ahead of this node's clock, so the instance's \
+                 clock is or was wrong. This node counts the instance as unhealthy; Mimir, Loki and Tempo nodes \
+                 count it as healthy until it is forgotten. If the instance is running, correct its clock; the \
+                 timestamp is then reset automatically. Otherwise run `{}`.{more}",
+                one.id,
+                self.ring,
+                shell_command("annulus ring forget", &[&self.ring, &one.id]),
+            );
+            self.events.raise("future_heartbeat", &self.subject(&one.id), Severity::Warning, text);
+            self.ahead.insert(one.id.clone());
+        }
+        for id in before.difference(&self.ahead) {
+            self.events.clear("future_heartbeat", &self.subject(id));
+        }
+    }
+
+    fn subject(&self, id: &str) -> String {
+        format!("{}/{id}", self.ring)
+    }
+
+    fn report_clock(&self, snapshot: &Snapshot, now: Now) {
+        let tolerated = MAX_CLOCK_OFFSET.max(snapshot.options().heartbeat_timeout);
+        let off = |estimate: &ClockEstimate| estimate.offset_secs.unsigned_abs() > tolerated.as_secs();
+        let estimate = self.offsets.estimate(now).filter(off);
+        // With only one other clock, either could be wrong, so the offset is reported but not applied.
+        let followed = estimate.as_ref().filter(|estimate| estimate.others > 1);
+        self.clock.set(followed.map_or(0, |estimate| estimate.offset_secs));
+        let text = match &estimate {
+            Some(ClockEstimate { offset_secs, others, example }) => {
+                let (apart, is) = (format_offset(*offset_secs), if *offset_secs < 0 { "ahead of" } else { "behind" });
+                let whom = match others {
+                    1 => format!("the clock of instance {example} (no other instance is available for comparison)"),
+                    others => {
+                        format!("the clocks of most of {others} other instances, such as {example}")
+                    }
+                };
+                let more = if *others == 1 { " The other instance's clock may be the wrong one." } else { "" };
+                format!(
+                    "this node's clock is {apart} {is} {whom}, based on heartbeats in ring {}. Other nodes may reject \
+                     this node's writes and consider it dead. Correct this node's clock.{more}",
+                    self.ring
+                )
+            }
+            None if snapshot.own_clock_behind() => format!(
+                "most heartbeats in ring {} are more than half an hour ahead of this node's clock. Either this \
+                 clock is behind, or the writers' clocks were wrong. These instances are not marked unhealthy \
+                 because of their timestamps. Compare the nodes' clocks",
+                self.ring
+            ),
+            None => return self.events.clear("clock_off", &self.ring),
+        };
+        self.events.raise("clock_off", &self.ring, Severity::Warning, text);
+    }
+}
+
+/// Formats the magnitude of a clock offset.
+fn format_offset(seconds: i64) -> String {
+    humantime::format_duration(Duration::from_secs(seconds.unsigned_abs())).to_string()
+}

@@ -1,0 +1,102 @@
+//! State that survives restarts of a ring watcher: the snapshot used by lookups, and the health clock.
+
+use std::sync::{Arc, OnceLock};
+
+use actix::Recipient;
+use annulus_core::kv::{SharedStore, StoreKind, Watch};
+use annulus_core::ring::{ClockOffset, Desc, HealthClock, LookupStrategy, RingOptions, Sightings, Snapshot};
+use arc_swap::ArcSwap;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
+
+use super::route_counts::RouteCounts;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::membership::members::Members;
+use crate::actors::migration::multi_store::Shadow;
+use crate::actors::protocol::{RefreshHealth, RingObserved};
+use crate::env::Env;
+
+/// The store from which a ring is read.
+pub(crate) enum RingSource {
+    /// The node's store.
+    Store(SharedStore),
+    /// The secondary store of a migration. Its ring raises no problems, because lookups use the primary.
+    Shadow(Arc<Shadow>),
+}
+
+impl RingSource {
+    pub(super) fn watch(&self, key: &str) -> Watch {
+        match self {
+            Self::Store(store) => store.watch_key(key),
+            Self::Shadow(shadow) => shadow.watch_key(key),
+        }
+    }
+}
+
+/// State that survives restarts of the actor.
+pub(crate) struct RingShared {
+    pub(crate) env: Env,
+    /// The ring's name in configuration, metrics and URLs.
+    pub(crate) name: String,
+    /// The ring's key in the store, including the prefix.
+    pub(crate) key: String,
+    pub(crate) source: RingSource,
+    pub(crate) snapshot: Arc<ArcSwap<Snapshot>>,
+    /// Incremented on each publication, so that tasks can wait for the next snapshot.
+    pub(crate) published: watch::Sender<u64>,
+    pub(crate) events: EventHub,
+    health_clock: Mutex<HealthClock>,
+    /// The times at which heartbeats with future timestamps were first seen.
+    pub(crate) sightings: Mutex<Sightings>,
+    /// The id of this node's instance; `None` if the node only reads this ring.
+    pub(crate) own: Option<String>,
+    /// Counts of requests that the application routes by this ring.
+    pub(crate) routed: RouteCounts,
+    /// The local clock's offset as estimated from the ring, for code that timestamps data that peers evaluate.
+    pub(crate) clock: ClockOffset,
+    /// The heartbeat actor, which also receives each ring. Unset if the node only reads this ring.
+    pub(crate) heartbeat: OnceLock<Recipient<RingObserved>>,
+    /// The gossip members. Unset if the node does not gossip.
+    pub(crate) members: OnceLock<Arc<ArcSwap<Members>>>,
+    /// The watcher itself, so that the heartbeat actor can trigger a health evaluation.
+    pub(crate) watcher: OnceLock<Recipient<RefreshHealth>>,
+}
+
+impl RingShared {
+    pub(crate) fn new(
+        name: String,
+        key: String,
+        options: &RingOptions,
+        health_clock: HealthClock,
+        source: RingSource,
+        events: EventHub,
+        (own, clock): (Option<String>, ClockOffset),
+    ) -> Arc<Self> {
+        let (env, empty) = (events.env().clone(), Desc::default());
+        let snapshot = Snapshot::build(&empty, options, env.now().unix);
+        let is_in_gossip = matches!(&source, RingSource::Store(store) if store.kind() == StoreKind::Memberlist);
+        let heeds_deaths = is_in_gossip && options.lookup_strategy == LookupStrategy::Annulus;
+        Arc::new(Self {
+            env,
+            name,
+            key,
+            source,
+            snapshot: Arc::new(ArcSwap::from_pointee(snapshot)),
+            published: watch::Sender::new(0),
+            events,
+            health_clock: Mutex::new(health_clock),
+            sightings: Mutex::new(if heeds_deaths { Sightings::with_gossip_deaths() } else { Sightings::default() }),
+            own,
+            routed: RouteCounts::default(),
+            clock,
+            heartbeat: OnceLock::new(),
+            members: OnceLock::new(),
+            watcher: OnceLock::new(),
+        })
+    }
+
+    /// Locks the health clock, which tracks the store's availability.
+    pub(crate) fn health_clock(&self) -> MutexGuard<'_, HealthClock> {
+        self.health_clock.lock()
+    }
+}

@@ -1,0 +1,308 @@
+//! Sets up gossip: the sockets, the addresses, and the transport, gossip and membership actors.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, OnceLock};
+
+use actix::Addr;
+use annulus_core::backoff::Backoff;
+use annulus_core::kv::Codecs;
+use annulus_core::kv::gossip::{Contents, GossipConfig};
+use annulus_core::swim::{LocalNode, Mirroring, Place, SwimConfig, Trailer};
+use annulus_core::wire::grafana;
+use annulus_core::wire::message::NodeName;
+use annulus_core::wire::{EncryptionVersion, Key, KeyError, Keyring, Label, PacketOptions};
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use tokio::sync::watch;
+
+use super::advertised_address::advertised;
+use super::error::StartError;
+use super::spawner::Spawner;
+use super::tls_setup::GossipTlsSetup;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::lost_broadcasts::UpdateSources;
+use crate::actors::diagnostics::rejected_peers::RejectedPeers;
+use crate::actors::gossip::Gossip;
+use crate::actors::gossip::client::GossipClient;
+use crate::actors::gossip::shared::GossipShared;
+use crate::actors::gossip::watch_hub::{NotifyConfig, WatchHub};
+use crate::actors::membership::Membership;
+use crate::actors::membership::keys::WireOptions;
+use crate::actors::membership::members::Members;
+use crate::actors::membership::seed_tracker::SeedTracker;
+use crate::actors::membership::shared::{JoinPolicy, JoinState, LocalMeta, MembershipShared, StoreRecipients};
+use crate::actors::transport::framing::GrafanaFraming;
+use crate::actors::transport::{TransportActor, TransportShared};
+use crate::config::{Config, Networks, StoreKind, TransportKind};
+use crate::env::Env;
+use crate::transport::{ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport};
+
+/// Maximum bytes of peers' states and updates queued for the store: three states of the maximum size.
+const MAX_QUEUED_STATE_BYTES: usize = 3 * annulus_core::wire::stream::MAX_USER_STATE;
+
+/// The gossip side of a node: transport, membership, store.
+pub(super) struct GossipStack {
+    pub(super) client: Arc<GossipClient>,
+    pub(super) hub: Arc<WatchHub>,
+    pub(super) membership: Addr<Membership>,
+    pub(super) transport: Arc<TransportShared>,
+    pub(super) shared: Arc<MembershipShared>,
+    pub(super) contents: Contents,
+    pub(super) store: Arc<GossipShared>,
+    pub(super) news: Arc<UpdateSources>,
+}
+
+/// Binds the gossip sockets, unless the application supplies a transport in `custom`.
+pub(super) fn bind(
+    config: &Config,
+    custom: Option<&Arc<dyn Transport>>,
+    tls: Option<&GossipTlsSetup>,
+) -> Result<Arc<dyn Transport>, StartError> {
+    if let Some(transport) = custom {
+        return match tls {
+            None => Ok(transport.clone()),
+            Some(_) => {
+                let reason = "is set, but the program supplies its own transport (NodeBuilder::transport), to which \
+                              this setting cannot add TLS; turn it off, or use the built-in transport";
+                Err(StartError::config("memberlist.tls_enabled", reason))
+            }
+        };
+    }
+    let memberlist = &config.memberlist;
+    let (ips, port) = (memberlist.bind_addresses(), memberlist.bind_port);
+    // On loopback, all peers are local and share one source address, so the per-IP limit is lifted.
+    let alone = ips.iter().all(IpAddr::is_loopback);
+    let limits = |limits: Limits| Limits {
+        max_streams_per_ip: if alone { limits.max_streams } else { limits.max_streams_per_ip },
+        ..limits
+    };
+    match memberlist.transport {
+        TransportKind::Udp => {
+            let limits = limits(Limits::default());
+            let transport = NetTransport::bind(&ips, port, limits)?;
+            if transport.receive_buffer() < limits.receive_buffer {
+                // Linux silently caps the buffer size.
+                tracing::info!(
+                    granted = transport.receive_buffer(),
+                    wanted = limits.receive_buffer,
+                    "the UDP receive buffer is smaller than requested, so bursts of packets may be dropped; raise \
+                     net.core.rmem_max"
+                );
+            }
+            Ok(Arc::new(transport))
+        }
+        TransportKind::Tcp => {
+            let defaults = TcpSettings::default();
+            let rates = if tls.is_some() { Rates::HANDSHAKES } else { defaults.limits.streams };
+            let settings = TcpSettings {
+                limits: limits(Limits { streams: rates, ..defaults.limits }),
+                max_packet: grafana::MAX_PACKET,
+                dial_timeout: memberlist.packet_dial_timeout,
+                write_timeout: memberlist.packet_write_timeout,
+                writers: usize::try_from(memberlist.max_concurrent_writes).unwrap_or(usize::MAX),
+                ..defaults
+            };
+            let secure = tls.map(|tls| tls.secure.clone());
+            let transport = TcpTransport::bind_secured(&ips, port, settings, Arc::new(GrafanaFraming), secure)?;
+            transport.advertise(advertised(config, transport.local_addr())?);
+            Ok(Arc::new(transport))
+        }
+    }
+}
+
+#[allow(clippy::too_many_arguments, reason = "called once, each argument is another part of the node")]
+pub(super) fn start_gossip(
+    spawner: &Spawner,
+    config: &Config,
+    swim: SwimConfig,
+    codecs: &Arc<Codecs>,
+    events: &EventHub,
+    members: &Arc<ArcSwap<Members>>,
+    transport: Arc<dyn Transport>,
+    advertised: SocketAddr,
+    meta: Bytes,
+    dns_server: Option<SocketAddr>,
+) -> GossipStack {
+    let env = events.env().clone();
+    let queue = Arc::new(PacketQueue::default());
+    let name = gossip_name(config, &env);
+    let (compact, to_all) = (config.memberlist.compact_gossip, config.memberlist.own_types_to_all);
+    // If neither feature is used, peers need not recognize this node as Annulus, and the metadata contains only the
+    // application's bytes.
+    let front = config.memberlist.zone_aware_routing.place(&config.node.zone).and_then(Place::encode);
+    let own_types = compact || !to_all;
+    // With two stores, the mirror actor keeps this report up to date.
+    let mirroring = match config.kv.store {
+        StoreKind::Multi => Some(Mirroring::Off),
+        StoreKind::Memberlist => own_types.then_some(Mirroring::GossipOnly),
+        _ => own_types.then_some(Mirroring::Off),
+    };
+    let trailer = Trailer { compact, own_types, mirroring, api: None, front: front.unwrap_or_default() };
+    let store_config = GossipConfig {
+        left_timeout: config.memberlist.left_ingesters_timeout,
+        obsolete_timeout: config.memberlist.obsolete_entries_timeout,
+        max_keys: usize::try_from(config.memberlist.max_keys).unwrap_or(usize::MAX),
+        max_bytes: usize::try_from(config.memberlist.max_bytes.0).unwrap_or(usize::MAX),
+        own_types_to_all: to_all,
+        node: compact.then(|| name.clone()),
+        history_bytes: usize::try_from(config.memberlist.message_history_buffer_bytes.0).unwrap_or(usize::MAX),
+        ..GossipConfig::default()
+    };
+    let notifying = NotifyConfig {
+        buffer: usize::try_from(config.memberlist.watch_prefix_buffer_size).unwrap_or(usize::MAX),
+        interval: config.memberlist.notify_interval,
+    };
+    let gossip_shared = GossipShared::new(&config.node.id, store_config, notifying, codecs.clone(), events.clone());
+    let gossip_shared = Arc::new(gossip_shared);
+    let wire = WireOptions::new(swim.packet.clone());
+    let network = transport.clone();
+    let rejected_peers = RejectedPeers::new(events.clone(), wire.clone());
+    let transport_shared = Arc::new(TransportShared {
+        env: env.clone(),
+        transport,
+        queue: queue.clone(),
+        wire: wire.clone(),
+        stream_timeout: swim.stream_timeout,
+        requests: OnceLock::new(),
+        budget: ByteBudget::default(),
+        streams: Arc::default(),
+        rejected_peers: rejected_peers.clone(),
+    });
+    let membership_shared = Arc::new(MembershipShared {
+        env: env.clone(),
+        config: swim,
+        wire,
+        local: LocalNode { name, addr: advertised, meta: trailer.around(&meta) },
+        local_meta: Mutex::new(LocalMeta { application: meta, trailer }),
+        needs_full_encoding: gossip_shared.needs_full_encoding.clone(),
+        queue,
+        network,
+        states: ByteBudget::new(MAX_QUEUED_STATE_BYTES),
+        members: members.clone(),
+        events: events.clone(),
+        streams: OnceLock::new(),
+        store: OnceLock::new(),
+        had_left: Mutex::new(None),
+        join_members: config.memberlist.join_members.clone(),
+        rejoin_members: config.memberlist.rejoin_seed_nodes.clone(),
+        dns_server,
+        join: JoinPolicy {
+            fast: config
+                .memberlist
+                .abort_if_cluster_fast_join_fails
+                .then_some(config.memberlist.abort_if_cluster_fast_join_fails_min_nodes),
+            max_retries: config.memberlist.max_join_retries,
+            backoff: Backoff::new(config.memberlist.min_join_backoff, config.memberlist.max_join_backoff),
+            abort: config.memberlist.abort_if_cluster_join_fails,
+            resolve_every: config.memberlist.rejoin_interval,
+        },
+        seed_tracker: SeedTracker::new(&config.memberlist.join_members, config.memberlist.ready_without_seeds),
+        rejected_peers,
+        seeds: Mutex::new(Vec::new()),
+        joined: watch::Sender::new(JoinState::Trying),
+    });
+    let transport = spawner.spawn("transport", TransportActor::new(transport_shared.clone()));
+    let gossip = spawner.spawn("gossip", Gossip::new(gossip_shared.clone()));
+    let membership = spawner.spawn("membership", Membership::new(membership_shared.clone()));
+    // The actors run only after this function has returned, so they never see these cells unset.
+    let _ = transport_shared.requests.set(membership.clone().recipient());
+    let _ = gossip_shared.broadcasts.set(membership.clone().recipient());
+    let _ = gossip_shared.compact_sender.set(membership.clone().recipient());
+    let _ = membership_shared.streams.set(transport.recipient());
+    let _ = membership_shared.store.set(StoreRecipients {
+        updates: gossip.clone().recipient(),
+        remote_states: gossip.clone().recipient(),
+        local_state: gossip.clone().recipient(),
+        rebroadcast: gossip.clone().recipient(),
+    });
+    let joined = membership_shared.joined.subscribe();
+    GossipStack {
+        client: GossipClient::new(env, gossip, gossip_shared.clone(), joined),
+        hub: gossip_shared.hub.clone(),
+        membership,
+        transport: transport_shared,
+        shared: membership_shared,
+        contents: gossip_shared.contents.clone(),
+        news: gossip_shared.news.clone(),
+        store: gossip_shared,
+    }
+}
+
+/// Returns this node's member name. With a random suffix, a restarted node need not wait for its predecessor to be
+/// declared dead.
+fn gossip_name(config: &Config, env: &Env) -> NodeName {
+    let named = &config.memberlist.node_name;
+    let name = if named.is_empty() { &config.node.id } else { named };
+    match config.memberlist.randomize_node_name {
+        // The same format as in dskit.
+        true => format!("{name}-{:08x}", env.rng().random::<u32>()).into(),
+        false => name.as_str().into(),
+    }
+}
+
+/// Builds the keyring from the configuration. An invalid key is an error, because skipping it could leave gossip
+/// unencrypted.
+fn keyring(config: &Config) -> Result<Keyring, StartError> {
+    let keys = &config.memberlist.encryption_keys;
+    let wrong = |error: KeyError| StartError::config("memberlist.encryption_keys", error.to_string());
+    let keys: Vec<Key> =
+        keys.iter().map(|key| Key::from_base64(key.expose())).collect::<Result<_, _>>().map_err(wrong)?;
+    Keyring::new(keys).map_err(wrong)
+}
+
+/// Builds the membership core's settings from the configuration.
+pub(super) fn swim_config(config: &Config) -> Result<SwimConfig, StartError> {
+    let memberlist = &config.memberlist;
+    let label = |text: &str| Label::new(text.as_bytes()).unwrap_or_default();
+    Ok(SwimConfig {
+        packet: PacketOptions {
+            label: label(&memberlist.cluster_label),
+            verify_label: !memberlist.cluster_label_verification_disabled,
+            accepted_labels: memberlist.accepted_labels.iter().map(|text| label(text)).collect(),
+            keyring: keyring(config)?,
+            verify_incoming: memberlist.gossip_verify_incoming,
+            verify_outgoing: memberlist.gossip_verify_outgoing,
+            // Annulus speaks protocol version 2 and up.
+            encryption_version: EncryptionVersion::V1,
+            compression: memberlist.compression,
+            max_unpacked: match memberlist.transport {
+                TransportKind::Udp => PacketOptions::default().max_unpacked,
+                // The same limit as in Grafana members.
+                TransportKind::Tcp => 2 * grafana::MAX_PACKET,
+            },
+        },
+        allowed_networks: Networks::parse(&memberlist.cidrs_allowed)
+            .map_err(|error| StartError::config("memberlist.cidrs_allowed", error.to_string()))?,
+        ..memberlist.settings()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::time::Duration;
+
+    use super::*;
+    use crate::config::Profile;
+
+    #[test]
+    fn each_profile_of_the_configuration_is_the_preset_of_the_core() {
+        for profile in [Profile::Lan, Profile::Wan, Profile::Local, Profile::Grafana] {
+            let mut config = Config::default();
+            config.memberlist.profile = profile;
+            // This profile's packets are too large for UDP.
+            if profile == Profile::Grafana {
+                config.memberlist.transport = TransportKind::Tcp;
+            }
+            let made = swim_config(&config).unwrap();
+            let (leave_timeout, rejoin_interval) = (made.leave_timeout, made.rejoin_interval);
+            assert_eq!((leave_timeout, rejoin_interval), (Duration::from_secs(20), Duration::from_secs(30)));
+            let preset =
+                SwimConfig { packet: made.packet.clone(), leave_timeout, rejoin_interval, ..profile.settings() };
+            assert_eq!(format!("{made:#?}"), format!("{preset:#?}"), "{profile:?}");
+        }
+    }
+}

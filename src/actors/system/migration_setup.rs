@@ -1,0 +1,148 @@
+//! Starts the mirror and guide actors of a node with two stores.
+
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use actix::Addr;
+use annulus_core::guide::{Ack, Chain, Coordinator, CoordinatorConfig, Patience, RingGates};
+use annulus_core::kv::{CborCodec, Codecs, LwwRegister, SharedStore, StoreKind};
+use annulus_core::migration::{KeyCheck, MultiConfig, Sizer};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+
+use super::error::StartError;
+use super::gossip_stack::GossipStack;
+use super::rings::{RingEntry, options};
+use super::spawner::Spawner;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::membership::members::Members;
+use crate::actors::migration::coordinator::Guide;
+use crate::actors::migration::coordinator::gates::GatedRing;
+use crate::actors::migration::coordinator::shared::GuideShared;
+use crate::actors::migration::mirror::Mirror;
+use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::migration::multi_store::MultiStore;
+use crate::config::Config;
+
+/// Interval between beacons during a guided migration. It is shortened if a heartbeat timeout is under a minute.
+const BEACON_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The multi store and its mirror actor.
+pub(super) struct MirroredStores {
+    pub(super) store: Arc<MultiStore>,
+    pub(super) shared: Arc<MirrorShared>,
+    pub(super) mirror: Addr<Mirror>,
+}
+
+pub(super) fn start_mirror(
+    spawner: &Spawner,
+    config: &Config,
+    codecs: &Arc<Codecs>,
+    events: &EventHub,
+    members: Option<Arc<ArcSwap<Members>>>,
+    sides: [SharedStore; 2],
+) -> Result<MirroredStores, StartError> {
+    let multi = &config.kv.multi;
+    let defaults = MultiConfig::default();
+    let timeouts = config.rings.iter().map(|ring| ring.heartbeat_timeout);
+    let heartbeat_timeout = timeouts.min().unwrap_or(defaults.heartbeat_timeout);
+    let settings = MultiConfig {
+        primary: multi.primary,
+        secondary: multi.secondary,
+        mirror_enabled: multi.mirror_enabled,
+        mirror_timeout: multi.mirror_timeout,
+        prefixes: codecs.prefixes(),
+        shared_prefix: Some(config.kv.full_key("")),
+        // A guided migration selects the primary, just as the runtime file does.
+        wait_for_runtime: !config.runtime_config.file.is_empty() || config.migration.enabled,
+        own: config.node.id.clone(),
+        joins: config.rings.iter().filter(|ring| ring.join).map(|ring| config.kv.full_key(&ring.key)).collect(),
+        restore_timeout: defaults.restore_timeout.min(heartbeat_timeout),
+        seed: events.env().rng().random(),
+        sizer: sizer(&sides),
+        keys: key_check(&sides),
+        tombstone_ttl: config.memberlist.left_ingesters_timeout,
+        require_parity: config.migration.require_parity,
+        teardown: config.migration.teardown,
+        rings: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), options(ring))).collect(),
+        heartbeat_timeout,
+        // A recovered store must be detected before the heartbeats in it become stale.
+        retry_max: defaults.retry_max.min(heartbeat_timeout / 4).max(defaults.retry_min),
+        ..defaults
+    };
+    let shared = MirrorShared::new(settings, codecs.clone(), sides, members, events.clone());
+    let mirror = spawner.spawn("mirror", Mirror::new(shared.clone()));
+    Ok(MirroredStores { store: MultiStore::new(shared.clone(), &mirror), shared, mirror })
+}
+
+/// Starts the guide actor, which follows and leads guided migrations.
+pub(super) fn start_guide(
+    spawner: &Spawner,
+    config: &Config,
+    codecs: &Arc<Codecs>,
+    two_stores: &MirroredStores,
+    gossip: &GossipStack,
+    members: &Arc<ArcSwap<Members>>,
+) -> (Arc<GuideShared>, Addr<Guide>) {
+    let (key, ack_prefix) =
+        (config.kv.full_key("annulus-migration/decisions"), config.kv.full_key("annulus-migration/answers/"));
+    // The guide manages these keys itself, so they are neither mirrored nor compared.
+    codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::new("annulus.migration.decisions")));
+    codecs.register_prefix_apart(&ack_prefix, Arc::new(CborCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
+    let (mirror, multi) = (&two_stores.shared, &config.kv.multi);
+    let server = mirror.sides.iter().find(|side| side.kind() != StoreKind::Memberlist).unwrap_or(&mirror.sides[0]);
+    let data_dir = (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir));
+    let follower = GuideShared::load_follower(data_dir.as_deref(), &mirror.events);
+    let settings = CoordinatorConfig {
+        own: config.node.id.clone(),
+        stores: (multi.primary, multi.secondary),
+        version: env!("CARGO_PKG_VERSION"),
+        has_file: !config.runtime_config.file.is_empty(),
+        patience: Patience::default(),
+    };
+    let shared = Arc::new(GuideShared {
+        env: mirror.env.clone(),
+        own: config.node.id.clone(),
+        sides: [server.clone(), gossip.client.clone()],
+        gossip: gossip.store.clone(),
+        rings: OnceLock::new(),
+        beacon_interval: config
+            .rings
+            .iter()
+            .map(|ring| ring.heartbeat_timeout / 12)
+            .fold(BEACON_INTERVAL, Duration::min),
+        key,
+        ack_prefix,
+        members: members.clone(),
+        mirror: mirror.clone(),
+        mirror_actor: two_stores.mirror.clone(),
+        compare: two_stores.mirror.clone().recipient(),
+        events: mirror.events.clone(),
+        data_dir,
+        turn: tokio::sync::Mutex::default(),
+        state: Mutex::new(Coordinator::new(settings, follower)),
+    });
+    let guide = spawner.spawn("guide", Guide::new(shared.clone()));
+    (shared, guide)
+}
+
+/// Pairs a ring with its migration gates.
+pub(super) fn gated_ring(config: &Config, ring: &RingEntry) -> GatedRing {
+    let gates = RingGates::new(&ring.config.name, ring.config.heartbeat_period, config.migration.steady_for);
+    GatedRing { snapshot: ring.shared.snapshot.clone(), shadow: ring.shadow.clone(), gates: Mutex::new(gates) }
+}
+
+/// Returns a check of which keys each store can hold.
+fn key_check(sides: &[SharedStore; 2]) -> KeyCheck {
+    let sides = sides.clone();
+    KeyCheck::new(move |side, key| sides[side.index()].refuses_key(key))
+}
+
+/// Returns a function that computes a value's size in each store.
+fn sizer(sides: &[SharedStore; 2]) -> Sizer {
+    let limited = [sides[0].kind().limits_values(), sides[1].kind().limits_values()];
+    let sides = sides.clone();
+    Sizer::new(limited, move |side, key, value| sides[side.index()].size_of(key, value))
+}

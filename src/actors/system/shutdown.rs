@@ -1,0 +1,173 @@
+//! Graceful shutdown: leaves the rings, drains the mirror and leaves the gossip cluster, each with a timeout.
+
+use std::time::Duration;
+
+use actix::Addr;
+
+use super::{LeaveReport, System};
+use crate::actors::membership::Membership;
+use crate::actors::membership::shared::JoinState;
+use crate::actors::protocol::{Drain, GossipNow, LeaveCluster, Shutdown};
+use crate::actors::supervision::ask::ask;
+use crate::config::StoreKind;
+
+/// Interval between gossip rounds while leaving. It is not zero, because packets sent at the same instant tend to be
+/// lost together.
+const LEAVE_GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
+
+impl System {
+    /// Runs all shutdown steps and reports those that did not finish.
+    pub(super) async fn leave_gracefully(&self) -> LeaveReport {
+        let mut unfinished = self.leave_rings().await;
+        unfinished.extend(self.leave_partitions().await);
+        unfinished.extend(self.drain_mirror().await);
+        if let Some((guide, _)) = &self.guide {
+            guide.leave(self.config.memberlist.leave_timeout).await;
+        }
+        if let Some(membership) = &self.membership {
+            unfinished.extend(self.leave_members(membership).await);
+        }
+        LeaveReport { unfinished }
+    }
+
+    /// Leaves all rings concurrently. Returns a description of each failure.
+    async fn leave_rings(&self) -> Vec<String> {
+        for actor in self.rings.iter().filter_map(|ring| ring.heartbeat_actor.as_ref()) {
+            actor.do_send(Shutdown);
+        }
+        let begun = tokio::time::Instant::now();
+        let mut unfinished = Vec::new();
+        for (ring, heartbeat) in self.rings.iter().filter_map(|ring| Some((ring, ring.heartbeat.as_ref()?))) {
+            let name = &ring.config.name;
+            let hand_over = heartbeat.config.hand_over.unwrap_or_default();
+            let until = begun + self.config.memberlist.leave_timeout + ring.config.final_sleep.max(hand_over);
+            let mut finished = heartbeat.finished.subscribe();
+            match tokio::time::timeout_at(until, finished.wait_for(Option::is_some)).await {
+                Ok(Ok(ended)) => {
+                    if let Some(Err(reason)) = &*ended {
+                        unfinished.push(format!("ring {name}: {reason}"));
+                    }
+                }
+                Ok(Err(_)) | Err(_) => {
+                    let error = heartbeat.own.load().last_error.clone();
+                    let error = error.unwrap_or_else(|| "the store is not responding".to_owned());
+                    unfinished
+                        .push(format!("ring {name}: this node's instance did not finish leaving in time: {error}"));
+                }
+            }
+        }
+        // Nothing is written before the first join has finished, so there is nothing to remove either.
+        let unwritten = self.config.kv.store == StoreKind::Memberlist
+            && self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying);
+        if unwritten { Vec::new() } else { unfinished }
+    }
+
+    /// Gives up partition ownership where configured. Returns a description of each failure.
+    async fn leave_partitions(&self) -> Vec<String> {
+        self.partition_rings.iter().for_each(|ring| ring.actor.do_send(Shutdown));
+        let until = tokio::time::Instant::now() + self.config.memberlist.leave_timeout;
+        let mut unfinished = Vec::new();
+        for ring in &self.partition_rings {
+            let mut finished = ring.shared.finished.subscribe();
+            let ended = tokio::time::timeout_at(until, finished.wait_for(Option::is_some)).await;
+            let error = match ended {
+                Ok(Ok(ended)) => ended.clone().and_then(Result::err),
+                Ok(Err(_)) | Err(_) => Some("the store is not responding".to_owned()),
+            };
+            unfinished.extend(error.map(|error| {
+                format!("partition ring {}: this node is still an owner of its partitions: {error}", ring.shared.name)
+            }));
+        }
+        unfinished
+    }
+
+    /// Writes the pending keys to the other store. Returns a description of the failure, if any.
+    async fn drain_mirror(&self) -> Option<String> {
+        let (mirror, actor) = (self.mirror.as_ref()?, self.mirror_actor.as_ref()?);
+        let limit = self.config.memberlist.leave_timeout;
+        actor.do_send(Drain(limit));
+        let mut drained = mirror.drained.subscribe();
+        let ended = tokio::time::timeout(limit + Duration::from_secs(1), drained.wait_for(|done| *done)).await;
+        match (mirror.status.load().outbox_len, ended) {
+            (0, Ok(_)) => None,
+            (0, Err(_)) => {
+                Some("mirror: timed out before confirming that all writes reached the other store".to_owned())
+            }
+            (left, _) => Some(format!("mirror: {left} keys were not copied to the other store")),
+        }
+    }
+
+    /// Sends the queued updates, then the leave message. Returns a description of each failure.
+    async fn leave_members(&self, membership: &Addr<Membership>) -> Vec<String> {
+        let (limit, mut unfinished) = (self.config.memberlist.leave_timeout, Vec::new());
+        let sent = self.packets_sent();
+        if tokio::time::timeout(limit, self.updates_sent(membership)).await.is_err() {
+            unfinished.push("gossip: updates were still waiting to be sent".to_owned());
+        }
+        let left = async {
+            tokio::select! {
+                heard = leave(membership) => heard,
+                () = accelerate_gossip(membership) => false,
+            }
+        };
+        // The core has the same timeout and gives a more precise result, so allow it an extra second.
+        if !matches!(tokio::time::timeout(limit + Duration::from_secs(1), left).await, Ok(true)) {
+            unfinished.push("gossip: the leave message was not delivered".to_owned());
+        }
+        // The transport has the packets, but over TCP they may not have been sent yet.
+        if let Some(transport) = &self.transport
+            && tokio::time::timeout(limit, transport.transport.flush()).await.is_err()
+        {
+            unfinished.push("gossip: packets were still waiting to be sent".to_owned());
+        }
+        unfinished.extend(self.unsent_leave_error(sent));
+        unfinished
+    }
+
+    /// Returns an error text if there are live peers but the transport's packet count is still `sent`. The core cannot
+    /// detect this, because it only counts the packets that it passes to the transport.
+    fn unsent_leave_error(&self, sent: u64) -> Option<String> {
+        let members = self.members.load();
+        let others = members.list.iter().filter(|one| one.is_live() && one.name.as_str() != self.gossip_name()).count();
+        let counters = self.transport.as_ref()?.transport.counters().snapshot();
+        // If both counters are zero, this may be an application's transport that does not count.
+        let counts = counters.packets_out > 0 || counters.packet_errors > 0;
+        (others > 0 && counts && counters.packets_out == sent).then(|| {
+            format!(
+                "gossip: the leave message could not be sent to any of the {others} other live members. They will \
+                 list this node as alive until they detect that it is gone. Check whether this host blocks outgoing \
+                 packets"
+            )
+        })
+    }
+
+    /// Returns the number of packets that the transport has sent.
+    fn packets_sent(&self) -> u64 {
+        self.transport.as_ref().map_or(0, |shared| shared.transport.counters().snapshot().packets_out)
+    }
+
+    /// Waits until no local updates are queued or no other member is live.
+    async fn updates_sent(&self, membership: &Addr<Membership>) {
+        loop {
+            let alone = self.members.load().list.iter().filter(|member| member.is_live()).count() <= 1;
+            if alone || !matches!(membership.send(GossipNow).await, Ok(queued) if queued > 0) {
+                return;
+            }
+            tokio::time::sleep(LEAVE_GOSSIP_INTERVAL).await;
+        }
+    }
+}
+
+/// Sends the leave message, retrying if the actor crashes. Returns whether it was delivered.
+pub(crate) async fn leave(membership: &Addr<Membership>) -> bool {
+    ask(membership.clone(), u32::MAX, || LeaveCluster).await.unwrap_or(false)
+}
+
+/// Triggers gossip rounds faster than the normal interval, until the future is dropped.
+async fn accelerate_gossip(membership: &Addr<Membership>) {
+    loop {
+        tokio::time::sleep(LEAVE_GOSSIP_INTERVAL).await;
+        // The actor may be restarting.
+        let _ = membership.send(GossipNow).await;
+    }
+}

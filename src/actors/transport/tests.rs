@@ -1,0 +1,194 @@
+#![allow(clippy::unwrap_used)]
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use annulus_core::backoff::Backoff;
+use annulus_core::wire::message::Ping;
+use annulus_core::wire::{Key, Keyring, PacketOptions, encode_request};
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use rand::rngs::StdRng;
+use tokio::io::AsyncReadExt as _;
+use tokio::sync::mpsc;
+
+use super::*;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::supervision::guard::{self, ChildEvent, ChildStatus, Death, RestartPolicy};
+use crate::transport::{BoxFuture, Counters, InboundPacket, MemoryNetwork, MemoryTransport, Stream};
+
+const US: &str = "10.0.0.1:7946";
+
+fn run(test: impl Future<Output = ()>) {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio::task::LocalSet::new().block_on(&runtime, test);
+}
+
+fn shared(transport: Arc<dyn Transport>, options: &PacketOptions) -> Arc<TransportShared> {
+    let wire = WireOptions::new(options.clone());
+    Arc::new(TransportShared {
+        env: Env::default(),
+        transport,
+        queue: Arc::default(),
+        rejected_peers: RejectedPeers::new(EventHub::default(), wire.clone()),
+        wire,
+        stream_timeout: Duration::from_secs(60),
+        requests: OnceLock::new(),
+        budget: ByteBudget::default(),
+        streams: Arc::default(),
+    })
+}
+
+fn options(label: &str, key: Option<u8>) -> PacketOptions {
+    let keys = key.map(|fill| Key::new(&[fill; 16]).unwrap());
+    PacketOptions { label: label.parse().unwrap(), keyring: Keyring::new(keys).unwrap(), ..PacketOptions::default() }
+}
+
+#[test]
+fn decode_error_is_sent_to_a_peer_with_the_same_label_but_not_to_a_foreign_one() {
+    run(async {
+        let ping = StreamMessage::Ping(Ping { seq_no: 1, node: "n".into(), source: None });
+        let request = |options: &PacketOptions| encode_request(&ping, options, &mut rand::make_rng::<StdRng>());
+        let (plain, keyed) = (options("prod", None), options("prod", Some(1)));
+        let damaged = [&request(&plain)[..6], &[99]].concat().into();
+        let rows: [(&PacketOptions, Bytes, Result<&str, ()>); 5] = [
+            (&keyed, request(&plain), Ok("the message is not encrypted, but the receiver requires encryption")),
+            (&keyed, request(&options("prod", Some(2))), Ok("none of the receiver's keys decrypts the message")),
+            (&plain, damaged, Ok("unknown message type 99")),
+            (&plain, request(&options("other", None)), Err(())),
+            (&plain, request(&options("", None)), Err(())),
+        ];
+        for (own, request, expected) in rows {
+            let network = MemoryNetwork::new();
+            let shared = shared(Arc::new(network.endpoint(US.parse().unwrap())), own);
+            let _actor = TransportActor::new(shared.clone()).start();
+            let peer = network.endpoint("10.0.0.2:7946".parse().unwrap());
+            let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+            let mut stream = peer.connect(US.parse().unwrap(), deadline).await.unwrap();
+            streams::write(&mut stream, &request).await.unwrap();
+            let limits = ReadLimits::new(deadline, MAX_STREAM);
+            // The node's reply is encrypted too, so decode it with the node's key.
+            let (budget, side) = (ByteBudget::default(), StreamSide::Dialed);
+            let answer = streams::read(&mut stream, own, side, &limits, &mut budget.permit()).await;
+            match (answer, expected) {
+                (Ok((_, StreamMessage::Error(text))), Ok(expected)) => assert_eq!(text, expected),
+                (Err(_), Err(())) => {}
+                (answer, expected) => panic!("{answer:?} is not {expected:?}"),
+            }
+            assert_eq!(shared.streams.refused().values().sum::<u64>(), 1);
+        }
+    });
+}
+
+#[test]
+fn one_way_stream_stays_open_until_the_peer_closes_it() {
+    run(async {
+        let network = MemoryNetwork::new();
+        let shared = shared(Arc::new(network.endpoint(US.parse().unwrap())), &PacketOptions::default());
+        let actor = TransportActor::new(shared).start();
+        let peer = network.endpoint("10.0.0.2:7946".parse().unwrap());
+        let (to, bytes, timeout) = (peer.local_addr(), Bytes::from_static(b"news"), Duration::from_secs(60));
+        let mut sent = Box::pin(actor.send(OpenStream { to, bytes, expect_reply: false, timeout }));
+        let (mut stream, _) = peer.accept().await.unwrap();
+        let mut news = [0; 4];
+        stream.read_exact(&mut news).await.unwrap();
+        // Yield more often than the sender needs to finish its remaining work.
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+        }
+        assert!(sent.as_mut().now_or_never().is_none(), "closing early would lose trailing data over TLS");
+        drop(stream);
+        assert!(sent.await.unwrap().unwrap().is_none());
+    });
+}
+
+/// A transport whose loops fail before they work: each first panics, then gets an error.
+struct Flaky {
+    inner: MemoryTransport,
+    receives: AtomicU32,
+    accepts: AtomicU32,
+}
+
+fn fail(calls: &AtomicU32) -> io::Result<()> {
+    match calls.fetch_add(1, Ordering::Relaxed) {
+        0 => panic!("a bug"),
+        1 => Err(io::Error::other("it will pass")),
+        _ => Ok(()),
+    }
+}
+
+impl Transport for Flaky {
+    fn local_addr(&self) -> SocketAddr {
+        self.inner.local_addr()
+    }
+
+    fn try_send_packet(&self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
+        self.inner.try_send_packet(to, bytes)
+    }
+
+    fn recv_packets<'a>(&'a self, into: &'a mut Vec<InboundPacket>, max: usize) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            fail(&self.receives)?;
+            self.inner.recv_packets(into, max).await
+        })
+    }
+
+    fn connect(&self, to: SocketAddr, deadline: tokio::time::Instant) -> BoxFuture<'_, io::Result<Box<dyn Stream>>> {
+        self.inner.connect(to, deadline)
+    }
+
+    fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
+        Box::pin(async move {
+            // After the other loop's failures, so that each is seen.
+            if self.receives.load(Ordering::Relaxed) < 3 {
+                std::future::pending::<()>().await;
+            }
+            fail(&self.accepts)?;
+            self.inner.accept().await
+        })
+    }
+
+    fn close(&self) {
+        self.inner.close();
+    }
+
+    fn counters(&self) -> &Counters {
+        self.inner.counters()
+    }
+}
+
+#[test]
+fn failed_io_loop_restarts_the_actor_which_resumes_receiving_and_accepting() {
+    run(async {
+        let network = MemoryNetwork::new();
+        let inner = network.endpoint(US.parse().unwrap());
+        let flaky = Flaky { inner, receives: AtomicU32::new(0), accepts: AtomicU32::new(0) };
+        let shared = shared(Arc::new(flaky), &PacketOptions::default());
+        let (events, mut seen) = mpsc::unbounded_channel();
+        let policy = RestartPolicy {
+            backoff: Backoff::new(Duration::from_millis(1), Duration::from_secs(2)),
+            ..RestartPolicy::default()
+        };
+        let actor = TransportActor::new(shared.clone());
+        let (_address, _guarded) = guard::spawn(&Env::default(), ChildStatus::new("transport"), policy, events, actor);
+        let mut next_death = async || match seen.recv().await {
+            Some(ChildEvent::Restarted { death, .. }) => death,
+            _ => panic!("expected a restart"),
+        };
+        assert_eq!(next_death().await, Death::Panic("a bug".into()));
+        assert_eq!(next_death().await, Death::Stop, "an error other than a closed transport");
+
+        let peer = network.endpoint("10.0.0.2:7946".parse().unwrap());
+        let accepts = [next_death().await, next_death().await];
+        assert_eq!(accepts, [Death::Panic("a bug".into()), Death::Stop]);
+        peer.try_send_packet(US.parse().unwrap(), b"hello").unwrap();
+        assert_eq!(&shared.queue.pop_batch(1).await[0].bytes[..], b"hello");
+        let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+        let mut stream = peer.connect(US.parse().unwrap(), deadline).await.unwrap();
+        streams::write(&mut stream, &Bytes::from_static(&[99])).await.unwrap();
+        let limits = ReadLimits::new(deadline, MAX_STREAM);
+        let (budget, side) = (ByteBudget::default(), StreamSide::Dialed);
+        let options = PacketOptions::default();
+        let answer = streams::read(&mut stream, &options, side, &limits, &mut budget.permit()).await;
+        assert!(matches!(answer, Ok((_, StreamMessage::Error(_)))), "{answer:?}");
+    });
+}

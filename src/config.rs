@@ -1,0 +1,280 @@
+//! Node settings and how they are loaded.
+//!
+//! The **static** configuration ([`Config`]) is read once at startup. It comes from a file (YAML, TOML or JSON),
+//! environment variables (`ANNULUS__SECTION__KEY`) and `--set section.key=value`, in increasing order of precedence.
+//! The **runtime** configuration ([`RuntimeConfig`]) is a small file that is reloaded every few seconds. It switches a
+//! running node from one store to another (see [`runtime`]).
+//!
+//! Loading is strict, so that a typo is found at startup and not in the middle of a migration. Unknown keys, values of
+//! the wrong type and invalid combinations are rejected. The error names the source, the key, the reason and the fix.
+//!
+//! ```
+//! use annulus::config::Config;
+//!
+//! let config = Config::builder("ingester-1")
+//!     .address("10.0.0.5:9095")
+//!     .join_members(["dns+gossip.ns.svc:7946"])
+//!     .ring("ingester")
+//!     .build()?;
+//! assert_eq!(config.memberlist.bind_port, 7946);
+//! # Ok::<(), annulus::config::ConfigError>(())
+//! ```
+
+// Source layout:
+//
+// | file | content |
+// |---|---|
+// | `memberlist.rs`, `kv.rs`, `rings.rs`, `partitions.rs` | the sections, as plain data |
+// | `profile.rs` | membership profiles |
+// | `units.rs` | durations, sizes, secrets, lists |
+// | `schema.rs`, `reference.rs` | the `section!` macro, the table of all keys, and its Markdown form |
+// | `text.rs` | file parsing, with resource limits |
+// | `layer.rs` | one source of values, checked against the table of keys |
+// | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
+// | `distinct.rs` | checks for keys, files and ports that are used twice |
+// | `expand.rs`, `unexpanded.rs` | `${NAME}` expansion, and detection of unexpanded placeholders |
+// | `stray.rs`, `oversized.rs` | checks for stray characters and for values that are too long |
+// | `report.rs` | the result of `Node::check` |
+// | `interfaces.rs` | addresses of local network interfaces |
+// | `outline.rs` | YAML output |
+// | `dskit/` | mapping and conversion of Mimir, Loki and Tempo settings |
+// | `consul_key.rs` | checks for keys that Consul cannot store |
+// | `consul_environment.rs` | the `CONSUL_*` environment variables |
+// | `store_address.rs` | parsing of Consul and etcd addresses |
+// | `dial.rs` | checks for unreachable addresses |
+// | `builder.rs` | building a `Config` in code |
+// | `runtime/` | the runtime files and the cache of the last good configuration |
+// | `durable.rs` | crash-safe state files |
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+
+pub use annulus_core::kv::StoreKind;
+pub use annulus_core::ring::{LookupStrategy, MergeStrategy};
+pub use annulus_core::swim::NodeRole;
+pub use annulus_core::swim::{Networks, NotANetwork};
+pub use annulus_core::wire::Compression;
+
+mod builder;
+pub(crate) mod consul_environment;
+pub(crate) mod consul_key;
+pub mod dskit;
+mod error;
+pub(crate) mod interfaces;
+mod load;
+pub mod profile;
+pub mod reference;
+mod report;
+pub mod runtime;
+mod schema;
+mod sections;
+pub(crate) mod spread_minimizing;
+pub(crate) mod state_file;
+pub(crate) mod store_address;
+mod text;
+mod units;
+pub(crate) mod validate;
+mod yaml_writer;
+
+pub use builder::ConfigBuilder;
+pub use error::{ConfigError, ConfigProblem, Origin};
+pub use load::{Loaded, Loader, Row, nested};
+pub use profile::Profile;
+pub use report::ConfigReport;
+pub use runtime::{MultiKvConfig, Poll, RuntimeConfig, RuntimeError, RuntimeLoader};
+use schema::section;
+pub use sections::kv::{ConsulConfig, EtcdConfig, KvConfig, TwoStores};
+pub use sections::memberlist::{
+    MemberlistConfig, PropagationTrackerConfig, ReadyWithoutSeeds, TlsMode, TransportKind, ZoneAwareRoutingConfig,
+};
+pub use sections::partition_rings::PartitionRingConfig;
+pub use sections::rings::{RingConfig, TokenStrategy};
+pub use text::MAX_FILE_BYTES;
+pub use units::{ByteSize, DurationError, SECRET_MASK, Secret, format_duration, parse_duration};
+
+/// Key prefix under which every node stores maps of JSON values. Operators and scripts can use these keys over HTTP
+/// without writing a codec.
+pub const JSON_PREFIX: &str = "annulus/kv/";
+
+section! {
+    /// The static configuration of a node. All fields are public, so it can be built in code as well as loaded.
+    ///
+    /// `Debug` and `Serialize` mask secrets, so their output cannot be loaded again if a secret is set.
+    pub struct Config {
+        /// The node's identity and data directory.
+        pub node: NodeConfig,
+        /// Gossip and cluster membership.
+        pub memberlist: MemberlistConfig,
+        /// The store that holds the rings.
+        pub kv: KvConfig,
+        /// The rings that this node reads or joins.
+        pub rings: Vec<RingConfig>,
+        /// The partition rings that this node reads or owns partitions in.
+        pub partition_rings: Vec<PartitionRingConfig>,
+        /// The runtime configuration files.
+        pub runtime_config: RuntimeConfigFiles,
+        /// Migration between stores.
+        pub migration: MigrationConfig,
+        /// The node's status pages and HTTP API.
+        pub http: HttpConfig,
+    }
+    not_settings {
+        /// Warnings about the files that were loaded, such as a repeated JSON key.
+        source_warnings: Vec<ConfigProblem>,
+    }
+}
+
+impl Config {
+    /// Loads a file and applies overrides from the environment.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ConfigError`] if the file cannot be read or the configuration is invalid.
+    pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
+        Ok(Self::loader().file(path.as_ref()).environment().load()?.config)
+    }
+
+    /// Returns a loader that combines several sources and records where each value came from.
+    pub fn loader() -> Loader {
+        Loader::default()
+    }
+
+    /// Returns a builder for a node with the given ID.
+    pub fn builder(id: impl Into<String>) -> ConfigBuilder {
+        ConfigBuilder::new(id)
+    }
+
+    /// Checks for invalid values and combinations of settings.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ConfigError::Invalid`] with every problem found.
+    pub fn validate(&self) -> Result<(), ConfigError> {
+        let problems = validate::problems(self);
+        if problems.is_empty() { Ok(()) } else { Err(ConfigError::Invalid(problems)) }
+    }
+
+    /// Returns the settings that are valid but probably unintended, such as a loopback address or a seed without a
+    /// port. A node reports them as problems with the code `configuration`, and `annulus config check` prints them.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<ConfigProblem> {
+        let mut found = self.source_warnings.clone();
+        found.extend(validate::addresses::warnings(self));
+        found.extend(validate::lengths::problems(self));
+        found.extend(validate::stray_characters::warnings(self));
+        found.extend(validate::placeholders::warnings(self));
+        found.extend(validate::warnings::warnings(self));
+        found.extend(consul_environment::warning(&self.kv));
+        found
+    }
+
+    /// Returns the stores that a runtime file may name as the primary. An empty list allows any store.
+    pub(crate) fn runtime_stores(&self) -> Vec<StoreKind> {
+        if self.kv.store == StoreKind::Multi { self.kv.stores() } else { Vec::new() }
+    }
+
+    /// Returns the configuration of the ring with the given name.
+    #[must_use]
+    pub fn ring(&self, name: &str) -> Option<&RingConfig> {
+        self.rings.iter().find(|ring| ring.name == name)
+    }
+}
+
+section! {
+    /// The `node` section: the node's identity and data directory.
+    #[derive(Eq)]
+    pub struct NodeConfig {
+        /// ID of this node and of its instance in every ring. Required. Must be unique in the cluster and at most 255
+        /// bytes long.
+        pub id: String,
+        /// Availability zone. Required when a joined ring has zone_awareness_enabled.
+        pub zone: String,
+        /// Address at which peers reach the application, as host:port. Required to join a ring. With only a port, such
+        /// as :9095, the host comes from instance_interface_names or else the gossip address.
+        pub address: String,
+        /// Network interfaces, such as eth0. The first one with an address supplies the host if node.address has none.
+        /// Needs the interfaces feature.
+        #[serde(deserialize_with = "units::list")]
+        pub instance_interface_names: Vec<String>,
+        /// Prefer an IPv6 address when choosing from instance_interface_names.
+        pub instance_enable_ipv6: bool,
+        /// Directory for state that survives a restart: the cached runtime config, migration decisions and read-only
+        /// flags. Created if missing. Empty saves nothing.
+        pub data_dir: String,
+    }
+}
+
+section! {
+    /// The `runtime_config` section: the files that are reloaded while the node runs.
+    #[derive(Eq)]
+    pub struct RuntimeConfigFiles {
+        /// Runtime config files. Later files override earlier ones. Empty disables reloading.
+        #[serde(deserialize_with = "units::list")]
+        pub file: Vec<String>,
+        /// Interval at which the files are reloaded. Lower values apply changes sooner but read the files more often.
+        #[serde(with = "units::duration")]
+        pub period: Duration = Duration::from_secs(10),
+    }
+}
+
+section! {
+    /// The `migration` section: migration from one store to another.
+    pub struct MigrationConfig {
+        /// Let annulus migrate coordinate a migration of all nodes. Its decisions override the runtime file. Must be
+        /// the same on every node. Needs kv.store multi with memberlist as one store.
+        pub enabled: bool,
+        /// Switch the primary store only while every gate (safety check) is open. Until then the node keeps the old
+        /// primary, reports the blocker and retries.
+        pub require_parity: bool,
+        /// A guided flip waits until no instance has joined, left or changed for this long. Higher values delay the
+        /// flip. Lower values risk flipping during a rollout. 0s disables the wait.
+        #[serde(with = "units::duration")]
+        pub steady_for: Duration = Duration::from_secs(120),
+        /// Fraction of lookups, 0 to 1, that run against both stores and are compared. Higher values find differences
+        /// sooner but cost CPU. 0 disables it.
+        pub shadow_lookups: f64,
+        /// Mark the old store as being decommissioned, so that the node's status reports rollback as impossible. Has no
+        /// other effect.
+        pub teardown: bool,
+    }
+}
+
+section! {
+    /// The `http` section: the node's status pages and HTTP API.
+    #[derive(Eq)]
+    pub struct HttpConfig {
+        /// IP address and port for the status pages and API. Empty disables the server. If the key is not set, annulus
+        /// agent uses 127.0.0.1:8080.
+        pub listen: String,
+        /// File with the server's TLS certificate. Reloaded when it changes. Empty serves plain HTTP.
+        pub tls_cert_path: String,
+        /// File with the certificate's private key.
+        pub tls_key_path: String,
+        /// File with the CA certificates used to verify other nodes' HTTP servers. Empty uses the system's.
+        pub tls_ca_path: String,
+        /// URL of this node's API, announced to other members. Empty uses the gossip address with the port of listen,
+        /// if peers can reach that. none announces no URL.
+        pub advertise: String,
+        /// File with the admin token, which requests need to make changes. Reloaded when it changes. If empty, changes
+        /// are allowed only from loopback, and only if listen is a loopback address.
+        pub admin_token_file: String,
+        /// Host header values to accept besides IP addresses and localhost. *.example.com matches all subdomains.
+        /// /live, /ready and /metrics accept any host.
+        #[serde(deserialize_with = "units::list")]
+        pub allowed_hosts: Vec<String>,
+        /// Prefix for the metrics that Mimir, Loki and Tempo also prefix, so that their dashboards work: cortex_ (for
+        /// Mimir), loki_ or tempo_.
+        pub metrics_prefix: String,
+        /// Allow fault injection requests, which break parts of the node on purpose for exercises.
+        pub drills_enabled: bool,
+    }
+}
+
+impl HttpConfig {
+    /// Returns the address to listen on, or `None` if `listen` is empty or cannot be parsed.
+    #[must_use]
+    pub fn listen_address(&self) -> Option<SocketAddr> {
+        self.listen.parse().ok()
+    }
+}

@@ -1,0 +1,177 @@
+//! The `kv` section.
+//!
+//! Keys are named as in Mimir and Loki where those have the same setting, so that operators can copy their values.
+
+use std::time::Duration;
+
+use annulus_core::kv::StoreKind;
+
+use crate::config::schema::section;
+use crate::config::store_address::is_https;
+use crate::config::units::{self, ByteSize, Secret};
+
+section! {
+    /// The `kv` section: the key-value store that holds the rings.
+    pub struct KvConfig {
+        /// Store that holds the rings. multi uses two stores, for a migration. etcd needs the etcd feature.
+        pub store: StoreKind = StoreKind::Memberlist,
+        /// Prefix added to every ring key. With Consul, it must not begin with a slash.
+        pub prefix: String = "collectors/".to_owned(),
+        /// Consul client settings.
+        pub consul: ConsulConfig,
+        /// etcd client settings.
+        pub etcd: EtcdConfig,
+        /// The two stores used when store is multi.
+        pub multi: TwoStores,
+    }
+}
+
+impl KvConfig {
+    /// Returns a ring's key with the store prefix added.
+    pub(crate) fn full_key(&self, key: &str) -> String {
+        format!("{}{key}", self.prefix)
+    }
+
+    /// Returns the stores' credentials with their keys.
+    pub(crate) fn secrets(&self) -> [(&'static str, &Secret); 2] {
+        [("kv.consul.acl_token", &self.consul.acl_token), ("kv.etcd.password", &self.etcd.password)]
+    }
+
+    /// Returns the configured stores: either one store, or the primary followed by the secondary.
+    #[must_use]
+    pub fn stores(&self) -> Vec<StoreKind> {
+        match self.store {
+            StoreKind::Multi => vec![self.multi.primary, self.multi.secondary],
+            single => vec![single],
+        }
+    }
+
+    /// Returns `true` if one of the stores is gossip, in which case the `memberlist` section applies.
+    #[must_use]
+    pub fn uses_gossip(&self) -> bool {
+        self.stores().contains(&StoreKind::Memberlist)
+    }
+}
+
+section! {
+    /// The `kv.consul` section: Consul client settings.
+    pub struct ConsulConfig {
+        /// Address of Consul's HTTP API, as host:port or a URL. https:// enables TLS, and a URL's path is the prefix
+        /// of a reverse proxy. Write unix:///PATH for a Unix socket.
+        pub host: String = "localhost:8500".to_owned(),
+        /// ACL token sent to Consul.
+        pub acl_token: Secret,
+        /// File that contains the ACL token, as an alternative to acl_token. Reloaded when it changes.
+        pub acl_token_file: String,
+        /// Consul datacenter to use. Empty uses the datacenter of the agent at host.
+        pub datacenter: String,
+        /// Namespace of the keys (Consul Enterprise). Empty uses the token's namespace.
+        pub namespace: String,
+        /// Admin partition of the keys (Consul Enterprise). Empty uses the partition of the agent at host.
+        pub partition: String,
+        /// Fill an empty token, namespace and partition from CONSUL_HTTP_TOKEN_FILE, CONSUL_HTTP_TOKEN,
+        /// CONSUL_NAMESPACE and CONSUL_PARTITION, as Mimir, Loki and Tempo do.
+        pub use_environment: bool,
+        /// Use consistent reads. They are never stale, but are slower and put all read load on the Consul leader.
+        pub consistent_reads: bool,
+        /// Maximum watch requests per second. Higher values deliver changes sooner but add load on Consul. 0 means no
+        /// limit.
+        pub watch_rate_limit: f64 = 1.0,
+        /// Watch requests allowed in a burst above watch_rate_limit. Higher values deliver bursts of changes sooner but
+        /// cause load spikes on Consul.
+        pub watch_burst_size: u32 = 1,
+        /// Connect to Consul over TLS. Equivalent to https:// in host. Needs the consul-tls feature.
+        pub tls_enabled: bool,
+        /// PEM file with the client certificate, if Consul requires one.
+        pub tls_cert_path: String,
+        /// PEM file with the client certificate's private key.
+        pub tls_key_path: String,
+        /// PEM file with the CA certificates used to verify Consul. Empty uses the system's.
+        pub tls_ca_path: String,
+        /// Name expected in Consul's certificate, such as server.dc1.consul. Empty uses the name in host.
+        pub tls_server_name: String,
+        /// Do not verify Consul's certificate. Anyone who can intercept the connection can then read the ACL token and
+        /// modify the ring.
+        pub tls_insecure_skip_verify: bool,
+    }
+}
+
+impl ConsulConfig {
+    /// Returns `true` if connections to Consul use TLS.
+    #[must_use]
+    pub fn uses_tls(&self) -> bool {
+        self.tls_enabled || is_https(&self.host)
+    }
+
+    /// Returns the interval between watch requests that `watch_rate_limit` implies, or zero if there is no limit.
+    #[must_use]
+    pub fn pause(&self) -> Duration {
+        if self.watch_rate_limit > 0.0 {
+            Duration::try_from_secs_f64(self.watch_rate_limit.recip()).unwrap_or(Duration::MAX)
+        } else {
+            Duration::ZERO
+        }
+    }
+}
+
+section! {
+    /// The `kv.etcd` section: etcd client settings.
+    pub struct EtcdConfig {
+        /// Addresses of the etcd servers, as host:port or URLs. https:// enables TLS for all of them. The client uses
+        /// one until it fails, then moves to the next.
+        #[serde(deserialize_with = "units::list")]
+        pub endpoints: Vec<String>,
+        /// User name for etcd authentication.
+        pub username: String,
+        /// Password for etcd authentication.
+        pub password: Secret,
+        /// File that contains the password, as an alternative to password. Reloaded when it changes.
+        pub password_file: String,
+        /// Connect to etcd over TLS. Equivalent to https:// in endpoints. Needs the etcd-tls feature.
+        pub tls_enabled: bool,
+        /// PEM file with the client certificate, if etcd requires one.
+        pub tls_cert_path: String,
+        /// PEM file with the client certificate's private key.
+        pub tls_key_path: String,
+        /// PEM file with the CA certificates used to verify etcd. Empty uses the system's.
+        pub tls_ca_path: String,
+        /// Name expected in etcd's certificates. Empty uses each endpoint's host name.
+        pub tls_server_name: String,
+        /// Timeout for connecting to an etcd server. Lower values fail over sooner but may give up on a slow server.
+        #[serde(with = "units::duration")]
+        pub dial_timeout: Duration = Duration::from_secs(10),
+        /// Maximum attempts per compare-and-swap. Higher values tolerate more write conflicts but delay the error. 0
+        /// counts as 1.
+        pub max_retries: u32 = 10,
+        /// Largest request that the servers accept. Set it to their --max-request-bytes. Values must be slightly
+        /// smaller than this.
+        pub max_request_bytes: ByteSize = ByteSize(3 * 512 * 1024),
+    }
+}
+
+impl EtcdConfig {
+    /// Returns `true` if connections to etcd use TLS.
+    #[must_use]
+    pub fn uses_tls(&self) -> bool {
+        self.tls_enabled || self.endpoints.iter().any(|endpoint| is_https(endpoint))
+    }
+}
+
+section! {
+    /// The `kv.multi` section: the two stores of a migration.
+    pub struct TwoStores {
+        /// Store that the node reads, unless the runtime config selects the other one.
+        pub primary: StoreKind = StoreKind::Consul,
+        /// The other store, which receives mirrored writes.
+        pub secondary: StoreKind = StoreKind::Memberlist,
+        /// Write to both stores. The runtime config overrides this.
+        pub mirror_enabled: bool,
+        /// Timeout of one mirrored write. Lower values fail more writes to a slow secondary. Higher values wait longer
+        /// on one that hangs. 0s means no timeout.
+        #[serde(with = "units::duration")]
+        pub mirror_timeout: Duration = Duration::from_secs(2),
+        /// Keep removed instances in Consul or etcd as LEFT entries for left_ingesters_timeout, so that a lagging node
+        /// cannot restore them. Disable it if Mimir, Loki or Tempo read that store.
+        pub keep_tombstones: bool = true,
+    }
+}

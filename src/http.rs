@@ -1,0 +1,72 @@
+//! A node's HTTP interface: status pages, the JSON API under `/api/v1`, metrics and health probes.
+//!
+//! Requires the feature `http`. TLS requires `https`.
+//!
+//! [`Api`] is a framework-independent `tower` service that turns a [`Request`](::http::Request) into a [`Response`].
+//! [`server`] is the small server that `annulus agent` runs around it. An application can also mount the API in its own
+//! server. [`types`] defines the JSON request and response bodies.
+//!
+//! ```
+//! use annulus::http::{Api, Method, in_process};
+//! use annulus::{Config, Node, config::StoreKind};
+//!
+//! # tokio::runtime::Runtime::new()?.block_on(async {
+//! let mut config = Config::default();
+//! config.node.id = "node-1".to_owned();
+//! config.kv.store = StoreKind::InMemory;
+//! let node = Node::builder(config).start().await?;
+//! let response = Api::new(node.clone()).handle(in_process(Method::GET, "/api/v1/rings", "")?).await;
+//! assert_eq!(response.status(), 200);
+//! node.stop().await;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! # })?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+// Source layout:
+//
+// | file | content |
+// |---|---|
+// | `types.rs` | request and response bodies |
+// | `route.rs`, `api.rs` | the route table and request dispatch |
+// | `health.rs`, `members.rs`, `rings.rs`, `partitions.rs`, `kv.rs`, `keys.rs`, `labels.rs` | handlers |
+// | `migration.rs`, `actors.rs`, `settings.rs`, `events.rs`, `messages.rs` | more handlers |
+// | `shared.rs` | state shared by all requests |
+// | `fleet.rs`, `other_node.rs` | queries to other nodes |
+// | `call.rs`, `response.rs`, `error.rs` | handler input and output |
+// | `admin.rs`, `token.rs`, `session.rs`, `caller.rs`, `hosts.rs` | access control |
+// | `pages/` | HTML pages |
+// | `stream.rs` | server-sent events |
+// | `axum.rs`, `actix.rs`, `until_ready.rs` | integration with an application's server |
+// | `server.rs`, `connection.rs`, `places.rs`, `security.rs` | the built-in server, its limits and TLS |
+// | `serve_node.rs` | `NodeBuilder::serve` |
+
+#[cfg(feature = "actix-web")]
+pub mod actix;
+mod api;
+mod auth;
+#[cfg(feature = "axum")]
+pub mod axum;
+mod call;
+mod error;
+mod handlers;
+mod pages;
+mod peer_client;
+mod response;
+mod route;
+pub mod server;
+mod sse;
+mod state;
+pub mod types;
+mod until_ready;
+
+pub use ::http::Method;
+
+pub use self::api::{Api, MAX_BODY};
+pub use self::auth::admin::Admin;
+pub use self::auth::caller::{Caller, in_process};
+pub use self::auth::token::{AdminError, TokenError, token_of};
+pub use self::response::{Body, Response};
+pub use self::route::{ROUTES, Route};
+pub use self::server::{ServeError, Server, bind, serve};
+pub use self::until_ready::{UntilReady, Waiting};

@@ -1,0 +1,16 @@
+//! Handlers for the JSON API, metrics and health probes, with one module per resource.
+
+pub(super) mod actors;
+pub(super) mod events;
+pub(super) mod fleet;
+pub(super) mod health;
+pub(super) mod json_form;
+pub(super) mod keys;
+pub(super) mod kv;
+pub(super) mod labels;
+pub(super) mod members;
+pub(super) mod messages;
+pub(super) mod migration;
+pub(super) mod partitions;
+pub(super) mod rings;
+pub(super) mod settings;

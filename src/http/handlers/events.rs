@@ -1,0 +1,9 @@
+//! Handler for the node's event stream.
+
+use crate::http::call::Call;
+use crate::http::error::ApiError;
+use crate::http::response::Response;
+
+pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
+    call.streams.begin(call.node(), call.node().events())
+}

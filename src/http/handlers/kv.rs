@@ -1,0 +1,335 @@
+//! Handlers that read and write store values as JSON.
+
+use std::collections::BTreeSet;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::clock::Now;
+use annulus_core::kv::json::{self as json_text, JsonError};
+use annulus_core::kv::pair::{MAX_VALUE_LEN, check_key};
+use annulus_core::kv::types::lww_map::{JsonEdit, LWW_MAP_CODEC};
+use annulus_core::kv::{CasAction, CasOutcome, Codec, Codecs, KeyChange, LwwMap, Store, StoreError, Value, Watch};
+use futures_util::StreamExt;
+use parking_lot::Mutex;
+use serde::Serialize;
+use serde_json::Value as Json;
+
+use super::json_form::JsonForm;
+use crate::http::call::Call;
+use crate::http::error::ApiError;
+use crate::http::response::{Response, json};
+use crate::http::types::{Deleted, StoreKeys, Written};
+use crate::node::{Concern, Node};
+
+/// Maximum wait for peers to confirm a write, in milliseconds.
+const MAX_CONFIRM_WAIT_MS: u64 = 8000;
+
+type JsonMap = LwwMap<Json>;
+
+/// A [`StoreEntry`](crate::http::types::StoreEntry) whose value need not be a tree.
+#[derive(Serialize)]
+pub(crate) struct StoreEntry {
+    key: String,
+    pub(crate) version: u64,
+    pub(crate) codec: String,
+    pub(crate) value: JsonForm,
+}
+
+/// A [`StoreChange`](crate::http::types::StoreChange) whose value need not be a tree.
+#[derive(Serialize)]
+struct StoreChange {
+    key: String,
+    version: Option<u64>,
+    value: Option<JsonForm>,
+}
+
+pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&["prefix", "watch", "application"])?;
+    let prefix = call.parameter("prefix").unwrap_or_default();
+    let store = call.node().store();
+    let keys = match (call.flag("watch")?, call.flag("application")?) {
+        (true, true) => return Err(ApiError::bad_request("watch and application cannot be combined")),
+        (true, false) => return watch(&call, store.watch_prefix(prefix)),
+        (false, true) => application_keys(call.node(), prefix).await?,
+        (false, false) => store.list(prefix).await?,
+    };
+    Ok(json(&StoreKeys { keys }))
+}
+
+/// Returns the keys under `prefix` that a migration copies, except those of rings.
+async fn application_keys(node: &Node, prefix: &str) -> Result<Vec<String>, StoreError> {
+    let (config, codecs, store) = (node.config(), node.codecs(), node.store());
+    let rings = config.rings.iter().map(|ring| &ring.key).chain(config.partition_rings.iter().map(|ring| &ring.key));
+    let rings: BTreeSet<String> = rings.map(|key| config.kv.full_key(key)).collect();
+    let mut keys = BTreeSet::new();
+    for registered in codecs.prefixes().iter().filter(|registered| !rings.contains(*registered)) {
+        keys.extend(store.list(registered).await?);
+    }
+    keys.retain(|key| key.starts_with(prefix) && !rings.contains(key) && codecs.for_key(key).is_some());
+    Ok(keys.into_iter().collect())
+}
+
+pub(crate) async fn get(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&["watch"])?;
+    let key = call.name("key");
+    if call.flag("watch")? {
+        codec(call.node(), key)?;
+        let store = call.node().store();
+        return watch(&call, store.watch_key(key));
+    }
+    Ok(json(&read(call.node(), key).await?))
+}
+
+/// Reads a key and converts its value to JSON.
+pub(crate) async fn read(node: &Node, key: &str) -> Result<StoreEntry, ApiError> {
+    let (codec, entry) = (codec(node, key)?, node.store().get(key).await?);
+    let entry = entry.ok_or_else(|| ApiError::not_found(format!("there is no key {key:?}")))?;
+    let value = JsonForm::of(&*codec, &entry.value)?;
+    Ok(StoreEntry { key: key.to_owned(), version: entry.version, codec: codec.id().to_owned(), value })
+}
+
+fn watch(call: &Call, changes: Watch) -> Result<Response, ApiError> {
+    let codecs = call.node().codecs();
+    let shown = changes.filter_map(move |change| std::future::ready(show(&codecs, &change)));
+    call.streams.begin(call.node(), shown)
+}
+
+/// Converts a change for a watcher. Skips notifications that only report an unreachable store.
+fn show(codecs: &Codecs, change: &KeyChange) -> Option<StoreChange> {
+    if !change.fresh {
+        return None;
+    }
+    let value = match &change.entry {
+        // A value without a JSON form is sent as null with a version. A deleted key has no version.
+        Some(entry) => codecs.for_key(&change.key).and_then(|codec| JsonForm::of(&*codec, &entry.value).ok()),
+        None => None,
+    };
+    let version = change.entry.as_ref().map(|entry| entry.version);
+    Some(StoreChange { key: change.key.to_string(), version, value })
+}
+
+pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
+    // No store supports conditional deletes, so reject `version` instead of ignoring it.
+    call.allow_only(&[])?;
+    let key = call.name("key");
+    codec(call.node(), key)?;
+    call.node().store().delete(key).await?;
+    Ok(json(&Deleted { deleted: true }))
+}
+
+pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&["version", "confirm", "within_ms"])?;
+    let (key, condition) = (call.name("key"), call.number::<u64>("version")?);
+    let (concern, within) = (concern(&call)?, call.number("within_ms")?.unwrap_or(2000).min(MAX_CONFIRM_WAIT_MS));
+    codec(call.node(), key)?;
+    let body = annulus_core::text::decode(&call.body)
+        .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))?;
+    let outcome = write(call.node(), key, &body, condition).await?;
+    let mut written = written(call.node(), key, &outcome).await?;
+    if let Some(concern) = concern {
+        let confirmed = call.node().confirm(key, &outcome, concern, Duration::from_millis(within)).await;
+        let by = confirmed.map_err(|unconfirmed| ApiError::unavailable(unconfirmed.to_string()))?;
+        written.confirmed_by = by.into_iter().map(|witness| witness.node).collect();
+    }
+    Ok(json(&written))
+}
+
+/// Parses the `confirm` parameter: `majority`, `majority-of-N`, `zones`, or a number of nodes.
+fn concern(call: &Call) -> Result<Option<Concern>, ApiError> {
+    let named = |text: &str| match text {
+        "majority" => Ok(Concern::Majority),
+        "zones" => Ok(Concern::MajorityOfZones),
+        _ => match text.strip_prefix("majority-of-") {
+            Some(size) => size.parse().map(|size: NonZeroUsize| Concern::majority_of(size.get())),
+            None => text.parse().map(Concern::Nodes),
+        }
+        .map_err(|_| {
+            ApiError::bad_request(format!(
+                "confirm={text:?} is invalid; use majority, zones or a number of nodes, or majority-of-N for a fleet \
+                 of N nodes"
+            ))
+        }),
+    };
+    call.parameter("confirm").map(named).transpose()
+}
+
+/// Builds the response to a write.
+pub(crate) async fn written(node: &Node, key: &str, outcome: &CasOutcome) -> Result<Written, ApiError> {
+    let (is_written, version) = match outcome {
+        CasOutcome::Written { version, .. } => (true, Some(*version)),
+        CasOutcome::Unchanged => (false, node.store().get(key).await?.map(|entry| entry.version)),
+    };
+    Ok(Written { written: is_written, version, confirmed_by: Vec::new() })
+}
+
+/// Writes JSON to a key. If `condition` is given, the key must have that version.
+pub(crate) async fn write(node: &Node, key: &str, body: &str, condition: Option<u64>) -> Result<CasOutcome, ApiError> {
+    let codec = codec(node, key)?;
+    let edit = Edit::parse(&*codec, key, body)?;
+    let store = node.store();
+    let base = match condition {
+        None => None,
+        Some(version) => Some(base(&*store, &*codec, key, version).await?),
+    };
+    // Keeps the callback's full error, because the store passes on only the message.
+    let refused = Arc::new(Mutex::new(None));
+    let callback = {
+        let (refused, env) = (refused.clone(), node.env().clone());
+        move |current: Option<&Value>| {
+            // The callback cannot see the version, so compare with the bytes read when the version was checked.
+            let written = match &base {
+                Some(base) if current.map(|value| codec.encode(value)).transpose().ok().as_ref() != Some(base) => {
+                    Err(ApiError::conflict("the key was changed concurrently; read it again and retry"))
+                }
+                _ => edit.apply(current, env.now()),
+            };
+            written.map_or_else(
+                |error| {
+                    let reason = error.message.clone();
+                    *refused.lock() = Some(error);
+                    CasAction::Abort(reason)
+                },
+                CasAction::Write,
+            )
+        }
+    };
+    store.cas(key, Box::new(callback)).await.map_err(|error| {
+        let refused = refused.lock().take();
+        refused.filter(|_| matches!(error, StoreError::Aborted(_))).unwrap_or_else(|| error.into())
+    })
+}
+
+/// Checks that the key has this version and returns its encoded value. Version 0 means a missing key and gives `None`.
+async fn base(store: &dyn Store, codec: &dyn Codec, key: &str, version: u64) -> Result<Option<Vec<u8>>, ApiError> {
+    let current = store.get(key).await?;
+    let found = current.as_ref().map_or(0, |entry| entry.version);
+    if found != version {
+        return Err(ApiError::conflict(format!("key {key:?} has version {found}, not {version}")));
+    }
+    Ok(current.map(|entry| codec.encode(&entry.value)).transpose()?)
+}
+
+fn codec(node: &Node, key: &str) -> Result<Arc<dyn Codec>, ApiError> {
+    check_key(key).map_err(|error| ApiError::bad_request(error.to_string()))?;
+    node.codecs().for_key(key).ok_or_else(|| StoreError::NoCodec { key: key.to_owned() }.into())
+}
+
+/// The change that a PUT makes to the current value.
+enum Edit {
+    /// Entries of a JSON map. Null removes an entry, and entries that are not listed are kept.
+    Entries(JsonEdit),
+    /// A whole value, merged into the current one.
+    Join(Value),
+}
+
+impl Edit {
+    fn parse(codec: &dyn Codec, key: &str, text: &str) -> Result<Self, ApiError> {
+        json_text::check(text).map_err(unusable)?;
+        // An application may use the same codec with its own value type. The body is then in the codec's JSON form.
+        if codec.id() == LWW_MAP_CODEC && codec.encode(&Value::new(JsonMap::new())).is_ok() {
+            return JsonEdit::parse(text).map(Self::Entries).map_err(unusable);
+        }
+        let value = codec.parse_json(serde_json::from_str(text).map_err(JsonError::Syntax).map_err(unusable)?)?;
+        // Reject values that peers could not decode because they are too large or too deeply nested.
+        let bytes = codec.encode(&value)?;
+        if bytes.len() > MAX_VALUE_LEN {
+            let message = format!("the value of key {key:?} has {} bytes; the limit is {MAX_VALUE_LEN}", bytes.len());
+            return Err(ApiError::too_large(message));
+        }
+        codec.decode(&bytes)?;
+        Ok(Self::Join(value))
+    }
+
+    fn apply(&self, current: Option<&Value>, now: Now) -> Result<Value, ApiError> {
+        match self {
+            Self::Entries(entries) => {
+                let mut map = match current {
+                    None => JsonMap::new(),
+                    Some(value) => value.downcast_ref::<JsonMap>().cloned().ok_or_else(mismatch)?,
+                };
+                entries.apply(&mut map, now);
+                Ok(Value::new(map))
+            }
+            Self::Join(value) => match current {
+                None => Ok(value.clone()),
+                Some(current) => Ok(current.join(value, now).map_err(|_| mismatch())?.value),
+            },
+        }
+    }
+}
+
+fn unusable(error: JsonError) -> ApiError {
+    let message = format!("the body {error}");
+    match error {
+        JsonError::Syntax(_) => ApiError::bad_request(message),
+        JsonError::TooLarge => ApiError::too_large(message),
+        JsonError::Inexact(_) | JsonError::NotAnObject | JsonError::TooDeep => ApiError::unprocessable(message),
+    }
+}
+
+fn mismatch() -> ApiError {
+    ApiError::unprocessable(annulus_core::kv::TypeMismatch.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use serde_json::json;
+
+    use super::*;
+
+    fn parse(codec: &dyn Codec, json: Json) -> Result<Edit, ApiError> {
+        Edit::parse(codec, "k", &json.to_string())
+    }
+
+    fn applied(edit: &Edit, current: Option<&Value>) -> Value {
+        edit.apply(current, Now::read()).unwrap()
+    }
+
+    #[test]
+    fn entries_are_written_removed_and_left_alone() {
+        let codec = JsonMap::codec();
+        let first = applied(&parse(&codec, json!({ "a": 1, "b": 2, "c": 3 })).unwrap(), None);
+        let second = applied(&parse(&codec, json!({ "a": 10, "b": null, "new": [] })).unwrap(), Some(&first));
+        let map = second.downcast_ref::<JsonMap>().unwrap();
+        let entries: Vec<_> = map.iter().map(|(entry, value)| (entry, value.clone())).collect();
+        assert_eq!(entries, [("a", json!(10)), ("c", json!(3)), ("new", json!([]))]);
+        assert!(map.stamp("b").is_some(), "the removal leaves a tombstone, or other nodes would bring the entry back");
+    }
+
+    #[test]
+    fn a_write_wins_over_one_from_a_clock_ahead_of_ours() {
+        let ahead = Now::read() + std::time::Duration::from_secs(3600);
+        let mut map = JsonMap::new();
+        map.insert(ahead, "a", json!("theirs"));
+        let edit = parse(&JsonMap::codec(), json!({ "a": "ours" })).unwrap();
+        let current = Value::new(map);
+        let written = applied(&edit, Some(&current));
+        let joined = current.join(&written, Now::read()).unwrap().value;
+        assert_eq!(joined.downcast_ref::<JsonMap>().unwrap().get("a"), Some(&json!("ours")));
+    }
+
+    #[test]
+    fn typed_map_codec_requires_its_own_json_format() {
+        let codec = LwwMap::<u32>::codec();
+        let edit = parse(&codec, json!({ "a": { "value": 7, "stamp": 1 } })).unwrap();
+        let value = applied(&edit, None);
+        assert_eq!(value.downcast_ref::<LwwMap<u32>>().unwrap().get("a"), Some(&7));
+        assert_eq!(parse(&codec, json!({ "a": 7 })).err().unwrap().status, 422);
+        let other = Value::new(JsonMap::new());
+        assert_eq!(edit.apply(Some(&other), Now::read()).unwrap_err().status, 422);
+    }
+
+    #[test]
+    fn values_that_peers_could_not_decode_are_rejected() {
+        let mut deep = json!(1);
+        for _ in 0..126 {
+            deep = json!([deep]);
+        }
+        assert_eq!(parse(&JsonMap::codec(), json!({ "a": deep })).err().unwrap().status, 422);
+        let large = "x".repeat(MAX_VALUE_LEN);
+        assert_eq!(parse(&JsonMap::codec(), json!({ "a": large })).err().unwrap().status, 413);
+        assert_eq!(parse(&JsonMap::codec(), json!([1])).err().unwrap().status, 422);
+    }
+}

@@ -1,0 +1,116 @@
+//! Handler for the gossip member list.
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use annulus_core::swim::{Member, ProbeWay, Trailer};
+
+use crate::http::call::Call;
+use crate::http::error::ApiError;
+use crate::http::response::{Response, json};
+use crate::http::types::{MemberStatus, MembershipStatus, StoreKind};
+use crate::node::{Members, Node, RingHandle};
+
+pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
+    Ok(json(&membership(call.node())))
+}
+
+/// Returns this node's view of the cluster membership.
+pub(crate) fn membership(node: &Node) -> MembershipStatus {
+    let now = node.env().instant();
+    let members = node.members();
+    let mut list: Vec<_> =
+        members.list.iter().map(|member| status(member, &members, node.gossip_name(), now)).collect();
+    list.sort_by(|a, b| a.name.cmp(&b.name));
+    MembershipStatus {
+        health_score: members.health_score,
+        queued_broadcasts: members.queued_broadcasts,
+        members: list,
+        zones: members.zones(),
+        seeds: node.seeds(),
+        unseen: missing_members_note(node),
+    }
+}
+
+/// Explains why there are fewer members than ring instances. Until a migration to gossip completes, instances register
+/// in another store and need not gossip. Returns `None` if no member is missing or gossip is the primary store.
+fn missing_members_note(node: &Node) -> Option<String> {
+    let store = node.migration().map_or_else(|| node.store().kind(), |status| status.primary);
+    let live = node.members().list.iter().filter(|member| member.is_live()).count();
+    let larger = |ring: RingHandle| {
+        let snapshot = ring.snapshot();
+        // Count only live instances, because dead ones would not be members either.
+        let fresh = snapshot.heartbeats().filter(|(_, heartbeat)| heartbeat.fresh).count();
+        (fresh > live.max(1)).then(|| format!("{} has {} instances", ring.name(), snapshot.instances().len()))
+    };
+    let larger: Vec<String> = node.rings().into_iter().filter_map(larger).collect();
+    if store == StoreKind::Memberlist || larger.is_empty() {
+        return None;
+    }
+    let why = match live {
+        0 => "only this node is visible, because it does not gossip".to_owned(),
+        1 => "only this node is visible, because no other node has joined its gossip cluster yet".to_owned(),
+        _ => format!("only {live} nodes are visible, because the others have not joined their gossip cluster yet"),
+    };
+    Some(format!("{why}. The ring is stored in {store}, where {} (see `annulus ring`)", larger.join(", ")))
+}
+
+fn status(member: &Member, members: &Members, own: &str, now: Instant) -> MemberStatus {
+    let detour = members.detours.get(&member.name);
+    // This node and dead members are not probed.
+    let reached = member.is_live() && member.name.as_str() != own;
+    let since = now.saturating_duration_since(member.since).as_millis();
+    let place = member.place();
+    // A dskit member's metadata holds only its zone and role, which are shown separately.
+    let says_more = place.is_none() || Trailer::of(&member.announced).is_some();
+    MemberStatus {
+        name: member.name.to_string(),
+        address: member.socket_addr().map(|address| address.to_string()),
+        state: member.state,
+        incarnation: member.incarnation,
+        api: api(member),
+        zone: place.map(|place| place.zone.to_owned()),
+        role: place.map(|place| place.role),
+        meta: if says_more { text(&member.meta) } else { String::new() },
+        label: members.label_of(member).map(|label| text(label.as_bytes())),
+        // The versions are unknown if the only message about a member was its death.
+        protocol: (member.vsn != [0; 6]).then_some(member.vsn),
+        reached_by: reached.then(|| detour.map_or(ProbeWay::Packets, |detour| detour.way)),
+        since_ms: u64::try_from(since).unwrap_or(u64::MAX),
+    }
+}
+
+/// Returns the validated URL of a member's API. The value comes from the network and is shown as a link.
+fn api(member: &Member) -> Option<String> {
+    let said = Trailer::of(&member.announced)?.api?;
+    let at_port = |scheme, port: &str| {
+        Some(format!("{scheme}://{}", SocketAddr::new(member.socket_addr()?.ip(), port.parse().ok()?)))
+    };
+    let url = match said.split_once(':')? {
+        ("", port) => at_port("http", port)?,
+        ("https", port) if !port.starts_with('/') => at_port("https", port)?,
+        _ => said,
+    };
+    let uri: ::http::Uri = url.parse().ok()?;
+    (matches!(uri.scheme_str(), Some("http" | "https")) && uri.query().is_none()).then_some(url)
+}
+
+/// Formats metadata or a label as text, or as `0x` and hexadecimal digits if it is not UTF-8.
+fn text(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => text.to_owned(),
+        Err(_) => bytes.iter().fold("0x".to_owned(), |text, byte| text + &format!("{byte:02x}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::text;
+
+    #[test]
+    fn metadata_is_shown_as_text_or_hex() {
+        assert_eq!(text(b""), "");
+        assert_eq!(text("zone=ä".as_bytes()), "zone=ä");
+        assert_eq!(text(&[0xff, 0x00, 0x1f]), "0xff001f");
+    }
+}

@@ -1,0 +1,118 @@
+//! Handlers for store migration.
+
+use ::http::StatusCode;
+use annulus_core::guide::Countdown;
+
+use crate::http::call::Call;
+use crate::http::error::ApiError;
+use crate::http::response::{Response, json};
+use crate::http::types::{GuideOrder, GuideStatus, Migration, Progress, RestoreBegun, Solo, StoreKind};
+use crate::node::{GuideError, Node};
+
+/// Maximum number of keys listed as not compared.
+const MAX_LISTED: usize = 20;
+
+pub(crate) async fn status(call: Call) -> Result<Response, ApiError> {
+    let node = call.node();
+    let (store, progress) = match node.migration() {
+        Some(status) => (StoreKind::Multi, Progress::Multi(Box::new((*status).clone()))),
+        None => {
+            // A single store is reported as the primary.
+            let primary = node.store().kind();
+            (primary, Progress::Solo { phase: Solo::Solo, primary, mirror_enabled: false })
+        }
+    };
+    let runtime_config = node.runtime_config().map(|view| (*view).clone());
+    let (stage, guided) = (node.stage(), node.guided_move());
+    Ok(json(&Migration { store, stage, guided, progress, shadow_lookups: node.shadow_lookups(), runtime_config }))
+}
+
+pub(crate) async fn history(call: Call) -> Result<Response, ApiError> {
+    Ok(json(&call.node().migration_history().ok_or_else(single_store_error)?))
+}
+
+pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
+    let report = call.node().parity().await.ok_or_else(single_store_error)?;
+    let unread = |reason| ApiError::unavailable(format!("the stores cannot be compared: {reason}"));
+    let mut report = serde_json::json!(*report.map_err(unread)?);
+    match call.node().unmirrored_keys().await.ok_or_else(single_store_error)? {
+        Ok(keys) if keys.is_empty() => {}
+        Ok(keys) => {
+            let ids = &keys[..keys.len().min(MAX_LISTED)];
+            report["not_compared"] = serde_json::json!({ "count": keys.len(), "ids": ids });
+        }
+        Err(error) => report["not_compared_error"] = error.to_string().into(),
+    }
+    // Clients of 47145ca know these fields by other names.
+    let values = report["values"].as_object_mut().into_iter().flat_map(|values| values.values_mut());
+    for value in values {
+        value["secondary_lacks"] = value["missing_in_secondary"].clone();
+        value["primary_lacks"] = value["missing_in_primary"].clone();
+    }
+    Ok(json(&report))
+}
+
+pub(crate) async fn restore(call: Call) -> Result<Response, ApiError> {
+    match call.node().restore().await {
+        true => Ok(json(&RestoreBegun { begun: true })),
+        false => Err(single_store_error()),
+    }
+}
+
+pub(crate) async fn preflight(call: Call) -> Result<Response, ApiError> {
+    Ok(json(&call.node().preflight().ok_or_else(single_store_error)?))
+}
+
+/// The response of `/api/v1/migration/guide`.
+#[derive(serde::Serialize)]
+struct GuideResponse {
+    #[serde(flatten)]
+    status: GuideStatus,
+    countdown: Option<Countdown>,
+    /// Always true. Clients check for it, because earlier releases reject the parameter `strict`.
+    accepts_strict: bool,
+}
+
+pub(crate) async fn guide(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    guide_response(call.node()).await
+}
+
+async fn guide_response(node: &Node) -> Result<Response, ApiError> {
+    let status = node.guide_status().await.ok_or_else(|| guide_disabled_error(node))?;
+    Ok(json(&GuideResponse { status, countdown: node.guide_countdown(), accepts_strict: true }))
+}
+
+pub(crate) async fn lead(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&["strict"])?;
+    let order: GuideOrder = serde_json::from_slice(&call.body).map_err(|error| {
+        ApiError::bad_request(format!("the body must be JSON such as {{\"goal\": \"dual\"}}: {error}"))
+    })?;
+    guided(call.node(), order, call.flag("strict")?).await?;
+    guide_response(call.node()).await
+}
+
+/// Makes this node coordinate the fleet's migration towards the requested stage. For `strict`, see
+/// [`Node::guide_strict`].
+pub(crate) async fn guided(node: &Node, order: GuideOrder, strict: bool) -> Result<(), ApiError> {
+    let ordered = if strict { node.guide_strict(order).await } else { node.guide(order).await };
+    ordered.map_err(|error| match error {
+        GuideError::Off => guide_disabled_error(node),
+        GuideError::Refused(_) => ApiError::new(StatusCode::CONFLICT, error.to_string()),
+        GuideError::Unanswered => ApiError::unavailable(error.to_string()),
+    })
+}
+
+pub(crate) async fn log(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    Ok(json(&call.node().guide_log().ok_or_else(|| guide_disabled_error(call.node()))?))
+}
+
+/// Returns the error for a node without guided migration. It may have only one store, for example after migrating.
+fn guide_disabled_error(node: &Node) -> ApiError {
+    if node.migration().is_none() { single_store_error() } else { ApiError::not_found(GuideError::Off.to_string()) }
+}
+
+fn single_store_error() -> ApiError {
+    ApiError::not_found("this node has one store; a migration needs two (kv.store: multi)")
+}

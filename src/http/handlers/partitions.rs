@@ -1,0 +1,112 @@
+//! Handlers for partition rings.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use annulus_core::ring::partition::{OwnerHealth, PartitionRing};
+use serde::Serialize;
+
+use crate::http::call::Call;
+use crate::http::error::ApiError;
+use crate::http::response::{Response, json};
+use crate::http::types::{ChangePartition, Forgotten, PartitionRingStatus};
+use crate::node::{Node, PartitionRingError, PartitionRingHandle};
+
+/// Adds the owners' health to the released response type.
+#[derive(Serialize)]
+struct RingWithHealth {
+    #[serde(flatten)]
+    status: PartitionRingStatus,
+    owner_health: BTreeMap<String, OwnerHealth>,
+}
+
+impl RingWithHealth {
+    fn of(ring: &PartitionRingHandle) -> Self {
+        Self { status: ring.status(), owner_health: ring.owner_health() }
+    }
+}
+
+/// Has the fields of [`PartitionRings`](crate::http::types::PartitionRings).
+#[derive(Serialize)]
+struct RingsWithHealth {
+    partition_rings: Vec<RingWithHealth>,
+}
+
+pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
+    let partition_rings = call.node().partition_rings().iter().map(RingWithHealth::of).collect();
+    Ok(json(&RingsWithHealth { partition_rings }))
+}
+
+pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
+    Ok(json(&RingWithHealth::of(&ring(call.node(), call.name("name"))?)))
+}
+
+pub(crate) async fn change(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    let ring = ring(call.node(), call.name("name"))?;
+    let number = call.name("partition");
+    let partition =
+        number.parse().map_err(|_| ApiError::bad_request(format!("{number:?} is not a partition number")))?;
+    let body: ChangePartition = serde_json::from_slice(&call.body).map_err(|error| {
+        ApiError::bad_request(format!(
+            r#"the body must be {{"state": "INACTIVE"}} or {{"state_change_locked": true}}: {error}"#
+        ))
+    })?;
+    if let Some(locked) = body.state_change_locked.filter(|locked| !locked) {
+        ring.lock_state(partition, locked).await?;
+    }
+    if let Some(state) = body.state {
+        ring.change_state(partition, state).await?;
+    }
+    if let Some(locked) = body.state_change_locked.filter(|locked| *locked) {
+        ring.lock_state(partition, locked).await?;
+    }
+    wait_until_visible(&ring, partition, &body).await;
+    Ok(json(&RingWithHealth::of(&ring)))
+}
+
+pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    let ring = ring(call.node(), call.name("name"))?;
+    Ok(json(&Forgotten { forgotten: forget_owner(&ring, call.name("id")).await? }))
+}
+
+/// Removes an owner, and waits briefly for the local ring snapshot to change.
+pub(crate) async fn forget_owner(ring: &PartitionRingHandle, id: &str) -> Result<bool, ApiError> {
+    let before = ring.snapshot();
+    let forgotten = ring.forget_owner(id).await?;
+    if forgotten {
+        let changed = ring.wait_until(|shown| shown.desc().owners != before.desc().owners);
+        let _ = tokio::time::timeout(Duration::from_secs(2), changed).await;
+    }
+    Ok(forgotten)
+}
+
+/// Waits briefly for the change to appear in the local ring snapshot, so that the response reflects it.
+pub(crate) async fn wait_until_visible(ring: &PartitionRingHandle, partition: i32, change: &ChangePartition) {
+    let is_shown = |shown: &PartitionRing| {
+        let known = shown.desc().partitions.get(&partition);
+        known.is_none_or(|known| {
+            change.state.is_none_or(|state| known.state == state)
+                && change.state_change_locked.is_none_or(|locked| known.state_change_locked == locked)
+        })
+    };
+    let _ = tokio::time::timeout(Duration::from_secs(2), ring.wait_until(is_shown)).await;
+}
+
+pub(crate) fn ring(node: &Node, name: &str) -> Result<PartitionRingHandle, ApiError> {
+    node.partition_ring(name).ok_or_else(|| {
+        let names: Vec<_> = node.config().partition_rings.iter().map(|ring| ring.name.as_str()).collect();
+        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        ApiError::not_found(format!("there is no partition ring {name:?}; this node has: {names}"))
+    })
+}
+
+impl From<PartitionRingError> for ApiError {
+    fn from(error: PartitionRingError) -> Self {
+        match error {
+            PartitionRingError::Refused(refused) => Self::conflict(refused.to_string()),
+            PartitionRingError::Store(error) => error.into(),
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Handlers for rings and lookups.
+
+use std::time::Duration;
+
+use annulus_core::kv::StoreKind;
+use annulus_core::ring::{Operation, UnknownOperation, key_hash};
+use serde::Serialize;
+
+use crate::config::parse_duration;
+use crate::http::call::Call;
+use crate::http::error::ApiError;
+use crate::http::response::{Response, json};
+use crate::http::types::{Forgotten, Lookup, Owner, ReadOnly, Rings, TenantShard};
+use crate::node::{Node, RingHandle};
+
+/// How long a request waits for a change to appear in the ring.
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
+    Ok(json(&Rings { rings: call.node().rings().iter().map(RingHandle::status).collect() }))
+}
+
+pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
+    let ring = ring(call.node(), call.name("name"))?;
+    Ok(json(&if call.flag("tokens")? { ring.status_with_tokens() } else { ring.status() }))
+}
+
+pub(crate) async fn lookup(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&["key", "hash", "op"])?;
+    let operation = call.parameter("op").map_or(Ok(Operation::Write), operation)?;
+    let key = call.parameter("key");
+    let hash = match (key, call.number::<u32>("hash")?) {
+        (Some(key), None) => key_hash(key),
+        (None, Some(hash)) => hash,
+        _ => return Err(ApiError::bad_request("specify either key=… or hash=…")),
+    };
+    Ok(json(&owners(&ring(call.node(), call.name("name"))?, key, hash, operation)?))
+}
+
+/// Looks up the owners of a hash. `key` is only echoed in the result.
+pub(crate) fn owners(
+    ring: &RingHandle,
+    key: Option<&str>,
+    hash: u32,
+    operation: Operation,
+) -> Result<Lookup, ApiError> {
+    let owners = ring.get(hash, operation);
+    let owners = owners.map_err(|error| ApiError::unavailable(error.to_string()))?;
+    Ok(Lookup {
+        key: key.map(str::to_owned),
+        hash,
+        operation,
+        instances: owners.instances().map(Owner::of).collect(),
+        max_errors: owners.max_errors(),
+    })
+}
+
+pub(crate) async fn shard(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&["tenant", "size", "lookback"])?;
+    let ring = ring(call.node(), call.name("name"))?;
+    let asked = call.number::<u32>("size")?.map(|size| size as usize);
+    let Some((tenant, size)) =
+        call.parameter("tenant").and_then(|tenant| Some((tenant, asked.or_else(|| ring.shard_size(tenant))?)))
+    else {
+        let missing = "specify tenant=… and size=… (the tenant's number of instances, or 0 for all); size is optional \
+                       only if the application provides shard sizes";
+        return Err(ApiError::bad_request(missing));
+    };
+    let lookback = call.parameter("lookback").map_or(Ok(Duration::ZERO), parse_duration);
+    let lookback = lookback.map_err(|error| ApiError::bad_request(format!("lookback: {error}")))?;
+    let shard = ring.shuffle_shard_with_lookback(tenant, size, lookback);
+    Ok(json(&TenantShard { tenant: tenant.to_owned(), instances: shard.instances().map(Owner::of).collect() }))
+}
+
+/// Makes this node's instance read-only.
+pub(crate) async fn make_read_only(call: Call) -> Result<Response, ApiError> {
+    set_read_only(call, true).await
+}
+
+/// Makes this node's instance writable again.
+pub(crate) async fn make_writable(call: Call) -> Result<Response, ApiError> {
+    set_read_only(call, false).await
+}
+
+async fn set_read_only(call: Call, read_only: bool) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    let ring = ring(call.node(), call.name("name"))?;
+    // The change goes through the store. If the store is unreachable, it is applied after this request has timed out.
+    let done = tokio::time::timeout(VISIBILITY_TIMEOUT, ring.set_read_only(read_only)).await;
+    let done = done.map_err(|_| {
+        ApiError::unavailable("the change is not in the ring yet; it takes effect once the store accepts the write")
+    })?;
+    done.map_err(|error| ApiError::conflict(error.to_string()))?;
+    Ok(json(&WithWarning { outcome: ReadOnly { read_only }, warning: ring.read_only_warning() }))
+}
+
+pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
+    let forgotten = ring(call.node(), call.name("name"))?.forget(call.name("id")).await?;
+    let warning = tombstone_warning(call.node()).filter(|_| forgotten);
+    Ok(json(&WithWarning { outcome: Forgotten { forgotten }, warning }))
+}
+
+/// Adds a field to a released response type.
+#[derive(Serialize)]
+struct WithWarning<T> {
+    #[serde(flatten)]
+    outcome: T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
+}
+
+/// Returns a warning if forgetting an instance through this node writes a tombstone to Consul or etcd. Programs that
+/// use only that store are not gossip members, so the node cannot rule out that they exist.
+pub(crate) fn tombstone_warning(node: &Node) -> Option<String> {
+    let status = node.migration().filter(|_| node.config().kv.multi.keep_tombstones)?;
+    let mut written = std::iter::once(status.primary).chain(status.mirror_enabled.then_some(status.secondary));
+    let store = written.find(|store| matches!(store, StoreKind::Consul | StoreKind::Etcd))?;
+    Some(format!(
+        "a forgotten instance stays in {store} as a LEFT entry for memberlist.left_ingesters_timeout. Cortex, Mimir, \
+         Loki and Tempo count that entry as an unhealthy instance if they read {store}, and may stay unready after a \
+         restart. If such programs share this ring, set kv.multi.keep_tombstones: false on every Annulus node"
+    ))
+}
+
+pub(crate) fn ring(node: &Node, name: &str) -> Result<RingHandle, ApiError> {
+    node.ring(name).ok_or_else(|| {
+        let names: Vec<_> = node.config().rings.iter().map(|ring| ring.name.as_str()).collect();
+        let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        ApiError::not_found(format!("there is no ring {name:?}; this node has: {names}"))
+    })
+}
+
+pub(crate) fn operation(name: &str) -> Result<Operation, ApiError> {
+    name.parse().map_err(|error: UnknownOperation| ApiError::bad_request(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn operations_are_read_as_they_are_written() {
+        for op in Operation::ALL {
+            let name = serde_json::to_value(op).unwrap();
+            assert_eq!(operation(name.as_str().unwrap()), Ok(op));
+            assert!(operation("Write").unwrap_err().message.contains(name.as_str().unwrap()));
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The gossip message history on the members page.
+
+use annulus_core::kv::gossip::MessageWay;
+use maud::{Markup, html};
+
+use crate::http::call::Call;
+use crate::http::handlers::messages;
+use crate::http::pages::display::{ago, bytes, count, name};
+use crate::http::types::GossipedMessage;
+
+/// Maximum messages per direction on the page. `/api/v1/messages` returns more.
+const MAX_MESSAGES: usize = 50;
+
+/// Renders the history, or nothing if it is disabled.
+pub(crate) fn section(call: &Call) -> Markup {
+    let Some(history) = call.node().message_history() else { return html! {} };
+    let messages = messages::messages(history, MAX_MESSAGES);
+    let now = call.node().env().now().unix_millis();
+    html! {
+        h2 { "Messages" }
+        p {
+            "The latest " (MAX_MESSAGES) " messages in each direction. The "
+            a href={ (call.root) "api/v1/messages" } { "JSON API" } " has more. Follow a message's ID for its content."
+        }
+        @for (title, list) in [("Received", &messages.received), ("Sent", &messages.sent)] {
+            details id={ "messages-" (title.to_lowercase()) } {
+                summary { (title) ": " (count(list.len(), "message")) }
+                (table(call, list, now))
+            }
+        }
+    }
+}
+
+fn table(call: &Call, messages: &[GossipedMessage], now: i64) -> Markup {
+    html! {
+        div.wide {
+            table {
+                thead {
+                    tr {
+                        th scope="col" { "ID" } th scope="col" { "Time" } th scope="col" { "Type" }
+                        th scope="col" { "Key" } th scope="col" { "Entries" } th scope="col" { "Size" }
+                        th scope="col" { "Version" }
+                    }
+                }
+                tbody {
+                    @for message in messages {
+                        tr {
+                            th scope="row" {
+                                a href={ (call.root) "api/v1/messages/" (message.id) } { (message.id) }
+                            }
+                            td { (ago((now - message.unix_ms) / 1000)) }
+                            td { (path_label(message.way)) }
+                            td { (name(&message.key)) @if message.deleted { ", deleted" } }
+                            td {
+                                @for (place, entry) in message.names.iter().enumerate() {
+                                    @if place > 0 { ", " } (name(entry))
+                                }
+                                @if message.entries > message.names.len() { ", " (message.entries) " in total" }
+                            }
+                            td { @if message.bytes > 0 { (bytes(message.bytes)) } }
+                            td { @match message.version { Some(version) => { (version) }, None => "no change" } }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+const fn path_label(way: MessageWay) -> &'static str {
+    match way {
+        MessageWay::Broadcast => "broadcast",
+        MessageWay::Heartbeats => "heartbeats",
+        MessageWay::PushPull => "push/pull",
+        MessageWay::Repair => "repair",
+    }
+}

@@ -1,0 +1,235 @@
+//! The guided migration panel: each node's stage, and forms for the possible next stages.
+
+use std::collections::BTreeSet;
+
+use annulus_core::guide::{Countdown, Epoch, Stage, Step, summarize};
+use maud::{Markup, html};
+
+use super::history::date;
+use crate::config::parse_duration;
+use crate::http::call::{Call, encode};
+use crate::http::error::ApiError;
+use crate::http::handlers::migration;
+use crate::http::pages::display::{name, span, visible};
+use crate::http::pages::layout::{csrf_field, may_change, see_other};
+use crate::http::response::Response;
+use crate::http::types::{GuideLog, GuideOrder, GuideStatus};
+use crate::node::Node;
+
+/// Returns the current stage, and whether a coordinator decided it. If no decision is in effect, nodes follow their
+/// runtime files, and the result is this node's own stage.
+fn current_stage(node: &Node) -> (Stage, bool) {
+    match node.guided_move() {
+        Some(guided) => (guided.stage, true),
+        None => (node.stage().unwrap_or(Stage::Wired), false),
+    }
+}
+
+/// Returns the stages that can be requested from this one, each with its label.
+const fn available_stages(stage: Stage) -> &'static [(Stage, &'static str)] {
+    const CANCEL: (Stage, &str) = (Stage::Wired, "Cancel the migration");
+    match stage {
+        Stage::Wired => &[(Stage::Dual, "Write to both stores")],
+        Stage::Dual => &[(Stage::Shadow, "Continue until the new store has all data"), CANCEL],
+        Stage::Shadow => &[(Stage::Flipped, "Read the new store"), CANCEL],
+        Stage::Flipped => {
+            &[(Stage::Sealed, "Stop using the old store (irreversible)"), (Stage::Shadow, "Read the old store again")]
+        }
+        Stage::Sealed => &[(Stage::Clean, "Mark the migration as finished")],
+        Stage::Clean => &[],
+    }
+}
+
+pub(crate) fn panel(call: &Call, status: &GuideStatus) -> Markup {
+    let (stage, is_decided) = current_stage(call.node());
+    // Offer cancellation only if a decision is in effect.
+    let orders = available_stages(stage).iter().filter(|(goal, _)| is_decided || *goal != Stage::Wired);
+    html! {
+        section aria-labelledby="guided" {
+            h2 id="guided" { "Guided migration" }
+            @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
+            p { (now(status.epoch.as_ref(), stage, is_decided)) }
+            @if !status.waits.is_empty() { ul { @for one in status.waits.iter().take(20) { li { (visible(one)) } } } }
+            @if let Some(left) = call.node().guide_countdown() { (countdown(left)) }
+            (nodes(status))
+            @if !may_change(call) { p { "To change the stage, " a href={ (call.root) "login" } { "log in" } "." } }
+            @else { @for (goal, about) in orders { (stage_form(call, *goal, about)) } }
+            @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
+        }
+    }
+}
+
+fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
+    html! {
+        @match epoch.filter(|_| is_decided) {
+            None => {
+                @if epoch.is_none() { "No decision has been made yet" } @else { "The last decision no longer applies" }
+                ", so every node follows its runtime file. This node is at " strong { (stage) } ": " (stage.about()) "."
+            },
+            Some(epoch) => {
+                @match &epoch.step {
+                    Step::Rest => {
+                        "The fleet is at " strong { (epoch.stage) } ": " (epoch.stage.about()) "."
+                    },
+                    Step::Prepare { next } => { "Checking that every node can move to " strong { (next) } "." },
+                    Step::Commit { next, only: None } => { "All nodes are moving to " strong { (next) } "." },
+                    Step::Commit { next, only: Some(only) } => {
+                        "Canaries at " strong { (next) } ": " (canaries(only)) ", since " (decided(epoch))
+                        ". The other nodes follow once the canaries have been healthy for " (span(epoch.soak_ms)) "."
+                    },
+                    Step::Return => {
+                        "A node did not complete the step, so all nodes are returning to " strong { (epoch.stage) } "."
+                    },
+                }
+                " " (name(&epoch.issuer)) " leads"
+                @if !epoch.reason.is_empty() { ": " (visible(&epoch.reason)) }
+            }
+        }
+    }
+}
+
+fn countdown(left: Countdown) -> Markup {
+    html! {
+        p role="timer" {
+            @if let Some(ms) = left.steady_ms { "If the ring does not change, it is steady in " (span(ms)) ". " }
+            @match left.soak_ms {
+                Some(ms) => { "The soak time ends in " (span(ms)) "." },
+                None => { "The step times out in " (span(left.timeout_ms)) "." },
+            }
+        }
+    }
+}
+
+fn nodes(status: &GuideStatus) -> Markup {
+    html! {
+        div.wide {
+            table {
+                thead { tr { th scope="col" { "Node" } th scope="col" { "Stage" } th scope="col" { "Blocked by" } } }
+                tbody {
+                    @for (node, ack) in &status.fleet.nodes {
+                        tr {
+                            th scope="row" { (name(node)) }
+                            @match ack {
+                                None => td colspan="2" { "no status received" },
+                                Some(ack) => {
+                                    td { (ack.stage) }
+                                    td {
+                                        @if ack.closed.is_empty() { span.fine { "✓ nothing" } }
+                                        @for (gate, reason) in &ack.closed {
+                                            strong.bad { "▲ " (visible(gate)) } ": " (visible(&reason.to_string())) " "
+                                        }
+                                        @if ack.no_way_back { " " strong.bad { "▲ would block a rollback" } }
+                                    }
+                                }
+                            }
+                        }
+                    }
+                    @for node in &status.fleet.gone {
+                        tr {
+                            th scope="row" { (name(node)) }
+                            td colspan="2" { strong.bad { "▲ not seen" } ": dead, or cut off from this node" }
+                        }
+                    }
+                }
+            }
+        }
+        @for other in &status.fleet.others {
+            p {
+                strong.bad { "▲ " (name(other)) } " does not follow guided migrations. Change its runtime file by hand."
+            }
+        }
+    }
+}
+
+fn canaries(nodes: &BTreeSet<String>) -> String {
+    visible(&summarize(&nodes.iter().cloned().collect::<Vec<_>>()))
+}
+
+fn decided(epoch: &Epoch) -> Markup {
+    date(u64::try_from(epoch.unix_ms).unwrap_or_default())
+}
+
+/// Renders the retained decisions, newest first.
+fn audit_log(log: &GuideLog) -> Markup {
+    let what = |epoch: &Epoch| match &epoch.step {
+        Step::Rest if epoch.stage == epoch.goal => format!("at {}", epoch.stage),
+        Step::Rest => format!("at {}, on the way to {}", epoch.stage, epoch.goal),
+        Step::Prepare { next } => format!("checking all nodes for {next}"),
+        Step::Commit { next, only: Some(only) } => format!("canaries move to {next}: {}", canaries(only)),
+        Step::Commit { next, only: None } => format!("all nodes move to {next}"),
+        Step::Return => format!("all nodes return to {}", epoch.stage),
+    };
+    html! {
+        @for one in &log.breaks {
+            p { strong.bad { "▲ The log breaks at decision " (one.at.number) } ": " (visible(&one.reason)) }
+        }
+        details id="audit-log" {
+            summary { "Audit log" }
+            div.wide {
+                table {
+                    thead {
+                        tr { @for head in ["No.", "Time", "Issuer", "Decision", "Reason"] { th scope="col" { (head) } } }
+                    }
+                    tbody {
+                        @for epoch in log.epochs.iter().rev() {
+                            tr {
+                                th scope="row" { (epoch.number) }
+                                td { (decided(epoch)) }
+                                td { (name(&epoch.issuer)) }
+                                td { (what(epoch)) }
+                                td {
+                                    (visible(&epoch.reason))
+                                    @for (gate, why) in &epoch.overrides {
+                                        " " strong { "overrides " (visible(gate)) } ": " (visible(why))
+                                    }
+                                }
+                            }
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+fn stage_form(call: &Call, goal: Stage, about: &str) -> Markup {
+    html! {
+        form method="post" action="?" {
+            (csrf_field(call))
+            input type="hidden" name="goal" value=(goal);
+            label { (about) ": type " strong { (goal) } " "
+                input name="typed" required pattern=(goal) autocomplete="off" size="8";
+            } " "
+            label { "reason " input name="reason" autocomplete="off" maxlength="200"; } " "
+            @if goal == Stage::Flipped {
+                label { "canaries " input name="canary" autocomplete="off" placeholder="node IDs (optional)"; } " "
+                label { "soak time " input name="soak" autocomplete="off" size="5" placeholder="30s"; } " "
+            }
+            button { "Begin" }
+        }
+    }
+}
+
+/// Handles the form that moves the fleet to another stage.
+pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
+    let form = call.form()?;
+    let goal = form.field("goal").unwrap_or_default();
+    if form.field("typed").map(str::trim) != Some(goal) {
+        return Err(ApiError::bad_request(format!("nothing was changed: type {goal} to confirm")));
+    }
+    let goal: Stage = goal.parse().map_err(|error| ApiError::bad_request(format!("{error}")))?;
+    let reason = form.field("reason").unwrap_or_default().to_owned();
+    let (stage, _) = current_stage(call.node());
+    let canary = form.field("canary").unwrap_or_default().split([',', ' ']).filter(|id| !id.is_empty());
+    let canary: BTreeSet<String> = canary.map(str::to_owned).collect();
+    let soak = form.field("soak").map(str::trim).filter(|soak| !soak.is_empty()).map(parse_duration).transpose();
+    let soak =
+        soak.map_err(|error| ApiError::bad_request(format!("nothing was changed: invalid soak time: {error}")))?;
+    if soak.is_some() && canary.is_empty() {
+        return Err(ApiError::bad_request("nothing was changed: a soak time needs at least one canary node"));
+    }
+    let soak_ms = soak.map(|soak| soak.as_millis() as u64);
+    let order = GuideOrder { back: goal < stage, reason, canary, soak_ms, ..GuideOrder::to(goal) };
+    migration::guided(call.node(), order, true).await?;
+    see_other(&format!("?done={}", encode(&format!("The fleet is moving to {goal}."))))
+}

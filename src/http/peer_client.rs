@@ -1,0 +1,115 @@
+//! A minimal HTTP client for querying another node.
+//!
+//! The peer's URL comes from the network and is untrusted. The client sends a single GET, never includes the admin
+//! token, and accepts only a response of the expected type and a bounded size.
+
+#[cfg(feature = "https")]
+use std::sync::{Arc, OnceLock};
+
+use ::http::header::{ACCEPT, HOST};
+use ::http::{Request, StatusCode, Uri};
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
+use tokio::net::TcpStream;
+
+use super::server::tls::Io;
+use crate::config::HttpConfig;
+#[cfg(feature = "https")]
+use crate::tls::{Authorities, Connector, Fault};
+
+/// Maximum size of a response body.
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
+
+/// Connects to other nodes.
+#[derive(Clone, Default)]
+pub(super) struct PeerClient {
+    /// Created by the first HTTPS request that can load the CA certificates.
+    #[cfg(feature = "https")]
+    tls: Arc<OnceLock<Connector>>,
+}
+
+impl PeerClient {
+    /// Fetches and parses the JSON at `path` under the node's API URL.
+    pub(super) async fn get_json<T: DeserializeOwned>(
+        &self,
+        config: &HttpConfig,
+        api: &str,
+        path: &str,
+    ) -> Result<T, String> {
+        let uri: Uri = format!("{}{path}", api.trim_end_matches('/'))
+            .parse()
+            .map_err(|_| "announced an invalid URL".to_owned())?;
+        let authority = uri.authority().ok_or("announced a URL without a host")?;
+        let connection = TokioIo::new(self.connect(config, &uri).await?);
+        let (mut sender, connection) = http1::handshake(connection).await.map_err(|error| error.to_string())?;
+        let path = uri.path_and_query().map_or(path, |path| path.as_str());
+        let request = Request::get(path).header(HOST, authority.as_str()).header(ACCEPT, "application/json");
+        let request = request.body(Empty::<Bytes>::new()).map_err(|error| error.to_string())?;
+        let answer = async {
+            let response = sender.send_request(request).await.map_err(|error| error.to_string())?;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
+                .collect()
+                .await
+                .map_err(|error| error.to_string())?;
+            let other = |_| "sent an unexpected response; it may run another version of annulus".to_owned();
+            match status {
+                StatusCode::OK => serde_json::from_slice(&body.to_bytes()).map_err(other),
+                StatusCode::MISDIRECTED_REQUEST => {
+                    Err(format!("does not accept the host name {authority}; add the name to its http.allowed_hosts"))
+                }
+                status => Err(format!("responded with {status}")),
+            }
+        };
+        tokio::select! {
+            answer = answer => answer,
+            // The connection ends before the response only if it fails.
+            broken = connection => {
+                Err(broken.map_or_else(|error| error.to_string(), |()| "closed the connection".to_owned()))
+            }
+        }
+    }
+
+    async fn connect(&self, config: &HttpConfig, uri: &Uri) -> Result<Box<dyn Io>, String> {
+        let is_https = uri.scheme_str() == Some("https");
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
+        let stream = TcpStream::connect((host, port)).await.map_err(|error| error.to_string())?;
+        if is_https { self.secure(config, host, stream).await } else { Ok(Box::new(stream)) }
+    }
+
+    #[cfg(feature = "https")]
+    async fn secure(&self, config: &HttpConfig, host: &str, stream: TcpStream) -> Result<Box<dyn Io>, String> {
+        let make = || {
+            let authorities = match config.tls_ca_path.as_str() {
+                "" => Authorities::System { setting: "http.tls_ca_path" },
+                path => Authorities::File(path.into()),
+            };
+            Connector::new("other nodes", authorities, None)
+        };
+        let connector = match self.tls.get() {
+            Some(connector) => connector,
+            None => {
+                let connector = make()?;
+                self.tls.get_or_init(|| connector)
+            }
+        };
+        let name = host.to_owned().try_into().map_err(|_| format!("{host} is not a valid TLS server name"))?;
+        let secured = connector.connect(name, stream).await;
+        let explain = |error: std::io::Error| match Fault::of(&error) {
+            Some(Fault::Certificate(bad)) => {
+                format!("its certificate {}", bad.explain("a trusted CA (see http.tls_ca_path)", host))
+            }
+            _ => error.to_string(),
+        };
+        Ok(Box::new(secured.map_err(explain)?))
+    }
+
+    #[cfg(not(feature = "https"))]
+    async fn secure(&self, _: &HttpConfig, _: &str, _: TcpStream) -> Result<Box<dyn Io>, String> {
+        Err("uses TLS, but this node was built without the feature `https`".to_owned())
+    }
+}

@@ -1,0 +1,31 @@
+//! State shared by all requests to one node.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use arc_swap::ArcSwapOption;
+use tokio::sync::Mutex;
+
+use super::auth::admin::Admin;
+use super::peer_client::PeerClient;
+use super::sse::Streams;
+use super::types::Fleet;
+use crate::node::Node;
+
+/// The API's state. Clones share it.
+#[derive(Clone)]
+pub(super) struct ApiShared {
+    pub(super) node: Node,
+    pub(super) admin: Admin,
+    pub(super) streams: Streams,
+    pub(super) fleet: FleetCache,
+}
+
+/// The cached result of the last fleet query. Clones share it.
+#[derive(Clone, Default)]
+pub(super) struct FleetCache {
+    pub(super) client: PeerClient,
+    pub(super) cached: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
+    /// Held while a query is running.
+    pub(super) query_lock: Arc<Mutex<()>>,
+}

@@ -1,0 +1,151 @@
+//! The store wrapper that the application uses.
+//!
+//! Operations run on the node's runtime, so the caller needs no runtime of its own. Callbacks run in the caller's task,
+//! so they cannot block the node. All operations and watches end when the node shuts down.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::clock::Now;
+use annulus_core::kv::{
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, SharedStore, Store, StoreError, StoreKind, Value,
+    ValueSize, Watch, cas_here,
+};
+use futures_util::StreamExt as _;
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tracing::Instrument as _;
+
+use crate::actors::supervision::exit::Exit;
+use crate::task;
+
+pub(super) struct NodeBoundStore {
+    inner: SharedStore,
+    handle: Handle,
+    /// How the node ended, once it has.
+    exit: watch::Receiver<Option<Exit>>,
+}
+
+impl NodeBoundStore {
+    pub(super) fn wrap(inner: SharedStore, handle: Handle, exit: watch::Receiver<Option<Exit>>) -> SharedStore {
+        Arc::new(Self { inner, handle, exit })
+    }
+
+    fn run<T, F>(&self, work: impl FnOnce(SharedStore) -> F) -> BoxFuture<'_, Result<T, StoreError>>
+    where
+        F: Future<Output = Result<T, StoreError>> + Send + 'static,
+        T: Send + 'static,
+    {
+        let kind = self.inner.kind();
+        let task = task::spawn_on(&self.handle, work(self.inner.clone()));
+        let mut exit = self.exit.clone();
+        Box::pin(async move {
+            tokio::select! {
+                biased;
+                // The task is cancelled only when the runtime stops, which means that the node has shut down.
+                done = task => done.unwrap_or(Err(StoreError::Closed(kind))),
+                // A shared runtime outlives the node, so the task could wait forever.
+                _ = exit.wait_for(Option::is_some) => Err(StoreError::Closed(kind)),
+            }
+        })
+    }
+
+    /// Ends a watch when the node shuts down, regardless of the store.
+    fn ending(&self, watch: Watch) -> Watch {
+        let mut exit = self.exit.clone();
+        let ended = async move { drop(exit.wait_for(Option::is_some).await) };
+        Box::pin(watch.take_until(Box::pin(ended)))
+    }
+}
+
+impl Store for NodeBoundStore {
+    fn kind(&self) -> StoreKind {
+        self.inner.kind()
+    }
+
+    fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        let key = key.to_owned();
+        self.run(|store| async move { store.get(&key).await })
+    }
+
+    fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        let prefix = prefix.to_owned();
+        self.run(|store| async move { store.list(&prefix).await })
+    }
+
+    fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        let key = key.to_owned();
+        self.run(|store| async move { store.get_latest(&key).await })
+    }
+
+    fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        let prefix = prefix.to_owned();
+        self.run(|store| async move { store.list_latest(&prefix).await })
+    }
+
+    fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        let (key, span) = (key.to_owned(), tracing::debug_span!("cas", key));
+        Box::pin(async move { cas_here(self, &key, f).await }.instrument(span))
+    }
+
+    fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        let key = key.to_owned();
+        self.run(|store| async move { store.cas_with(&key, decide).await })
+    }
+
+    fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        let key = key.to_owned();
+        self.run(|store| async move { store.join(&key, delta).await })
+    }
+
+    fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
+        let key = key.to_owned();
+        self.run(|store| async move { store.delete(&key).await })
+    }
+
+    fn watch_key(&self, key: &str) -> Watch {
+        let _inside = self.handle.enter();
+        self.ending(self.inner.watch_key(key))
+    }
+
+    fn watch_prefix(&self, prefix: &str) -> Watch {
+        let _inside = self.handle.enter();
+        self.ending(self.inner.watch_prefix(prefix))
+    }
+
+    fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
+        self.inner.size_of(key, value)
+    }
+
+    fn refuses_key(&self, key: &str) -> Option<String> {
+        self.inner.refuses_key(key)
+    }
+
+    fn at_hand(&self, key: &str) -> Option<Value> {
+        self.inner.at_hand(key)
+    }
+
+    fn remembers_deletion(&self, key: &str) -> bool {
+        self.inner.remembers_deletion(key)
+    }
+
+    fn watch_age(&self, now: Now) -> Option<Duration> {
+        self.inner.watch_age(now)
+    }
+
+    fn retains_lost_data(&self, key: &str) -> bool {
+        self.inner.retains_lost_data(key)
+    }
+
+    fn failed_servers(&self) -> Vec<FailedServer> {
+        self.inner.failed_servers()
+    }
+
+    fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
+        let asked = self.run(|store| async move {
+            store.ask_failed_servers().await;
+            Ok(())
+        });
+        Box::pin(async move { drop(asked.await) })
+    }
+}

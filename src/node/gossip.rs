@@ -1,0 +1,6 @@
+//! Node methods that apply only to gossip: write confirmation, encryption keys, cluster labels and metadata.
+
+pub(super) mod confirm;
+pub(super) mod keys;
+pub(super) mod labels;
+pub(super) mod metadata;

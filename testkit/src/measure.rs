@@ -1,0 +1,9 @@
+//! Timing, process statistics and reports for benchmarks and performance tests.
+
+pub mod comparison;
+pub mod growth;
+pub mod large_ring;
+pub mod process_stats;
+#[cfg(feature = "virtual-time")]
+pub mod propagation;
+pub mod timing;

@@ -1,0 +1,7 @@
+//! Tests of the HTTP API and the web pages.
+
+mod api;
+mod browser;
+mod example_servers;
+mod malformed_requests;
+mod pages;

@@ -1,0 +1,108 @@
+//! Checks in a real browser that the web pages work, raise no errors and are accessible.
+//!
+//! Takes over ten seconds, because it starts a browser and loads each page in light and dark mode.
+//!
+//! `ANNULUS_WRITE_DOCS=1 cargo test --test library browser::` regenerates the screenshots in `docs/pages`.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use annulus::clock::Now;
+use annulus::http;
+use annulus::kv::{CasAction, LwwMap, StoreKind, Value};
+use annulus::ring::{Desc, Instance};
+use annulus::{JSON_PREFIX, Node};
+use annulus_testkit::cluster::fleet::{FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, two_stores, until};
+use annulus_testkit::measure::large_ring;
+use annulus_testkit::servers::browser::Browser;
+use serde_json::json;
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::Command;
+
+/// Serves the node over HTTP while it runs, and returns the URL.
+async fn serve(node: &Node) -> String {
+    let server = http::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let url = format!("http://{}", server.local_addr());
+    let (node, closed) = (node.clone(), node.clone());
+    tokio::spawn(server.run(node, async move { drop(closed.closed().await) }));
+    url
+}
+
+async fn join(node: &Node, ring: Desc) {
+    let join = move |_: Option<&Value>| CasAction::Join(Value::new(ring.clone()));
+    node.store().cas(RING_KEY, Box::new(join)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn web_ui_views_and_admin_actions_work_in_a_real_browser() {
+    let Some(browser) = Browser::find() else { return };
+    let runtime = RuntimeFile::new(MIRROR);
+    let path = runtime.path();
+    let fleet = Fleet::start(5, move |_, config| {
+        two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
+        config.runtime_config.file = vec![path.clone()];
+        config.rings[0].zone_awareness_enabled = true;
+    })
+    .await;
+    fleet.mirrored().await;
+    let first = &fleet.nodes[0];
+    let mut dead =
+        Instance { timestamp: Now::read().unix_secs() - 600, tokens: [7, 1 << 30].into(), ..Instance::default() };
+    dead.zone = "zone-a".into();
+    join(first, Desc { instances: [("node-6".into(), dead)].into_iter().collect(), ..Desc::default() }).await;
+    until("it is in the ring", async || first.ring(RING).unwrap().snapshot().instances().len() == 6).await;
+    let flags = first.kv::<LwwMap<serde_json::Value>>(JSON_PREFIX);
+    let write = |map: Option<LwwMap<serde_json::Value>>| {
+        let mut map = map.unwrap_or_default();
+        map.insert(Now::read(), "dark", json!(true));
+        Ok(Some(map))
+    };
+    flags.cas("flags", write).await.unwrap();
+
+    let large = Fleet::start(1, |_, config| config.kv.store = StoreKind::InMemory).await;
+    join(&large.nodes[0], large_ring::desc(999, 128)).await;
+    let guided = Fleet::start(1, |_, config| {
+        two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
+        (config.migration.enabled, config.migration.steady_for) = (true, std::time::Duration::ZERO);
+    })
+    .await;
+    let mut nodes = Vec::new();
+    for node in &fleet.nodes {
+        nodes.push(serve(node).await);
+    }
+    let pictures = annulus_testkit::root().join("docs/pages");
+    let given = json!({
+        "browser": browser.program,
+        "nodes": nodes,
+        "guided": serve(&guided.nodes[0]).await,
+        "large": serve(&large.nodes[0]).await,
+        "ring": RING,
+        "dead": "node-6",
+        "key": format!("{JSON_PREFIX}flags"),
+        "pictures": std::env::var_os("ANNULUS_WRITE_DOCS").map(|_| pictures),
+    });
+    let mut look = Command::new("node")
+        .arg(annulus_testkit::root().join("interop/browser/look.cjs"))
+        .arg(given.to_string())
+        .env("NODE_PATH", browser.packages.join("node_modules"))
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(look.stdout.take().unwrap()).lines();
+    let mut wrong = Vec::new();
+    let over = tokio::time::timeout(Duration::from_secs(180), async {
+        while let Some(line) = lines.next_line().await.unwrap() {
+            match line.as_str() {
+                "flip" => runtime.write(FLIPPED),
+                _ => wrong.push(line),
+            }
+        }
+        look.wait().await.unwrap()
+    });
+    let status = over.await.expect("the browser should exit in time");
+    assert!(status.success() && wrong.is_empty(), "{status}: {wrong:#?}");
+    guided.stop().await;
+    large.stop().await;
+    fleet.stop().await;
+}

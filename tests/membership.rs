@@ -1,0 +1,10 @@
+//! Tests of joining a cluster, and of gossip between its members.
+
+mod allow_list;
+mod connectivity;
+mod encryption;
+mod joining;
+mod labels;
+mod propagation;
+mod srv_seeds;
+mod tls;

@@ -1,0 +1,66 @@
+//! Checks that a ring lookup allocates nothing, and that a large ring's snapshot is built off the node's thread.
+
+#![allow(clippy::unwrap_used)]
+
+use std::hint::black_box;
+
+use annulus::kv::{CasAction, Value};
+use annulus::testing::{Cluster, RING};
+use annulus::{Operation, key_hash};
+use annulus_testkit::cluster::fleet::{self, Fleet, RING_KEY, until};
+use annulus_testkit::measure::large_ring;
+
+#[test]
+fn lookups_do_not_allocate_even_with_a_dead_instance() {
+    let mut cluster = Cluster::new(5);
+    let ring = cluster.node(0).ring(RING).unwrap();
+    let allocations = || {
+        let mut view = ring.view();
+        let look_up = || {
+            for key in (0..1000_u32).map(|key| key_hash(key.to_le_bytes())) {
+                for operation in [Operation::Write, Operation::WriteNoExtend, Operation::Read] {
+                    black_box(ring.get(key, operation).unwrap());
+                    black_box(ring.owner(key, operation).unwrap());
+                    black_box(view.get(key, operation).unwrap());
+                    black_box(view.owner(key, operation).unwrap());
+                }
+            }
+        };
+        allocation_counter::measure(look_up).count_total
+    };
+    assert_eq!(allocations(), 0);
+    cluster.kill(4);
+    cluster.until("it is unhealthy", || ring.snapshot().healthy_count(Operation::Write) == 4);
+    assert_eq!(allocations(), 0);
+}
+
+/// Returns the bytes that the node's thread allocates to publish a new ring of 100 instances with this many tokens
+/// each.
+fn arranged_on_the_nodes_thread(tokens: usize) -> u64 {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let local = tokio::task::LocalSet::new();
+    let fleet = Fleet::empty(|_, config| {
+        config.kv.store = annulus::config::StoreKind::Memberlist;
+        config.rings[0].join = false;
+    });
+    let node = local.block_on(&runtime, async { fleet.builder(1).start_local().unwrap() });
+    let (ring, value) = (node.ring(fleet::RING).unwrap(), Value::new(large_ring::desc(100, tokens)));
+    let store = node.store();
+    // Write from another thread, so that the write's own allocations are not counted.
+    let write = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(store.cas(RING_KEY, Box::new(move |_| CasAction::Write(value.clone())))).unwrap();
+    };
+    let writer = std::thread::spawn(write);
+    let shown = until("the ring is shown", async || ring.snapshot().instances().len() == 100 && writer.is_finished());
+    let allocated = allocation_counter::measure(|| local.block_on(&runtime, shown)).bytes_total;
+    local.block_on(&runtime, node.stop());
+    allocated
+}
+
+#[test]
+fn large_ring_snapshot_is_built_off_the_node_thread() {
+    let (small, large) = (arranged_on_the_nodes_thread(490), arranged_on_the_nodes_thread(510));
+    println!("{small} bytes for 49 000 tokens, {large} for 51 000");
+    assert!(large < small / 2, "{small} bytes for 49 000 tokens, {large} for 51 000");
+}

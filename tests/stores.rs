@@ -1,0 +1,12 @@
+//! Tests of the key-value stores: gossip, Consul, etcd and memory.
+
+mod consul_malformed_responses;
+mod consul_outage;
+mod consul_tls;
+mod contract;
+mod etcd;
+mod json_values;
+mod memory;
+mod quorum_loss;
+mod settings;
+mod write_confirmation;
