@@ -33,6 +33,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("prefetch", &[]),
             ("shared_map", &[]),
             ("text", &[]),
+            ("test_support", &["kv", "ring", "wire", "clock"]),
             ("wire", &["clock"]),
             ("swim", &["wire", "clock", "hash"]),
             ("kv", &["wire", "clock"]),
@@ -90,6 +91,7 @@ const TOOLS: &[&str] = &[
     "rate",
     "shared_map",
     "task",
+    "test_support",
     "text",
     "text_file",
 ];

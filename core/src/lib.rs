@@ -36,5 +36,8 @@ pub mod rate;
 pub mod ring;
 pub mod shared_map;
 pub mod swim;
+#[cfg(any(test, feature = "test-support"))]
+#[doc(hidden)]
+pub mod test_support;
 pub mod text;
 pub mod wire;

@@ -1,3 +1,3 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| annulus_fuzz::label(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| annulus_core::test_support::fuzz::label(data));

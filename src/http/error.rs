@@ -9,7 +9,7 @@ use crate::node::KeyChangeError;
 
 /// An API error. The message states what failed and what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ApiError {
+pub(crate) struct ApiError {
     pub(super) status: StatusCode,
     pub(super) message: String,
     /// An extra header that the status requires, such as `Allow`.

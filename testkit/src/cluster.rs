@@ -4,7 +4,6 @@ pub mod fleet;
 #[cfg(feature = "virtual-time")]
 pub mod guided;
 pub mod hosts;
-pub mod label_step;
 pub mod manifests;
 pub mod mixed_partitions;
 pub mod monitored;

@@ -1,7 +1,6 @@
 //! Timing, process statistics and reports for benchmarks and performance tests.
 
 pub mod comparison;
-pub mod growth;
 pub mod large_ring;
 pub mod process_stats;
 #[cfg(feature = "virtual-time")]

@@ -20,7 +20,7 @@ use annulus_testkit::peers::{for_each_version, until};
 use bytes::Bytes;
 
 for_each_version! {
-    [alertmanager_0_25: crate::V025, alertmanager_0_28: crate::V028, alertmanager_sid: crate::SID] {
+    [alertmanager_0_25: super::V025, alertmanager_0_28: super::V028, alertmanager_sid: super::SID] {
         members_join_both_ways_and_carry_silences
         a_goodbye_is_believed
         a_killed_member_is_noticed_as_soon_as_among_servers

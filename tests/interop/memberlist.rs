@@ -15,7 +15,7 @@ use annulus_testkit::peers::{for_each_version, until};
 use base64::Engine as _;
 
 for_each_version! {
-    [hashicorp: crate::Library::Hashicorp, grafana: crate::Library::Grafana] {
+    [hashicorp: super::Library::Hashicorp, grafana: super::Library::Grafana] {
         members_join_both_ways_and_tell_each_other_everything
         member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address
         a_killed_member_is_noticed_as_soon_as_among_peers

@@ -109,7 +109,7 @@ async fn pair(primary: StoreKind, secondary: StoreKind) {
     .await;
     run(&fleet).await;
     if primary != StoreKind::Memberlist {
-        store_suite::concurrent_increments_are_one_history(&fleet.nodes[0].store(), &fleet.nodes[1].store()).await;
+        store_suite::concurrent_increments_are_linearizable(&fleet.nodes[0].store(), &fleet.nodes[1].store()).await;
     }
     fleet.mirrored().await;
     fleet.stop().await;

@@ -1,12 +1,10 @@
 //! Runs the fuzz targets on seeds derived from the golden vectors and on every regression input.
 //!
-//! These are the fuzzer's own targets (`fuzz/src/lib.rs`), run on stable Rust over a few hundred inputs.
+//! These are the fuzzer's own targets (`core/src/test_support/fuzz.rs`), run on stable Rust over a few hundred inputs.
 //! `ANNULUS_WRITE_CORPUS=1 cargo test --test library fuzz_corpus::` writes the seeds to `fuzz/corpus/`. Keep the
 //! fuzzer's findings in `fuzz/regressions/`.
 
-#[path = "../../fuzz/src/lib.rs"]
-#[allow(unreachable_pub)]
-mod targets;
+use annulus_core::test_support::fuzz as targets;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -15,10 +15,10 @@ use annulus::clock::Now;
 use annulus::config::{Config, MemberlistConfig};
 use annulus::kv::{Kv, LwwMap, StoreKind};
 use annulus::{JSON_PREFIX, Node};
+use annulus_core::test_support::label_step::Step;
 use annulus_testkit::cluster::fleet::{
     FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, live_members, ring_text, two_stores, until, until_with_state,
 };
-use annulus_testkit::cluster::label_step::Step;
 use annulus_testkit::peers::loopback::Loopback;
 use serde_json::{Value, json};
 

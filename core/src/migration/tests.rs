@@ -7,9 +7,6 @@ mod deletions;
 pub(crate) mod evidence;
 mod fake_stores;
 mod fleet;
-#[allow(clippy::duplicate_mod, reason = "rooms must not share modules")]
-#[path = "../../../testkit/src/measure/growth.rs"]
-mod growth;
 pub(crate) mod map;
 mod mixed;
 mod monotonic_reads;

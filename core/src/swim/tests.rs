@@ -6,12 +6,7 @@ mod cluster;
 mod encryption;
 pub(super) mod fixture;
 mod foreign_cluster;
-#[allow(clippy::duplicate_mod, reason = "rooms must not share modules")]
-#[path = "../../../testkit/src/measure/growth.rs"]
-mod growth;
 mod harness;
-#[path = "../../../testkit/src/cluster/label_step.rs"]
-mod label_step;
 mod labels;
 mod limits;
 mod probes;

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::super::*;
-use super::growth::assert_near_linear;
 use super::map::Map;
 use super::rules::Harness;
 use super::world::mirror;
 use crate::kv::Value;
+use crate::test_support::growth::assert_near_linear;
 
 /// Delivers, reads, compares and sends all keys, deferring sends until no other work remains. Saves the durable state
 /// after every input, as the actor does.

@@ -242,17 +242,17 @@ fn quorum_outcome_is_independent_of_response_order() {
         let (units, spare) = (rng.random_range(1..8_usize), rng.random_range(0..3_usize));
         let spare = spare.min(units - 1);
         let failing: Vec<bool> = (0..units).map(|_| rng.random_range(0..4) == 0).collect();
-        let mut turns = turn::QuorumTracker::new((0..units).map(|_| 2), spare);
+        let mut turns = quorum_tracker::QuorumTracker::new((0..units).map(|_| 2), spare);
         let mut waiting: Vec<usize> = turns.begin(round % 2 == 0).flat_map(|unit| [unit, unit]).collect();
         let outcome = loop {
             waiting.shuffle(rng);
             let unit = waiting.pop().unwrap();
             let step = if failing[unit] { turns.failed(unit) } else { turns.record_success(unit) };
             match step {
-                turn::Step::Wait => {}
-                turn::Step::Ask(unit) => waiting.extend([unit, unit]),
-                turn::Step::Done => break true,
-                turn::Step::Failed => break false,
+                quorum_tracker::Step::Wait => {}
+                quorum_tracker::Step::Ask(unit) => waiting.extend([unit, unit]),
+                quorum_tracker::Step::Done => break true,
+                quorum_tracker::Step::Failed => break false,
             }
         };
         assert_eq!(outcome, failing.iter().filter(|fails| **fails).count() <= spare, "{units} {spare} {failing:?}");

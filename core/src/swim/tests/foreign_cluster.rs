@@ -10,8 +10,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::harness::Net;
-use super::label_step::Step;
 use crate::swim::{Input, Member, MemberEvent, SwimConfig};
+use crate::test_support::label_step::Step;
 use crate::wire::message::MemberState;
 use crate::wire::{Label, PacketOptions};
 

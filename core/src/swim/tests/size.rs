@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::growth::assert_near_linear;
 use crate::swim::gossip::broadcasts::Broadcasts;
 use crate::swim::{MAX_USER_QUEUE_BYTES, UserBroadcast};
+use crate::test_support::growth::assert_near_linear;
 
 fn about(names: impl Iterator<Item = usize>, version: u64) -> UserBroadcast {
     let content = names.map(|name| format!("a name of some length {name}")).collect();

@@ -10,6 +10,7 @@ use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{SeedableRng, TryCryptoRng, TryRng};
 
+use crate::wire::layers::{compress, crc, crypt};
 use crate::wire::*;
 
 /// A generator that replays the nonce that Go used.

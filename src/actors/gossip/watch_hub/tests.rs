@@ -7,9 +7,7 @@ use futures_util::{FutureExt as _, StreamExt as _};
 
 use super::*;
 
-#[allow(clippy::duplicate_mod, reason = "rooms must not share modules")]
-#[path = "../../../../testkit/src/measure/growth.rs"]
-mod growth;
+use annulus_core::test_support::growth;
 
 fn entry(version: u64) -> Option<Entry> {
     Some(Entry { value: Value::new(LwwMap::<u8>::new()), version })

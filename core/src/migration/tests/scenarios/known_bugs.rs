@@ -44,7 +44,7 @@ fn every_fault_is_noticed_by_some_scenario() {
 #[test]
 fn a_blind_overwrite_is_noticed() {
     assert!(detections(Fault::BlindOverwrite, migration) >= 15);
-    let scenario = one_copy::late_consul_responses_never_mark_an_instance_as_left;
+    let scenario = central_store::late_consul_responses_never_mark_an_instance_as_left;
     assert_eq!(detected_by(Fault::BlindOverwrite, &[("late answers", scenario)]).len(), 1);
 }
 
@@ -66,7 +66,7 @@ fn mirror_only_after_success_fault_is_detected() {
     let (stale, fresh) = (starved(Fault::MirrorOnlyAfterSuccess), starved(Fault::None));
     assert!(stale > secs(100), "{stale:?}");
     assert!(fresh < secs(12), "{fresh:?}");
-    let scenario = one_copy::the_primary_is_down_at_each_phase_boundary;
+    let scenario = central_store::the_primary_is_down_at_each_phase_boundary;
     assert_eq!(detected_by(Fault::MirrorOnlyAfterSuccess, &[("Consul down", scenario)]).len(), 1);
 }
 
@@ -89,6 +89,6 @@ fn written_by_the_first(seed: u64, fault: Fault) -> World {
 fn a_watch_that_is_moved_without_a_first_value_is_noticed() {
     assert_eq!(detections(Fault::None, written_by_the_first), 0);
     assert!(detections(Fault::NoFirstValue, written_by_the_first) >= 15);
-    let scenario = one_copy::etcd_compacts_while_it_is_watched;
+    let scenario = central_store::etcd_compacts_while_it_is_watched;
     assert_eq!(detected_by(Fault::NoFirstValue, &[("compaction", scenario)]).len(), 1);
 }

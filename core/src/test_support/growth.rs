@@ -1,9 +1,6 @@
 //! Measures how running time grows with input size. To tolerate a busy machine, it runs the sizes in turn several
 //! times, subtracts the time spent waiting for a CPU, and keeps each size's fastest run.
 
-// The crate's unit tests also include this file.
-#![allow(dead_code, unreachable_pub)]
-
 use std::time::{Duration, Instant};
 
 /// The largest exponent accepted as `n log n` growth. Quadratic growth has exponent 2.

@@ -1,7 +1,4 @@
-//! The settings at each step of a label rollout (docs/labels.md). The core's tests also include this file, so it does
-//! not use the configuration types.
-
-#![allow(unreachable_pub, reason = "it is included by tests of the core, too")]
+//! The settings at each step of a label rollout (docs/labels.md).
 
 /// A step of the rollout of a label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

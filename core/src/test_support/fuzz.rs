@@ -1,21 +1,21 @@
 //! The bodies of the fuzz targets, and the properties that must hold for any input.
 //!
-//! The targets in `fuzz_targets/` only call these functions. `tests/wire/fuzz_corpus.rs` runs them on the seeds and on all
+//! The targets in `fuzz/fuzz_targets/` only call these functions. `tests/wire/fuzz_corpus.rs` runs them on the seeds and on all
 //! past findings. A violated property panics. See `docs/testing.md` for how to run them.
 //!
 //! The targets use only the public API, because remote input cannot reach any other code.
 
 use std::sync::Arc;
 
-use annulus_core::clock::Now;
-use annulus_core::kv::gossip::Input;
-use annulus_core::kv::{Codecs, GossipConfig, GossipStore, Value};
-use annulus_core::ring::{Desc, Instance, RingCodec};
-use annulus_core::wire::NodeName;
-use annulus_core::wire::compact::Compact;
-use annulus_core::wire::grafana::{self, Connection, FrameDecoder};
-use annulus_core::wire::inspect::{self, Inspected, Inspection, Layer};
-use annulus_core::wire::{
+use crate::clock::Now;
+use crate::kv::gossip::Input;
+use crate::kv::{Codecs, GossipConfig, GossipStore, Value};
+use crate::ring::{Desc, Instance, RingCodec};
+use crate::wire::NodeName;
+use crate::wire::compact::Compact;
+use crate::wire::grafana::{self, Connection, FrameDecoder};
+use crate::wire::inspect::{self, Inspected, Inspection, Layer};
+use crate::wire::{
     COMPOUND_MAX_PARTS, Compression, EncryptionVersion, Key, Keyring, Label, MAX_LABEL, Message, Packet, PacketOptions,
     Stage, StreamDecoder, StreamMessage, StreamSide, WireError, decode_packet, encode_message, encode_packets,
     encode_reply, encode_request,
@@ -230,7 +230,7 @@ fn raw(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Checks that decoding is deterministic, survives a round trip, respects the size limit and agrees with the inspector.
-fn check_packet(bytes: &Bytes, options: &PacketOptions) -> Result<annulus_core::wire::Packet, WireError> {
+fn check_packet(bytes: &Bytes, options: &PacketOptions) -> Result<crate::wire::Packet, WireError> {
     let decoded = decode_packet(bytes, options);
     let seen = inspect::packet(bytes, options);
     check_inspection(&seen, bytes.len());

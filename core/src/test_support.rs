@@ -1,0 +1,7 @@
+//! Helpers that the tests of several packages share. Requires the feature `test-support`.
+
+#![allow(clippy::disallowed_methods, clippy::unwrap_used, reason = "test code may read clocks and panic")]
+
+pub mod fuzz;
+pub mod growth;
+pub mod label_step;
