@@ -129,7 +129,7 @@ pub mod transport;
 pub use config::{Config, JSON_PREFIX};
 pub use node::{
     Exit, Exposition, Fault, LeaveReport, MetricsFormat, Node, NodeBuilder, NodeCollector, NodeEvent, NotReady,
-    PartitionRingHandle, Problem, RangeChange, RingHandle, RingView, Severity, StartError, WaitError,
+    PartitionRingHandle, Problem, ProblemCode, RangeChange, RingHandle, RingView, Severity, StartError, WaitError,
 };
 pub use ring::{Operation, ReplicationSet, RingError, key_hash};
 

@@ -79,6 +79,7 @@ use annulus_core::kv::{Codec, Codecs, Mergeable, SharedStore};
 
 pub use crate::actors::config_watcher::RuntimeView;
 pub use crate::actors::diagnostics::events::NodeEvent;
+pub use crate::actors::diagnostics::problem_code::ProblemCode;
 pub use crate::actors::diagnostics::problems::{Problem, Severity};
 pub use crate::actors::membership::keys::KeyChangeError;
 pub use crate::actors::membership::members::{Members, ZoneStatus};

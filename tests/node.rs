@@ -4,4 +4,5 @@ mod application_code;
 mod chaos;
 mod large_workloads;
 mod lifecycle;
+mod problem_codes;
 mod virtual_time;

@@ -95,7 +95,7 @@ pub use self::shared::durable::Durable;
 pub use self::shared::view::{Phase, View};
 pub use self::status::event::MigrationEvent;
 pub(crate) use self::status::millis;
-pub use self::status::problems::MigrationProblem;
+pub use self::status::problems::{MigrationFault, MigrationProblem};
 pub use self::status::{
     BackfillStatus, Gate, GateState, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
 };

@@ -17,6 +17,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use super::diagnostics::events::{EventHub, NodeEvent};
+use super::diagnostics::problem_code::ProblemCode;
 use super::diagnostics::problems::Severity;
 use super::protocol::{ReloadConfig, Runtime, drillable};
 use crate::config::runtime::{
@@ -90,8 +91,8 @@ impl ConfigWatcher {
         };
         self.applied = number;
         if !matches!(poll, Poll::Failed(_)) {
-            self.shared.events.clear("runtime_config_refused", "");
-            self.shared.events.clear("runtime_config_cached", "");
+            self.shared.events.clear(ProblemCode::RuntimeConfigRefused, "");
+            self.shared.events.clear(ProblemCode::RuntimeConfigCached, "");
             self.report_misnamed(misnamed);
         }
         let before = self.shared.view.load_full();
@@ -100,7 +101,7 @@ impl ConfigWatcher {
             (Poll::Failed(error), _) => {
                 let reason = error.to_string();
                 self.shared.events.raise(
-                    "runtime_config_refused",
+                    ProblemCode::RuntimeConfigRefused,
                     "",
                     Severity::Warning,
                     format!(
@@ -126,7 +127,7 @@ impl ConfigWatcher {
             // Compare hashes instead of trusting `poll`: the change may have been consumed by a concurrent poll, or by
             // one during which the actor crashed.
             (_, Some(config)) if view.hash != hash => {
-                self.shared.events.clear("runtime_primary_gone", "");
+                self.shared.events.clear(ProblemCode::RuntimePrimaryGone, "");
                 self.shared.events.publish(NodeEvent::RuntimeConfigChanged { hash: hash.clone() });
                 view = RuntimeView {
                     config,
@@ -161,7 +162,7 @@ impl ConfigWatcher {
              uses {primary} from its static configuration, while other nodes may still use {last}. Restore \
              multi_kv_config until every node has its new static configuration"
         );
-        self.shared.events.raise("runtime_primary_gone", "", Severity::Warning, warning.clone());
+        self.shared.events.raise(ProblemCode::RuntimePrimaryGone, "", Severity::Warning, warning.clone());
         self.shared
             .events
             .publish(NodeEvent::RuntimePrimaryGone { last: last.to_string(), primary: primary.to_string() });
@@ -172,8 +173,8 @@ impl ConfigWatcher {
     /// programs share the file, so a typo would otherwise prevent a flip silently.
     fn report_misnamed(&self, warning: Option<String>) {
         match warning {
-            Some(text) => self.shared.events.raise("runtime_section_misnamed", "", Severity::Warning, text),
-            None => self.shared.events.clear("runtime_section_misnamed", ""),
+            Some(text) => self.shared.events.raise(ProblemCode::RuntimeSectionMisnamed, "", Severity::Warning, text),
+            None => self.shared.events.clear(ProblemCode::RuntimeSectionMisnamed, ""),
         }
     }
 
@@ -200,7 +201,7 @@ impl ConfigWatcher {
                 ),
             ),
         };
-        self.shared.events.raise("runtime_config_cached", "", Severity::Warning, text);
+        self.shared.events.raise(ProblemCode::RuntimeConfigCached, "", Severity::Warning, text);
         config
     }
 
@@ -277,9 +278,9 @@ fn save(shared: &ConfigShared, good: Option<&RuntimeConfig>) {
     let saved = save_last_good(directory, config);
     shared.unsaved.store(saved.is_err(), Ordering::Relaxed);
     match saved {
-        Ok(()) => shared.events.clear("not_saved", &file),
+        Ok(()) => shared.events.clear(ProblemCode::NotSaved, &file),
         Err(error) => shared.events.raise(
-            "not_saved",
+            ProblemCode::NotSaved,
             &file,
             Severity::Warning,
             format!(

@@ -4,6 +4,7 @@ pub(crate) mod events;
 pub(super) mod failed_servers;
 pub(super) mod isolated_ring;
 pub(crate) mod lost_broadcasts;
+pub(crate) mod problem_code;
 pub(crate) mod problems;
 pub(crate) mod rejected_peers;
 pub(super) mod report_limiter;

@@ -37,6 +37,7 @@ use self::publisher::Publisher;
 use self::shared::MembershipShared;
 use self::zone_reports::ZoneReports;
 use super::diagnostics::events::NodeEvent;
+use super::diagnostics::problem_code::ProblemCode;
 use super::diagnostics::problems::Severity;
 use super::protocol::{EncodeState, JoinOutcome, OpenStream, RebroadcastOwn, RemoteState, UserMessages, drillable};
 use super::supervision::ask::PendingReplies;
@@ -208,7 +209,7 @@ impl Membership {
                     self.raise_name_taken(&addr.to_string());
                 } else {
                     // Usually the address was this node's own before a crash. A later conflict raises the problem again.
-                    self.shared.events.clear("name_taken", "");
+                    self.shared.events.clear(ProblemCode::NameTaken, "");
                 }
             }
             Output::JoinDone { id, joined, errors } => self.joins.complete(id, JoinOutcome { joined, errors }),
@@ -274,7 +275,7 @@ impl Membership {
              joined later. Give each node its own node.id",
             self.shared.local.name, self.shared.local.addr
         );
-        self.shared.events.raise_for(NAME_TAKEN_TTL, "name_taken", "", severity, text);
+        self.shared.events.raise_for(NAME_TAKEN_TTL, ProblemCode::NameTaken, "", severity, text);
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {

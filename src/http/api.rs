@@ -23,6 +23,7 @@ use super::response::Response;
 use super::route::{Route, RouteMatch};
 use super::sse::Streams;
 use super::state::{ApiShared, FleetCache};
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::node::{Node, Severity};
 
 /// Maximum size of a request body in bytes (16 MiB), which is also the largest value that gossip accepts.
@@ -83,7 +84,13 @@ impl Api {
         let text = "the HTTP connection limit was reached. Idle connections are being closed, and if none is idle, new \
                     connections can only use /live, /ready and /metrics. Find the clients that hold the connections, \
                     or restrict access to this port";
-        self.shared.node.hub().raise_for(CROWDED_PROBLEM_DURATION, "http_crowded", "", Severity::Warning, text);
+        self.shared.node.hub().raise_for(
+            CROWDED_PROBLEM_DURATION,
+            ProblemCode::HttpCrowded,
+            "",
+            Severity::Warning,
+            text,
+        );
     }
 
     /// Ends all event streams, so that the server can shut down. Streams opened later end immediately.

@@ -58,15 +58,15 @@ impl Node {
     /// Like the node's own problems, it is logged when it begins and once a minute, and appears in [`Node::problems`],
     /// the `annulus_problems` metric and `/ready`.
     ///
-    /// - `code` is a snake-case identifier for alerts.
+    /// - `code` is a snake-case identifier for alerts. Choose one that is not a [`ProblemCode`](crate::ProblemCode).
     /// - `subject` names the affected object, and may be empty.
     /// - `text` should state what is wrong, why it matters and what to do.
     pub fn raise_problem(&self, code: &'static str, subject: &str, severity: Severity, text: impl Into<String>) {
-        self.system.events.raise(code, subject, severity, text);
+        self.system.events.raise_named(code, subject, severity, text.into());
     }
 
     /// Clears the problem with this code and subject, if it is active.
     pub fn clear_problem(&self, code: &'static str, subject: &str) {
-        self.system.events.clear(code, subject);
+        self.system.events.clear_named(code, subject);
     }
 }

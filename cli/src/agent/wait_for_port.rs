@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Problem code raised while the node waits for the server.
-const PROBLEM_CODE: &str = "server_awaited";
+const PROBLEM_CODE: &str = annulus::ProblemCode::ServerAwaited.as_str();
 
 /// A server that may not have started yet.
 pub(crate) struct PortWaiter {

@@ -110,9 +110,9 @@ impl Log {
                     "cannot write the log to standard error ({reason}): {lines} lines are lost, so errors may be \
                      missing from the log. Free up space, or restart the agent with a writable standard error"
                 );
-                node.raise_problem("log_unwritable", "stderr", Severity::Warning, text);
+                node.raise_problem(annulus::ProblemCode::LogUnwritable.as_str(), "stderr", Severity::Warning, text);
             } else if last_loss.take_if(|at| at.elapsed() >= CLEAR_AFTER).is_some() {
-                node.clear_problem("log_unwritable", "stderr");
+                node.clear_problem(annulus::ProblemCode::LogUnwritable.as_str(), "stderr");
             }
         }
     }

@@ -148,26 +148,6 @@ fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert_and_an_anchor()
         let has_none = ["alone", "seed_unreachable", "runtime_file_awaited"].contains(&&*code);
         assert!(has_none || linked.is_some_and(|name| of(name).is_empty() || of(name).contains(&code)), "{url}");
     }
-
-    // Other codes link to their row in the table.
-    let operations = page("operations.md");
-    let table = operations.split("## Problems, by code").nth(1).unwrap().split("\n#").next().unwrap();
-    let mut anchored = operations.clone();
-    let rows: Vec<&str> = table.lines().filter(|line| line.starts_with("| ") && line.contains('`')).collect();
-    for row in &rows {
-        let first = row.split(" | ").next().unwrap();
-        let codes = first.split('`').skip(1).step_by(2).filter(|code| *code != "not_ready" && !code.contains('.'));
-        let links: String = codes.map(|code| format!("<a id=\"{code}\"></a>")).collect();
-        let bare = row.split("</a>").last().unwrap().trim_start_matches("| ");
-        anchored = anchored.replace(row, &format!("| {links}{bare}"));
-    }
-    if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
-        std::fs::write(root().join("docs/operations.md"), &anchored).unwrap();
-    }
-    assert!(anchored == page("operations.md"), "run with ANNULUS_WRITE_DOCS=1 to add the anchors");
-    for code in of("AnnulusProblem") {
-        assert!(table.contains(&format!("`{code}`")), "{code} is not in the table");
-    }
 }
 
 /// The metrics that each alert, dashboard and recorded rule names.

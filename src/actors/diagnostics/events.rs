@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::broadcast;
 
+use super::problem_code::ProblemCode;
 use super::problems::{Problem, ProblemRegistry, RaiseOutcome, Severity};
 use crate::actors::supervision::exit::Exit;
 use crate::actors::supervision::guard::Death;
@@ -183,10 +184,15 @@ impl EventHub {
     }
 
     /// Raises a problem that lasts until [`EventHub::clear`] is called. Call this every time the condition is detected:
-    /// the problem is logged when it begins and then once a minute. `code` is used by alerts and listed in
-    /// `docs/operations.md`. `text` states what is wrong, why it matters and what to do.
-    pub(crate) fn raise(&self, code: &'static str, subject: &str, severity: Severity, text: impl Into<String>) {
-        self.record(code, subject, severity, text.into(), None);
+    /// the problem is logged when it begins and then once a minute. `text` states what is wrong, why it matters and
+    /// what to do.
+    pub(crate) fn raise(&self, code: ProblemCode, subject: &str, severity: Severity, text: impl Into<String>) {
+        self.raise_named(code.as_str(), subject, severity, text.into());
+    }
+
+    /// Like [`EventHub::raise`], for codes that the application defines.
+    pub(crate) fn raise_named(&self, code: &'static str, subject: &str, severity: Severity, text: String) {
+        self.record(code, subject, severity, text, None);
     }
 
     /// Like [`EventHub::raise`], for conditions whose end cannot be observed. The problem expires if it is not raised
@@ -194,12 +200,12 @@ impl EventHub {
     pub(crate) fn raise_for(
         &self,
         lasts: Duration,
-        code: &'static str,
+        code: ProblemCode,
         subject: &str,
         severity: Severity,
         text: impl Into<String>,
     ) {
-        self.record(code, subject, severity, text.into(), Some(lasts));
+        self.record(code.as_str(), subject, severity, text.into(), Some(lasts));
     }
 
     fn record(&self, code: &'static str, subject: &str, severity: Severity, text: String, lasts: Option<Duration>) {
@@ -216,7 +222,12 @@ impl EventHub {
     }
 
     /// Clears a problem. Does nothing if it is not active.
-    pub(crate) fn clear(&self, code: &'static str, subject: &str) {
+    pub(crate) fn clear(&self, code: ProblemCode, subject: &str) {
+        self.clear_named(code.as_str(), subject);
+    }
+
+    /// Like [`EventHub::clear`], for codes that the application defines.
+    pub(crate) fn clear_named(&self, code: &'static str, subject: &str) {
         if self.0.problems.end(code, subject) {
             self.ended(code, subject.to_owned());
         }

@@ -8,6 +8,7 @@ use annulus_core::kv::{FailedServer, SharedStore};
 use tokio::sync::watch;
 
 use super::events::EventHub;
+use super::problem_code::ProblemCode;
 use super::problems::Severity;
 use crate::actors::supervision::exit::Exit;
 
@@ -16,8 +17,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of checks between probes of the failed servers.
 const CHECKS_PER_PROBE: u32 = 10;
-
-const CODE: &str = "store_server_failed";
 
 /// Monitors the servers of a store until the node ends.
 pub(crate) async fn run_checks(store: SharedStore, events: EventHub, mut exit: watch::Receiver<Option<Exit>>) {
@@ -40,14 +39,14 @@ pub(crate) async fn run_checks(store: SharedStore, events: EventHub, mut exit: w
 fn report(reported: &mut BTreeSet<String>, failed: Vec<FailedServer>, events: &EventHub) {
     let now: BTreeSet<String> = failed.iter().map(|server| server.address.clone()).collect();
     for over in reported.difference(&now) {
-        events.clear(CODE, over);
+        events.clear(ProblemCode::StoreServerFailed, over);
     }
     for FailedServer { address, reason } in failed {
         let text = format!(
             "this etcd server is not responding: {reason}. Requests go to another server, so nothing is lost, but \
              redundancy is reduced. Repair the server, or remove it from kv.etcd.endpoints"
         );
-        events.raise(CODE, &address, Severity::Warning, text);
+        events.raise(ProblemCode::StoreServerFailed, &address, Severity::Warning, text);
     }
     *reported = now;
 }

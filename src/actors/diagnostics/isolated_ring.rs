@@ -13,6 +13,7 @@ use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use super::events::EventHub;
+use super::problem_code::ProblemCode;
 use super::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::ring::watcher::shared::RingShared;
@@ -23,8 +24,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum keys listed in the problem text.
 const MAX_LISTED_KEYS: usize = 8;
-
-const CODE: &str = "unknown_ring";
 
 /// A ring that this node has joined.
 pub(crate) struct JoinedRing {
@@ -56,10 +55,10 @@ pub(crate) async fn run_checks(
                 match isolation_warning(key, has_other_instances, others, &foreign) {
                     None => {
                         *since = None;
-                        events.clear(CODE, ring_name);
+                        events.clear(ProblemCode::UnknownRing, ring_name);
                     }
                     Some(text) if now - *since.get_or_insert(now) >= ring.patience.max(CHECK_INTERVAL) => {
-                        events.raise(CODE, ring_name, Severity::Warning, text);
+                        events.raise(ProblemCode::UnknownRing, ring_name, Severity::Warning, text);
                     }
                     Some(_) => {}
                 }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::events::EventHub;
+use super::problem_code::ProblemCode;
 use super::problems::Severity;
 
 /// Consecutive push/pulls with updates, without an update by broadcast in between, before the problem is raised.
@@ -14,8 +15,6 @@ const MAX_CONSECUTIVE_PUSH_PULLS: u32 = 4;
 
 /// Lifetime of the problem. An update by broadcast clears it earlier.
 const PROBLEM_TTL: Duration = Duration::from_secs(300);
-
-const CODE: &str = "broadcasts_lost";
 
 /// Counts updates by the path on which they arrived.
 #[derive(Debug)]
@@ -41,7 +40,7 @@ impl UpdateSources {
     pub(crate) fn record_broadcast(&self, events: &EventHub) {
         self.broadcasts.fetch_add(1, Ordering::Relaxed);
         if self.in_a_row.swap(0, Ordering::Relaxed) >= MAX_CONSECUTIVE_PUSH_PULLS {
-            events.clear(CODE, &self.own);
+            events.clear(ProblemCode::BroadcastsLost, &self.own);
         }
     }
 
@@ -55,7 +54,7 @@ impl UpdateSources {
              and heartbeats may look stale. Either all packets to it are lost, or only the large ones. Open its gossip \
              port for UDP and check the path MTU (to make packets smaller, lower memberlist.udp_buffer_size on the \
              other nodes)";
-        events.raise_for(PROBLEM_TTL, CODE, &self.own, Severity::Warning, text);
+        events.raise_for(PROBLEM_TTL, ProblemCode::BroadcastsLost, &self.own, Severity::Warning, text);
     }
 
     /// Returns how often remote updates changed local values, by broadcast and by push/pull.

@@ -12,6 +12,7 @@ use annulus_core::wire::{Label, WireError};
 use parking_lot::Mutex;
 
 use super::events::EventHub;
+use super::problem_code::ProblemCode;
 use super::problems::Severity;
 use super::report_limiter::{PROBLEM_TTL, PeerReportLimiter};
 use crate::actors::membership::keys::WireOptions;
@@ -52,7 +53,7 @@ impl RejectedPeers {
                      memberlist.cluster_label (`annulus label status` shows the labels in use). If it belongs to \
                      another cluster, remove this cluster's addresses from its memberlist.join_members"
                 );
-                self.events.raise_for(PROBLEM_TTL, "foreign_label", &subject, Severity::Warning, text);
+                self.events.raise_for(PROBLEM_TTL, ProblemCode::ForeignLabel, &subject, Severity::Warning, text);
             }
             None => {
                 let text = format!(
@@ -60,7 +61,7 @@ impl RejectedPeers {
                      cluster. Compare memberlist.encryption_keys, gossip_verify_incoming and gossip_verify_outgoing \
                      on both nodes (`annulus keys list` shows this node's keys)"
                 );
-                self.events.raise_for(PROBLEM_TTL, "foreign_keys", &subject, Severity::Warning, text);
+                self.events.raise_for(PROBLEM_TTL, ProblemCode::ForeignKeys, &subject, Severity::Warning, text);
             }
         }
     }

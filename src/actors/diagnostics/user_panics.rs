@@ -5,6 +5,7 @@ use std::time::Duration;
 use annulus_core::kv::Codecs;
 
 use super::events::EventHub;
+use super::problem_code::ProblemCode;
 use super::problems::Severity;
 
 /// Lifetime of the `user_code_panicked` problem. The cause usually recurs on the next push/pull or read.
@@ -18,6 +19,6 @@ pub(crate) fn report_faults(codecs: &Codecs, events: &EventHub) {
             "{fault}. The read or write of this key was skipped; the node and its other keys are unaffected. Fix the \
              application's codec or value type, or delete the key"
         );
-        events.raise_for(PROBLEM_TTL, "user_code_panicked", key, Severity::Warning, text);
+        events.raise_for(PROBLEM_TTL, ProblemCode::UserCodePanicked, key, Severity::Warning, text);
     });
 }

@@ -8,13 +8,11 @@ use annulus_core::kv::gossip::{GossipStore, LeftOut};
 use parking_lot::Mutex;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 
 /// Maximum keys reported individually. The rest are only counted.
 const MAX_REPORTED_KEYS: usize = 16;
-
-/// The problem code.
-const LEFT_OUT: &str = "push_pull_left_out";
 
 /// Interval after which omitted keys are rechecked. Annulus nodes rarely exchange their full state, so the next
 /// push/pull may be far off.
@@ -59,7 +57,7 @@ impl LeftOutKeys {
                  bytes that a peer accepts. Its changes spread only by broadcast, so a node that joins later or \
                  misses a broadcast does not get them. Make the value smaller, or delete unused keys"
             );
-            events.raise(LEFT_OUT, key, Severity::Warning, text);
+            events.raise(ProblemCode::PushPullLeftOut, key, Severity::Warning, text);
             named.insert(key.clone());
         }
         if let Some(more) = left_out.len().checked_sub(MAX_REPORTED_KEYS).filter(|more| *more > 0) {
@@ -67,11 +65,11 @@ impl LeftOutKeys {
                 "{more} more keys do not fit in a push/pull; only the largest are listed. Make values smaller, or \
                  delete unused keys"
             );
-            events.raise(LEFT_OUT, "", Severity::Warning, text);
+            events.raise(ProblemCode::PushPullLeftOut, "", Severity::Warning, text);
             named.insert("".into());
         }
         for key in known.keys.difference(&named) {
-            events.clear(LEFT_OUT, key);
+            events.clear(ProblemCode::PushPullLeftOut, key);
         }
         known.keys = named;
     }

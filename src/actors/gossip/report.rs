@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 
 /// Lifetime of the `future_heartbeat` problem. The core reports rejections once a minute.
@@ -21,7 +22,13 @@ pub(super) fn refused(events: &EventHub, key: &str, id: &str) {
          of this node's clock. Mimir, Loki and Tempo nodes accept the entry and count it as healthy. Correct the \
          clock of the node that wrote it"
     );
-    events.raise_for(FUTURE_HEARTBEAT_TTL, "future_heartbeat", &format!("{key}/{id}"), Severity::Warning, text);
+    events.raise_for(
+        FUTURE_HEARTBEAT_TTL,
+        ProblemCode::FutureHeartbeat,
+        &format!("{key}/{id}"),
+        Severity::Warning,
+        text,
+    );
 }
 
 /// Reports that data from peers was dropped because the store is full.
@@ -30,7 +37,7 @@ pub(super) fn store_full(events: &EventHub, key: &str, reason: &str) {
         "the gossip store is full and dropped data that peers sent for key {key}: {reason}. Delete unused keys, or raise \
          memberlist.max_keys and memberlist.max_bytes on all nodes"
     );
-    events.raise_for(STORE_FULL_TTL, "gossip_store_full", "", Severity::Warning, text);
+    events.raise_for(STORE_FULL_TTL, ProblemCode::GossipStoreFull, "", Severity::Warning, text);
 }
 
 /// Reports that a key's timestamp is in the future.
@@ -40,5 +47,5 @@ pub(super) fn future_timestamp(events: &EventHub, key: &str, ahead: Duration) {
         "key {key} (and possibly others) has a creation or deletion time {ahead} ahead of this node's clock. Either the \
          writer's clock was wrong or this node's clock is. No data is lost. Compare the nodes' clocks"
     );
-    events.raise_for(FUTURE_KEY_TTL, "key_dated_ahead", "", Severity::Warning, text);
+    events.raise_for(FUTURE_KEY_TTL, ProblemCode::KeyDatedAhead, "", Severity::Warning, text);
 }

@@ -7,6 +7,7 @@ use annulus_core::backoff::Backoff;
 use annulus_core::swim::UserBroadcast;
 
 use super::shared::GossipShared;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::BroadcastUpdates;
 use crate::actors::supervision::ask::{AskError, ask};
@@ -51,6 +52,6 @@ pub(super) async fn send(shared: &GossipShared, broadcasts: Vec<UserBroadcast>) 
          the write later"
     );
     shared.unsent.store(true, Ordering::Relaxed);
-    shared.events.raise_for(PROBLEM_TTL, "gossip_not_sent", "", Severity::Warning, text);
+    shared.events.raise_for(PROBLEM_TTL, ProblemCode::GossipNotSent, "", Severity::Warning, text);
     Err(format!("written on this node, but not sent to any peer: {reason}"))
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use annulus_core::wire::message::Alive;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 
@@ -15,8 +16,6 @@ const MAX_REPORTED_MEMBERS: usize = 16;
 
 /// Lifetime of the `undialable_member` problem. The member repeats its address with every push/pull.
 const PROBLEM_TTL: Duration = Duration::from_secs(150);
-
-const LOOPBACK: &str = "advertises_loopback";
 
 /// The members for which problems are currently raised.
 #[derive(Debug, Default)]
@@ -42,7 +41,7 @@ impl AddressReports {
              sees the others, but they do not see it. Set memberlist.advertise_addr on that member to an address \
              that the others can reach"
         );
-        events.raise_for(PROBLEM_TTL, "undialable_member", &name, Severity::Warning, text);
+        events.raise_for(PROBLEM_TTL, ProblemCode::UndialableMember, &name, Severity::Warning, text);
         self.undialable.insert(name, now);
     }
 
@@ -69,7 +68,7 @@ impl AddressReports {
                      host. Other hosts cannot reach that address and will consider this node dead. Set \
                      memberlist.advertise_addr, or bind to an address that they can reach"
                 );
-                events.raise(LOOPBACK, own, Severity::Warning, text);
+                events.raise(ProblemCode::AdvertisesLoopback, own, Severity::Warning, text);
                 found.insert(own.to_owned());
             }
         } else {
@@ -78,12 +77,12 @@ impl AddressReports {
                     "this member advertises the loopback address {address}. Other hosts cannot reach that address \
                      and will consider the member dead. Set memberlist.advertise_addr on that member"
                 );
-                events.raise(LOOPBACK, name, Severity::Warning, text);
+                events.raise(ProblemCode::AdvertisesLoopback, name, Severity::Warning, text);
                 found.insert(name.to_owned());
             }
         }
         for name in self.loopback.difference(&found) {
-            events.clear(LOOPBACK, name);
+            events.clear(ProblemCode::AdvertisesLoopback, name);
         }
         self.loopback = found;
     }
@@ -133,12 +132,12 @@ mod tests {
         reports.loopback(&events, ("me", here), &all_here, &[here]);
         assert!(subjects(&events).is_empty(), "a cluster on one machine");
         reports.loopback(&events, ("me", here), &all_here, &["10.0.0.2:7946".parse().unwrap()]);
-        assert_eq!(subjects(&events), [(LOOPBACK.into(), "me".to_owned())], "with a remote seed");
+        assert_eq!(subjects(&events), [("advertises_loopback".into(), "me".to_owned())], "with a remote seed");
         reports.loopback(&events, ("me", here), &all_here, &[]);
         assert!(subjects(&events).is_empty(), "over");
         let mixed = members(&[("me", "10.0.0.1:7946"), ("a", "127.0.0.1:1"), ("b", "10.0.0.2:1")]);
         reports.loopback(&events, ("me", there), &mixed, &[]);
-        assert_eq!(subjects(&events), [(LOOPBACK.into(), "a".to_owned())]);
+        assert_eq!(subjects(&events), [("advertises_loopback".into(), "a".to_owned())]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use annulus_core::swim::{Detour, ProbeWay};
 use annulus_core::wire::message::NodeName;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 
 /// Consecutive fallback probes before a member is reported. A single lost packet is normal.
@@ -21,7 +22,7 @@ const PROBLEM_TTL: Duration = Duration::from_secs(300);
 /// The problems that are currently raised.
 #[derive(Debug, Default)]
 pub(super) struct ProbeFallbackReports {
-    problems: BTreeSet<(&'static str, String)>,
+    problems: BTreeSet<(ProblemCode, String)>,
     /// The number of fallback probes and of affected members at the last check.
     seen: (u64, usize),
 }
@@ -44,7 +45,9 @@ impl ProbeFallbackReports {
         let rounds = u32::try_from(others).unwrap_or(u32::MAX).saturating_mul(3);
         let lasts = PROBLEM_TTL.max(probe_interval.saturating_mul(rounds));
         let mut now = BTreeSet::new();
-        for (way, code) in [(ProbeWay::Stream, "udp_blocked"), (ProbeWay::Helpers, "direct_path_lost")] {
+        for (way, code) in
+            [(ProbeWay::Stream, ProblemCode::UdpBlocked), (ProbeWay::Helpers, ProblemCode::DirectPathLost)]
+        {
             let names: Vec<&NodeName> = detours
                 .iter()
                 .filter(|(_, detour)| detour.way == way && detour.times >= MIN_FALLBACK_PROBES)
@@ -63,7 +66,7 @@ impl ProbeFallbackReports {
             }
         }
         for (code, subject) in self.problems.difference(&now) {
-            events.clear(code, subject);
+            events.clear(*code, subject);
         }
         self.problems = now;
     }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::members::Members;
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::diagnostics::rejected_peers::{RejectedPeers, describe_label};
 use crate::config::ReadyWithoutSeeds;
@@ -107,7 +108,7 @@ struct State {
     /// Whether another member has ever been seen.
     had_peers: bool,
     /// The problems that are currently raised.
-    reported: BTreeSet<(&'static str, String)>,
+    reported: BTreeSet<(ProblemCode, String)>,
     lookups: DnsStats,
 }
 
@@ -203,12 +204,17 @@ impl SeedTracker {
         for name in &book.names {
             let status_of = book.status_of(name, now, context, &members);
             if let Some(problem) = &name.problem {
-                found.push(("seed_unresolved", name.name.clone(), Severity::Warning, unresolved(name, problem)));
+                found.push((
+                    ProblemCode::SeedUnresolved,
+                    name.name.clone(),
+                    Severity::Warning,
+                    unresolved(name, problem),
+                ));
             }
             let failed: Vec<_> = status_of.iter().filter(|seed| seed.failed()).collect();
             if !failed.is_empty() {
                 let text = unreachable(&failed, name.addresses.len());
-                found.push(("seed_unreachable", name.name.clone(), Severity::Warning, text));
+                found.push((ProblemCode::SeedUnreachable, name.name.clone(), Severity::Warning, text));
             }
             seeds.extend(status_of);
         }
@@ -220,11 +226,11 @@ impl SeedTracker {
                 (ReadyWithoutSeeds::AfterRetries | ReadyWithoutSeeds::Always, _) => Severity::Warning,
             };
             let text = alone(&seeds, book.had_peers, self.readiness, severity);
-            found.push(("alone", context.own.to_owned(), severity, text));
+            found.push((ProblemCode::Alone, context.own.to_owned(), severity, text));
         }
         let now: BTreeSet<_> = found.iter().map(|(code, subject, ..)| (*code, subject.clone())).collect();
         for (code, subject) in book.reported.difference(&now) {
-            events.clear(code, subject);
+            events.clear(*code, subject);
         }
         for (code, subject, severity, text) in found {
             events.raise(code, &subject, severity, text);

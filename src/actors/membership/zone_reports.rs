@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use annulus_core::swim::{NodeRole, Place};
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::{Members, ZoneStatus};
 
@@ -14,9 +15,6 @@ const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Interval at which a persisting problem is raised again.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
-
-const NO_BRIDGE: &str = "zone_without_bridge";
-const CUT_OFF: &str = "bridge_cut_off";
 
 /// Tracks zones without a bridge and the problems raised for them.
 #[derive(Debug, Default)]
@@ -44,9 +42,9 @@ impl ZoneReports {
                  do, the node advertises itself as a plain member so that other nodes carry the zone's traffic. \
                  Check the routes, firewalls and network policies between this host and the other zones"
             );
-            events.raise(CUT_OFF, name, Severity::Warning, text);
+            events.raise(ProblemCode::BridgeCutOff, name, Severity::Warning, text);
         } else {
-            events.clear(CUT_OFF, name);
+            events.clear(ProblemCode::BridgeCutOff, name);
         }
     }
 
@@ -69,14 +67,14 @@ impl ZoneReports {
                      name for a typo"
                 );
                 // Let the problem expire, in case the actor crashes before it can clear it.
-                events.raise_for(REPORT_INTERVAL * 3, NO_BRIDGE, zone, Severity::Warning, text);
+                events.raise_for(REPORT_INTERVAL * 3, ProblemCode::ZoneWithoutBridge, zone, Severity::Warning, text);
             }
         }
         let lacking = &self.lacking;
         self.reported.retain(|zone, _| {
             let lasts = lacking.contains_key(zone);
             if !lasts {
-                events.clear(NO_BRIDGE, zone);
+                events.clear(ProblemCode::ZoneWithoutBridge, zone);
             }
             lasts
         });
@@ -124,13 +122,13 @@ mod tests {
             let problems = events.current_problems();
             problems.into_iter().map(|problem| (problem.code.into_owned(), problem.subject)).collect::<Vec<_>>()
         };
-        let no_bridge = |zone: &str| (NO_BRIDGE.to_owned(), zone.to_owned());
+        let no_bridge = |zone: &str| ("zone_without_bridge".to_owned(), zone.to_owned());
         assert!(see(0, &[("me", "a", Bridge), ("x", "b", Member)]).is_empty(), "its bridge may be about to start");
         assert!(see(9, &[("me", "a", Bridge), ("x", "b", Member), ("y", "b", Member)]).is_empty());
         assert_eq!(see(10, &[("me", "a", Bridge), ("x", "b", Member)]), [no_bridge("b")]);
         assert!(see(11, &[("me", "a", Bridge), ("x", "b", Bridge)]).is_empty());
         let cut_off = see(12, &[("me", "a", Member), ("x", "b", Bridge)]);
-        assert_eq!(cut_off, [(CUT_OFF.to_owned(), "me".to_owned())]);
+        assert_eq!(cut_off, [("bridge_cut_off".to_owned(), "me".to_owned())]);
         assert!(see(60, &[("me", "a", Bridge)]).is_empty());
     }
 }

@@ -21,6 +21,7 @@ use annulus_core::kv::KeyChange;
 
 use self::gates::CHECK_INTERVAL;
 use self::shared::GuideShared;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::{GuidedSettings, Runtime, SetGoal, drillable};
 use crate::actors::supervision::ask::{Deferred, deferred};
@@ -81,12 +82,12 @@ impl Guide {
 
     fn report_overruled(&self, is_overruled: bool) {
         if !is_overruled {
-            return self.shared.events.clear("runtime_file_overruled", "");
+            return self.shared.events.clear(ProblemCode::RuntimeFileOverruled, "");
         }
         let text = "multi_kv_config in the runtime file conflicts with the guided migration and is ignored until the \
              migration ends. Do not edit the file during the migration. To make the file apply again, cancel the \
              migration with `annulus migrate abort`";
-        self.shared.events.raise("runtime_file_overruled", "", Severity::Warning, text);
+        self.shared.events.raise(ProblemCode::RuntimeFileOverruled, "", Severity::Warning, text);
     }
 
     /// Publishes this node's acknowledgement if it changed, and runs the next leader step if this node leads.

@@ -28,6 +28,7 @@ use self::log::Log;
 use self::operation::{Effect, intended_delta};
 use self::shared::MirrorShared;
 use crate::actors::diagnostics::events::NodeEvent;
+use crate::actors::diagnostics::problem_code::{ProblemCode, migration_code};
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{
@@ -64,7 +65,7 @@ pub(crate) struct Mirror {
     /// When the next listing of unmirrored keys is due. `None` means at once.
     listed: Option<Instant>,
     /// The problems that are currently raised.
-    troubles: BTreeSet<(&'static str, String)>,
+    troubles: BTreeSet<(ProblemCode, String)>,
     log: Log,
 }
 
@@ -171,11 +172,12 @@ impl Mirror {
     fn report_problems(&mut self) {
         let mut now = BTreeSet::new();
         for trouble in self.core.problems(self.shared.env.now()) {
-            self.shared.events.raise(trouble.code, &trouble.subject, Severity::Warning, trouble.text);
-            now.insert((trouble.code, trouble.subject));
+            let code = migration_code(trouble.code);
+            self.shared.events.raise(code, &trouble.subject, Severity::Warning, trouble.text);
+            now.insert((code, trouble.subject));
         }
         for (code, subject) in self.troubles.difference(&now) {
-            self.shared.events.clear(code, subject);
+            self.shared.events.clear(*code, subject);
         }
         self.troubles = now;
     }

@@ -16,6 +16,7 @@ use annulus_core::ring::partition::{PartitionFaults, PartitionLifecycler, Partit
 
 use self::shared::PartitionRingShared;
 use crate::actors::diagnostics::events::NodeEvent;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::{Shutdown, drillable};
 
@@ -24,12 +25,6 @@ const RECONCILE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Minimum interval between writes.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Problem code: the ring cannot be read.
-const STORE_LOST: &str = "store_lost";
-
-/// Problem code: the partitions cannot be written.
-const NOT_WRITTEN: &str = "partitions_not_written";
 
 pub(crate) struct PartitionRing {
     shared: Arc<PartitionRingShared>,
@@ -91,7 +86,7 @@ impl PartitionRing {
         let Some(keeper) = self.shared.keeper.get() else { return };
         shared.reconciles.fetch_add(1, Ordering::Relaxed);
         if keeper.reconcile(Some(shared.ring.load().desc()), now).is_none() {
-            return self.shared.events.clear(NOT_WRITTEN, &self.shared.name);
+            return self.shared.events.clear(ProblemCode::PartitionsNotWritten, &self.shared.name);
         }
         (self.writing, self.throttled) = (true, true);
         let work = async move {
@@ -113,7 +108,7 @@ impl PartitionRing {
                     "cannot write this node's partitions to the store: {error}. Until the write succeeds, other nodes \
                      see them as missing or in their previous state. Check the store and this node's write access"
                 );
-                this.shared.events.raise(NOT_WRITTEN, &this.shared.name, Severity::Warning, text);
+                this.shared.events.raise(ProblemCode::PartitionsNotWritten, &this.shared.name, Severity::Warning, text);
             }
         }));
     }
@@ -155,9 +150,9 @@ impl StreamHandler<KeyChange> for PartitionRing {
                 shared.store.kind(),
                 shared.key
             );
-            return shared.events.raise(STORE_LOST, &shared.name, Severity::Warning, text);
+            return shared.events.raise(ProblemCode::StoreLost, &shared.name, Severity::Warning, text);
         }
-        shared.events.clear(STORE_LOST, &shared.name);
+        shared.events.clear(ProblemCode::StoreLost, &shared.name);
         let ring = match &change.entry {
             None => PartitionRingDesc::default(),
             Some(entry) => match entry.value.downcast_ref::<PartitionRingDesc>() {

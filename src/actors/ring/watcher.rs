@@ -24,11 +24,9 @@ use self::quorum_check::QuorumCheck;
 use self::reports::RingReports;
 use self::shared::{RingShared, RingSource};
 use crate::actors::diagnostics::events::NodeEvent;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::{RefreshHealth, RingObserved, drillable};
-
-/// Problem code: the ring's store is unreachable.
-const STORE_LOST: &str = "store_lost";
 
 /// Timeout and interval of the diagnostic read from an unreachable store.
 const DIAGNOSE_INTERVAL: Duration = Duration::from_secs(10);
@@ -78,11 +76,11 @@ impl RingWatcher {
             if let Some(diagnosis) = self.diagnosis.take() {
                 ctx.cancel_future(diagnosis);
             }
-            return self.shared.events.clear(STORE_LOST, &self.shared.name);
+            return self.shared.events.clear(ProblemCode::StoreLost, &self.shared.name);
         }
         if self.diagnosis.is_none() {
             let text = outage(&**store, &self.shared.key, None);
-            self.shared.events.raise(STORE_LOST, &self.shared.name, Severity::Warning, text);
+            self.shared.events.raise(ProblemCode::StoreLost, &self.shared.name, Severity::Warning, text);
             self.diagnose_outage(ctx);
         }
     }
@@ -101,7 +99,7 @@ impl RingWatcher {
         };
         self.diagnosis = Some(ctx.spawn(question.into_actor(self).map(|text, this, ctx| {
             if let Some(text) = text {
-                this.shared.events.raise(STORE_LOST, &this.shared.name, Severity::Warning, text);
+                this.shared.events.raise(ProblemCode::StoreLost, &this.shared.name, Severity::Warning, text);
             }
             this.diagnosis = Some(ctx.run_later(DIAGNOSE_INTERVAL, Self::diagnose_outage));
         })));

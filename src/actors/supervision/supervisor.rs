@@ -21,6 +21,7 @@ use super::guard::{
     ActorState, ChildEvent, ChildStatus, Control, Death, Decision, Guarded, ignore_panic, panic_message,
 };
 use crate::actors::diagnostics::events::{EventHub, NodeEvent};
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::drillable;
 use crate::task;
@@ -165,7 +166,7 @@ impl Tree {
                 "the actor panicked and was restarted: {message}. Please report this as a bug and include this \
                  message"
             );
-            self.events.raise_for(PANIC_PROBLEM_TTL, "actor_panicked", &status.name, Severity::Warning, text);
+            self.events.raise_for(PANIC_PROBLEM_TTL, ProblemCode::ActorPanicked, &status.name, Severity::Warning, text);
         }
         self.events.publish(NodeEvent::ActorRestarted { actor: status.name.clone(), death });
     }

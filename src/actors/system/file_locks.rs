@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::config::{Config, ConfigProblem};
 
@@ -46,7 +47,7 @@ impl FileLocks {
                     return Err(ConfigProblem { key: setting, reason });
                 }
                 Err(TryLockError::Error(error)) => events.raise(
-                    "not_locked",
+                    ProblemCode::NotLocked,
                     &lock.display().to_string(),
                     Severity::Warning,
                     format!(

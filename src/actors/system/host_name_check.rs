@@ -9,13 +9,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::supervision::exit::Exit;
 
 /// Interval between DNS lookups.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-
-const CODE: &str = "advertised_name_moved";
 
 /// Checks `name` against the advertised address `advertised` until the node ends.
 pub(crate) async fn run_checks(
@@ -31,8 +30,8 @@ pub(crate) async fn run_checks(
             let Ok(found) = tokio::net::lookup_host((name.as_str(), 0)).await else { continue };
             let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
             match mismatch_warning(&name, advertised, &found) {
-                Some(text) => events.raise(CODE, &name, Severity::Warning, text),
-                None => events.clear(CODE, &name),
+                Some(text) => events.raise(ProblemCode::AdvertisedNameMoved, &name, Severity::Warning, text),
+                None => events.clear(ProblemCode::AdvertisedNameMoved, &name),
             }
         }
     };

@@ -29,6 +29,7 @@ use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, RuntimeView};
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::failed_servers::run_checks;
 use crate::actors::diagnostics::isolated_ring;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::diagnostics::user_panics;
 use crate::actors::gossip::propagation::Propagation;
@@ -58,7 +59,7 @@ impl System {
         let events = EventHub::new(env.clone());
         user_panics::report_faults(&codecs, &events);
         for warning in config.warnings() {
-            events.raise("configuration", &warning.key, Severity::Warning, warning.reason);
+            events.raise(ProblemCode::Configuration, &warning.key, Severity::Warning, warning.reason);
         }
         let members = Arc::new(ArcSwap::from_pointee(Members::default()));
 

@@ -19,6 +19,7 @@ use super::hosts::{Host, Hosts};
 use super::session::{self, Visitor};
 use super::token::{AdminError, Digest, digest, read};
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::config::HttpConfig;
 use crate::http::error::ApiError;
 use crate::node::{Node, Severity};
@@ -183,14 +184,14 @@ impl Inner {
                     Rule::Token(_) | Rule::Local => "the previous token stays valid until the file is fixed",
                 };
                 return events.raise(
-                    "admin_token_unreadable",
+                    ProblemCode::AdminTokenUnreadable,
                     TOKEN_SETTING,
                     Severity::Warning,
                     format!("{error}; {holds}"),
                 );
             }
         };
-        events.clear("admin_token_unreadable", TOKEN_SETTING);
+        events.clear(ProblemCode::AdminTokenUnreadable, TOKEN_SETTING);
         let known = match &**self.rule.load() {
             Rule::Token(known) => *known == found.digest,
             Rule::DenyAll(_) | Rule::Local => false,
@@ -206,9 +207,9 @@ impl Inner {
                      chmod 600 on it (on Kubernetes, set defaultMode: 0400 on the volume)",
                     file.display()
                 );
-                events.raise("token_file_open_to_others", TOKEN_SETTING, Severity::Warning, text);
+                events.raise(ProblemCode::TokenFileOpenToOthers, TOKEN_SETTING, Severity::Warning, text);
             }
-            None => events.clear("token_file_open_to_others", TOKEN_SETTING),
+            None => events.clear(ProblemCode::TokenFileOpenToOthers, TOKEN_SETTING),
         }
     }
 }

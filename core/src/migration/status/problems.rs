@@ -6,11 +6,26 @@ use crate::migration::config::side::Side;
 use crate::migration::core::MultiCore;
 use crate::migration::gates::evidence::summarize_names;
 
+/// The kinds of problem that a migration can have. Each has a problem code of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MigrationFault {
+    /// Other instances use this node's secondary store as their primary.
+    FleetOnOtherStore,
+    /// Instances write to the secondary store but are not in the primary.
+    ForeignInstances,
+    /// Writes to the secondary store are late.
+    MirrorBehind,
+    /// The secondary store has keys that the primary lacks.
+    OnlyInOtherStore,
+    /// The store from which gossip must be restored is unreachable.
+    RestoreWaits,
+}
+
 /// A current problem with the migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MigrationProblem {
-    /// The problem code, such as `mirror_behind`.
-    pub code: &'static str,
+    /// The kind of problem, which selects its problem code.
+    pub code: MigrationFault,
     /// The affected ring key or store.
     pub subject: String,
     /// A message with the problem, its impact and the remedy.
@@ -22,7 +37,7 @@ impl MultiCore {
     #[must_use]
     pub fn problems(&self, now: Now) -> Vec<MigrationProblem> {
         let of_rings = self.store_mismatch.problems(&self.shared, now).map(|(key, text)| MigrationProblem {
-            code: "fleet_on_other_store",
+            code: MigrationFault::FleetOnOtherStore,
             subject: key.to_string(),
             text,
         });
@@ -41,7 +56,7 @@ impl MultiCore {
                  A flip would give them a part of the ring. If they belong to another cluster, separate the clusters \
                  with memberlist.cluster_label or kv.prefix; otherwise configure them to write to both stores"
             );
-            Some(MigrationProblem { code: "foreign_instances", subject: key.to_string(), text })
+            Some(MigrationProblem { code: MigrationFault::ForeignInstances, subject: key.to_string(), text })
         })
     }
 
@@ -54,7 +69,7 @@ impl MultiCore {
              file may have generated new tokens. Make {other} available again",
             since.as_secs()
         );
-        Some(MigrationProblem { code: "restore_waits", subject: other.to_string(), text })
+        Some(MigrationProblem { code: MigrationFault::RestoreWaits, subject: other.to_string(), text })
     }
 
     fn only_in_other_store(&self, now: Now) -> Option<MigrationProblem> {
@@ -75,7 +90,7 @@ impl MultiCore {
              `annulus migrate restore`. If they are unused, delete them, or a flip will make them visible",
             keys.len()
         );
-        Some(MigrationProblem { code: "only_in_other_store", subject: other.to_string(), text })
+        Some(MigrationProblem { code: MigrationFault::OnlyInOtherStore, subject: other.to_string(), text })
     }
 
     /// Reports that local writes are not reaching the secondary, which makes a flip or rollback to it unsafe.
@@ -108,6 +123,6 @@ impl MultiCore {
             _ => format!("{other} is not ready to become primary. Queued writes are retried automatically"),
         };
         let text = format!("{}. {impact}", lacks.join("; "));
-        Some(MigrationProblem { code: "mirror_behind", subject: other.to_string(), text })
+        Some(MigrationProblem { code: MigrationFault::MirrorBehind, subject: other.to_string(), text })
     }
 }

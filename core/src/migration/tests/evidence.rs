@@ -6,6 +6,7 @@ use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::{StoreKind, Value};
+use crate::migration::MigrationFault;
 use crate::ring::{Desc, Instance, InstanceState};
 use crate::swim::Mirroring;
 
@@ -217,7 +218,7 @@ fn a_foreign_instance_blocks_steadily_although_it_is_usually_marked_as_left() {
         }
     }
     let troubles = scenario.bench.core.problems(scenario.bench.now);
-    assert!(matches!(&troubles[..], [one] if one.code == "foreign_instances" && one.text.contains("(z)")));
+    assert!(matches!(&troubles[..], [one] if one.code == MigrationFault::ForeignInstances && one.text.contains("(z)")));
     scenario.run(65);
     assert_eq!((scenario.blocking(), scenario.bench.core.problems(scenario.bench.now)), (String::new(), Vec::new()));
 }

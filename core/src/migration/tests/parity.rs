@@ -8,6 +8,7 @@ use super::map::Map;
 use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::kv::{StoreError, StoreKind, Value};
+use crate::migration::MigrationFault;
 use crate::ring::{Desc, Instance};
 
 #[test]
@@ -357,7 +358,7 @@ fn keys_only_in_the_secondary_close_the_gate_and_are_restored_on_request() {
     let problems = |bench: &Harness| bench.core.problems(bench.now);
     let reason = |bench: &Harness| bench.core.gates(bench.now).iter().find(|gate| !gate.open).unwrap().reason.clone();
     assert!(reason(&bench).starts_with("memberlist has 1 keys that consul lacks (\"lost\")"), "{}", reason(&bench));
-    assert_eq!(problems(&bench).iter().map(|one| one.code).collect::<Vec<_>>(), ["only_in_other_store"]);
+    assert_eq!(problems(&bench).iter().map(|one| one.code).collect::<Vec<_>>(), [MigrationFault::OnlyInOtherStore]);
     assert!(!stores.0[Side::A.index()].contains_key("lost"), "nothing is restored automatically");
     bench.input(Input::RestoreRequested);
     stores.work(&mut bench);

@@ -8,12 +8,13 @@ use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
+use crate::migration::MigrationFault;
 
 fn once() -> Value {
     Map::one("n", 1, Some(1)).value()
 }
 
-fn problem_codes(bench: &Harness) -> Vec<&'static str> {
+fn problem_codes(bench: &Harness) -> Vec<MigrationFault> {
     bench.core.problems(bench.now).iter().map(|one| one.code).collect()
 }
 
@@ -42,7 +43,7 @@ fn known_key_lost_by_the_primary_is_reported_and_restored_on_request() {
         assert!(seconds <= 60, "no problem reported: {:?}", bench.core.gates(bench.now));
     }
     let trouble = bench.core.problems(bench.now).remove(0);
-    assert_eq!((trouble.code, trouble.subject.as_str()), ("only_in_other_store", "memberlist"));
+    assert_eq!((trouble.code, trouble.subject.as_str()), (MigrationFault::OnlyInOtherStore, "memberlist"));
     assert!(trouble.text.contains("\"once\"") && trouble.text.contains("`annulus migrate restore`"), "{trouble:?}");
     assert_eq!(closed(&bench), ["parity"]);
     assert!(!bench.core.status(bench.now).parity.unwrap().equal);
@@ -74,7 +75,7 @@ fn deleted_key_is_not_reported_as_lost() {
         if bench.core.status(bench.now).parity.is_some_and(|parity| !parity.equal) {
             stores.put(Side::B, "once", &Map::one("n", 2, None).value());
         }
-        assert_eq!(problem_codes(&bench), [""; 0]);
+        assert_eq!(problem_codes(&bench), []);
     }
     assert!(closed(&bench).is_empty());
 
@@ -85,7 +86,7 @@ fn deleted_key_is_not_reported_as_lost() {
     bench.input(Input::OpDone { id: OpId(9), side: Side::A, result: Ok(OpEffect::Deleted) });
     for _ in 0..20 {
         refusing(&mut bench, &mut stores, Side::B);
-        assert!(!problem_codes(&bench).contains(&"only_in_other_store"), "the delete is still queued");
+        assert!(!problem_codes(&bench).contains(&MigrationFault::OnlyInOtherStore), "the delete is still queued");
         bench.wait(secs(5));
     }
     stores.work(&mut bench);
@@ -122,19 +123,19 @@ fn failing_mirror_is_reported_with_its_error_until_it_catches_up() {
     bench.wait(secs(40));
     stores.work(&mut bench);
     compare_until_settled(&mut bench, &mut stores);
-    assert_eq!(problem_codes(&bench), [""; 0]);
+    assert_eq!(problem_codes(&bench), []);
 
     bench.input(Input::Op { id: OpId(9), key: "once".into(), kind: OpKind::Cas });
     stores.put(Side::B, "once", &once());
     bench.input(Input::OpDone { id: OpId(9), side: Side::B, result: Ok(OpEffect::Written(once())) });
     refusing(&mut bench, &mut stores, Side::A);
-    assert_eq!(problem_codes(&bench), [""; 0], "the failure may be transient");
+    assert_eq!(problem_codes(&bench), [], "the failure may be transient");
     for _ in 0..4 {
         bench.wait(secs(5));
         refusing(&mut bench, &mut stores, Side::A);
     }
     let trouble = bench.core.problems(bench.now).remove(0);
-    assert_eq!((trouble.code, trouble.subject.as_str()), ("mirror_behind", "consul"));
+    assert_eq!((trouble.code, trouble.subject.as_str()), (MigrationFault::MirrorBehind, "consul"));
     for words in
         ["1 keys are queued for consul, the oldest for 20 s", "Permission denied", "rollback to consul has been unsafe"]
     {
@@ -143,7 +144,7 @@ fn failing_mirror_is_reported_with_its_error_until_it_catches_up() {
     bench.wait(secs(40));
     stores.work(&mut bench);
     assert!(stores.0[Side::A.index()].contains_key("once"));
-    assert_eq!(problem_codes(&bench), [""; 0]);
+    assert_eq!(problem_codes(&bench), []);
 
     // The next write hangs. The earlier rejection must not be reported as the cause.
     bench.input(Input::Op { id: OpId(10), key: "later".into(), kind: OpKind::Cas });
@@ -152,7 +153,7 @@ fn failing_mirror_is_reported_with_its_error_until_it_catches_up() {
     assert!(trouble.text.contains("the oldest for 20 s: no response"), "{trouble:?}");
     // A disabled mirror is not expected to accept writes.
     bench.runtime(mirror(false));
-    assert_eq!(problem_codes(&bench), [""; 0]);
+    assert_eq!(problem_codes(&bench), []);
 }
 
 /// Starts a node on gossip with the mirror off. Gossip holds `in_gossip`, and Consul still holds one key.
@@ -172,7 +173,7 @@ fn started_without_mirror(in_gossip: &[&str]) -> (Harness, Stores) {
 #[test]
 fn secondary_only_keys_are_reported_until_restored_after_a_crash_without_mirroring() {
     let (mut bench, mut stores) = started_without_mirror(&[]);
-    assert_eq!(problem_codes(&bench), [""; 0], "the node may join its cluster a moment later");
+    assert_eq!(problem_codes(&bench), [], "the node may join its cluster a moment later");
     // A new key is written, and then the actor crashes.
     stores.put(Side::B, "new", &once());
     let config = bench.core.shared.config.clone();
@@ -183,14 +184,14 @@ fn secondary_only_keys_are_reported_until_restored_after_a_crash_without_mirrori
     bench.wait(secs(30));
     stores.work(&mut bench);
     let trouble = bench.core.problems(bench.now).remove(0);
-    assert_eq!((trouble.code, trouble.subject.as_str()), ("only_in_other_store", "consul"));
+    assert_eq!((trouble.code, trouble.subject.as_str()), (MigrationFault::OnlyInOtherStore, "consul"));
     assert!(trouble.text.contains("consul has 1 keys") && trouble.text.contains("\"once\""), "{trouble:?}");
     assert!(!stores.0[Side::B.index()].contains_key("once"), "nothing is restored automatically");
 
     bench.input(Input::RestoreRequested);
     stores.work(&mut bench);
     assert!(stores.0[Side::B.index()].contains_key("once"));
-    assert_eq!(problem_codes(&bench), [""; 0]);
+    assert_eq!(problem_codes(&bench), []);
     assert!(stops_polling(&mut bench, &mut stores));
 }
 
@@ -208,7 +209,7 @@ fn stops_polling(bench: &mut Harness, stores: &mut Stores) -> bool {
 fn node_joining_a_cluster_with_state_checks_once_and_reports_nothing() {
     let (mut bench, mut stores) = started_without_mirror(&["theirs"]);
     assert!(stops_polling(&mut bench, &mut stores));
-    assert_eq!(problem_codes(&bench), [""; 0]);
+    assert_eq!(problem_codes(&bench), []);
 }
 
 #[test]
@@ -229,7 +230,7 @@ fn decommissioned_store_is_not_polled_forever() {
         bench.wait(secs(60));
     }
     assert!((5..=11).contains(&last), "{last}");
-    assert_eq!(problem_codes(&bench), [""; 0]);
+    assert_eq!(problem_codes(&bench), []);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use super::rules::Harness;
 use super::world::secs;
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
+use crate::migration::MigrationFault;
 use crate::ring::{Desc, RingOptions};
 
 const FLIPPED: RuntimeMulti = RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(true) };
@@ -65,7 +66,7 @@ fn node_joining_a_cluster_with_state_skips_restore_and_reports_secondary_only_ke
     }
     assert!(!stores.0[Side::B.index()].contains_key("once"), "the cluster may have deleted the key");
     let codes: Vec<_> = bench.core.problems(bench.now).iter().map(|one| one.code).collect();
-    assert_eq!(codes, ["only_in_other_store"]);
+    assert_eq!(codes, [MigrationFault::OnlyInOtherStore]);
     assert!(matches!(bench.core.rollback(bench.now), Rollback::Stale { .. }), "a rollback would resurrect the key");
 }
 
@@ -81,7 +82,7 @@ fn restore_waits_briefly_for_an_unavailable_store_and_completes_later() {
     bench.wait(secs(2));
     said.extend(work_without_consul(&mut bench, &mut stores));
     assert!(runs(&said).is_some(), "the wait is bounded");
-    assert_eq!(bench.core.problems(bench.now)[0].code, "restore_waits");
+    assert_eq!(bench.core.problems(bench.now)[0].code, MigrationFault::RestoreWaits);
     // It has written something by now, and its actor dies.
     stores.put(Side::B, "new", &Map::one("n", 2, Some(2)).value());
     let config = bench.core.shared.config.clone();

@@ -9,6 +9,7 @@ use super::rules::Harness;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::Value;
+use crate::migration::MigrationFault;
 use crate::ring::{Desc, Instance, InstanceState, RingOptions};
 
 const RING: &str = "ring";
@@ -56,7 +57,7 @@ fn goes_on(
         stores.work(bench);
         bench.wait(secs(1));
         stores.work(bench);
-        let away = bench.core.problems(bench.now).iter().any(|one| one.code == "fleet_on_other_store");
+        let away = bench.core.problems(bench.now).iter().any(|one| one.code == MigrationFault::FleetOnOtherStore);
         told = if away { told.or(Some(second)) } else { None };
     }
     told

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 
 use super::gates::GatedRing;
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::membership::members::Members;
@@ -69,7 +70,7 @@ impl GuideShared {
                     "cannot read the saved migration decision: {error}. This node follows the decisions in the stores \
                      instead. Check that the file is readable and intact"
                 );
-                events.raise("migration_forgotten", &file.display().to_string(), Severity::Warning, text);
+                events.raise(ProblemCode::MigrationForgotten, &file.display().to_string(), Severity::Warning, text);
                 Follower::default()
             }
         }
@@ -81,7 +82,7 @@ impl GuideShared {
         let (file, text) = (directory.join(FILE), serde_json::to_vec(memory).unwrap_or_default());
         let subject = file.display().to_string();
         match state_file::replace(&file, &text) {
-            Ok(()) => self.events.clear("not_saved", &subject),
+            Ok(()) => self.events.clear(ProblemCode::NotSaved, &subject),
             Err(error) => {
                 // The existing file holds an outdated decision.
                 let _ = state_file::set_aside(&file);
@@ -89,7 +90,7 @@ impl GuideShared {
                     "cannot save the current migration decision: {error}. Check the permissions and free space of \
                      node.data_dir"
                 );
-                self.events.raise("not_saved", &subject, Severity::Warning, text);
+                self.events.raise(ProblemCode::NotSaved, &subject, Severity::Warning, text);
             }
         }
     }

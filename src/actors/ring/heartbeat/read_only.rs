@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::config::{Config, RingConfig, state_file};
 use crate::text_file;
@@ -58,7 +59,7 @@ impl ReadOnlyFile {
                 ring.name
             );
             let subject = path.display().to_string();
-            events.raise_for(PROBLEM_TTL, "read_only_file_not_used", &subject, Severity::Warning, text);
+            events.raise_for(PROBLEM_TTL, ProblemCode::ReadOnlyFileNotUsed, &subject, Severity::Warning, text);
             Flag::default()
         });
         if flag.read_only {
@@ -78,8 +79,8 @@ impl ReadOnlyFile {
             )
         });
         match &error {
-            Some(text) => events.raise("not_saved", &subject, Severity::Warning, text.clone()),
-            None => events.clear("not_saved", &subject),
+            Some(text) => events.raise(ProblemCode::NotSaved, &subject, Severity::Warning, text.clone()),
+            None => events.clear(ProblemCode::NotSaved, &subject),
         }
         self.saved.send_replace(Saved { flag, error });
     }

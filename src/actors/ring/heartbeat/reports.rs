@@ -9,17 +9,12 @@ use annulus_core::ring::lifecycle::{Findings, SurrenderedTokens};
 
 use super::shared::HeartbeatShared;
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::config::RingConfig;
 
 /// Lifetime of a problem raised for a one-off event.
 const ONE_OFF_TTL: Duration = Duration::from_secs(10 * 60);
-
-/// Problem code: the store serves reads but rejects this node's heartbeat.
-const REFUSES_WRITES: &str = "primary_refuses_writes";
-
-/// Problem code: the node does not know yet which store is primary.
-const FILE_AWAITED: &str = "runtime_file_awaited";
 
 /// Returns the tokens loaded at startup. If loading failed, raises a problem and returns no tokens.
 pub(in crate::actors) fn loaded(
@@ -36,7 +31,7 @@ pub(in crate::actors) fn loaded(
                 "the tokens file was not used: {error}. Unless the ring still lists this instance, the instance \
                  generates new tokens and its keys move to other instances. Check the file"
             );
-            events.raise_for(ONE_OFF_TTL, "tokens_file_not_used", &subject, Severity::Warning, text);
+            events.raise_for(ONE_OFF_TTL, ProblemCode::TokensFileNotUsed, &subject, Severity::Warning, text);
             Vec::new()
         }
     };
@@ -61,13 +56,13 @@ pub(super) fn tokens_regenerated(shared: &HeartbeatShared, given_up: &Surrendere
         shared.config.id,
         given_up.to.join(", ")
     );
-    shared.events.raise_for(ONE_OFF_TTL, "tokens_redrawn", &shared.ring, Severity::Warning, text);
+    shared.events.raise_for(ONE_OFF_TTL, ProblemCode::TokensRedrawn, &shared.ring, Severity::Warning, text);
 }
 
 /// Reports the instances that hold all of this instance's tokens, or clears the problem if there are none.
 pub(super) fn tokens_held(shared: &HeartbeatShared, holders: &[Arc<str>]) {
     if holders.is_empty() {
-        return shared.events.clear("tokens_held", &shared.ring);
+        return shared.events.clear(ProblemCode::TokensHeld, &shared.ring);
     }
     let text = format!(
         "instance {} owns no keys, because its tokens are held by {}. It takes them over as soon as they are free. If \
@@ -76,7 +71,7 @@ pub(super) fn tokens_held(shared: &HeartbeatShared, holders: &[Arc<str>]) {
         shared.config.id,
         holders.join(", ")
     );
-    shared.events.raise("tokens_held", &shared.ring, Severity::Warning, text);
+    shared.events.raise(ProblemCode::TokensHeld, &shared.ring, Severity::Warning, text);
 }
 
 /// Reports that the hand-over timed out.
@@ -87,7 +82,7 @@ pub(super) fn hand_over_late(shared: &HeartbeatShared) {
          ({limit}), and the instance stopped waiting. Data written earlier may be missing on the new owners. Speed \
          up the application's hand-over callback, or raise hand_over_timeout"
     );
-    shared.events.raise_for(ONE_OFF_TTL, "hand_over_late", &shared.ring, Severity::Warning, text);
+    shared.events.raise_for(ONE_OFF_TTL, ProblemCode::HandOverLate, &shared.ring, Severity::Warning, text);
 }
 
 /// Reports that the hand-over callback panicked.
@@ -97,7 +92,7 @@ pub(super) fn hand_over_panicked(shared: &HeartbeatShared, leaving: bool, error:
         "the application's hand-over callback panicked while {what}: {error}. The instance continued without the \
          transfer, so data written earlier may be missing on the new owners. Fix the callback"
     );
-    shared.events.raise_for(ONE_OFF_TTL, "hand_over_panicked", &shared.ring, Severity::Warning, text);
+    shared.events.raise_for(ONE_OFF_TTL, ProblemCode::HandOverPanicked, &shared.ring, Severity::Warning, text);
 }
 
 /// Reports that another process writes this instance's entry.
@@ -114,8 +109,8 @@ pub(super) fn duplicate_id(shared: &HeartbeatShared, addr: &str, earlier: bool) 
         config.id
     );
     let (code, over, severity) = match earlier {
-        true => ("id_taken", "entry_overwritten", Severity::NotReady),
-        false => ("entry_overwritten", "id_taken", Severity::Warning),
+        true => (ProblemCode::IdTaken, ProblemCode::EntryOverwritten, Severity::NotReady),
+        false => (ProblemCode::EntryOverwritten, ProblemCode::IdTaken, Severity::Warning),
     };
     shared.events.clear(over, &shared.ring);
     // Both processes write at least once per heartbeat period, but their periods may differ.
@@ -131,7 +126,7 @@ pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Fi
     }
     let Some(held) = &findings.held_back else {
         if forgets {
-            shared.events.clear("auto_forget_held_back", &shared.ring);
+            shared.events.clear(ProblemCode::AutoForgetHeldBack, &shared.ring);
         }
         return;
     };
@@ -158,16 +153,16 @@ pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Fi
         held.dead.join(", "),
         annulus_core::escape::shell_command("annulus ring forget", &[&shared.ring])
     );
-    shared.events.raise("auto_forget_held_back", &shared.ring, Severity::Warning, text);
+    shared.events.raise(ProblemCode::AutoForgetHeldBack, &shared.ring, Severity::Warning, text);
 }
 
 /// Reports the result of saving the tokens.
 pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Result<()>) {
     let subject = path.display().to_string();
     match result {
-        Ok(()) => shared.events.clear("not_saved", &subject),
+        Ok(()) => shared.events.clear(ProblemCode::NotSaved, &subject),
         Err(error) => shared.events.raise(
-            "not_saved",
+            ProblemCode::NotSaved,
             &subject,
             Severity::Warning,
             format!(
@@ -181,16 +176,16 @@ pub(super) fn saved(shared: &HeartbeatShared, path: &Path, result: &std::io::Res
 
 /// Clears the write problems. Also called when the store is unreachable, which the ring watcher reports.
 pub(super) fn clear_write_problems(shared: &HeartbeatShared) {
-    shared.events.clear(REFUSES_WRITES, &shared.ring);
-    shared.events.clear(FILE_AWAITED, &shared.ring);
+    shared.events.clear(ProblemCode::PrimaryRefusesWrites, &shared.ring);
+    shared.events.clear(ProblemCode::RuntimeFileAwaited, &shared.ring);
 }
 
 /// Reports that the heartbeat is held back locally and has not reached a store.
 pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
-    shared.events.clear(REFUSES_WRITES, &shared.ring);
+    shared.events.clear(ProblemCode::PrimaryRefusesWrites, &shared.ring);
     // A restore is reported separately, and the decisions of a guided migration arrive shortly.
     if status.restore.is_some() || !shared.has_runtime_file {
-        return shared.events.clear(FILE_AWAITED, &shared.ring);
+        return shared.events.clear(ProblemCode::RuntimeFileAwaited, &shared.ring);
     }
     let text = format!(
         "this node is waiting for its runtime file, which selects {} or {} as the primary store. Until the file \
@@ -198,13 +193,13 @@ pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
          other nodes' runtime file to the path in runtime_config.file; the node then continues automatically",
         status.primary, status.secondary
     );
-    shared.events.raise(FILE_AWAITED, &shared.ring, Severity::NotReady, text);
+    shared.events.raise(ProblemCode::RuntimeFileAwaited, &shared.ring, Severity::NotReady, text);
 }
 
 /// Reports that the store serves reads but fails heartbeats with `answer`. `stopped_for` is how long the health clock
 /// has been suspended, if no other node's heartbeats arrive either.
 pub(super) fn writes_refused(shared: &HeartbeatShared, answer: &str, stopped_for: Option<Duration>) {
-    shared.events.clear(FILE_AWAITED, &shared.ring);
+    shared.events.clear(ProblemCode::RuntimeFileAwaited, &shared.ring);
     let (severity, text) = if let Some(stopped_for) = stopped_for {
         let text = format!(
             "the store serves reads but does not accept this node's heartbeat: {answer}. No other heartbeat has \
@@ -223,5 +218,5 @@ pub(super) fn writes_refused(shared: &HeartbeatShared, answer: &str, stopped_for
         let looks_dead = shared.view.snapshot.load().heartbeat(&shared.config.id).is_some_and(|own| !own.fresh);
         (if looks_dead { Severity::NotReady } else { Severity::Warning }, text)
     };
-    shared.events.raise(REFUSES_WRITES, &shared.ring, severity, text);
+    shared.events.raise(ProblemCode::PrimaryRefusesWrites, &shared.ring, severity, text);
 }

@@ -4,6 +4,7 @@ use annulus_core::ring::Snapshot;
 use annulus_core::ring::partition::{PartitionFaults, PartitionRing};
 
 use super::shared::PartitionRingShared;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 
 /// Maximum partitions listed in a problem's text, and maximum owners listed for each.
@@ -16,7 +17,7 @@ pub(super) fn faults(
     instances: Option<&Snapshot>,
     faults: &PartitionFaults,
 ) {
-    let report = |code: &'static str, text: Option<String>| match text {
+    let report = |code: ProblemCode, text: Option<String>| match text {
         Some(text) => shared.events.raise(code, &shared.name, Severity::Warning, text),
         None => shared.events.clear(code, &shared.name),
     };
@@ -27,14 +28,14 @@ pub(super) fn faults(
             shared.key
         )
     });
-    report("no_active_partition", none_active);
+    report(ProblemCode::NoActivePartition, none_active);
     let unserved = list(ring, instances, &faults.unserved).map(|list| {
         format!(
             "these ACTIVE partitions have no live owner: {list}. Keys are still written to them, but cannot be read. \
              Start an owner, or make the partitions INACTIVE with `annulus partitions state`"
         )
     });
-    report("partition_without_owner", unserved);
+    report(ProblemCode::PartitionWithoutOwner, unserved);
     let retained = list(ring, instances, &faults.retained).map(|list| {
         format!(
             "these INACTIVE partitions are past delete_inactive_partition_after, but stay in the ring because of \
@@ -42,7 +43,7 @@ pub(super) fn faults(
              return, remove them with `annulus partitions forget`"
         )
     });
-    report("partition_not_removed", retained);
+    report(ProblemCode::PartitionNotRemoved, retained);
 }
 
 /// Lists partitions with their owners, as in `1 (ingester-1 is missing)`. Returns `None` if there are none.

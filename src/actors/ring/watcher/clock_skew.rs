@@ -10,6 +10,7 @@ use annulus_core::ring::{ClockEstimate, ClockOffset, Desc, Offsets, Snapshot};
 
 use super::shared::RingShared;
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 
 /// A clock offset is harmless and not reported unless it exceeds both this and the heartbeat timeout.
@@ -71,11 +72,11 @@ impl ClockSkewDetector {
                 self.ring,
                 shell_command("annulus ring forget", &[&self.ring, &one.id]),
             );
-            self.events.raise("future_heartbeat", &self.subject(&one.id), Severity::Warning, text);
+            self.events.raise(ProblemCode::FutureHeartbeat, &self.subject(&one.id), Severity::Warning, text);
             self.ahead.insert(one.id.clone());
         }
         for id in before.difference(&self.ahead) {
-            self.events.clear("future_heartbeat", &self.subject(id));
+            self.events.clear(ProblemCode::FutureHeartbeat, &self.subject(id));
         }
     }
 
@@ -112,9 +113,9 @@ impl ClockSkewDetector {
                  because of their timestamps. Compare the nodes' clocks",
                 self.ring
             ),
-            None => return self.events.clear("clock_off", &self.ring),
+            None => return self.events.clear(ProblemCode::ClockOff, &self.ring),
         };
-        self.events.raise("clock_off", &self.ring, Severity::Warning, text);
+        self.events.raise(ProblemCode::ClockOff, &self.ring, Severity::Warning, text);
     }
 }
 

@@ -6,9 +6,8 @@ use std::time::Instant;
 use annulus_core::ring::{Operation, Snapshot};
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-
-const CODE: &str = "too_few_instances";
 
 /// State kept between snapshots.
 #[derive(Debug, Default)]
@@ -24,11 +23,11 @@ impl QuorumCheck {
         let now = events.env().instant();
         let Some(text) = too_few(key, snapshot).filter(|_| !lost) else {
             self.since = None;
-            return events.clear(CODE, ring);
+            return events.clear(ProblemCode::TooFewInstances, ring);
         };
         // Allow one heartbeat timeout for a new ring or a restarted fleet to come up.
         if now.saturating_duration_since(*self.since.get_or_insert(now)) > snapshot.options().heartbeat_timeout {
-            events.raise(CODE, ring, Severity::Warning, text);
+            events.raise(ProblemCode::TooFewInstances, ring, Severity::Warning, text);
         }
     }
 }

@@ -6,6 +6,7 @@ use std::time::Instant;
 use annulus_core::ring::{Operation, Snapshot};
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 
 /// Maximum instances listed in the problem text.
@@ -39,7 +40,7 @@ impl RingReports {
         let mut idle = self.idle.iter().filter(serves);
         let names: Vec<&str> = idle.by_ref().take(MAX_LISTED_INSTANCES).map(|id| &**id).collect();
         if names.is_empty() {
-            return events.clear("owns_nothing", ring);
+            return events.clear(ProblemCode::OwnsNothing, ring);
         }
         let more = match idle.count() {
             0 => String::new(),
@@ -50,7 +51,7 @@ impl RingReports {
              tokens. If they were started from copies of one tokens file, give each its own file and restart them",
             names.join(", ")
         );
-        events.raise("owns_nothing", ring, Severity::Warning, text);
+        events.raise(ProblemCode::OwnsNothing, ring, Severity::Warning, text);
     }
 
     fn check_zones(&mut self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
@@ -62,7 +63,7 @@ impl RingReports {
         let few = options.zone_awareness && all_have && zones > 0 && zones < replicas && zones <= quorum;
         if !few {
             self.few_zones = None;
-            return events.clear("too_few_zones", ring);
+            return events.clear(ProblemCode::TooFewZones, ring);
         }
         // Allow one heartbeat timeout for a ring to come up zone by zone.
         let now = events.env().instant();
@@ -78,6 +79,6 @@ impl RingReports {
             "the ring has only {zones} zones for {replicas} replicas. Each replica needs its own zone and {quorum} \
              must be healthy, so {means}. Add instances in more zones, or lower replication_factor"
         );
-        events.raise("too_few_zones", ring, Severity::Warning, text);
+        events.raise(ProblemCode::TooFewZones, ring, Severity::Warning, text);
     }
 }

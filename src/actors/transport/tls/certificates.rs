@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::supervision::exit::Exit;
 use crate::config::{
@@ -75,8 +76,8 @@ impl Certificate {
             None => expiries.lock().remove(label),
         };
         match self.warning(span, events.env().now().unix) {
-            Some(text) => events.raise("certificate_expires", label, Severity::Warning, text),
-            None => events.clear("certificate_expires", label),
+            Some(text) => events.raise(ProblemCode::CertificateExpires, label, Severity::Warning, text),
+            None => events.clear(ProblemCode::CertificateExpires, label),
         }
     }
 
@@ -188,7 +189,7 @@ impl Monitor {
     fn report_files(&self, failed: &mut u32, read: Result<bool, String>, events: &EventHub) {
         let Err(reason) = read else {
             *failed = 0;
-            return events.clear("certificate_not_used", &self.subject);
+            return events.clear(ProblemCode::CertificateNotUsed, &self.subject);
         };
         *failed += 1;
         if *failed >= MAX_RELOAD_FAILURES {
@@ -197,7 +198,7 @@ impl Monitor {
                  files; they are reloaded automatically",
                 self.settings
             );
-            events.raise("certificate_not_used", &self.subject, Severity::Warning, text);
+            events.raise(ProblemCode::CertificateNotUsed, &self.subject, Severity::Warning, text);
         }
     }
 }

@@ -10,6 +10,7 @@ use std::net::SocketAddr;
 use parking_lot::Mutex;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::diagnostics::report_limiter::{PROBLEM_TTL, PeerReportLimiter};
 
@@ -68,7 +69,7 @@ impl Handshakes {
             return;
         }
         let text = format!("cannot gossip with this peer because TLS failed: {text}");
-        self.events.raise_for(PROBLEM_TTL, "tls_failed", &ip.to_string(), Severity::Warning, text);
+        self.events.raise_for(PROBLEM_TTL, ProblemCode::TlsFailed, &ip.to_string(), Severity::Warning, text);
     }
 
     /// Returns the counts of established connections: `full` and `resumed` handshakes, and `plain` for no TLS.

@@ -1,0 +1,514 @@
+//! The problem codes, each with its explanation, remedy and alert.
+//!
+//! This list is the source of `annulus explain`, the node's `/explain` pages and the table in `docs/operations.md`.
+
+use std::fmt;
+
+use annulus_core::migration::MigrationFault;
+
+/// The alert that covers every code without an alert of its own.
+const DEFAULT_ALERT: &str = "AnnulusProblem";
+
+/// The documentation of one code.
+struct Entry {
+    name: &'static str,
+    explanation: &'static str,
+    remedy: &'static str,
+    alert: Option<&'static str>,
+    not_ready: Option<&'static str>,
+}
+
+/// Defines [`ProblemCode`] from a list that is sorted by code. `alert` and `not_ready` are optional.
+macro_rules! problem_codes {
+    (@optional) => { None };
+    (@optional $text:literal) => { Some($text) };
+    ($($variant:ident = $name:literal {
+        explanation: $explanation:literal,
+        remedy: $remedy:literal,
+        $(alert: $alert:literal,)?
+        $(not_ready: $not_ready:literal,)?
+    })*) => {
+        /// The code of a [`Problem`](crate::Problem) that Annulus raises. Applications can raise further codes with
+        /// [`Node::raise_problem`](crate::Node::raise_problem).
+        ///
+        /// ```
+        /// use annulus::ProblemCode;
+        ///
+        /// let code = ProblemCode::from_name("store_lost").unwrap();
+        /// assert_eq!((code, code.alert()), (ProblemCode::StoreLost, "AnnulusStoreFailure"));
+        /// ```
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[non_exhaustive]
+        pub enum ProblemCode {
+            $(#[doc = concat!("The code `", $name, "`.")] $variant,)*
+        }
+
+        impl ProblemCode {
+            /// All codes, in alphabetical order.
+            pub const ALL: &'static [Self] = &[$(Self::$variant),*];
+
+            const fn entry(self) -> &'static Entry {
+                match self {
+                    $(Self::$variant => &Entry {
+                        name: $name,
+                        explanation: $explanation,
+                        remedy: $remedy,
+                        alert: problem_codes!(@optional $($alert)?),
+                        not_ready: problem_codes!(@optional $($not_ready)?),
+                    },)*
+                }
+            }
+        }
+    };
+}
+
+impl ProblemCode {
+    /// Returns the code with this name, or `None` if Annulus does not define it.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|code| code.as_str() == name)
+    }
+
+    /// Returns the name that appears in logs, metrics and JSON, such as `store_lost`.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        self.entry().name
+    }
+
+    /// Returns the meaning of the code, as Markdown. Links are relative to the manual's folder, `docs/`.
+    #[must_use]
+    pub const fn explanation(self) -> &'static str {
+        self.entry().explanation
+    }
+
+    /// Returns the steps that resolve the problem, as Markdown.
+    #[must_use]
+    pub const fn remedy(self) -> &'static str {
+        self.entry().remedy
+    }
+
+    /// Returns the name of the Prometheus alert that covers the code.
+    #[must_use]
+    pub fn alert(self) -> &'static str {
+        self.entry().alert.unwrap_or(DEFAULT_ALERT)
+    }
+
+    /// Returns the condition under which the problem makes `/ready` return 503, such as `always`. Returns `None` if the
+    /// problem never affects readiness.
+    #[must_use]
+    pub const fn not_ready(self) -> Option<&'static str> {
+        self.entry().not_ready
+    }
+}
+
+impl fmt::Display for ProblemCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// Returns the code under which a fault from the migration core is reported.
+pub(crate) const fn migration_code(fault: MigrationFault) -> ProblemCode {
+    match fault {
+        MigrationFault::FleetOnOtherStore => ProblemCode::FleetOnOtherStore,
+        MigrationFault::ForeignInstances => ProblemCode::ForeignInstances,
+        MigrationFault::MirrorBehind => ProblemCode::MirrorBehind,
+        MigrationFault::OnlyInOtherStore => ProblemCode::OnlyInOtherStore,
+        MigrationFault::RestoreWaits => ProblemCode::RestoreWaits,
+    }
+}
+
+problem_codes! {
+    ActorPanicked = "actor_panicked" {
+        explanation: "One of the node's internal tasks (actors) panicked in the last five minutes and was restarted.",
+        remedy: "Report the panic message.",
+        alert: "AnnulusActorRestarts",
+    }
+    AdminTokenUnreadable = "admin_token_unreadable" {
+        explanation: "The file in `http.admin_token_file` is unusable. The last token that was read still applies.",
+        remedy: "Fix the file as the message describes.",
+    }
+    AdvertisedNameMoved = "advertised_name_moved" {
+        explanation: "The host name in `memberlist.advertise_addr` resolves to a new address, but members still dial \
+            the old one.",
+        remedy: "Restart the node.",
+    }
+    AdvertisesLoopback = "advertises_loopback" {
+        explanation: "A member, possibly this node, advertises a loopback address to peers on other hosts. Those peers \
+            cannot reach the member and will declare it dead.",
+        remedy: "Set `memberlist.advertise_addr` on that member, or bind a reachable address.",
+    }
+    Alone = "alone" {
+        explanation: "Seeds are configured, but the node knows no other member, so it forms a separate cluster and \
+            ring. This is normal for the first node until the second joins.",
+        remedy: "The message gives each seed's error. Check cluster labels, encryption keys, addresses, DNS and \
+            firewalls.",
+        not_ready: "depending on `memberlist.ready_without_seeds`",
+    }
+    AutoForgetHeldBack = "auto_forget_held_back" {
+        explanation: "Instances have been unhealthy long enough to be removed automatically \
+            (`auto_forget_unhealthy_periods`), but a [safeguard](maintenance.md#forgetting-dead-instances) prevents \
+            their removal.",
+        remedy: "If they are gone for good, run `annulus ring forget RING ID`.",
+    }
+    BridgeCutOff = "bridge_cut_off" {
+        explanation: "This node is a [bridge](maintenance.md#reducing-traffic-between-zones), which carries gossip \
+            between zones, but it cannot reach live members in other zones. Until it can, it acts as an ordinary \
+            member so that other nodes carry that traffic.",
+        remedy: "Check routes, firewalls and network policies between this host and other zones.",
+    }
+    BroadcastsLost = "broadcasts_lost" {
+        explanation: "Recent updates reached this node only in the periodic state exchange (push/pull), so it sees \
+            changes late. The packets that normally carry updates to it are being lost, either all of them or the \
+            large ones.",
+        remedy: "Open this node's gossip port for UDP in both directions. Check the path MTU, or lower \
+            `memberlist.udp_buffer_size` on its peers.",
+        alert: "AnnulusUdpBlocked",
+    }
+    CertificateExpires = "certificate_expires" {
+        explanation: "A certificate for gossip, HTTPS, Consul or etcd has expired or will soon. The subject [names \
+            it](security.md#certificates). The warning starts when a tenth of the certificate's lifetime remains, but \
+            at most two weeks before expiry.",
+        remedy: "Renew the certificate. The new file is loaded within a second.",
+    }
+    CertificateNotUsed = "certificate_not_used" {
+        explanation: "The certificate, key or CA file for gossip, HTTPS, Consul or etcd is unusable. The text names \
+            the settings. The previous certificates stay in use.",
+        remedy: "Fix the files before the next restart, because the node cannot start with them.",
+    }
+    ClockOff = "clock_off" {
+        explanation: "Judging by the heartbeats of most other instances, this node's clock is off by more than a \
+            minute and by more than the heartbeat timeout. Also reported if most heartbeats are over 30 minutes ahead \
+            of this node's clock.",
+        remedy: "Correct this node's clock. If there is only one other instance, check both clocks.",
+        alert: "AnnulusClockSkew",
+    }
+    Configuration = "configuration" {
+        explanation: "A setting is valid but probably not what you intended. `annulus config check` reports this \
+            too.",
+        remedy: "Change the setting and restart.",
+    }
+    DirectPathLost = "direct_path_lost" {
+        explanation: "The member in the subject responds to this node's probes only when other members relay them. If \
+            the subject is this node, it cannot reach most members directly.",
+        remedy: "Check routes, firewalls and network policies between the hosts.",
+        alert: "AnnulusUdpBlocked",
+    }
+    EntryOverwritten = "entry_overwritten" {
+        explanation: "Another process with the same `node.id` overwrites this node's ring entry. Lookups alternate \
+            between the two addresses.",
+        remedy: "Give each node its own `node.id`, and restart the one that reports `id_taken`.",
+        alert: "AnnulusDuplicateId",
+    }
+    FleetOnOtherStore = "fleet_on_other_store" {
+        explanation: "Other instances have been writing heartbeats to this node's secondary store for a whole \
+            heartbeat timeout. Either this node does not write to that store, so nodes that read it cannot see this \
+            node, or this node reads outdated heartbeats from its primary.",
+        remedy: "Give all nodes the same `multi_kv_config` in the runtime file. Compare the metric \
+            `runtime_config_hash` to find the nodes that differ.",
+        alert: "AnnulusPhasesDisagree",
+    }
+    ForeignInstances = "foreign_instances" {
+        explanation: "During a migration, the named instances write heartbeats to this node's secondary store but are \
+            not in its primary store. A flip would give them a part of the ring, so it is blocked. The problem ends \
+            one heartbeat timeout after their last write.",
+        remedy: "If they belong to another cluster, separate the clusters with a [cluster label](labels.md) or \
+            `kv.prefix`, then remove them with `annulus ring forget`. Otherwise configure them to write to both \
+            stores.",
+    }
+    ForeignKeys = "foreign_keys" {
+        explanation: "Gossip from the address in the subject is rejected, because that peer uses a different \
+            encryption key or only one side encrypts.",
+        remedy: "Compare `memberlist.encryption_keys`, `gossip_verify_incoming` and `gossip_verify_outgoing` on both \
+            nodes.",
+        alert: "AnnulusForeignLabel",
+    }
+    ForeignLabel = "foreign_label" {
+        explanation: "Gossip from the address in the subject is rejected, because that peer has a different [cluster \
+            label](labels.md).",
+        remedy: "Fix the peer's `memberlist.cluster_label`. If the peer belongs to another cluster, remove your \
+            addresses from its `join_members`.",
+        alert: "AnnulusForeignLabel",
+    }
+    FutureHeartbeat = "future_heartbeat" {
+        explanation: "An instance's heartbeat is over 30 minutes in the future. The instance counts as unhealthy and \
+            can be forgotten automatically. Its entry is neither gossiped nor copied to the secondary store. **Mimir, \
+            Loki and Tempo count the instance as healthy until it is forgotten.**",
+        remedy: "Correct that node's clock. If the node is dead, run `annulus ring forget RING ID`.",
+        alert: "AnnulusClockSkew",
+    }
+    GossipNotSent = "gossip_not_sent" {
+        explanation: "A write on this node could not be sent to any other member, and the writer got an error. The \
+            node keeps the write and sends it when the network recovers.",
+        remedy: "Fix this host's network, then repeat the write.",
+    }
+    GossipStoreFull = "gossip_store_full" {
+        explanation: "The node's gossip store has reached `memberlist.max_keys` or `memberlist.max_bytes`, or one \
+            value would exceed 16 MiB. The node ignores further keys from peers, and rejects local writes that need \
+            more space. Rings are accepted even beyond `max_bytes`.",
+        remedy: "Delete unused keys, or raise the limits on all nodes.",
+    }
+    HandOverLate = "hand_over_late" {
+        explanation: "The application's function that [moves data to new owners](embedding.md#hand-over-data) ran \
+            longer than `hand_over_timeout`. The instance joined or left anyway, so the new owners may lack data. The \
+            problem clears after ten minutes.",
+        remedy: "Check the application's log, or raise `hand_over_timeout`.",
+    }
+    HandOverPanicked = "hand_over_panicked" {
+        explanation: "The application's function that [moves data to new owners](embedding.md#hand-over-data) \
+            panicked. The instance joined or left anyway, so the new owners may lack data. The problem clears after \
+            ten minutes.",
+        remedy: "Find the panic in the application's log, and fix its cause.",
+    }
+    HttpCrowded = "http_crowded" {
+        explanation: "The node reached its limit on HTTP connections in the last minute. It closes idle connections to \
+            make room. If none is idle, new connections can use only `/live`, `/ready` and `/metrics`.",
+        remedy: "Find the client that opens the connections, and block it.",
+    }
+    IdTaken = "id_taken" {
+        explanation: "Another node was already running with this `node.id` when this node started.",
+        remedy: "Stop this node, or give it its own `node.id`.",
+        alert: "AnnulusDuplicateId",
+        not_ready: "always",
+    }
+    KeyDatedAhead = "key_dated_ahead" {
+        explanation: "A key was created or deleted by a node whose clock was over 30 minutes ahead. Later changes to \
+            the key are not lost, because they get even later timestamps.",
+        remedy: "Compare the nodes' clocks. The problem clears when the key's timestamp is no longer in the future, or \
+            the key is gone.",
+        alert: "AnnulusClockSkew",
+    }
+    LogUnwritable = "log_unwritable" {
+        explanation: "The agent cannot write to standard error, for example because the disk is full or the reader has \
+            stalled. Log lines are dropped and counted. The node keeps working.",
+        remedy: "Free disk space, or restart the agent with a writable log.",
+    }
+    MigrationForgotten = "migration_forgotten" {
+        explanation: "The node cannot read its saved copy of the last decision of a [guided \
+            migration](migration.md#migrate-with-commands) from `node.data_dir`.",
+        remedy: "None. The node reads the decision from the stores.",
+    }
+    MirrorBehind = "mirror_behind" {
+        explanation: "Writes have been queued for the secondary store for a quarter of the heartbeat timeout, or that \
+            store can never hold them. The message gives the number and age of the writes, the last error, and whether \
+            a rollback is safe.",
+        remedy: "Check the secondary's permissions, space, limits and network. Queued writes are retried \
+            automatically.",
+        alert: "AnnulusMirrorLag",
+    }
+    NameTaken = "name_taken" {
+        explanation: "Another node gossips under this node's name from a different address. Peers accept only one of \
+            the two.",
+        remedy: "Give each node its own `node.id`.",
+        alert: "AnnulusDuplicateId",
+        not_ready: "on the later node, while the other responds",
+    }
+    NoActivePartition = "no_active_partition" {
+        explanation: "A partition ring has had no ACTIVE partition for a heartbeat timeout plus \
+            `min_partition_owners_duration`. No key can be written.",
+        remedy: "Start the owners, or run `annulus partitions state RING PARTITION active`.",
+        alert: "AnnulusPartitionUnavailable",
+    }
+    NotLocked = "not_locked" {
+        explanation: "The node cannot take the file lock that keeps other nodes from using its `node.data_dir` or a \
+            tokens file.",
+        remedy: "Create the directory and make it writable. If the file system has no locks, make sure that each node \
+            has its own directory.",
+    }
+    NotSaved = "not_saved" {
+        explanation: "The node could not save a file that it needs for its next start: its tokens, its read-only flag, \
+            or its copy of the runtime file. It retries the tokens after 1 to 60 s, the flag every 5 s, and the copy \
+            on each reload. If the saved copy is out of date, it is renamed with the suffix `.outdated` and is not \
+            used.",
+        remedy: "Check disk space and write access to `node.data_dir` and the directory of `tokens_file_path`.",
+    }
+    OnlyInOtherStore = "only_in_other_store" {
+        explanation: "The secondary store has keys that the primary lacks, for example after the primary was wiped or \
+            restored from a snapshot, or after all nodes crashed. If mirroring is off, a node looks for such keys only \
+            if its gossip store was empty at startup.",
+        remedy: "If the keys belong to this fleet, copy them to the primary with `annulus migrate restore`. Otherwise \
+            delete them.",
+    }
+    OwnsNothing = "owns_nothing" {
+        explanation: "Live instances own no keys, because other instances have the same tokens.",
+        remedy: "Give each instance its own tokens file. Forget dead instances whose tokens were reused.",
+        alert: "AnnulusInstanceOwnsNothing",
+    }
+    PartitionNotRemoved = "partition_not_removed" {
+        explanation: "An INACTIVE partition is past `delete_inactive_partition_after`, but stays in the ring because \
+            of owners that are not running.",
+        remedy: "Run `annulus partitions forget RING ID` for each owner that will not return.",
+    }
+    PartitionWithoutOwner = "partition_without_owner" {
+        explanation: "An ACTIVE partition has had no live owner for a heartbeat timeout. Keys are written to it, but \
+            cannot be read.",
+        remedy: "Start an owner, or [drain the partition](maintenance.md#draining-a-partition).",
+        alert: "AnnulusPartitionUnavailable",
+    }
+    PartitionsNotWritten = "partitions_not_written" {
+        explanation: "This node could not write its partitions or their ownership to the partition ring. It retries \
+            every 5 s.",
+        remedy: "Fix the store error in the message.",
+    }
+    PrimaryRefusesWrites = "primary_refuses_writes" {
+        explanation: "The store serves reads but rejects this node's heartbeats. If the store rejects the heartbeats \
+            of all nodes, lookups continue but failed instances go unnoticed. If it rejects only this node's, the \
+            other nodes consider this node dead.",
+        remedy: "Check the store's access policy, space and quorum, and this node's ACL token or account. If writes \
+            are mirrored to a second store, you can flip to that store.",
+        alert: "AnnulusStoreFailure",
+        not_ready: "once the node's own instance is unhealthy",
+    }
+    PushPullLeftOut = "push_pull_left_out" {
+        explanation: "The stored values exceed the 20 MiB limit of a full state exchange (push/pull); with encryption, \
+            the member list also counts towards that limit. The key in the subject is left out, so new nodes lack it, \
+            though changes to it are still broadcast. An empty subject means that further keys are left out. Rings are \
+            never left out.",
+        remedy: "Shrink or delete large values. The problem clears with the next push/pull that includes the key.",
+    }
+    ReadOnlyFileNotUsed = "read_only_file_not_used" {
+        explanation: "The node could not read its saved read-only flag at startup, so an instance that was being \
+            drained may accept writes. The problem clears after ten minutes.",
+        remedy: "Run `annulus ring read-only RING` again if the instance is being drained. Otherwise delete the \
+            file.",
+    }
+    RestoreWaits = "restore_waits" {
+        explanation: "During a migration, the node started with an empty gossip store while mirroring was on. It needs \
+            to restore the data from the other store, but cannot reach that store. Until it can, only keys that have \
+            been written again exist.",
+        remedy: "Bring the other store back. The restore is automatic.",
+    }
+    RuntimeConfigCached = "runtime_config_cached" {
+        explanation: "The node started without a usable runtime file. It uses its saved copy, or waits if it has no \
+            trustworthy copy.",
+        remedy: "Fix the runtime file.",
+    }
+    RuntimeConfigRefused = "runtime_config_refused" {
+        explanation: "The runtime file is missing or invalid. The last good one stays in effect.",
+        remedy: "Fix the file as the message describes.",
+        alert: "AnnulusBadRuntimeConfig",
+    }
+    RuntimeFileAwaited = "runtime_file_awaited" {
+        explanation: "The node started with neither a readable runtime file nor a saved copy, so it does not know \
+            which store is the primary. It writes nothing and is not in the ring. The stores are not at fault.",
+        remedy: "Put the file at `runtime_config.file`; no restart is needed. If it exists, see \
+            `runtime_config_refused`.",
+        not_ready: "always",
+    }
+    RuntimeFileOverruled = "runtime_file_overruled" {
+        explanation: "The runtime file contradicts a migration that is being run with the `annulus migrate` commands. \
+            The commands take precedence over the file.",
+        remedy: "Do not edit the file during the migration. To cancel, run `annulus migrate abort`.",
+    }
+    RuntimePrimaryGone = "runtime_primary_gone" {
+        explanation: "The runtime file used to select a primary store in `multi_kv_config`, but that section was \
+            missing when the node started. The node fell back to a different store, the one in `kv.multi.primary`.",
+        remedy: "Restore the section until the last node has restarted with `store: memberlist`.",
+    }
+    RuntimeSectionMisnamed = "runtime_section_misnamed" {
+        explanation: "In the runtime file, the section `multi_kv_config` is misspelled (for example as \
+            `multi-kv-config`) or is not at the top level, or `primary` or `mirror_enabled` is outside the section or \
+            repeated. These keys are ignored.",
+        remedy: "Write `multi_kv_config` at the top level and indent its keys with plain spaces, unless they belong to \
+            another program.",
+    }
+    SeedUnreachable = "seed_unreachable" {
+        explanation: "A seed, or one of the addresses that its name resolves to, is not a cluster member and does not \
+            respond. The node retries it every `rejoin_interval`, or more often while it knows no other member.",
+        remedy: "Fix the error in the message. Replace retired seeds in `memberlist.join_members`, because a split \
+            cluster needs live seeds to heal.",
+    }
+    SeedUnresolved = "seed_unresolved" {
+        explanation: "DNS returns no address for a seed. Its last known addresses stay in use.",
+        remedy: "Check DNS and the name in `memberlist.join_members`.",
+    }
+    ServerAwaited = "server_awaited" {
+        explanation: "The agent is waiting for your server, at the address in `annulus agent --wait-for-port`, to \
+            accept connections. A joining instance stays JOINING until the server does, or until `hand_over_timeout` \
+            expires.",
+        remedy: "Start the server, or fix the address.",
+    }
+    StoreLost = "store_lost" {
+        explanation: "A ring's store is unreachable or has no leader, or its data cannot be read. Lookups use the last \
+            known ring.",
+        remedy: "Check that the store is running, has a quorum, and is reachable from this node.",
+        alert: "AnnulusStoreFailure",
+    }
+    StoreServerFailed = "store_server_failed" {
+        explanation: "One etcd server failed, and the node uses another endpoint. The failed one is retried every 20 \
+            s.",
+        remedy: "Repair it, or remove it from `kv.etcd.endpoints`.",
+    }
+    TlsFailed = "tls_failed" {
+        explanation: "The TLS handshake with the address in the subject failed. A certificate is untrusted, expired, \
+            missing or for the wrong name, or one side does not use TLS.",
+        remedy: "Compare `memberlist.tls_enabled`, `tls_ca_path`, `tls_server_name` and the certificates on both \
+            nodes.",
+    }
+    TokenFileOpenToOthers = "token_file_open_to_others" {
+        explanation: "The file in `http.admin_token_file` is world-readable, or writable by its group or by others.",
+        remedy: "Run `chmod 600`. In Kubernetes, set `defaultMode: 0400`.",
+    }
+    TokensFileNotUsed = "tokens_file_not_used" {
+        explanation: "The tokens file is damaged or unreadable, or was moved aside. A damaged or unreadable file is \
+            kept with the suffix `.unreadable`. If the ring had no entry with the instance's tokens either, the node \
+            generated new ones. The problem clears after ten minutes.",
+        remedy: "None, or restore the file and restart to get the old tokens back.",
+    }
+    TokensHeld = "tokens_held" {
+        explanation: "Another instance, named in the message, holds all of this instance's tokens. This instance takes \
+            them over as soon as they are free.",
+        remedy: "Forget the holder if it is dead. With spread-minimizing tokens, give each instance in a zone its own \
+            number.",
+        alert: "AnnulusInstanceOwnsNothing",
+    }
+    TokensRedrawn = "tokens_redrawn" {
+        explanation: "Other live instances already had some of this instance's tokens, so the node generated and saved \
+            replacements. The problem clears after ten minutes.",
+        remedy: "Find out how the tokens file was copied, for example in an image or a volume snapshot.",
+    }
+    TooFewInstances = "too_few_instances" {
+        explanation: "For longer than its heartbeat timeout, the ring has had too few healthy instances for a write \
+            quorum. All lookups fail.",
+        remedy: "Start more instances, or lower `replication_factor`. If enough nodes are already running, check that \
+            all have the same `kv.prefix` and `rings[].key`.",
+        alert: "AnnulusLookupsFail",
+    }
+    TooFewZones = "too_few_zones" {
+        explanation: "For a whole heartbeat timeout, a zone-aware ring has had too few zones to tolerate one failure. \
+            For example, with a replication factor of 3 but only 2 zones, a key gets two replicas, and both must be \
+            healthy.",
+        remedy: "Add a zone, or turn zone awareness off.",
+    }
+    UdpBlocked = "udp_blocked" {
+        explanation: "The member in the subject responds to probes over TCP only. It counts as alive, but receives \
+            changes only in the periodic state exchange (push/pull), so heartbeats look old. If the subject is this \
+            node, no UDP reaches this node.",
+        remedy: "Open the gossip port for UDP in both directions; in Kubernetes, also declare the container port with \
+            `protocol: UDP`. Or set `memberlist.transport: tcp` on all nodes.",
+        alert: "AnnulusUdpBlocked",
+    }
+    UndialableMember = "undialable_member" {
+        explanation: "A member was rejected because peers cannot connect to the address that it advertises: port 0, or \
+            an unspecified, multicast, broadcast or link-local IPv6 address. The member sees the cluster, but no other \
+            node sees the member.",
+        remedy: "Set `memberlist.advertise_addr` (in Go, `AdvertiseAddr`) on that member.",
+    }
+    UnknownRing = "unknown_ring" {
+        explanation: "This node is the only instance in its ring, while other members gossip rings that are stored \
+            under different keys. This node's ring key is probably mistyped.",
+        remedy: "Compare `kv.prefix` and `rings[].key` with the other nodes, unless this ring should have one \
+            instance.",
+    }
+    UserCodePanicked = "user_code_panicked" {
+        explanation: "The application's code for a stored value (a codec or a value type) panicked on the key in the \
+            subject. The node skips that value, and further updates of the key for up to a minute.",
+        remedy: "Fix the code, or delete the key.",
+    }
+    ZoneWithoutBridge = "zone_without_bridge" {
+        explanation: "The zone has had no live [bridge](maintenance.md#reducing-traffic-between-zones) for ten \
+            seconds. Nothing is lost, but traffic between zones increases.",
+        remedy: "Start a bridge in that zone, preferably two. If you do not recognize the zone's name, check the \
+            members' `instance_availability_zone` for typos.",
+    }
+}
