@@ -81,7 +81,7 @@ async fn main() {
     let routed = calls(RouteLayer::new(ring.clone(), key).layer(bare), &path).await;
     println!("served where it arrives: {:.0} ns more than without the layer ({plain:.0} ns)", routed - plain);
 
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let client = annulus_testkit::http_client().build().unwrap();
     let direct = requests(&client, &format!("http://{here}{path}")).await;
     let handed_on = requests(&client, &format!("http://{there}{path}")).await;
     println!("asked at its owner:      {:.0} µs", direct.as_secs_f64() * 1e6);

@@ -3,30 +3,14 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `fleet`, `runtime_file`, `problems` | in-process nodes and common assertions |
-//! | `guided` | complete nodes in virtual time, for guided migrations |
-//! | `checker`, `witness` | a workload that records acknowledged writes; a monitor of ring invariants |
+//! | `cluster` | clusters of nodes: in this process, in virtual time, or as processes |
+//! | `servers` | real Consul, etcd and other servers on loopback |
+//! | `peers` | programs that speak our protocols: memberlist, Serf, Alertmanager, dskit |
+//! | `faults` | fault injection between nodes, and between a node and its store |
+//! | `checks` | workloads, monitors and assertions that several tests share |
+//! | `measure` | timing, process statistics and reports for benchmarks |
 //! | `certificates` | certificate authorities and TLS files |
-//! | `consul`, `etcd`, `dns` | real servers on loopback; a DNS server with configurable records |
-//! | `proxy`, `relay`, `port`, `trouble` | fault injection between a client and a server |
-//! | `lossy` | a network in memory that loses packets |
-//! | `zone_lines` | TCP relays between members, for cutting off a zone |
-//! | `interop`, `dskit_peer`, `go` | programs that speak our protocols: memberlist, Serf, Alertmanager, dskit |
-//! | `beside_dskit`, `mixed_fleet` | Annulus nodes and dskit members in one ring, optionally with partitions |
-//! | `store_suite` | the contract of every store |
-//! | `browser` | a real browser and its automation packages |
-//! | `notes`, `keeping_notes` | a user-defined value type; store scenarios that use it |
-//! | `label_step` | the rollout of a label, step by step |
-//! | `manifests` | the rendered Kubernetes manifests, and their pods as processes |
-//! | `growth` | checks how running time grows with input size |
-//! | `operated`, `runbook` | a fleet on simulated hosts; the runbooks' commands |
-//! | `prometheus`, `watched` | a real Prometheus; such a fleet, watched by it |
-//! | `running` | child processes that stop with their test; commands with a clean environment |
-//! | `propagation` | how long an update takes to reach every node |
-//! | `timing`, `process` | timing; process statistics from Linux |
-//! | `large_ring`, `comparison` | the ring that benchmarks use; tables that compare Annulus with dskit |
-//! | `ring_in_consul` | reads the ring directly from Consul |
-//! | `releases` | the baselines of released interfaces and data |
+//! | `child_process` | child processes that stop with their test |
 
 #![forbid(unsafe_code)]
 #![allow(missing_docs, clippy::unwrap_used, reason = "test support: a panic fails the test that called")]
@@ -44,11 +28,13 @@ use std::fs::File;
 use std::io::Write as _;
 use std::net::{TcpListener, UdpSocket};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use annulus::Node;
 use annulus::http::{Api, Method, in_process};
 use http_body_util::BodyExt as _;
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
 /// Polls until the condition holds. Returns `false` on timeout.
 #[must_use = "a condition that does not come true must fail the test"]
@@ -63,6 +49,19 @@ pub async fn wait_until(deadline: Duration, mut condition: impl AsyncFnMut() -> 
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// Returns a builder for an HTTP client that ignores proxy variables and trusts no certificate.
+///
+/// Every test and benchmark starts from this builder. The workspace compiles reqwest without a crypto provider, so
+/// `reqwest::Client::new()` panics. Installing a process-wide provider would hide the same mistake in the library.
+pub fn http_client() -> reqwest::ClientBuilder {
+    let tls = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
+    reqwest::Client::builder().no_proxy().tls_backend_preconfigured(tls)
 }
 
 /// Calls a node's HTTP handler in process, and returns the status and body.

@@ -59,7 +59,7 @@ async fn served(config: ConfigBuilder) -> Served {
     let address = server.local_addr();
     let (stop, stopped) = oneshot::channel::<()>();
     let server = tokio::spawn(server.run(node.clone(), async move { drop(stopped.await) }));
-    let client = reqwest::Client::builder().no_proxy().timeout(DEADLINE).build().unwrap();
+    let client = annulus_testkit::http_client().timeout(DEADLINE).build().unwrap();
     Served { node, memory, address, client, stop, server }
 }
 
@@ -1041,7 +1041,7 @@ async fn a_port_in_use_is_a_clear_error_before_anything_starts() {
     assert!(matches!(foreign, ServeError::AddressNotAvailable { .. }), "{foreign}");
 }
 
-/// `ANNULUS_WRITE_DOCS=1 cargo test --test library http_api::the_reference` regenerates the table.
+/// `ANNULUS_WRITE_DOCS=1 cargo test --test library http::api::the_reference` regenerates the table.
 #[test]
 fn the_reference_describes_every_route() {
     const HEAD: &str = "| method | path | what |\n|---|---|---|\n";

@@ -33,7 +33,7 @@ async fn proxy(to: SocketAddr) -> SocketAddr {
             [CONTENT_TYPE].into_iter().filter_map(|name| Some((name.clone(), answer.headers().get(name)?.clone())));
         (answer.status(), kept.collect::<HeaderMap>(), answer.bytes().await.unwrap())
     }
-    let app = Router::new().fallback(hand_on).with_state((Client::builder().no_proxy().build().unwrap(), to));
+    let app = Router::new().fallback(hand_on).with_state((annulus_testkit::http_client().build().unwrap(), to));
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move { axum::serve(listener, app).await });
@@ -52,7 +52,7 @@ async fn embedding_examples_share_a_ring_and_serve_its_page() {
     let _second = start(&actix, &["b", &text(b), &text(gossip_b), &seed]);
     let _third = start(&hyper, &["c", &text(c), &text(gossip_c), &seed]);
 
-    let client = Client::builder().no_proxy().timeout(DEADLINE).build().unwrap();
+    let client = annulus_testkit::http_client().timeout(DEADLINE).build().unwrap();
     let answers = async |port: u16| {
         let mut all = String::new();
         for key in 0..20 {

@@ -98,7 +98,8 @@ async fn http_listen_requires_a_server_and_stop_releases_the_port() {
     config.http.listen = free.to_string();
     for _ in 0..3 {
         let node = Node::builder(config.clone()).memory_store(Memory::new()).serve().await.unwrap();
-        let answer = reqwest::get(format!("http://{free}/live")).await.unwrap();
+        let answer =
+            annulus_testkit::http_client().build().unwrap().get(format!("http://{free}/live")).send().await.unwrap();
         assert_eq!(answer.status(), 200);
         node.stop().await;
     }
@@ -252,7 +253,7 @@ async fn token_login_sets_a_session_cookie_and_forms_require_a_csrf_token() {
     config.http.admin_token_file = file.path().display().to_string();
     let node = started(config).await;
     let address = serve_axum(&node).await;
-    let client = reqwest::Client::builder().no_proxy().redirect(Policy::none()).build().unwrap();
+    let client = annulus_testkit::http_client().redirect(Policy::none()).build().unwrap();
     let url = |path: &str| format!("http://{address}/annulus/{path}");
     let read = async |cookie: &str| {
         let request = client.get(url("ring/ingester?forget=n1")).header(ACCEPT, BROWSER).header(COOKIE, cookie);
@@ -330,7 +331,7 @@ async fn serve_bare(node: &Node) -> SocketAddr {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_framework_mount_serves_the_same_responses_under_its_prefix() {
     let node = started(config()).await;
-    let client = reqwest::Client::builder().no_proxy().timeout(DEADLINE).redirect(Policy::none()).build().unwrap();
+    let client = annulus_testkit::http_client().timeout(DEADLINE).redirect(Policy::none()).build().unwrap();
     for (mount, address) in
         [("axum", serve_axum(&node).await), ("actix-web", serve_actix(&node)), ("bare", serve_bare(&node).await)]
     {

@@ -84,7 +84,7 @@ async fn any_node_forwards_requests_to_the_owner_and_skips_dead_instances() {
     for host in hosts.iter().chain([&gateway]) {
         host.node.ring("users").unwrap().wait_for_instances(3).await.unwrap();
     }
-    let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(20)).build().unwrap();
+    let client = annulus_testkit::http_client().timeout(Duration::from_secs(20)).build().unwrap();
     let ask = async |host: &Host, path: &str| {
         let answer = client.get(format!("http://{}{path}", host.address)).send().await.unwrap();
         (answer.status().as_u16(), answer.text().await.unwrap())
@@ -140,7 +140,7 @@ async fn idempotent_requests_survive_one_node_failure_with_three_replicas() {
         .map(|worker| {
             let (stop, asked) = (stop.clone(), asked.clone());
             let address = gateway.address.clone();
-            let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(20)).build().unwrap();
+            let client = annulus_testkit::http_client().timeout(Duration::from_secs(20)).build().unwrap();
             tokio::spawn(async move {
                 let mut failed = Vec::new();
                 for number in 0.. {

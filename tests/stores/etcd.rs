@@ -500,7 +500,7 @@ async fn a_watch_stream_delivers_a_value_above_4_mib() {
     let mut watch = store.watch_key("key");
     next(&mut watch).await;
     let reads = async || {
-        let metrics = reqwest::Client::builder().no_proxy().build().unwrap();
+        let metrics = annulus_testkit::http_client().build().unwrap();
         let metrics =
             metrics.get(format!("http://{}/metrics", etcd.host())).send().await.unwrap().text().await.unwrap();
         let line = metrics.lines().find(|line| line.starts_with("grpc_server_started_total{grpc_method=\"Range\""));

@@ -41,7 +41,7 @@ async fn assert_survives_outage(fleet: &Fleet, reader: &Node) {
 
 /// Returns a fault that repeats Consul's current response for the ring, as a server without a leader does.
 async fn leaderless(consul: &Consul, last_contact_ms: u64) -> Fault {
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let client = annulus_testkit::http_client().build().unwrap();
     let response = client.get(format!("http://{}/v1/kv/{RING_KEY}", consul.host())).send().await.unwrap();
     let index = response.headers()["x-consul-index"].to_str().unwrap();
     let headers = format!(

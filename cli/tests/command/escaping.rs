@@ -104,8 +104,7 @@ fn a_name_is_the_same_in_every_output_and_a_reason_stays_on_its_log_line() {
         assert_eq!(answers["/api/v1/keys"]["members"][0], *name);
 
         let page = async {
-            reqwest::Client::builder()
-                .no_proxy()
+            annulus_testkit::http_client()
                 .build()?
                 .get(format!("{url}memberlist"))
                 .header("accept", "text/html")

@@ -211,7 +211,7 @@ async fn forget_warns_if_it_leaves_a_tombstone_in_consul() {
     for (node, other, warns) in [(&nodes[0], &nodes[1], true), (&nodes[1], &nodes[0], false)] {
         fleet.complete().await;
         let url = api(other, node.id()).await;
-        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let http = annulus_testkit::http_client().build().unwrap();
         let form = http.get(format!("{url}/ring/{RING}?forget={}", other.id())).header("accept", "text/html");
         let form = form.send().await.unwrap().text().await.unwrap();
         assert!(form.contains("Forget 1 instance"), "{form}");

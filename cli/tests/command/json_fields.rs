@@ -119,7 +119,7 @@ async fn start(runtime: &RuntimeFile) -> (Fleet, Client) {
     }
     fleet.complete().await;
     fleet.mirrored().await;
-    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let http = annulus_testkit::http_client().build().unwrap();
     (fleet, Client { url, http, promised: promised("json"), seen: Facts::new() })
 }
 

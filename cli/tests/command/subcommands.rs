@@ -669,11 +669,18 @@ async fn a_waiting_flip_shows_a_countdown_and_the_node_rejects_a_strict_seal() {
     let _flip = ChildGuard::from(flip);
     let waiting = lines.find(|line| line.contains("steady: ")).unwrap();
     assert!(waiting.contains("the ring is steady in 5") && waiting.contains("the step times out in "), "{waiting}");
-    let page = reqwest::Client::new().get(format!("{}/migration", agent.url)).header("accept", "text/html");
+    let page = annulus_testkit::http_client()
+        .build()
+        .unwrap()
+        .get(format!("{}/migration", agent.url))
+        .header("accept", "text/html");
     let page = page.send().await.unwrap().text().await.unwrap();
     assert!(page.contains("The step times out in "), "{page}");
     for (query, status) in [("?strict=true", 409), ("?strict=maybe", 400), ("", 200)] {
-        let request = reqwest::Client::new().post(format!("{}/api/v1/migration/guide{query}", agent.url));
+        let request = annulus_testkit::http_client()
+            .build()
+            .unwrap()
+            .post(format!("{}/api/v1/migration/guide{query}", agent.url));
         let request = request.header("content-type", "application/json");
         let response = request.body(r#"{"goal": "sealed", "check_only": true}"#).send().await.unwrap();
         assert_eq!(response.status(), status, "{query}");

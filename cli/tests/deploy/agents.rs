@@ -63,7 +63,7 @@ pub(crate) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     pub(crate) fn new(settings: &[String]) -> Self {
-        let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build().unwrap();
+        let client = annulus_testkit::http_client().timeout(Duration::from_secs(10)).build().unwrap();
         let settings = settings.to_vec();
         Self { applied: None, agents: Vec::new(), client, root: tempfile::tempdir().unwrap(), settings }
     }
@@ -209,7 +209,7 @@ impl<'a> Cluster<'a> {
 pub(crate) fn request(method: reqwest::Method, url: &str) -> u16 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = reqwest::Client::builder().no_proxy().timeout(WAIT_TIMEOUT).build().unwrap();
+        let client = annulus_testkit::http_client().timeout(WAIT_TIMEOUT).build().unwrap();
         client.request(method, url).send().await.unwrap().status().as_u16()
     })
 }

@@ -81,7 +81,7 @@ pub(crate) struct Agents {
 
 impl Agents {
     pub(crate) fn new(heartbeat: Duration) -> Self {
-        let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build().unwrap();
+        let client = annulus_testkit::http_client().timeout(Duration::from_secs(10)).build().unwrap();
         let program = env!("CARGO_BIN_EXE_annulus").into();
         Self {
             directory: tempfile::tempdir().unwrap(),

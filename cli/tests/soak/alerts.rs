@@ -340,7 +340,7 @@ impl Duty {
 }
 
 fn client() -> reqwest::Client {
-    reqwest::Client::builder().no_proxy().build().unwrap()
+    annulus_testkit::http_client().build().unwrap()
 }
 
 /// Sends a request ten times a second, each with the next number.

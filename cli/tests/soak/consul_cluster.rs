@@ -36,7 +36,7 @@ impl ConsulCluster {
             .chunks(3)
             .map(|ports| Server { ports: ports.to_vec(), data: tempfile::tempdir().unwrap(), child: None })
             .collect();
-        let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(2)).build().unwrap();
+        let client = annulus_testkit::http_client().timeout(Duration::from_secs(2)).build().unwrap();
         let mut cluster = Self { program, servers, client };
         for number in 0..SERVERS {
             cluster.launch(number);

@@ -189,7 +189,7 @@ async fn embedded() -> (Node, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move { axum::serve(listener, app).await });
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let client = crate::http_client().build().unwrap();
     let served = client.get(format!("http://{address}/users/7")).send().await.unwrap();
     assert_eq!(served.text().await.unwrap(), "served here");
     (node, address)

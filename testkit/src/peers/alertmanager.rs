@@ -100,7 +100,7 @@ impl Alertmanager {
             .args(["--cluster.settle-timeout=1s", "--cluster.reconnect-interval=1s", "--log.level=debug"])
             .args(options);
         let process = Process::start(&mut command);
-        let http = reqwest::Client::builder().timeout(Duration::from_secs(5)).build().unwrap();
+        let http = crate::http_client().timeout(Duration::from_secs(5)).build().unwrap();
         let server = Self { process, addr, api, http, _directory: directory };
         until("alertmanager answers", async || (server.status().await, server.log()), |(status, _)| status.is_some())
             .await;

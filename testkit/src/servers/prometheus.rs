@@ -80,7 +80,7 @@ impl Prometheus {
             .stderr(log)
             .spawn()
             .unwrap();
-        let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build().unwrap();
+        let client = crate::http_client().timeout(Duration::from_secs(10)).build().unwrap();
         let mut prometheus = Self { url: String::new(), client, _child: child.into(), directory };
         let answers = wait_until(WAIT_TIMEOUT, async || {
             let log = prometheus.log();

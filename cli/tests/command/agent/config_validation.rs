@@ -362,7 +362,7 @@ fn flip_applies_despite_unrelated_yaml_in_the_runtime_file() {
 async fn documented_acl_policy_is_sufficient_and_the_token_file_is_reloaded() {
     let management = "6e6a6f10-0000-4000-8000-000000000001";
     let Some(consul) = Consul::start_acl(management) else { return };
-    let client = reqwest::Client::new();
+    let client = annulus_testkit::http_client().build().unwrap();
     let manage = async |path: &str, body: Value| {
         let (url, end) = (format!("{}/v1/acl/{path}", consul.url()), Instant::now() + DEADLINE);
         loop {

@@ -70,7 +70,7 @@ impl Agent {
             let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
             command.args(["agent", "--config", path.to_str().unwrap()]).args(setup.arguments);
             let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr()).spawn().unwrap();
-            let client = reqwest::Client::builder().no_proxy().timeout(DEADLINE).build().unwrap();
+            let client = annulus_testkit::http_client().timeout(DEADLINE).build().unwrap();
             let mut agent =
                 Self { child: child.into(), url: format!("http://127.0.0.1:{http}"), gossip, client, _dir: dir };
             let up = wait_until(DEADLINE, async || !agent.child.is_running() || agent.get("/ready").await.0 != 0);
@@ -315,7 +315,7 @@ async fn idle_http_connections_do_not_block_probes() {
         crowd.push(stream);
     }
     // Half of the idle connection timeout.
-    let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(10)).build().unwrap();
+    let client = annulus_testkit::http_client().timeout(Duration::from_secs(10)).build().unwrap();
     for path in ["/ready", "/live", "/metrics", "/api/v1/members"] {
         let answer = client.get(format!("{}{path}", agent.url)).send().await;
         assert_eq!(answer.map(|answer| answer.status().as_u16()).ok(), Some(200), "{path}");
