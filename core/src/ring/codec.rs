@@ -154,13 +154,12 @@ const fn size_of_bytes(len: usize) -> usize {
 
 /// Decodes a ring, sharing unchanged data with `known`.
 fn decode(bytes: &[u8], known: &Desc) -> Result<Desc, CodecError> {
-    let mut pieces = snappy::Pieces::of(bytes, MAX_DECLARED).map_err(codec_error)?;
+    let proto = snappy::unpack(bytes, MAX_DECLARED).map_err(codec_error)?;
     let mut ring =
         RingDecoder { known, instances: Vec::new(), unknown: UnknownFields::default(), buffers: Buffers::default() };
-    let mut proto = Vec::new();
-    while pieces.append_next(&mut proto).map_err(codec_error)? {
-        let read = ring.read(&proto, pieces.is_empty())?;
-        proto.drain(..read);
+    let mut rest = proto.as_slice();
+    while let Some(field) = Field::next(&mut rest).map_err(codec_error)? {
+        ring.take(&field)?;
     }
     // For a duplicate id the later entry wins, as in any protobuf map.
     Ok(Desc { instances: known.instances.replaced_by(ring.instances), unknown: ring.unknown })
@@ -175,23 +174,6 @@ struct RingDecoder<'a> {
 }
 
 impl RingDecoder<'_> {
-    /// Reads all complete fields and returns the number of bytes consumed. `last` marks the end of the input.
-    fn read(&mut self, bytes: &[u8], last: bool) -> Result<usize, CodecError> {
-        let mut rest = bytes;
-        loop {
-            let mut behind = rest;
-            match Field::next(&mut behind) {
-                Ok(Some(field)) => self.take(&field)?,
-                Ok(None) => break,
-                // The field continues in the next piece.
-                Err(_) if !last => break,
-                Err(reason) => return Err(codec_error(reason)),
-            }
-            rest = behind;
-        }
-        Ok(bytes.len() - rest.len())
-    }
-
     fn take(&mut self, field: &Field<'_>) -> Result<(), CodecError> {
         let entry = match field {
             Field { tag: INGESTERS, payload: Payload::Bytes(entry) } => *entry,

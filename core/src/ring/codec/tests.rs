@@ -201,35 +201,6 @@ fn ring_of(own: &[u8]) -> Desc {
     decode(&block(own)).unwrap()
 }
 
-#[test]
-fn chunked_and_whole_ring_decoding_agree() {
-    let instance = |number: u32| {
-        let tokens = (0..128).map(|token: u32| (number * 128 + token).wrapping_mul(0x9E37_79B1)).collect();
-        let mut instance = Instance { addr: format!("{number}:1").into(), timestamp: 5, tokens, ..Instance::default() };
-        instance.normalize();
-        instance
-    };
-    let instances = (0..300).map(|number| (format!("instance-{number}").into(), instance(number))).collect();
-    let ring = Desc { instances, ..ring_of(&[0x18, 1]) };
-    let proto = protobuf(&ring);
-    assert!(proto.len() > 3 << 16, "{} bytes", proto.len());
-    assert_eq!(decode(&block(&proto)).unwrap(), ring);
-    // Encode everything as one literal, which cannot be split into pieces.
-    let whole = |proto: &[u8]| {
-        let (mut block, less) = (Vec::new(), proto.len() - 1);
-        put_varint(&mut block, proto.len() as u64);
-        block.extend([62 << 2, less as u8, (less >> 8) as u8, (less >> 16) as u8]);
-        block.extend(proto);
-        block
-    };
-    assert_eq!(decode(&whole(&proto)).unwrap(), ring);
-    // Truncate near the end of a piece: inside an entry, between two entries, and in an entry's header.
-    for end in ((2 << 16) - 400..(2 << 16) + 400).step_by(19) {
-        let cut = &proto[..end];
-        assert_eq!(decode(&block(cut)), decode(&whole(cut)), "{end} bytes");
-    }
-}
-
 proptest::proptest! {
     #[test]
     fn arbitrary_bytes_never_panic_the_decoder_or_lose_decoded_data(
