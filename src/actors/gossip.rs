@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use self::backlog::{Backlog, Job};
 use self::shared::GossipShared;
-use super::protocol::{EncodeState, RebroadcastOwn, RemoteState, UpToHere, UserMessages, drillable};
+use super::protocol::{Barrier, EncodeState, RearmTimer, RebroadcastOwn, RemoteState, UserMessages, drillable};
 use super::supervision::ask::{Deferred, deferred};
 use super::supervision::timer::CoreTimer;
 
@@ -132,10 +132,17 @@ impl Handler<RebroadcastOwn> for Gossip {
     }
 }
 
-impl Handler<UpToHere> for Gossip {
+impl Handler<Barrier> for Gossip {
     type Result = ();
 
-    fn handle(&mut self, _: UpToHere, ctx: &mut Self::Context) {
+    /// The mailbox is blocked while there is a backlog, so all earlier messages have been merged by now.
+    fn handle(&mut self, _: Barrier, _: &mut Self::Context) {}
+}
+
+impl Handler<RearmTimer> for Gossip {
+    type Result = ();
+
+    fn handle(&mut self, _: RearmTimer, ctx: &mut Self::Context) {
         self.pump(ctx);
     }
 }

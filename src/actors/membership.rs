@@ -150,10 +150,10 @@ impl Membership {
                 output => self.execute(output, ctx),
             }
         }
-        if let (false, Some(store)) = (updates.is_empty(), self.shared.store.get()) {
+        if !updates.is_empty() {
             let (count, mut permit) = (updates.len() as u64, self.shared.states.permit());
             let room = permit.try_grow(updates.iter().map(Bytes::len).sum());
-            if !room || store.updates.try_send(UserMessages { messages: updates, permit }).is_err() {
+            if !room || self.shared.store.updates.try_send(UserMessages { messages: updates, permit }).is_err() {
                 // The store is overloaded. The next push/pull delivers these updates again.
                 self.publisher.updates_dropped += count;
             }
@@ -164,10 +164,9 @@ impl Membership {
     fn execute(&mut self, output: Output, ctx: &mut Context<Self>) {
         match output {
             Output::OpenStream { exchange, to, bytes, expect_reply, timeout } => {
-                let Some(streams) = self.shared.streams.get() else { return };
                 // Streams that expect a reply are probes and push/pulls, whose outcome is not known yet.
                 self.handed_over += u64::from(!expect_reply);
-                let request = streams.send(OpenStream { to, bytes, expect_reply, timeout });
+                let request = self.shared.streams.send(OpenStream { to, bytes, expect_reply, timeout });
                 ctx.spawn(request.into_actor(self).map(move |answer, this, ctx| {
                     let result = answer.unwrap_or_else(|error| Err(ContactError::from(error.to_string())));
                     this.input(Input::StreamReply { exchange, result }, ctx);
@@ -175,8 +174,7 @@ impl Membership {
             }
             Output::RespondStream { exchange, bytes } => self.inbound.complete(exchange.0 & !INBOUND, bytes),
             Output::NeedUserState { exchange, room, own_types: ours, .. } => {
-                let Some(store) = self.shared.store.get() else { return };
-                ctx.spawn(store.local_state.send(EncodeState { room, ours }).into_actor(self).map(
+                ctx.spawn(self.shared.store.local_state.send(EncodeState { room, ours }).into_actor(self).map(
                     move |state, this, ctx| {
                         // If the store's state is unavailable, exchange only the member list.
                         let bytes = state.unwrap_or_default();
@@ -185,10 +183,9 @@ impl Membership {
                 ));
             }
             Output::RemoteState { bytes, join } => {
-                let Some(store) = self.shared.store.get() else { return };
                 let mut permit = self.shared.states.permit();
                 if permit.try_grow(bytes.len()) {
-                    store.remote_states.do_send(RemoteState { bytes, join, permit });
+                    self.shared.store.remote_states.do_send(RemoteState { bytes, join, permit });
                 } else {
                     // The store's memory budget is exhausted, and the stream's budget no longer covers this state. The
                     // next push/pull delivers it again.
@@ -322,9 +319,7 @@ impl Supervised for Membership {
     fn restarting(&mut self, _: &mut Self::Context) {
         *self = Self::new(self.shared.clone());
         // The broadcast queue was lost with the old core.
-        if let Some(store) = self.shared.store.get() {
-            store.rebroadcast.do_send(RebroadcastOwn);
-        }
+        self.shared.store.rebroadcast.do_send(RebroadcastOwn);
     }
 }
 

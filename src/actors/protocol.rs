@@ -1,7 +1,7 @@
 //! All messages that actors receive, with their response types.
 //!
-//! An actor holds a [`Recipient`](actix::Recipient) for each message that it sends, and knows nothing else about the
-//! receiver.
+//! An actor usually holds a [`Recipient`](actix::Recipient) for each message that it sends, and knows nothing else
+//! about the receiver.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use annulus_core::kv::{CasFn, CasOutcome, Decide, StoreError, Value};
 use annulus_core::migration::{OpId, ParityReport, RuntimeMulti, Side};
 use annulus_core::ring::Desc;
 use annulus_core::swim::{ContactError, UserBroadcast};
-use annulus_core::wire::{Key, Label, NodeName, StreamMessage};
+use annulus_core::wire::compact::Outbound;
+use annulus_core::wire::{Key, Label, StreamMessage};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -133,15 +134,8 @@ pub(crate) struct BroadcastError {
 }
 
 /// A compact message from the local store to the stores of other nodes.
-pub(crate) enum SayInShort {
-    /// To one member.
-    To(NodeName, Bytes),
-    /// To a random member that supports the compact encoding.
-    Anybody(Bytes),
-    /// Compact messages were not sufficient: exchange the full state with a peer.
-    Exchange,
-}
-message!(SayInShort => ());
+pub(crate) struct SendCompact(pub(crate) Outbound);
+message!(SendCompact => ());
 
 /// Runs a gossip round now instead of at the next tick, to speed up leaving. Responds with the number of local updates
 /// still queued.
@@ -211,9 +205,13 @@ pub(crate) type SharedCas = Arc<Mutex<CasFn>>;
 /// Like `SharedCas`, for an asynchronous callback.
 pub(crate) type SharedDecide = Arc<Mutex<Decide>>;
 
-/// A barrier: responds once all earlier messages have been merged. Also re-arms the timer after local writes.
-pub(crate) struct UpToHere;
-message!(UpToHere => ());
+/// Responds once all earlier messages have been merged.
+pub(crate) struct Barrier;
+message!(Barrier => ());
+
+/// Re-arms the expiry timer, because a local write may have moved the store's next deadline.
+pub(crate) struct RearmTimer;
+message!(RearmTimer => ());
 
 // To `mirror`.
 

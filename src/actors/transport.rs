@@ -5,13 +5,14 @@
 //! itself, which halves the wake-ups of an idle node. Each accepted stream is served by its own task with a deadline.
 
 pub(crate) mod framing;
+mod mismatch;
 pub(crate) mod streams;
 pub(crate) mod tls;
 
 use std::io;
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{
@@ -19,6 +20,7 @@ use actix::{
     WrapFuture,
 };
 use annulus_core::swim::{ContactError, ContactErrorKind};
+use annulus_core::wire::grafana::Connection;
 use annulus_core::wire::stream::MAX_STREAM;
 use annulus_core::wire::{StreamMessage, StreamSide, WireError, encode_reply};
 use tokio::task::JoinError;
@@ -28,6 +30,7 @@ use self::streams::StreamCounts;
 use super::diagnostics::rejected_peers::RejectedPeers;
 use super::membership::keys::WireOptions;
 use super::protocol::{OpenStream, StreamRequest, drillable};
+use crate::config::TransportKind;
 use crate::env::Env;
 use crate::task;
 use crate::transport::io::ReadLimits;
@@ -46,12 +49,14 @@ const BUSY_ACCEPT_DELAY: Duration = Duration::from_millis(1);
 pub(crate) struct TransportShared {
     pub(crate) env: Env,
     pub(crate) transport: Arc<dyn Transport>,
+    /// The configured transport, or `None` with TLS, whose handshake fails before the transports can be compared.
+    pub(crate) plaintext: Option<TransportKind>,
     pub(crate) queue: Arc<PacketQueue>,
     pub(crate) wire: Arc<WireOptions>,
     /// Timeout for an exchange on an accepted stream.
     pub(crate) stream_timeout: Duration,
     /// Handles requests on inbound streams.
-    pub(crate) requests: OnceLock<Recipient<StreamRequest>>,
+    pub(crate) requests: Recipient<StreamRequest>,
     /// The memory budget shared by all streams.
     pub(crate) budget: ByteBudget,
     pub(crate) streams: Arc<StreamCounts>,
@@ -123,7 +128,10 @@ impl Handler<OpenStream> for TransportActor {
                     .map_err(|unread| unread.error)
             };
             match tokio::time::timeout_at(deadline, io).await {
-                Ok(result) => result.map_err(|error: streams::StreamError| error.contact()),
+                Ok(Err::<_, streams::StreamError>(error)) if exchange.expect_reply => {
+                    Err(mismatch::diagnose(&shared, exchange.to, error.contact(), deadline).await)
+                }
+                Ok(result) => result.map_err(|error| error.contact()),
                 Err(_) => {
                     let text = format!("no response within {:?}", exchange.timeout);
                     Err(ContactError::new(ContactErrorKind::Timeout, text))
@@ -191,7 +199,10 @@ async fn serve(
     let (label, message) = match read {
         Ok(request) => request,
         Err(unread) => {
-            if let Some(error) = unread.error.wire() {
+            // No request of the transport `udp` starts with this byte, so the decoding error would mislead.
+            if shared.plaintext == Some(TransportKind::Udp) && unread.first_byte == Some(Connection::Stream.byte()) {
+                shared.rejected_peers.uses_tcp(from);
+            } else if let Some(error) = unread.error.wire() {
                 if let WireError::WrongLabel { got } = error {
                     shared.wire.foreign_stream(got);
                 }
@@ -206,8 +217,7 @@ async fn serve(
             return Err(unread.error);
         }
     };
-    let Some(requests) = shared.requests.get() else { return Ok(()) };
-    let answer = requests.send(StreamRequest { from, label, message }).await;
+    let answer = shared.requests.send(StreamRequest { from, label, message }).await;
     if let Ok(Some(bytes)) = answer {
         streams::write(&mut stream, &bytes).await?;
     }

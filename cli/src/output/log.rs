@@ -13,10 +13,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use annulus::{Node, Severity};
-use annulus_core::escape::printable;
 use parking_lot::Mutex;
-use tracing_subscriber::field::RecordFields;
-use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 
 /// Capacity of the queue, in lines.
 const QUEUE_CAPACITY: usize = 8192;
@@ -49,7 +46,7 @@ pub(crate) struct Log {
 enum Line {
     Text(Vec<u8>),
     /// A barrier, acknowledged once every earlier line has been written or dropped.
-    UpToHere(Sender<()>),
+    Flush(Sender<()>),
 }
 
 #[derive(Default)]
@@ -132,7 +129,7 @@ pub(crate) fn finish() {
     let Some(log) = LOG.get() else { return };
     let end = Instant::now() + FLUSH_TIMEOUT;
     let (done, written) = channel();
-    let mut mark = Line::UpToHere(done);
+    let mut mark = Line::Flush(done);
     while let Err(error) = log.lines.try_send(mark) {
         let std::sync::mpsc::TrySendError::Full(back) = error else { return };
         if Instant::now() >= end {
@@ -147,7 +144,7 @@ pub(crate) fn finish() {
 fn write_all(lines: &Receiver<Line>, lost: &LostLines) {
     while let Ok(line) = lines.recv() {
         match line {
-            Line::UpToHere(done) => drop(done.send(())),
+            Line::Flush(done) => drop(done.send(())),
             Line::Text(text) => {
                 *lost.writing.lock() = Some(Instant::now());
                 match write(&mut io::stderr(), &text) {
@@ -184,17 +181,6 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
     let trace =
         if trace.status() == std::backtrace::BacktraceStatus::Captured { format!("\n{trace}") } else { String::new() };
     print_stderr(&format!("annulus: in {name}: {panic}{trace}"));
-}
-
-/// Formats the fields of the text log, so that no value can start a new line or send escape codes to a terminal.
-pub(crate) struct PrintableFields;
-
-impl<'writer> FormatFields<'writer> for PrintableFields {
-    fn format_fields<R: RecordFields>(&self, mut writer: Writer<'writer>, fields: R) -> std::fmt::Result {
-        let mut text = String::new();
-        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&printable(&text))
-    }
 }
 
 /// The writer for the log formatter. It never fails: on an error the formatter would write to standard error itself,

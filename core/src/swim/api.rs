@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::members::member::Member;
 use super::push_pull::contact::{Contact, ContactError};
+use crate::wire::compact::Outbound;
 use crate::wire::message::{Alive, NodeName, StreamMessage, UserBroadcast};
 use crate::wire::{Keyring, Label, WireError};
 
@@ -106,19 +107,8 @@ pub enum Input {
     /// Gossips the queued broadcasts immediately instead of in the next round, so that a write that was just
     /// acknowledged survives a crash of this node.
     GossipNow,
-    /// Sends a message to one member, once: as a packet if it fits, otherwise over a stream. Does nothing if the member
-    /// is unknown.
-    SendUser {
-        /// The recipient.
-        to: NodeName,
-        /// The message.
-        bytes: Bytes,
-    },
-    /// Sends a message to one random live member that supports the [compact encoding](crate::wire::compact), if there
-    /// is one.
-    SendCompact(Bytes),
-    /// Starts a full push/pull with a random member, including the application's state.
-    ExchangeState,
+    /// Sends a message to one peer, or starts a push/pull.
+    Send(Outbound),
     /// Replaces this node's metadata. Metadata over [`MAX_META`](super::MAX_META) bytes is rejected and counted. Does
     /// nothing if the metadata is unchanged or this node has left.
     UpdateMeta(Bytes),

@@ -18,6 +18,7 @@ use super::rules::admission::Origin;
 use super::rules::{MemberChange, MemberMessage};
 use super::timers::Timer;
 use crate::clock::Now;
+use crate::wire::compact::Outbound;
 use crate::wire::message::{Ack, Message, PushPull, StreamMessage};
 use crate::wire::{Label, WireError, decode_packet};
 
@@ -71,9 +72,9 @@ impl Swim {
                 }
             }
             Input::GossipNow => gossip_now(now, shared),
-            Input::SendUser { to, bytes } => send_user(&to, bytes, shared),
-            Input::SendCompact(bytes) => send_compact(bytes, shared),
-            Input::ExchangeState => self.push_pulls.begin_with_random(now, 1, Purpose::Repair, shared),
+            Input::Send(Outbound::ToMember { to, bytes }) => send_user(&to, bytes, shared),
+            Input::Send(Outbound::ToRandomPeer(bytes)) => send_compact(bytes, shared),
+            Input::Send(Outbound::PushPull) => self.push_pulls.begin_with_random(now, 1, Purpose::Repair, shared),
             Input::UpdateMeta(meta) => shared.update_meta(meta),
             Input::SetKeyring(keyring) => shared.config.packet.keyring = keyring,
             Input::CheckLabel { id, label } => self.label_checks.begin(now, id, label, shared),

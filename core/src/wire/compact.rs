@@ -298,6 +298,23 @@ fn get_signed(bytes: &mut Bytes) -> Result<i64, CompactError> {
     Err(CompactError::Damaged)
 }
 
+/// Traffic that the gossip store asks the membership protocol to send, apart from broadcasts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outbound {
+    /// A message to one member, sent once: as a packet if it fits, otherwise over a stream. Dropped if the member is
+    /// unknown.
+    ToMember {
+        /// The recipient.
+        to: NodeName,
+        /// The message.
+        bytes: Bytes,
+    },
+    /// A message to one random live member that supports the compact encoding, if there is one.
+    ToRandomPeer(Bytes),
+    /// A full push/pull with a random member, because compact messages could not repair a difference.
+    PushPull,
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

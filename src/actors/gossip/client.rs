@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::shared::{GossipShared, Written};
 use super::{Gossip, sending};
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{RebroadcastOwn, UpToHere};
+use crate::actors::protocol::{Barrier, RearmTimer, RebroadcastOwn};
 use crate::actors::supervision::ask::ask;
 use crate::env::Env;
 use crate::stores::write_locks::{Turn, Writers};
@@ -70,7 +70,7 @@ impl GossipClient {
 
     /// Waits until all data received from peers so far has been merged.
     async fn barrier(&self) -> Result<(), StoreError> {
-        match with_timeout(ask(self.actor.clone(), MAX_ATTEMPTS, || UpToHere)).await? {
+        match with_timeout(ask(self.actor.clone(), MAX_ATTEMPTS, || Barrier)).await? {
             Ok(()) => Ok(()),
             Err(_) => Err(CLOSED),
         }
@@ -85,7 +85,7 @@ impl GossipClient {
         self.joined().await?;
         let Written { outcome, broadcasts, expires } = self.shared.write(operation);
         if expires {
-            self.actor.do_send(UpToHere);
+            self.actor.do_send(RearmTimer);
         }
         let mut sending = RebroadcastGuard { actor: &self.actor, done: false };
         let sent = with_timeout(sending::send(&self.shared, broadcasts)).await;

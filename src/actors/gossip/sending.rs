@@ -27,10 +27,12 @@ const PROBLEM_TTL: Duration = Duration::from_secs(60);
 /// Fails if there are other members and local updates could not be sent to any of them. The updates stay in the store
 /// and go out with the next successful gossip or push/pull, but the writer must not assume that peers have them.
 pub(super) async fn send(shared: &GossipShared, broadcasts: Vec<UserBroadcast>) -> Result<(), String> {
-    let Some(members) = shared.broadcasts.get().filter(|_| !broadcasts.is_empty()) else { return Ok(()) };
+    if broadcasts.is_empty() {
+        return Ok(());
+    }
     let (mut broadcasts, mut reason, mut backoff) = (BroadcastUpdates(broadcasts), String::new(), RETRY_BACKOFF);
     for _ in 0..MAX_ATTEMPTS {
-        match ask(members.clone(), MAX_ATTEMPTS, || broadcasts.clone()).await {
+        match ask(shared.broadcasts.clone(), MAX_ATTEMPTS, || broadcasts.clone()).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error)) => {
                 reason = error.to_string();

@@ -1,14 +1,15 @@
 //! The gossip store and the related state that survives restarts of the gossip actor.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use actix::Recipient;
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::{Contents, GossipConfig, GossipStore, Output};
 use annulus_core::kv::{CasOutcome, Codecs, StoreError, Value};
 use annulus_core::swim::UserBroadcast;
+use annulus_core::wire::compact::Outbound;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -18,7 +19,7 @@ use super::report;
 use crate::actors::diagnostics::events::{EventHub, NodeEvent};
 use crate::actors::diagnostics::lost_broadcasts::UpdateSources;
 use crate::actors::gossip::watch_hub::{NotifyConfig, WatchHub};
-use crate::actors::protocol::{BroadcastUpdates, SayInShort};
+use crate::actors::protocol::{BroadcastUpdates, SendCompact};
 use crate::env::Env;
 
 /// State that survives restarts of the actor.
@@ -35,9 +36,9 @@ pub(crate) struct GossipShared {
     pub(crate) hub: Arc<WatchHub>,
     pub(crate) events: EventHub,
     /// Broadcasts local changes to the members.
-    pub(crate) broadcasts: OnceLock<Recipient<BroadcastUpdates>>,
+    pub(crate) broadcasts: Recipient<BroadcastUpdates>,
     /// Sends compact messages to the stores of other nodes.
-    pub(crate) compact_sender: OnceLock<Recipient<SayInShort>>,
+    pub(crate) compact_sender: Recipient<SendCompact>,
     /// Tasks waiting for peers to confirm a write.
     pub(crate) confirmations: Confirmations,
     /// Whether some members do not support the compact encoding.
@@ -53,13 +54,14 @@ pub(crate) struct GossipShared {
 }
 
 impl GossipShared {
-    /// Creates an empty store for the node with the id `node`.
+    /// Creates an empty store for the node with the id `node`. It sends through the two recipients.
     pub(crate) fn new(
         node: &str,
         config: GossipConfig,
         notifying: NotifyConfig,
         codecs: Arc<Codecs>,
         events: EventHub,
+        (broadcasts, compact_sender): (Recipient<BroadcastUpdates>, Recipient<SendCompact>),
     ) -> Self {
         let store = GossipStore::new(config.clone(), codecs.clone());
         Self {
@@ -70,8 +72,8 @@ impl GossipShared {
             store: Mutex::new(store),
             hub: Arc::new(WatchHub::new(notifying)),
             events,
-            broadcasts: OnceLock::new(),
-            compact_sender: OnceLock::new(),
+            broadcasts,
+            compact_sender,
             confirmations: Confirmations::default(),
             needs_full_encoding: Arc::new(AtomicBool::new(true)),
             left_out: LeftOutKeys::default(),
@@ -129,9 +131,7 @@ impl GossipShared {
                 }
                 Output::DatedAhead { key, ahead } => report::future_timestamp(&self.events, &key, ahead),
                 Output::Broadcast(broadcast) => broadcasts.push(broadcast),
-                Output::Send { to, bytes } => self.send_compact(SayInShort::To(to, bytes)),
-                Output::SendAnybody(bytes) => self.send_compact(SayInShort::Anybody(bytes)),
-                Output::Exchange => self.send_compact(SayInShort::Exchange),
+                Output::Send(outbound) => self.send_compact(outbound),
                 Output::Kept { id, by, unix_millis } => {
                     self.confirmations.confirm(id, Confirmation { by, unix_millis })
                 }
@@ -151,10 +151,8 @@ impl GossipShared {
     }
 
     /// Sends a compact message without waiting. A lost message is repeated, or the next comparison detects the gap.
-    pub(crate) fn send_compact(&self, message: SayInShort) {
-        if let Some(members) = self.compact_sender.get() {
-            members.do_send(message);
-        }
+    pub(crate) fn send_compact(&self, outbound: Outbound) {
+        self.compact_sender.do_send(SendCompact(outbound));
     }
 }
 
@@ -192,6 +190,7 @@ pub(super) struct Written<T> {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use actix::AsyncContext as _;
     use annulus_core::kv::LwwMap;
 
     use super::*;
@@ -202,7 +201,16 @@ mod tests {
         codecs.register("flags", Arc::new(LwwMap::<u8>::codec()));
         // With a zero buffer, every publication counts as skipped.
         let notifying = NotifyConfig { buffer: 0, ..NotifyConfig::default() };
-        let shared = GossipShared::new("a", GossipConfig::default(), notifying, codecs, EventHub::new(Env::default()));
+        let membership = actix::Context::<crate::actors::membership::Membership>::new().address();
+        let recipients = (membership.clone().recipient(), membership.recipient());
+        let shared = GossipShared::new(
+            "a",
+            GossipConfig::default(),
+            notifying,
+            codecs,
+            EventHub::new(Env::default()),
+            recipients,
+        );
         let _watch = shared.hub.watch_prefix("");
         shared.write(|store, now| {
             for name in ["one", "two", "three"] {

@@ -112,9 +112,9 @@ impl Publisher {
             self.shared.needs_full_encoding.store(others.any(|member| !member.reads_compact()), Ordering::Relaxed);
             let previously_read = std::mem::replace(&mut self.peers_read_own_types, peers_read_own_types);
             let is_news = peers_read_own_types && !previously_read;
-            if let Some(store) = self.shared.store.get().filter(|_| is_news) {
+            if is_news {
                 // Values of Annulus's own types have not been sent to any peer so far.
-                store.rebroadcast.do_send(RebroadcastOwn);
+                self.shared.store.rebroadcast.do_send(RebroadcastOwn);
             }
             let live = self.list.iter().filter(|member| member.is_live());
             self.shared.network.set_members(&Arc::new(live.filter_map(|member| member.addr.to_ip()).collect()));

@@ -10,7 +10,7 @@ use crate::actors::membership::keys::{KeyChangeError, LabelCheck};
 use crate::actors::membership::metadata::MetaError;
 use crate::actors::protocol::{
     BroadcastError, BroadcastUpdates, ChangeKeys, CheckLabel, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster,
-    SayInShort, SetMeta, SetSeeds, StreamRequest,
+    SendCompact, SetMeta, SetSeeds, StreamRequest,
 };
 use crate::actors::supervision::ask::{Deferred, deferred};
 
@@ -95,16 +95,11 @@ impl Handler<BroadcastUpdates> for Membership {
     }
 }
 
-impl Handler<SayInShort> for Membership {
+impl Handler<SendCompact> for Membership {
     type Result = ();
 
-    fn handle(&mut self, message: SayInShort, ctx: &mut Context<Self>) {
-        let input = match message {
-            SayInShort::To(to, bytes) => Input::SendUser { to, bytes },
-            SayInShort::Anybody(bytes) => Input::SendCompact(bytes),
-            SayInShort::Exchange => Input::ExchangeState,
-        };
-        self.input(input, ctx);
+    fn handle(&mut self, SendCompact(outbound): SendCompact, ctx: &mut Context<Self>) {
+        self.input(Input::Send(outbound), ctx);
     }
 }
 

@@ -1,11 +1,11 @@
 //! State that survives restarts of the membership actor.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use actix::Recipient;
+use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::backoff::Backoff;
 use annulus_core::swim::{LocalNode, SwimConfig, Trailer};
 use arc_swap::ArcSwap;
@@ -41,8 +41,8 @@ pub(crate) struct MembershipShared {
     pub(crate) needs_full_encoding: Arc<AtomicBool>,
     pub(crate) events: EventHub,
     /// Opens outbound streams.
-    pub(crate) streams: OnceLock<Recipient<OpenStream>>,
-    pub(crate) store: OnceLock<StoreRecipients>,
+    pub(crate) streams: Recipient<OpenStream>,
+    pub(crate) store: StoreRecipients,
     /// Whether the previous core had left the cluster; `None` if there was no previous core. Its members are in
     /// `members`.
     pub(crate) had_left: Mutex<Option<bool>>,
@@ -76,6 +76,22 @@ pub(crate) struct StoreRecipients {
     pub(crate) remote_states: Recipient<RemoteState>,
     pub(crate) local_state: Recipient<EncodeState>,
     pub(crate) rebroadcast: Recipient<RebroadcastOwn>,
+}
+
+impl StoreRecipients {
+    /// Returns the recipients of the actor that holds the store.
+    pub(crate) fn of<A>(store: &Addr<A>) -> Self
+    where
+        A: Actor<Context = Context<A>>,
+        A: Handler<UserMessages> + Handler<RemoteState> + Handler<EncodeState> + Handler<RebroadcastOwn>,
+    {
+        Self {
+            updates: store.clone().recipient(),
+            remote_states: store.clone().recipient(),
+            local_state: store.clone().recipient(),
+            rebroadcast: store.clone().recipient(),
+        }
+    }
 }
 
 /// Retry and abort settings for joining.

@@ -1,6 +1,5 @@
 #![allow(clippy::unwrap_used)]
 
-use std::sync::OnceLock;
 use std::time::Instant;
 
 use annulus_core::backoff::Backoff;
@@ -16,12 +15,14 @@ use super::shared::{JoinPolicy, JoinState};
 use super::*;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::rejected_peers::RejectedPeers;
+use crate::actors::gossip::Gossip;
 use crate::actors::membership::keys::WireOptions;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::seed_tracker::SeedTracker;
 use crate::actors::protocol::{CheckLabel, Drill, Fault, LeaveCluster};
 use crate::actors::supervision::guard::{self, ChildStatus, RestartPolicy};
 use crate::actors::system::shutdown::leave;
+use crate::actors::transport::TransportActor;
 use crate::env::Env;
 use crate::transport::{BoxFuture, ByteBudget, Counters, MemoryNetwork, MemoryTransport, Stream, Transport};
 
@@ -99,8 +100,8 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         states: ByteBudget::default(),
         members,
         events: EventHub::default(),
-        streams: OnceLock::new(),
-        store: OnceLock::new(),
+        streams: actix::Context::<TransportActor>::new().address().recipient(),
+        store: super::shared::StoreRecipients::of(&actix::Context::<Gossip>::new().address()),
         had_left: Mutex::new(None),
         join_members: Vec::new(),
         rejoin_members: Vec::new(),
@@ -185,8 +186,14 @@ fn leave_interrupted_by_an_actor_crash_is_retried_and_not_reported_as_done() {
         let queue = shared.queue.clone();
         let (events, _seen) = mpsc::unbounded_channel();
         let status = ChildStatus::new("membership");
-        let (address, guarded) =
-            guard::spawn(&Env::default(), status, RestartPolicy::default(), events, Membership::new(shared));
+        let (address, guarded) = guard::spawn(
+            &Env::default(),
+            status,
+            RestartPolicy::default(),
+            events,
+            actix::Context::new(),
+            Membership::new(shared),
+        );
         let source = Some(Source { addr: WireIp::from(addr(2).ip()), port: 7946, node: "n".into() });
         queue.push(packet(&[alive("n", 2, 1), Message::Ping(Ping { seq_no: 5, node: "me".into(), source })]));
         packets.recv().await.unwrap();

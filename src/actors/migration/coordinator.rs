@@ -67,7 +67,7 @@ impl Guide {
     fn apply(&self) {
         let state = self.shared.state.lock();
         let settings = state.settings();
-        if let Some(propagation) = self.shared.mirror.propagation.get() {
+        if let Some(propagation) = self.shared.mirror.propagation.as_ref() {
             let is_migrating = settings.is_some_and(|settings| settings.guided && !settings.retired);
             let wanted = is_migrating.then_some(self.shared.beacon_interval);
             let members = self.shared.members.load();
@@ -118,8 +118,8 @@ impl Guide {
         if !state.acknowledges(&status) {
             return false;
         }
-        let GuideShared { own, rings, members, mirror, .. } = &*self.shared;
-        let rings = rings.get().map(Vec::as_slice).unwrap_or_default();
+        let GuideShared { own, members, mirror, .. } = &*self.shared;
+        let rings = self.shared.rings();
         let besides = gates::closed_gates(own, rings, &members.load(), mirror, state.follower().is_canary(own));
         state.acknowledge(&status, &besides, self.shared.env.now())
     }

@@ -284,7 +284,7 @@ impl Actor for Mirror {
         ctx.run_interval(STATUS_PERIOD, |this, ctx| {
             this.update_members(ctx);
             this.list_unmirrored(ctx);
-            if let Some(propagation) = this.shared.propagation.get() {
+            if let Some(propagation) = this.shared.propagation.as_ref() {
                 let arrival = propagation.arrival(this.shared.env.now());
                 this.input(Input::Arrival(arrival), ctx);
             }

@@ -204,10 +204,8 @@ impl Heartbeat {
             let health_clock = self.shared.view.health_clock();
             (health_clock.is_lost(), health_clock.writes_stalled(now), health_clock.health_at(now))
         };
-        if std::mem::replace(&mut self.stopped, stopped) != stopped
-            && let Some(watcher) = self.shared.view.watcher.get()
-        {
-            watcher.do_send(RefreshHealth);
+        if std::mem::replace(&mut self.stopped, stopped) != stopped {
+            self.shared.view.watcher.do_send(RefreshHealth);
         }
         if lost || !lasts(self.refused, timeout / 4) || self.lifecycle.is_finished() {
             return reports::clear_write_problems(&self.shared);

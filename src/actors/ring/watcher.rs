@@ -1,11 +1,11 @@
 //! The ring watcher actor: watches the ring's key and publishes the snapshot that lookups read. There is one per ring.
 
 mod clock_skew;
-mod quorum_check;
 mod reports;
 pub(crate) mod route_counts;
 pub(crate) mod shadow;
 pub(crate) mod shared;
+pub(crate) mod verdict;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,9 +20,9 @@ use annulus_core::ring::{Desc, Instance, MemberVerdict, Snapshot};
 use annulus_core::shared_map::Change;
 
 use self::clock_skew::ClockSkewDetector;
-use self::quorum_check::QuorumCheck;
 use self::reports::RingReports;
 use self::shared::{RingShared, RingSource};
+use self::verdict::VerdictReports;
 use crate::actors::diagnostics::events::NodeEvent;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
@@ -45,7 +45,7 @@ pub(crate) struct RingWatcher {
     reported: Option<Instant>,
     dates: ClockSkewDetector,
     reports: RingReports,
-    few: QuorumCheck,
+    verdict: VerdictReports,
     /// While the store is unreachable: the diagnostic read, or the timer for the next one.
     diagnosis: Option<SpawnHandle>,
 }
@@ -59,7 +59,7 @@ impl RingWatcher {
             reported: None,
             dates,
             reports: RingReports::default(),
-            few: QuorumCheck::default(),
+            verdict: VerdictReports::default(),
             diagnosis: None,
         }
     }
@@ -120,7 +120,7 @@ impl RingWatcher {
         };
         let sightings = {
             let mut sightings = self.shared.sightings.lock();
-            let members = self.shared.members.get().map(|members| members.load());
+            let members = self.shared.members.as_ref().map(|members| members.load());
             sightings.update(desc, now, |id| {
                 members.as_ref().map_or(MemberVerdict::NoGossip, |members| members.verdict(id))
             });
@@ -168,9 +168,7 @@ impl RingWatcher {
     fn report(&mut self, snapshot: &Snapshot, now: Now) {
         self.dates.report(snapshot, now);
         self.reports.check(&self.shared.name, snapshot, &self.shared.events);
-        let ring = (self.shared.name.as_str(), self.shared.key.as_str());
-        let lost = self.shared.health_clock().is_lost();
-        self.few.check(ring, snapshot, lost, &self.shared.events);
+        self.verdict.check(&self.shared, snapshot, now);
     }
 
     /// Arms the timer for the moment when the next instance would become unhealthy.
@@ -250,7 +248,7 @@ impl StreamHandler<KeyChange> for RingWatcher {
         if change.fresh && has_newer_heartbeat(self.shared.snapshot.load().desc(), &desc) {
             self.shared.health_clock().heartbeat_seen(now);
         }
-        if let (true, Some(heartbeat)) = (change.fresh, self.shared.heartbeat.get()) {
+        if let (true, Some(heartbeat)) = (change.fresh, self.shared.heartbeat.as_ref()) {
             heartbeat.do_send(RingObserved(desc.clone()));
         }
         self.publish(&desc, ctx);

@@ -99,6 +99,16 @@ impl Death {
     }
 }
 
+impl std::fmt::Display for Death {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Panic(message) => write!(f, "it panicked: {message}"),
+            Self::Stop => f.write_str("it stopped itself"),
+            Self::Sibling => f.write_str("a sibling actor failed too often"),
+        }
+    }
+}
+
 /// The shared status of one actor. Survives restarts.
 #[derive(Debug)]
 pub(crate) struct ChildStatus {
@@ -198,12 +208,12 @@ pub(crate) fn spawn<A>(
     status: Arc<ChildStatus>,
     policy: RestartPolicy,
     events: mpsc::UnboundedSender<ChildEvent>,
+    context: Context<A>,
     actor: A,
 ) -> (Addr<A>, Guarded)
 where
     A: Actor<Context = Context<A>> + Supervised,
 {
-    let context = Context::new();
     let future = context.into_future(actor);
     let address = future.address();
     let (control, controls) = mpsc::unbounded_channel();
@@ -239,7 +249,7 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
             };
             self.status.record(self.env.instant(), &death);
             ignore_panic(|| match &death {
-                Death::Panic(message) => tracing::error!(actor = %self.status.name, %message, "actor panicked"),
+                Death::Panic(message) => tracing::error!(actor = %self.status.name, "actor panicked: {message}"),
                 Death::Stop => tracing::warn!(actor = %self.status.name, "actor stopped"),
                 Death::Sibling => {
                     tracing::warn!(actor = %self.status.name, "restarting actor: a sibling actor failed too often");

@@ -1,9 +1,9 @@
 //! Sets up gossip: the sockets, the addresses, and the transport, gossip and membership actors.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use actix::Addr;
+use actix::{Addr, AsyncContext as _, Context};
 use annulus_core::backoff::Backoff;
 use annulus_core::kv::Codecs;
 use annulus_core::kv::gossip::{Contents, GossipConfig};
@@ -154,7 +154,12 @@ pub(super) fn start_gossip(
         buffer: usize::try_from(config.memberlist.watch_prefix_buffer_size).unwrap_or(usize::MAX),
         interval: config.memberlist.notify_interval,
     };
-    let gossip_shared = GossipShared::new(&config.node.id, store_config, notifying, codecs.clone(), events.clone());
+    let (transport_context, gossip_context, membership_context) =
+        (Context::<TransportActor>::new(), Context::<Gossip>::new(), Context::<Membership>::new());
+    let (gossip, membership) = (gossip_context.address(), membership_context.address());
+    let senders = (membership.clone().recipient(), membership.clone().recipient());
+    let gossip_shared =
+        GossipShared::new(&config.node.id, store_config, notifying, codecs.clone(), events.clone(), senders);
     let gossip_shared = Arc::new(gossip_shared);
     let wire = WireOptions::new(swim.packet.clone());
     let network = transport.clone();
@@ -162,10 +167,11 @@ pub(super) fn start_gossip(
     let transport_shared = Arc::new(TransportShared {
         env: env.clone(),
         transport,
+        plaintext: (!config.memberlist.tls_enabled).then_some(config.memberlist.transport),
         queue: queue.clone(),
         wire: wire.clone(),
         stream_timeout: swim.stream_timeout,
-        requests: OnceLock::new(),
+        requests: membership.clone().recipient(),
         budget: ByteBudget::default(),
         streams: Arc::default(),
         rejected_peers: rejected_peers.clone(),
@@ -182,8 +188,8 @@ pub(super) fn start_gossip(
         states: ByteBudget::new(MAX_QUEUED_STATE_BYTES),
         members: members.clone(),
         events: events.clone(),
-        streams: OnceLock::new(),
-        store: OnceLock::new(),
+        streams: transport_context.address().recipient(),
+        store: StoreRecipients::of(&gossip),
         had_left: Mutex::new(None),
         join_members: config.memberlist.join_members.clone(),
         rejoin_members: config.memberlist.rejoin_seed_nodes.clone(),
@@ -203,20 +209,9 @@ pub(super) fn start_gossip(
         seeds: Mutex::new(Vec::new()),
         joined: watch::Sender::new(JoinState::Trying),
     });
-    let transport = spawner.spawn("transport", TransportActor::new(transport_shared.clone()));
-    let gossip = spawner.spawn("gossip", Gossip::new(gossip_shared.clone()));
-    let membership = spawner.spawn("membership", Membership::new(membership_shared.clone()));
-    // The actors run only after this function has returned, so they never see these cells unset.
-    let _ = transport_shared.requests.set(membership.clone().recipient());
-    let _ = gossip_shared.broadcasts.set(membership.clone().recipient());
-    let _ = gossip_shared.compact_sender.set(membership.clone().recipient());
-    let _ = membership_shared.streams.set(transport.recipient());
-    let _ = membership_shared.store.set(StoreRecipients {
-        updates: gossip.clone().recipient(),
-        remote_states: gossip.clone().recipient(),
-        local_state: gossip.clone().recipient(),
-        rebroadcast: gossip.clone().recipient(),
-    });
+    spawner.spawn_in(transport_context, "transport", TransportActor::new(transport_shared.clone()));
+    spawner.spawn_in(gossip_context, "gossip", Gossip::new(gossip_shared.clone()));
+    spawner.spawn_in(membership_context, "membership", Membership::new(membership_shared.clone()));
     let joined = membership_shared.joined.subscribe();
     GossipStack {
         client: GossipClient::new(env, gossip, gossip_shared.clone(), joined),

@@ -22,7 +22,7 @@ use crate::actors::migration::coordinator::Guide;
 use crate::actors::migration::coordinator::gates::GatedRing;
 use crate::actors::migration::coordinator::shared::GuideShared;
 use crate::actors::migration::mirror::Mirror;
-use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::migration::mirror::shared::{MirrorLinks, MirrorShared};
 use crate::actors::migration::multi_store::MultiStore;
 use crate::config::Config;
 
@@ -41,7 +41,7 @@ pub(super) fn start_mirror(
     config: &Config,
     codecs: &Arc<Codecs>,
     events: &EventHub,
-    members: Option<Arc<ArcSwap<Members>>>,
+    links: MirrorLinks,
     sides: [SharedStore; 2],
 ) -> Result<MirroredStores, StartError> {
     let multi = &config.kv.multi;
@@ -72,7 +72,7 @@ pub(super) fn start_mirror(
         retry_max: defaults.retry_max.min(heartbeat_timeout / 4).max(defaults.retry_min),
         ..defaults
     };
-    let shared = MirrorShared::new(settings, codecs.clone(), sides, members, events.clone());
+    let shared = MirrorShared::new(settings, codecs.clone(), sides, links, events.clone());
     let mirror = spawner.spawn("mirror", Mirror::new(shared.clone()));
     Ok(MirroredStores { store: MultiStore::new(shared.clone(), &mirror), shared, mirror })
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::Addr;
+use actix::{Addr, AsyncContext as _, Context};
 use annulus_core::kv::Codecs;
 use annulus_core::ring::lifecycle::LifecycleConfig;
 use annulus_core::ring::{ClockOffset, HealthClock, InstanceState, RingOptions, RingRules, TokenGenerator};
@@ -17,6 +17,7 @@ use super::spawner::Spawner;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::isolated_ring::JoinedRing;
 use crate::actors::membership::members::Members;
+use crate::actors::membership::shared::MembershipShared;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::migration::multi_store::Shadow;
 use crate::actors::ring::heartbeat::hand_over::{self, InstanceOptions};
@@ -26,7 +27,7 @@ use crate::actors::ring::heartbeat::tokens_file;
 use crate::actors::ring::heartbeat::{Heartbeat, reports};
 use crate::actors::ring::watcher::RingWatcher;
 use crate::actors::ring::watcher::shadow::ShadowRing;
-use crate::actors::ring::watcher::shared::{RingShared, RingSource};
+use crate::actors::ring::watcher::shared::{RingLinks, RingShared, RingSource};
 use crate::config::spread_minimizing::{self, SpreadPosition};
 use crate::config::{Config, RingConfig, TokenStrategy};
 use crate::stores::timed::NodeStore;
@@ -73,7 +74,7 @@ pub(super) fn start_ring(
     store: &NodeStore,
     mirror: Option<&Arc<MirrorShared>>,
     shadow: Option<&Arc<Shadow>>,
-    members: Option<&Arc<ArcSwap<Members>>>,
+    gossip: Option<&MembershipShared>,
     events: &EventHub,
     clock: &ClockOffset,
     instance_options: &InstanceOptions,
@@ -81,23 +82,24 @@ pub(super) fn start_ring(
     let key = config.kv.full_key(&ring.key);
     let options = options(ring);
     let grace = health_clock(ring);
+    let members = gossip.map(|gossip| &gossip.members);
     let shadow = shadow.map(|shadow| start_shadow(spawner, config, ring, &options, shadow, members, events));
     let source = RingSource::Store(store.used_by(format!("{}-ring", ring.name)));
-    let own = ring.join.then(|| config.node.id.clone());
-    let shared =
-        RingShared::new(ring.name.clone(), key.clone(), &options, grace, source, events.clone(), (own, clock.clone()));
-    if let Some(members) = members {
-        let _ = shared.members.set(Arc::clone(members));
-    }
-    let joined = ring
-        .join
-        .then(|| start_heartbeat(spawner, config, ring, &shared, store, mirror, members, events, instance_options));
+    let (watcher_context, heartbeat_context) =
+        (Context::<RingWatcher>::new(), ring.join.then(Context::<Heartbeat>::new));
+    let links = RingLinks {
+        own: ring.join.then(|| config.node.id.clone()),
+        clock: clock.clone(),
+        heartbeat: heartbeat_context.as_ref().map(|context| context.address().recipient()),
+        members: members.cloned(),
+        watcher: watcher_context.address().recipient(),
+    };
+    let shared = RingShared::new(ring.name.clone(), key.clone(), &options, grace, source, events.clone(), links);
+    let joined = heartbeat_context.map(|context| {
+        start_heartbeat(spawner, context, config, ring, &shared, store, mirror, gossip, events, instance_options)
+    });
     let (heartbeat, heartbeat_actor) = joined.unzip();
-    if let Some(actor) = &heartbeat_actor {
-        let _ = shared.heartbeat.set(Addr::clone(actor).recipient());
-    }
-    let watcher = spawner.spawn(format!("ring-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
-    let _ = shared.watcher.set(watcher.recipient());
+    spawner.spawn_in(watcher_context, format!("ring-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
     RingEntry { config: ring.clone(), shared, shadow, heartbeat, heartbeat_actor, zones: Mutex::default() }
 }
 
@@ -143,14 +145,18 @@ fn start_shadow(
 ) -> Arc<ShadowRing> {
     let grace = health_clock(ring);
     let source = RingSource::Shadow(shadow.clone());
-    let no_instance = (None, ClockOffset::default());
-    let key = config.kv.full_key(&ring.key);
-    let shared = RingShared::new(ring.name.clone(), key, options, grace, source, events.clone(), no_instance);
-    if let Some(members) = members {
+    let context = Context::<RingWatcher>::new();
+    let links = RingLinks {
+        own: None,
+        clock: ClockOffset::default(),
+        heartbeat: None,
         // Evaluate both rings with the same member list, or a dead member would show up as a mismatch.
-        let _ = shared.members.set(Arc::clone(members));
-    }
-    spawner.spawn(format!("shadow-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
+        members: members.cloned(),
+        watcher: context.address().recipient(),
+    };
+    let key = config.kv.full_key(&ring.key);
+    let shared = RingShared::new(ring.name.clone(), key, options, grace, source, events.clone(), links);
+    spawner.spawn_in(context, format!("shadow-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
     Arc::new(ShadowRing::new(events.env().clone(), shared.snapshot.clone(), config.migration.shadow_lookups))
 }
 
@@ -171,12 +177,13 @@ fn generator(config: &Config, ring: &RingConfig) -> (TokenGenerator, Option<Stri
 #[allow(clippy::too_many_arguments, reason = "as `start_ring`")]
 fn start_heartbeat(
     spawner: &Spawner,
+    context: Context<Heartbeat>,
     config: &Config,
     ring: &RingConfig,
     view: &Arc<RingShared>,
     store: &NodeStore,
     mirror: Option<&Arc<MirrorShared>>,
-    members: Option<&Arc<ArcSwap<Members>>>,
+    gossip: Option<&MembershipShared>,
     events: &EventHub,
     instance_options: &InstanceOptions,
 ) -> (Arc<HeartbeatShared>, Addr<Heartbeat>) {
@@ -217,8 +224,8 @@ fn start_heartbeat(
         tokens_file,
         unsaved: Mutex::new(None),
         read_only_file,
-        members: members.cloned(),
-        joined: std::sync::OnceLock::new(),
+        members: gossip.map(|gossip| gossip.members.clone()),
+        joined: gossip.map(|gossip| gossip.joined.subscribe()),
         store: store.used_by(format!("{}-lifecycler", ring.name)),
         mirror: mirror.cloned(),
         has_runtime_file: !config.runtime_config.file.is_empty(),
@@ -238,7 +245,7 @@ fn start_heartbeat(
         finished: watch::Sender::new(None),
         counts: LifecycleMetrics::default(),
     });
-    let address = spawner.spawn(format!("heartbeat/{}", ring.name), Heartbeat::new(shared.clone()));
+    let address = spawner.spawn_in(context, format!("heartbeat/{}", ring.name), Heartbeat::new(shared.clone()));
     if shared.hand_over.is_some() {
         task::spawn_local(hand_over::follow(shared.clone()));
     }

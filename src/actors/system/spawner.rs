@@ -30,14 +30,23 @@ impl Spawner {
     where
         A: Actor<Context = Context<A>> + Supervised + Handler<Drill>,
     {
-        self.spawn_reporting(name.into(), actor, self.tree.reports())
+        self.spawn_in(Context::new(), name, actor)
+    }
+
+    /// Spawns an actor in a context that was created in advance. A context has an address before its actor exists, so
+    /// actors that send to each other are fully wired before any of them starts.
+    pub(super) fn spawn_in<A>(&self, context: Context<A>, name: impl Into<String>, actor: A) -> Addr<A>
+    where
+        A: Actor<Context = Context<A>> + Supervised + Handler<Drill>,
+    {
+        self.spawn_reporting(context, name.into(), actor, self.tree.reports())
     }
 
     /// Starts the root of the tree. Its guard has no parent to escalate to, so an escalation ends the node.
     pub(super) fn spawn_supervisor(&self) {
         let (reports, mut reported) = mpsc::unbounded_channel();
         let tree = self.tree.clone();
-        self.spawn_reporting("supervisor".to_owned(), Supervisor::new(tree.clone()), reports);
+        self.spawn_reporting(Context::new(), "supervisor".to_owned(), Supervisor::new(tree.clone()), reports);
         self.tree.depend_on("supervisor", async move {
             while let Some(event) = reported.recv().await {
                 tree.handle_supervisor_event(event);
@@ -45,12 +54,18 @@ impl Spawner {
         });
     }
 
-    fn spawn_reporting<A>(&self, name: String, actor: A, reports: mpsc::UnboundedSender<ChildEvent>) -> Addr<A>
+    fn spawn_reporting<A>(
+        &self,
+        context: Context<A>,
+        name: String,
+        actor: A,
+        reports: mpsc::UnboundedSender<ChildEvent>,
+    ) -> Addr<A>
     where
         A: Actor<Context = Context<A>> + Supervised + Handler<Drill>,
     {
         let status = ChildStatus::new(name.clone());
-        let (address, guarded) = guard::spawn(&self.env, status, RestartPolicy::default(), reports, actor);
+        let (address, guarded) = guard::spawn(&self.env, status, RestartPolicy::default(), reports, context, actor);
         self.tree.adopt(guarded);
         let target = address.clone();
         self.drills.lock().push((name, Box::new(move |fault| target.do_send(Drill(fault)))));

@@ -35,6 +35,7 @@ use crate::actors::diagnostics::user_panics;
 use crate::actors::gossip::propagation::Propagation;
 use crate::actors::membership::members::Members;
 use crate::actors::migration::coordinator::shared::GuideShared;
+use crate::actors::migration::mirror::shared::MirrorLinks;
 use crate::actors::protocol::{ReloadConfig, Runtime};
 use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
@@ -56,7 +57,7 @@ impl System {
         if codecs.for_key(JSON_PREFIX).is_none() {
             codecs.register(JSON_PREFIX, Arc::new(LwwMap::<serde_json::Value>::codec()));
         }
-        let events = EventHub::new(env.clone());
+        let events = EventHub::for_node(env.clone(), &config.node.id);
         user_panics::report_faults(&codecs, &events);
         for warning in config.warnings() {
             events.raise(ProblemCode::Configuration, &warning.key, Severity::Warning, warning.reason);
@@ -126,18 +127,17 @@ impl System {
                 let (first, second) = (config.kv.multi.primary, config.kv.multi.secondary);
                 let sides = [(stores.find(first)?, PRIMARY), (stores.find(second)?, SECONDARY)];
                 let sides = sides.map(|(store, role)| requests.timed(&env, &store, BOTH_STORES, role));
-                let two_stores = start_mirror(&spawner, &config, &codecs, &events, known.clone(), sides)?;
+                let links = MirrorLinks {
+                    members: known.clone(),
+                    announce: gossip.as_ref().map(|gossip| gossip.membership.clone().recipient()),
+                    propagation: propagation.clone(),
+                };
+                let two_stores = start_mirror(&spawner, &config, &codecs, &events, links, sides)?;
                 (two_stores.store.clone() as SharedStore, Some(two_stores))
             }
             single => (stores.find(single)?, None),
         };
         let store = NodeStore { env: env.clone(), store, requests: requests.clone() };
-        if let (Some(two_stores), Some(propagation)) = (&two_stores, &propagation) {
-            let _ = two_stores.shared.propagation.set(propagation.clone());
-        }
-        if let (Some(two_stores), Some(gossip)) = (&two_stores, &gossip) {
-            let _ = two_stores.shared.announce.set(gossip.membership.clone().recipient());
-        }
         let guide = match (&two_stores, &gossip) {
             (Some(two_stores), Some(gossip)) if config.migration.enabled => {
                 Some(start_guide(&spawner, &config, &codecs, two_stores, gossip, &members))
@@ -148,15 +148,10 @@ impl System {
         let shadow = shadow.map(|two_stores| two_stores.store.shadow());
         let mirror = two_stores.as_ref().map(|two_stores| &two_stores.shared);
         let start = |ring| {
-            let (shadow, known) = (shadow.as_ref(), known.as_ref());
-            start_ring(&spawner, &config, ring, &store, mirror, shadow, known, &events, &clock, &instance_options)
+            let (shadow, gossip) = (shadow.as_ref(), gossip.as_ref().map(|gossip| &*gossip.shared));
+            start_ring(&spawner, &config, ring, &store, mirror, shadow, gossip, &events, &clock, &instance_options)
         };
         let rings: Vec<_> = config.rings.iter().map(start).collect();
-        if let Some(gossip) = &gossip {
-            for heartbeat in rings.iter().filter_map(|ring| ring.heartbeat.as_ref()) {
-                let _ = heartbeat.joined.set(gossip.shared.joined.subscribe());
-            }
-        }
         if let Some((guide, _)) = &guide {
             let _ = guide.rings.set(rings.iter().map(|ring| gated_ring(&config, ring)).collect());
         }

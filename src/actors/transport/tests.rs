@@ -28,11 +28,12 @@ fn shared(transport: Arc<dyn Transport>, options: &PacketOptions) -> Arc<Transpo
     Arc::new(TransportShared {
         env: Env::default(),
         transport,
+        plaintext: None,
         queue: Arc::default(),
         rejected_peers: RejectedPeers::new(EventHub::default(), wire.clone()),
         wire,
         stream_timeout: Duration::from_secs(60),
-        requests: OnceLock::new(),
+        requests: actix::Context::<crate::actors::membership::Membership>::new().address().recipient(),
         budget: ByteBudget::default(),
         streams: Arc::default(),
     })
@@ -169,7 +170,8 @@ fn failed_io_loop_restarts_the_actor_which_resumes_receiving_and_accepting() {
             ..RestartPolicy::default()
         };
         let actor = TransportActor::new(shared.clone());
-        let (_address, _guarded) = guard::spawn(&Env::default(), ChildStatus::new("transport"), policy, events, actor);
+        let (_address, _guarded) =
+            guard::spawn(&Env::default(), ChildStatus::new("transport"), policy, events, actix::Context::new(), actor);
         let mut next_death = async || match seen.recv().await {
             Some(ChildEvent::Restarted { death, .. }) => death,
             _ => panic!("expected a restart"),

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use annulus_core::kv::{CasOutcome, StoreKind};
 use annulus_core::wire::NodeName;
+use annulus_core::wire::compact::Outbound;
 use bytes::Bytes;
 use rand::seq::SliceRandom as _;
 use tokio::sync::mpsc;
 
 use crate::actors::gossip::confirmations::Confirmation;
 use crate::actors::gossip::shared::GossipShared;
-use crate::actors::protocol::SayInShort;
 use crate::node::Node;
 use crate::task;
 
@@ -221,7 +221,7 @@ impl PendingWrite {
                     // because packets can be lost.
                     for _ in 0..witnesses.len().min(count.missing()) {
                         let Some((message, to)) = message.clone().zip(witnesses.get(next % witnesses.len())) else { break };
-                        gossip.send_compact(SayInShort::To(to.clone(), message));
+                        gossip.send_compact(Outbound::ToMember { to: to.clone(), bytes: message });
                         next += 1;
                     }
                 }

@@ -169,9 +169,7 @@ impl LargeCluster {
                     swim.handle(now, Input::GossipNow);
                 }
             }
-            gossip::Output::Send { to, bytes } => swim.handle(now, Input::SendUser { to, bytes }),
-            gossip::Output::SendAnybody(bytes) => swim.handle(now, Input::SendCompact(bytes)),
-            gossip::Output::Exchange => swim.handle(now, Input::ExchangeState),
+            gossip::Output::Send(outbound) => swim.handle(now, Input::Send(outbound)),
             gossip::Output::Changed { key, .. } if &*key == UPDATES => self.arrivals.push(now.mono),
             _ => {}
         }

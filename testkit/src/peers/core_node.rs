@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use annulus::clock::Now;
 use annulus::transport::{InboundPacket, Limits, NetTransport, Stream, Transport};
 use annulus_core::swim::{ExchangeId, Input, LocalNode, Member, MemberEvent, Output, Swim, SwimConfig, UserBroadcast};
+use annulus_core::wire::compact::Outbound;
 use annulus_core::wire::message::{MemberState, NodeName};
 use annulus_core::wire::{Keyring, Label, PacketOptions, StreamDecoder, StreamMessage, StreamSide};
 use bytes::Bytes;
@@ -215,7 +216,7 @@ impl CoreNode {
 
     /// Sends a user message to one member: in a packet if it fits, otherwise over a stream.
     pub fn send(&self, to: &str, message: impl Into<Bytes>) {
-        self.command(Command::Input(Input::SendUser { to: NodeName::from(to), bytes: message.into() }));
+        self.command(Command::Input(Input::Send(Outbound::ToMember { to: NodeName::from(to), bytes: message.into() })));
     }
 
     /// Broadcasts a user message.

@@ -22,6 +22,7 @@ use crate::kv::pair::{KeyValuePair, append_state, read_state};
 use crate::kv::types::digest_map::digest_of;
 use crate::kv::value::Value;
 use crate::wire::NodeName;
+use crate::wire::compact::Outbound;
 use crate::wire::compact::{Beat, Compact, CompactMessage, Symbol};
 
 /// Interval between comparisons after a change.
@@ -165,7 +166,7 @@ impl GossipStore {
         };
         let Some(from) = self.config.node.clone() else { return };
         let message = Compact { from, body: CompactMessage::Compare { sum: self.prints.sum, stale } }.encode();
-        self.contents.lock().outputs.push_back(Output::SendAnybody(message));
+        self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
     }
 
     /// Fingerprints the values that changed. Returns `false` if the work exceeds the budget for one step.
@@ -240,7 +241,7 @@ impl GossipStore {
     fn request_push_pull(&mut self) {
         self.comparison.asked.clear();
         self.stats.exchanges += 1;
-        self.contents.lock().outputs.push_back(Output::Exchange);
+        self.contents.lock().outputs.push_back(Output::Send(Outbound::PushPull));
     }
 
     /// Returns the local heartbeats that are newer than the given ones.
@@ -373,7 +374,7 @@ impl GossipStore {
     fn send_compact(&mut self, to: &NodeName, said: CompactMessage) {
         let Some(from) = self.config.node.clone() else { return };
         let bytes = Compact { from, body: said }.encode();
-        self.contents.lock().outputs.push_back(Output::Send { to: to.clone(), bytes });
+        self.contents.lock().outputs.push_back(Output::Send(Outbound::ToMember { to: to.clone(), bytes }));
     }
 
     /// Builds a message that asks a peer to store a change to `key` and acknowledge it.

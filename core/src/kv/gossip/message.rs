@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::kv::admission::Refused;
 use crate::kv::store::Entry;
+use crate::wire::compact::Outbound;
 use crate::wire::message::{NodeName, UserBroadcast};
 
 /// Settings of a gossip store.
@@ -81,17 +82,8 @@ pub enum Output {
         /// The new entry, or `None` if the key was deleted.
         entry: Option<Entry>,
     },
-    /// Send this user message to one member.
-    Send {
-        /// The recipient.
-        to: NodeName,
-        /// The message.
-        bytes: Bytes,
-    },
-    /// Send this message to a random live member that supports the compact protocol.
-    SendAnybody(Bytes),
-    /// Start a full push/pull, because compact repair failed.
-    Exchange,
+    /// Send a message to one peer, or start a push/pull.
+    Send(Outbound),
     /// A peer acknowledged a message built by [`GossipStore::store_request`](super::GossipStore::store_request).
     Kept {
         /// The id of the acknowledged message.

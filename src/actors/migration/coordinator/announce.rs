@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use annulus_core::guide::{Chain, Epoch, EpochId};
 use annulus_core::kv::Value;
+use annulus_core::wire::compact::Outbound;
 
 use super::shared::GuideShared;
-use crate::actors::protocol::SayInShort;
 
 /// Attempts per node, and the confirmation timeout of each. Nodes that do not confirm get the decision from the stores.
 const ATTEMPTS: u32 = 3;
@@ -29,7 +29,9 @@ pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
     let mut silent: BTreeSet<_> = able.map(|member| member.name.clone()).collect();
     let sent = shared.env.now().unix_millis();
     for _ in 0..ATTEMPTS {
-        silent.iter().for_each(|node| gossip.send_compact(SayInShort::To(node.clone(), message.clone())));
+        silent
+            .iter()
+            .for_each(|node| gossip.send_compact(Outbound::ToMember { to: node.clone(), bytes: message.clone() }));
         let deadline = tokio::time::Instant::from_std(shared.env.instant() + CONFIRM_TIMEOUT);
         while !silent.is_empty() {
             let Ok(Some(kept)) = tokio::time::timeout_at(deadline, confirmations.recv()).await else { break };

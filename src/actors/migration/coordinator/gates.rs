@@ -33,7 +33,7 @@ pub(super) fn closed_gates(
     is_canary: bool,
 ) -> Vec<(&'static str, Objection)> {
     let now = mirror.env.now();
-    let gossip = mirror.propagation.get().and_then(|propagation| propagation.arrival(now)?.worst);
+    let gossip = mirror.propagation.as_ref().and_then(|propagation| propagation.arrival(now)?.worst);
     let window =
         CHECK_INTERVAL + gossip.unwrap_or_default() + Duration::from_millis(mirror.status.load().mirror_lag_ms);
     let mut closed = Vec::new();

@@ -55,6 +55,11 @@ pub(crate) struct GuideShared {
 }
 
 impl GuideShared {
+    /// Returns the node's rings. Panics instead of returning none, which would open every ring's gates.
+    pub(crate) fn rings(&self) -> &[GatedRing] {
+        self.rings.get().expect("the rings are set before any actor runs")
+    }
+
     /// Loads the decision saved by an earlier run.
     pub(crate) fn load_follower(data_dir: Option<&Path>, events: &EventHub) -> Follower {
         let Some(file) = data_dir.map(|directory| directory.join(FILE)) else { return Follower::default() };
@@ -203,7 +208,7 @@ impl GuideShared {
         let (_, latest) = state.chain().latest()?;
         let is_flip = (latest.stage, &latest.step) == (Stage::Shadow, &Step::Prepare { next: Stage::Flipped });
         if is_flip && !latest.overrides.contains_key("steady") {
-            let left = self.rings.get().into_iter().flatten().map(|ring| ring.gates.lock().steady_in(now)).max();
+            let left = self.rings().iter().map(|ring| ring.gates.lock().steady_in(now)).max();
             countdown.steady_ms = left.filter(|left| !left.is_zero()).map(|left| left.as_millis() as u64);
         }
         Some(countdown)

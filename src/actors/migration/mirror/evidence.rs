@@ -30,7 +30,7 @@ impl Mirror {
 
     /// Announces the mirror setting if it changed.
     pub(super) fn announce(&mut self, mirrors: bool) {
-        if let Some(membership) = self.shared.announce.get()
+        if let Some(membership) = self.shared.announce.as_ref()
             && self.announced.replace(mirrors) != Some(mirrors)
         {
             membership.do_send(SetMeta::Mirroring(if mirrors { Mirroring::On } else { Mirroring::Off }));

@@ -1,7 +1,7 @@
 //! State that survives restarts of the mirror actor.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
 
 use actix::Recipient;
 use annulus_core::kv::{Codecs, SharedStore};
@@ -26,10 +26,10 @@ pub(crate) struct MirrorShared {
     pub(crate) sides: [SharedStore; 2],
     /// The members of the gossip cluster, when one of the stores is gossip.
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
-    /// Announces the mirror setting to the members. Unset without gossip.
-    pub(crate) announce: OnceLock<Recipient<SetMeta>>,
+    /// Announces the mirror setting to the members. `None` without gossip.
+    pub(crate) announce: Option<Recipient<SetMeta>>,
     /// Measures the gossip propagation delay, if enabled.
-    pub(crate) propagation: OnceLock<Arc<Propagation>>,
+    pub(crate) propagation: Option<Arc<Propagation>>,
     pub(crate) views: watch::Sender<View>,
     pub(crate) corrections: watch::Sender<Corrections>,
     pub(crate) status: ArcSwap<MigrationStatus>,
@@ -44,13 +44,21 @@ pub(crate) struct MirrorShared {
     pub(crate) drained: watch::Sender<bool>,
 }
 
+/// The mirror's connections to gossip. See the fields of the same names in [`MirrorShared`].
+#[derive(Default)]
+pub(crate) struct MirrorLinks {
+    pub(crate) members: Option<Arc<ArcSwap<Members>>>,
+    pub(crate) announce: Option<Recipient<SetMeta>>,
+    pub(crate) propagation: Option<Arc<Propagation>>,
+}
+
 impl MirrorShared {
     /// Creates the initial state.
     pub(crate) fn new(
         config: MultiConfig,
         codecs: Arc<Codecs>,
         sides: [SharedStore; 2],
-        members: Option<Arc<ArcSwap<Members>>>,
+        MirrorLinks { members, announce, propagation }: MirrorLinks,
         events: EventHub,
     ) -> Arc<Self> {
         let env = events.env().clone();
@@ -58,8 +66,8 @@ impl MirrorShared {
         let core = MultiCore::new(config.clone(), now);
         Arc::new(Self {
             env,
-            announce: OnceLock::new(),
-            propagation: OnceLock::new(),
+            announce,
+            propagation,
             views: watch::Sender::new(core.view()),
             corrections: watch::Sender::default(),
             status: ArcSwap::from_pointee(core.status(now)),

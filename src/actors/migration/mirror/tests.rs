@@ -120,14 +120,20 @@ impl Bench {
             prefixes: codecs.prefixes(),
             ..MultiConfig::default()
         };
-        let shared = MirrorShared::new(config, codecs, [stuck, gossip.clone()], None, EventHub::default());
+        let shared = MirrorShared::new(
+            config,
+            codecs,
+            [stuck, gossip.clone()],
+            super::shared::MirrorLinks::default(),
+            EventHub::default(),
+        );
         let (events, deaths) = mpsc::unbounded_channel();
         let policy = RestartPolicy {
             backoff: Backoff::new(Duration::from_millis(1), Duration::from_secs(2)),
             ..RestartPolicy::default()
         };
         let (status, actor) = (ChildStatus::new("mirror"), Mirror::new(shared.clone()));
-        let (mirror, guarded) = guard::spawn(&Env::default(), status, policy, events, actor);
+        let (mirror, guarded) = guard::spawn(&Env::default(), status, policy, events, actix::Context::new(), actor);
         let multi = MultiStore::new(shared.clone(), &mirror);
         Self { shared, mirror, multi, asked, consul, gossip, deaths, guarded }
     }

@@ -1,8 +1,8 @@
 //! State that survives restarts of a heartbeat actor.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
 
 use annulus_core::kv::{SharedStore, StoreKind};
 use annulus_core::ring::lifecycle::{LifecycleConfig, LifecycleDurable};
@@ -77,7 +77,7 @@ pub(crate) struct HeartbeatShared {
     /// The gossip members, if the node gossips. Auto-forget uses them to confirm that an instance is dead.
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
     /// The state of the first join, if the node gossips.
-    pub(crate) joined: OnceLock<watch::Receiver<JoinState>>,
+    pub(crate) joined: Option<watch::Receiver<JoinState>>,
     pub(crate) store: SharedStore,
     /// The mirror, which holds writes back until the primary is known; `None` with a single store.
     pub(crate) mirror: Option<Arc<MirrorShared>>,
@@ -104,7 +104,7 @@ impl HeartbeatShared {
     pub(super) fn awaits_seeds(&self) -> bool {
         let primary = self.mirror.as_ref().map_or_else(|| self.store.kind(), |mirror| mirror.status.load().primary);
         primary == StoreKind::Memberlist
-            && self.joined.get().is_some_and(|joined| *joined.borrow() == JoinState::Trying)
+            && self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying)
     }
 
     /// Returns `count`, or 0 once the instance has left.

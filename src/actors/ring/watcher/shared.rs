@@ -1,9 +1,12 @@
 //! State that survives restarts of a ring watcher: the snapshot used by lookups, and the health clock.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use actix::Recipient;
+use annulus_core::clock::Now;
 use annulus_core::kv::{SharedStore, StoreKind, Watch};
+use annulus_core::ring::health::merge_detector::MergeDetector;
+use annulus_core::ring::health::verdict::{HealthMonitor, RingVerdict};
 use annulus_core::ring::{ClockOffset, Desc, HealthClock, LookupStrategy, RingOptions, Sightings, Snapshot};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
@@ -46,6 +49,8 @@ pub(crate) struct RingShared {
     pub(crate) published: watch::Sender<u64>,
     pub(crate) events: EventHub,
     health_clock: Mutex<HealthClock>,
+    pub(super) monitor: Mutex<HealthMonitor>,
+    pub(super) merge_detector: Mutex<MergeDetector>,
     /// The times at which heartbeats with future timestamps were first seen.
     pub(crate) sightings: Mutex<Sightings>,
     /// The id of this node's instance; `None` if the node only reads this ring.
@@ -54,12 +59,21 @@ pub(crate) struct RingShared {
     pub(crate) routed: RouteCounts,
     /// The local clock's offset as estimated from the ring, for code that timestamps data that peers evaluate.
     pub(crate) clock: ClockOffset,
-    /// The heartbeat actor, which also receives each ring. Unset if the node only reads this ring.
-    pub(crate) heartbeat: OnceLock<Recipient<RingObserved>>,
-    /// The gossip members. Unset if the node does not gossip.
-    pub(crate) members: OnceLock<Arc<ArcSwap<Members>>>,
+    /// The heartbeat actor, which also receives each ring. `None` if the node only reads this ring.
+    pub(crate) heartbeat: Option<Recipient<RingObserved>>,
+    /// The gossip members. `None` if the node does not gossip.
+    pub(crate) members: Option<Arc<ArcSwap<Members>>>,
     /// The watcher itself, so that the heartbeat actor can trigger a health evaluation.
-    pub(crate) watcher: OnceLock<Recipient<RefreshHealth>>,
+    pub(crate) watcher: Recipient<RefreshHealth>,
+}
+
+/// A ring watcher's connections to the rest of the node. See the fields of the same names in [`RingShared`].
+pub(crate) struct RingLinks {
+    pub(crate) own: Option<String>,
+    pub(crate) clock: ClockOffset,
+    pub(crate) heartbeat: Option<Recipient<RingObserved>>,
+    pub(crate) members: Option<Arc<ArcSwap<Members>>>,
+    pub(crate) watcher: Recipient<RefreshHealth>,
 }
 
 impl RingShared {
@@ -70,12 +84,13 @@ impl RingShared {
         health_clock: HealthClock,
         source: RingSource,
         events: EventHub,
-        (own, clock): (Option<String>, ClockOffset),
+        RingLinks { own, clock, heartbeat, members, watcher }: RingLinks,
     ) -> Arc<Self> {
         let (env, empty) = (events.env().clone(), Desc::default());
         let snapshot = Snapshot::build(&empty, options, env.now().unix);
         let is_in_gossip = matches!(&source, RingSource::Store(store) if store.kind() == StoreKind::Memberlist);
         let heeds_deaths = is_in_gossip && options.lookup_strategy == LookupStrategy::Annulus;
+        let monitor = HealthMonitor::new(name.clone(), key.clone(), own.clone(), env.instant());
         Arc::new(Self {
             env,
             name,
@@ -85,18 +100,33 @@ impl RingShared {
             published: watch::Sender::new(0),
             events,
             health_clock: Mutex::new(health_clock),
+            monitor: Mutex::new(monitor),
+            merge_detector: Mutex::default(),
             sightings: Mutex::new(if heeds_deaths { Sightings::with_gossip_deaths() } else { Sightings::default() }),
             own,
             routed: RouteCounts::default(),
             clock,
-            heartbeat: OnceLock::new(),
-            members: OnceLock::new(),
-            watcher: OnceLock::new(),
+            heartbeat,
+            members,
+            watcher,
         })
     }
 
     /// Locks the health clock, which tracks the store's availability.
     pub(crate) fn health_clock(&self) -> MutexGuard<'_, HealthClock> {
         self.health_clock.lock()
+    }
+
+    /// Returns whether the store is unreachable or accepts no heartbeats.
+    pub(super) fn has_outage(&self, now: Now) -> bool {
+        let clock = self.health_clock();
+        clock.is_lost() || clock.writes_stalled(now)
+    }
+
+    /// Returns the verdict on the current snapshot.
+    pub(crate) fn verdict(&self) -> RingVerdict {
+        let (snapshot, now) = (self.snapshot.load_full(), self.env.now());
+        let outage = self.has_outage(now);
+        self.monitor.lock().verdict(&snapshot, outage, now)
     }
 }

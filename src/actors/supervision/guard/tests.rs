@@ -68,7 +68,8 @@ fn start(policy: RestartPolicy) -> (Addr<Counter>, Guarded, mpsc::UnboundedRecei
     let (events, seen) = mpsc::unbounded_channel();
     let starts = Arc::new(AtomicU64::new(0));
     let actor = Counter { handled: 0, starts: starts.clone() };
-    let (address, guarded) = spawn(&Env::default(), ChildStatus::new("counter"), policy, events, actor);
+    let (address, guarded) =
+        spawn(&Env::default(), ChildStatus::new("counter"), policy, events, actix::Context::new(), actor);
     (address, guarded, seen, starts)
 }
 

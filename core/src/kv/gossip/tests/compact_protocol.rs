@@ -13,6 +13,7 @@ use crate::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use crate::kv::pair::KeyValuePair;
 use crate::kv::{CasAction, Codec, CodecError, Codecs, Joined, LwwMap, Value, ValueError};
 use crate::wire::NodeName;
+use crate::wire::compact::Outbound;
 use crate::wire::compact::{Compact, CompactMessage, is_compact};
 
 const FLAGS: &str = "flags";
@@ -80,15 +81,15 @@ impl Cluster {
                     self.send(to, bytes.clone());
                 }
             }
-            Output::Send { to, bytes } => {
+            Output::Send(Outbound::ToMember { to, bytes }) => {
                 let to = to.as_str()[1..].parse().unwrap();
                 self.send(to, bytes);
             }
-            Output::SendAnybody(bytes) => {
+            Output::Send(Outbound::ToRandomPeer(bytes)) => {
                 let to = self.other(from);
                 self.send(to, bytes);
             }
-            Output::Exchange => {
+            Output::Send(Outbound::PushPull) => {
                 self.exchanges += 1;
                 let with = self.other(from);
                 let states = [from, with].map(|number| self.stores[number].local_state());

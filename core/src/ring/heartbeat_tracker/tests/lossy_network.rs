@@ -14,6 +14,7 @@ use crate::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use crate::kv::{CasAction, Codecs, Value};
 use crate::ring::{Desc, Instance, InstanceState, RingCodec};
 use crate::wire::NodeName;
+use crate::wire::compact::Outbound;
 use crate::wire::compact::{Compact, CompactMessage};
 
 const RING: &str = "ring";
@@ -84,9 +85,13 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
                                 let two = [rng.random_range(0..NODES), rng.random_range(0..NODES)];
                                 (two.to_vec(), bytes)
                             }
-                            Output::Send { to, bytes } => (vec![to.as_str()[1..].parse().unwrap()], bytes),
-                            Output::SendAnybody(bytes) => (vec![(from + rng.random_range(1..NODES)) % NODES], bytes),
-                            Output::Exchange => {
+                            Output::Send(Outbound::ToMember { to, bytes }) => {
+                                (vec![to.as_str()[1..].parse().unwrap()], bytes)
+                            }
+                            Output::Send(Outbound::ToRandomPeer(bytes)) => {
+                                (vec![(from + rng.random_range(1..NODES)) % NODES], bytes)
+                            }
+                            Output::Send(Outbound::PushPull) => {
                                 exchanges += 1;
                                 continue;
                             }
@@ -122,7 +127,7 @@ fn answers(store: &mut GossipStore, now: Now, message: Bytes) -> Vec<CompactMess
     while store.poll_output().is_some() {}
     store.handle(now, Input::UserMessage(message));
     let said = std::iter::from_fn(|| store.poll_output()).filter_map(|output| match output {
-        Output::Send { bytes, .. } => Some(Compact::decode(bytes).unwrap().body),
+        Output::Send(Outbound::ToMember { bytes, .. }) => Some(Compact::decode(bytes).unwrap().body),
         _ => None,
     });
     said.collect()
