@@ -1,7 +1,7 @@
-//! Tests of the library through its public interface. Each module is a suite.
+//! Tests of the library through its public interface. Each folder is a subject, and each file in it a suite.
 //!
 //! They share one program because each program takes five seconds to link. To run one suite:
-//! `cargo test --test library memory_store::`.
+//! `cargo test --test library stores::memory::`.
 
 #![allow(clippy::unwrap_used)]
 

@@ -30,6 +30,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("hash", &[]),
             ("names", &[]),
             ("rate", &[]),
+            ("plural", &[]),
             ("prefetch", &[]),
             ("shared_map", &[]),
             ("text", &[]),
@@ -69,13 +70,14 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             // Plain data, which other modules convert to their own types.
             ("config", &[CORE]),
             ("tls", &["env"]),
+            ("connector", &["tls", CORE]),
             ("transport", &["clock"]),
-            ("stores", &["env", "histogram", "config", "tls", CORE]),
+            ("stores", &["env", "histogram", "config", "tls", "connector", CORE]),
             ("actors", &["transport", "stores", "env", "histogram", "config", "tls", CORE]),
             ("node", &["actors", "transport", "stores", "env", "histogram", "config", CORE]),
-            ("routing", &["node", "actors", CORE]),
+            ("routing", &["node", "actors", "connector", "tls", CORE]),
             ("testing", &["node", "transport", "env", "config", CORE]),
-            ("http", &["node", "actors", "transport", "stores", "env", "config", "tls", CORE]),
+            ("http", &["node", "actors", "transport", "stores", "env", "config", "tls", "connector", CORE]),
         ],
     ),
 ];
@@ -87,6 +89,7 @@ const TOOLS: &[&str] = &[
     "escape",
     "hash",
     "names",
+    "plural",
     "prefetch",
     "rate",
     "shared_map",
@@ -103,13 +106,13 @@ const CORE_MODULES: &[&str] = &["clock", "wire", "swim", "kv", "ring", "migratio
 #[test]
 fn modules_import_only_from_lower_layers() {
     let (mut faults, mut imports) = (Vec::new(), 0);
-    for (folder, rooms) in MAY_IMPORT {
+    for (folder, layers) in MAY_IMPORT {
         let root = annulus_testkit::root().join(folder);
         let mut files = Vec::new();
         collect(&root, &mut files);
         for file in files {
             let path = file.strip_prefix(&root).unwrap().to_str().unwrap().replace('\\', "/");
-            let (count, wrong) = check(rooms, &path, &fs::read_to_string(&file).unwrap());
+            let (count, wrong) = check(layers, &path, &fs::read_to_string(&file).unwrap());
             imports += count;
             faults.extend(wrong.into_iter().map(|fault| format!("{folder}/{fault}")));
         }
@@ -130,21 +133,21 @@ fn collect(folder: &Path, into: &mut Vec<PathBuf>) {
 }
 
 /// Returns how many modules of its own crate and of the core a file uses, and the forbidden ones among them.
-fn check(rooms: &[Module], path: &str, text: &str) -> (usize, Vec<String>) {
-    let room = path.split(['/', '.']).next().unwrap();
-    let Some((_, allowed)) = rooms.iter().find(|(name, _)| *name == room) else {
-        return (0, vec![format!("{path}: the room `{room}` is not in the table of who may import whom")]);
+fn check(layers: &[Module], path: &str, text: &str) -> (usize, Vec<String>) {
+    let module = path.split(['/', '.']).next().unwrap();
+    let Some((_, allowed)) = layers.iter().find(|(name, _)| *name == module) else {
+        return (0, vec![format!("{path}: the module `{module}` is not in the table of who may import whom")]);
     };
     let mut used = Vec::new();
     names_from_the_root(text.parse().unwrap(), &mut used);
     let may = |name: &str| {
-        name == room
+        name == module
             || TOOLS.contains(&name)
             || allowed.contains(&name)
             || (allowed.contains(&CORE) && CORE_MODULES.contains(&name))
     };
     let wrong = used.iter().filter(|(_, name)| !may(name));
-    let faults = wrong.map(|(line, name)| format!("{path}:{line}: `{room}` must not import `{name}`")).collect();
+    let faults = wrong.map(|(line, name)| format!("{path}:{line}: `{module}` must not import `{name}`")).collect();
     (used.len(), faults)
 }
 
@@ -198,20 +201,37 @@ fn layering_check_detects_every_form_of_upward_import() {
     assert!(check(core, "cellar/mod.rs", "").1[0].contains("`cellar` is not in the table"));
 }
 
-/// The root package has `autotests = false`, so a test file that no target includes would never run.
+/// A test file that no `mod` line or `[[test]]` section names would never run.
 #[test]
 fn every_test_file_belongs_to_a_test_binary() {
     let root = annulus_testkit::root();
-    let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
-    let (library, manifest) = (read("tests/library.rs"), read("tests/Cargo.toml"));
-    let command = read("cli/tests/command/main.rs");
-    for (folder, main, text) in [("tests", "library.rs", library), ("cli/tests/command", "main.rs", command)] {
-        for entry in fs::read_dir(root.join(folder)).unwrap().map(Result::unwrap) {
-            let name = entry.file_name().into_string().unwrap();
-            let is_test = name != main && (name.ends_with(".rs") || entry.path().join("main.rs").exists());
-            let is_module = text.lines().any(|line| line == format!("mod {};", name.trim_end_matches(".rs")));
-            let is_program = folder == "tests" && manifest.contains(&format!("path = \"{name}"));
-            assert!(is_module || is_program || !is_test, "{folder}/{name} needs a `mod` line in {folder}/{main}");
+    let manifest = fs::read_to_string(root.join("tests/Cargo.toml")).unwrap();
+    for main in ["tests/library.rs", "cli/tests/command/main.rs", "cli/tests/deploy/main.rs", "cli/tests/soak/main.rs"]
+    {
+        let main = root.join(main);
+        let (top, mut files) = (main.parent().unwrap(), Vec::new());
+        collect(top, &mut files);
+        assert!(files.len() > 5, "{files:?}");
+        for file in files.iter().filter(|file| **file != main) {
+            let folder = file.parent().unwrap();
+            let parent = if folder == top { main.clone() } else { folder.with_extension("rs") };
+            let declaration = format!("mod {};", file.file_stem().unwrap().display());
+            let is_module = fs::read_to_string(&parent).is_ok_and(|text| text.contains(&declaration));
+            let is_program = manifest.contains(&format!("path = \"{}\"", file.strip_prefix(top).unwrap().display()));
+            assert!(is_module || is_program, "{} needs a `mod` line in {}", file.display(), parent.display());
         }
     }
+}
+
+#[test]
+fn every_module_file_is_named_after_its_module() {
+    let mut files = Vec::new();
+    for folder in ["benches", "cli", "core/src", "src", "testkit", "tests"] {
+        collect(&annulus_testkit::root().join(folder), &mut files);
+    }
+    files.retain(|file| {
+        let is_redirected = fs::read_to_string(file).unwrap().lines().any(|line| line.starts_with("#[path"));
+        is_redirected || file.ends_with("mod.rs")
+    });
+    assert_eq!(files, Vec::<PathBuf>::new(), "use `x.rs` with `x/`, and no `#[path]`");
 }

@@ -16,37 +16,19 @@
 //! # Layout
 //!
 //! [`MultiCore`] (`core`) owns a set of state machines, routes inputs to them and runs them in a fixed order.
-//! `direction` handles flips and mirror switches. The machines share `shared`, which holds the values `known` to
-//! readers and writers, the `durable` state, and one queue of store requests (`requests`, `job`).
+//! The machines do not call each other. They borrow `shared`, which holds the values known to readers and writers and
+//! the state that survives a crash, and they use one queue of store `requests`.
 //!
-//! Each state machine owns its state and does not call the others:
-//! - `ops`: runs user operations
-//! - `outbox`, `delivery`: queue and send pending writes, one entry per key
-//! - `flip`: changes the primary
-//! - `backfill`: copies existing keys to the secondary
+//! - `write_path`: runs user operations on the primary, and mirrors their changes through the outbox
+//! - `flip`: changes the primary, and switches mirroring on and off
+//! - `backfill`: copies existing keys to the secondary, and checks that every value fits there
 //! - `parity`: compares the stores
 //! - `restore`: fills an empty gossip store from the secondary at startup
-//! - `after_crash`: with mirroring off, reports that data instead of restoring it
-//! - `deletions`: resolves deletes whose outcome is unknown
 //! - `removals`: applies removals that left no tombstone in the primary
-//! - `sizes`: checks that every value fits the secondary
-//! - `elsewhere`: detects that the rest of the fleet uses the secondary
-//! - `heartbeats`: checks that every live instance writes to the secondary
-//! - `reporter`: emits events when the phase, gates or outbox change
-//!
-//! Shared helpers:
-//! - `missing`: computes the data that one store lacks
-//! - `limits`, `unfit`: size and key limits, and the keys that a store can never hold
-//! - `refused`: detects a primary that rejects writes
-//! - `policy`: decisions that tests replace with faulty ones
-//! - `values`, `backoff`: merging and retry delays
-//!
-//! Public API:
-//! - `config`, `side`, `message`, `event`, `view`, `status`, `comparison`, `objection`: plain data
-//! - `gates`, `evidence`, `peers`: whether a flip or rollback is safe on this node
-//! - `verdict`: whether a flip is safe for the fleet
-//! - `inspect`, `troubles`: the migration's status and problems
+//! - `gates`: whether a flip or rollback is safe, on this node and for the fleet
+//! - `status`: the migration's status, events and problems
 //! - `read`: [`WatchJoin`], which keeps watches monotonic
+//! - `config`, `message`: settings, inputs and outputs
 //!
 //! # Guarantees
 //! - Every acknowledged δ is always in the primary, the secondary or the outbox. With mirroring on, it eventually

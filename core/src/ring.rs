@@ -2,17 +2,13 @@
 //!
 //! # Layout
 //! - [`desc`], [`codec`]: the ring value (instances with tokens, states and heartbeats) and its wire format.
-//! - [`merge::lattice`], [`merge::dskit`]: the order-independent merge and dskit's merge. [`merge::rules`] selects one.
-//! - [`merge::admission`], [`merge::future_timestamps`]: filtering of remote entries and of future timestamps.
+//! - [`merge`]: the order-independent merge, dskit's merge, and the admission of entries from peers.
 //! - [`tokens`]: key hashing, token generation and conflict resolution.
-//! - [`lookup::snapshot`]: an immutable ring for lookups, built on `roster` (instances) and `topology` (ownership).
-//! - [`lookup::replication`], [`lookup::operation`], [`lookup::options`]: quorums, lookup operations and lookup settings.
+//! - [`lookup`]: immutable snapshots, replication, shuffle sharding and key ranges.
 //! - [`fan_out`]: calling replicas until a quorum responds.
-//! - `shuffle`: shuffle sharding for tenants.
-//! - [`lookup::ranges`], [`plan`]: key ranges, their movement, and the effect of a planned change.
-//! - [`health::clock`], `writes`: keeping instances healthy while the store is unreachable or rejects writes.
-//! - [`health::clock_offset`]: estimation of the local clock's error.
-//! - `roll`: compact heartbeats.
+//! - [`plan`]: the effect of a planned change.
+//! - [`health`]: instance health during store outages and clock errors.
+//! - `heartbeat_tracker`: compact heartbeats.
 //! - [`partition`]: partitions of a data set that instances own jointly.
 //! - [`lifecycle`]: an instance's states from PENDING to LEFT.
 //!
@@ -55,7 +51,7 @@ pub use lookup::options::{LookupStrategy, RingOptions};
 pub use lookup::ranges::{KeyRange, RangeMove, Shift};
 pub use lookup::replication::{RingError, Strategy};
 pub use lookup::ring_instance::RingInstance;
-pub use lookup::snapshot::{Heartbeat, InstanceCounts, Owner, Replicas, ReplicationSet, Shard, Snapshot};
+pub use lookup::snapshot::{Availability, Heartbeat, InstanceCounts, Owner, Replicas, ReplicationSet, Shard, Snapshot};
 pub use merge::dskit::merge_dskit;
 pub use merge::rules::{MergeStrategy, RingRules};
 pub use parity::{Differences, RingParity};

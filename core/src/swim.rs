@@ -52,29 +52,22 @@
 //! [`Swim`] owns several independent state machines. Start with `router`, which dispatches inputs to them. Each machine
 //! can then be read on its own, together with the shared state that all of them borrow.
 //!
-//! | file | subject |
+//! | module | subject |
 //! |---|---|
-//! | `api`, `contact`, `config`, `networks`, `stats` | inputs and outputs, settings, counters |
+//! | `api`, `config`, `stats` | inputs and outputs, settings, counters |
 //! | `router` | dispatch of inputs and timers |
 //! | **shared state** | |
 //! | `shared` | the struct that holds all of the following, and helpers for sending |
-//! | `member`, `table`, `own` | one member, the member table, and the local node's entry |
-//! | `place`, `trailer` | the zone prefix and the Annulus suffix of member metadata |
+//! | `members` | the member table, its entries and their metadata |
 //! | `zones` | zone-aware selection of targets |
-//! | `broadcasts`, `transmit_queue`, `beat_queue` | broadcast queues |
-//! | `awareness` | the local health score |
 //! | `effects`, `timers` | pending outputs and timers |
 //! | **state machines** | |
-//! | `rules` | applying alive, suspect and dead messages to the table |
-//! | `announcements`, `limits` | part of `rules`: admission of alive messages |
-//! | `suspicions`, `reminders` | part of `rules`: suspicion timeouts, and notifying accused members |
-//! | `probing`, `detours` | failure detection, and tracking of probe fallbacks |
-//! | `responder` | responding to the probes of peers |
-//! | `gossip` | gossip rounds |
-//! | `push_pulls`, `merge` | full state exchanges over streams |
-//! | `joins`, `catch_up`, `rejoin`, `leave` | joining, mass joins, reconnecting and leaving |
-//! | `labels`, `heard_labels`, `label_checks` | labels that peers send and accept |
-//! | `twin` | detecting an earlier process with the same name |
+//! | `rules` | admitting and applying alive, suspect and dead messages; suspicion timeouts |
+//! | `probing` | failure detection, responses to probes, and the local health score |
+//! | `gossip` | gossip rounds and broadcast queues |
+//! | `push_pull` | full state exchanges over streams |
+//! | `lifecycle` | joining, reconnecting, leaving, and detecting an earlier process with the same name |
+//! | `labels` | labels that peers send and accept |
 //!
 //! # Sources
 //!

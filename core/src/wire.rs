@@ -17,14 +17,13 @@
 //!
 //! * [`message`]: the messages, as plain data.
 //! * [`packet`]: packets and their layers.
-//! * [`stream`], `stream_layer`, `stream_out`: incremental decoding of streams, and their encoding.
-//! * [`layers::label`], [`layers::crypt`], [`layers::crc`], [`layers::compress`], [`layers::compound`]: one layer each.
+//! * [`stream`]: incremental decoding of streams, and their encoding.
+//! * [`layers`]: label, encryption, checksum, compression and compound messages.
 //! * [`keyring`]: encryption keys.
-//! * `lzw`: the LZW encoder.
 //! * [`grafana`]: the framing of dskit's TCP transport.
 //! * [`inspect`], `decode_trace`: human-readable descriptions of packets and streams.
 //! * `body`: the msgpack body of each message.
-//! * `msgpack`, `msgpack_scan`, `msgpack_write`: reading, delimiting and writing msgpack values.
+//! * `msgpack`: reading, delimiting and writing msgpack values.
 //! * [`compact`]: Annulus-only messages.
 //! * `budget`, [`error`]: decoding limits and errors.
 

@@ -24,9 +24,9 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `story.rs` | the scenario: five migration steps, the kill and the panic |
+//! | `scenario.rs` | the scenario: five migration steps, the kill and the panic |
 //! | `checks.rs` | the parity and gate checks before each step |
-//! | `swap.rs` | step 3: flip half of the nodes, roll back, then flip all |
+//! | `flip.rs` | step 3: flip half of the nodes, roll back, then flip all |
 //! | `guided.rs` | steps 2 and 3 with `--guided` |
 //! | `fleet.rs` | the nodes' configuration files, ports and restarts |
 //! | `peer.rs` | one node, in this process or as an `annulus agent` |

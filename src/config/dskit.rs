@@ -22,7 +22,7 @@
 // | `rings.rs` | the rings of each program |
 // | `flags.rs` | command-line parsing |
 // | `values.rs` | value conversion |
-// | `convert.rs`, `work.rs`, `draft.rs` | file conversion |
+// | `convert.rs`, `translate.rs`, `draft.rs` | file conversion |
 
 mod convert;
 mod converted;

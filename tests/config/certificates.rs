@@ -1,5 +1,5 @@
 //! Tests that the certificates for HTTPS, Consul and etcd are reloaded and monitored, and that unsupported certificates
-//! are explained. `tls_gossip.rs` covers the certificates for gossip.
+//! are explained. `membership/tls.rs` covers the certificates for gossip.
 
 use std::fs;
 

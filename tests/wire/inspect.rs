@@ -1,7 +1,7 @@
 //! Checks that `annulus decode` explains every layer of messages from Go programs, and reports where decoding fails for
 //! messages that they reject.
 //!
-//! Uses the same golden vectors as `wire_vectors.rs`.
+//! Uses the same golden vectors as `wire/vectors.rs`.
 
 use std::fs;
 

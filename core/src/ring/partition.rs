@@ -8,7 +8,7 @@
 //! - `ring`, `shard`: lookups and tenant shards.
 //! - `owners`, `replicas`: the instances that own and serve a partition.
 //! - `health`: the health of the owners, and the faults that need an operator.
-//! - `keeper`: an instance's maintenance of its partitions.
+//! - `lifecycler`: an instance's maintenance of its partitions.
 
 mod codec;
 mod desc;

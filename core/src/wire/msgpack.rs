@@ -1,4 +1,4 @@
-//! A small msgpack reader for memberlist's fixed structs. The writer is in [`msgpack_write`](self::write).
+//! A small msgpack reader for memberlist's fixed structs. The writer is in [`write`](self::write).
 //!
 //! Go peers write the *old* msgpack format: strings and byte strings share the "raw" type, there is no str8 or bin, and
 //! map keys are the Go field names in ASCII order. The writer does the same. The reader also accepts:

@@ -1,7 +1,7 @@
 //! Generates the compatibility matrix in `docs/interop.md`.
 //!
 //! This file lists every scenario and the peers that it is tested with. A test that records an unlisted combination
-//! fails. `ANNULUS_WRITE_DOCS=1 cargo test --test library interop_` regenerates the table. Otherwise the results are
+//! fails. `ANNULUS_WRITE_DOCS=1 cargo test --test library interop::` regenerates the table. Otherwise the results are
 //! only printed, and `tests/interop/matrix.rs` compares the page with this list.
 
 use std::path::PathBuf;
@@ -202,7 +202,7 @@ fn read(peer: Peer, scenario: Scenario) -> Option<(String, String)> {
 }
 
 /// The marker before the table.
-pub const BEGIN: &str = "<!-- The table is generated: ANNULUS_WRITE_DOCS=1 cargo test --test library interop_ -->\n";
+pub const BEGIN: &str = "<!-- The table is generated: ANNULUS_WRITE_DOCS=1 cargo test --test library interop:: -->\n";
 /// The marker after the table.
 pub const END: &str = "<!-- End of the table. -->\n";
 

@@ -116,7 +116,7 @@ fn a_missing_member_is_named_although_a_reader_makes_up_the_count() {
     scenario.set_kind_of_c(None);
     scenario.run(10);
     assert_eq!(scenario.blocking(), "members closed, mirroring unknown");
-    assert_eq!(scenario.reason("members"), "1 live instances are not in the gossip cluster: c");
+    assert_eq!(scenario.reason("members"), "1 live instance is not in the gossip cluster: c");
     scenario.writers = [vec!["a", "b"], vec!["a", "b"]];
     scenario.run(60);
     assert_eq!(scenario.blocking(), "", "a dead instance needs no member");

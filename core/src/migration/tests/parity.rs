@@ -310,7 +310,7 @@ fn instances_only_in_the_secondary_close_the_gate_unless_newly_joined() {
     assert_eq!(closed(&bench), ["parity"]);
     let reason = gate(&bench).reason;
     assert!(
-        reason.starts_with("memberlist has 1 instances that consul lacks (\"c\"): a flip would give them "),
+        reason.starts_with("memberlist has 1 instance that consul lacks (\"c\"): a flip would give them "),
         "{reason}"
     );
     assert!(!reason.contains(" 0.00 %"), "{reason}");
@@ -357,7 +357,7 @@ fn keys_only_in_the_secondary_close_the_gate_and_are_restored_on_request() {
     }
     let problems = |bench: &Harness| bench.core.problems(bench.now);
     let reason = |bench: &Harness| bench.core.gates(bench.now).iter().find(|gate| !gate.open).unwrap().reason.clone();
-    assert!(reason(&bench).starts_with("memberlist has 1 keys that consul lacks (\"lost\")"), "{}", reason(&bench));
+    assert!(reason(&bench).starts_with("memberlist has 1 key that consul lacks (\"lost\")"), "{}", reason(&bench));
     assert_eq!(problems(&bench).iter().map(|one| one.code).collect::<Vec<_>>(), [MigrationFault::OnlyInOtherStore]);
     assert!(!stores.0[Side::A.index()].contains_key("lost"), "nothing is restored automatically");
     bench.input(Input::RestoreRequested);

@@ -137,7 +137,7 @@ fn failing_mirror_is_reported_with_its_error_until_it_catches_up() {
     let trouble = bench.core.problems(bench.now).remove(0);
     assert_eq!((trouble.code, trouble.subject.as_str()), (MigrationFault::MirrorBehind, "consul"));
     for words in
-        ["1 keys are queued for consul, the oldest for 20 s", "Permission denied", "rollback to consul has been unsafe"]
+        ["1 key is queued for consul, the oldest for 20 s", "Permission denied", "rollback to consul has been unsafe"]
     {
         assert!(trouble.text.contains(words), "{words}: {trouble:?}");
     }
@@ -185,7 +185,7 @@ fn secondary_only_keys_are_reported_until_restored_after_a_crash_without_mirrori
     stores.work(&mut bench);
     let trouble = bench.core.problems(bench.now).remove(0);
     assert_eq!((trouble.code, trouble.subject.as_str()), (MigrationFault::OnlyInOtherStore, "consul"));
-    assert!(trouble.text.contains("consul has 1 keys") && trouble.text.contains("\"once\""), "{trouble:?}");
+    assert!(trouble.text.contains("consul has 1 key that is") && trouble.text.contains("\"once\""), "{trouble:?}");
     assert!(!stores.0[Side::B.index()].contains_key("once"), "nothing is restored automatically");
 
     bench.input(Input::RestoreRequested);

@@ -12,13 +12,13 @@
 //! - Join, leave and forget in the second of the flip: `flips::a_join_a_leave_and_a_forget_in_the_second_of_the_flip`
 //! - Clock wrong by two hours on one node: `flips::a_clock_that_is_two_hours_off_on_one_node`
 //! - 2 % of Consul's answers 1 to 30 s late:
-//!   `one_copy::late_consul_responses_never_mark_an_instance_as_left`
-//! - Primary, secondary, both down, at each phase boundary: `one_copy::the_primary_is_down_at_each_phase_boundary`,
+//!   `central_store::late_consul_responses_never_mark_an_instance_as_left`
+//! - Primary, secondary, both down, at each phase boundary: `central_store::the_primary_is_down_at_each_phase_boundary`,
 //!   `…_secondary_…`, `both_…`
-//! - Consul index reset, snapshot restored: `one_copy::migration_survives_a_consul_snapshot_restore`,
-//!   `one_copy::migration_survives_a_consul_index_reset`
-//! - etcd compacts while it is watched: `one_copy::etcd_compacts_while_it_is_watched`
-//! - A key that nobody writes: `one_copy::idle_unwatched_keys_are_backfilled`
+//! - Consul index reset, snapshot restored: `central_store::migration_survives_a_consul_snapshot_restore`,
+//!   `central_store::migration_survives_a_consul_index_reset`
+//! - etcd compacts while it is watched: `central_store::etcd_compacts_while_it_is_watched`
+//! - A key that nobody writes: `central_store::idle_unwatched_keys_are_backfilled`
 //! - One node cut off from gossip, but not from Consul:
 //!   `gossip::heartbeats_stay_fresh_in_consul_while_a_node_is_cut_off_from_gossip`
 //! - Gossip split in half during the flip: `gossip::gossip_is_split_in_half_during_the_flip`
@@ -31,7 +31,7 @@
 //!   `runtime_file::the_runtime_file_is_empty_half_written_missing_or_invalid`
 //! - Nodes die in the teardown, and start with the old static configuration or the new one:
 //!   `teardown::nodes_die_at_every_point_of_the_teardown`
-//! - A Go node in the fleet: `other_kind::a_go_node_in_the_fleet`
+//! - A Go node in the fleet: `go_nodes::a_go_node_in_the_fleet`
 //! - Known bugs, reintroduced one at a time: `known_bugs`
 
 mod central_store;

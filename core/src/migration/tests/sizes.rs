@@ -108,7 +108,7 @@ fn backfill_skips_and_reports_an_oversized_value_and_verifies_once_it_fits() {
     assert!(copied.is_empty(), "{copied:?}");
     let status = bench.core.status(bench.now);
     assert_eq!((status.backfill.verified, status.backfill.done, status.backfill.too_large), (false, 1, 1));
-    assert!(gate(&bench, "backfill").reason.contains("1 keys are too large for consul"));
+    assert!(gate(&bench, "backfill").reason.contains("1 key is too large for consul"));
     assert!(bench.emitted(
         |event| matches!(event, MigrationEvent::BackfillIncomplete { too_large, .. } if too_large.contains("ring"))
     ));
@@ -288,7 +288,7 @@ fn phase_and_gate_events_are_emitted_only_on_change() {
     }
     let opened: Vec<_> = opened.into_iter().map(|(gate, _, reason)| (gate, reason)).collect();
     assert_eq!(opened.len(), 3);
-    assert_eq!(opened[0], ("members".to_owned(), "every live instance is one of the 3 members".to_owned()));
+    assert_eq!(opened[0], ("members".to_owned(), "every live instance is a gossip member (3 members)".to_owned()));
 }
 
 #[test]

@@ -2,12 +2,12 @@
 //!
 //! - this module: time and events
 //! - `nodes`: the cores and their callers
-//! - `ends`: crashes, shutdowns and restarts
+//! - `restarts`: crashes, shutdowns and restarts
 //! - `readers`: watches
 //! - `consul`, `gossip`: the two stores and their failure modes
 //! - `tasks`: the cores' background work
 //! - `go`: Go nodes, which mirror by overwriting
-//! - `check`: the invariant checker and run statistics
+//! - `invariants`: the invariant checker and run statistics
 
 mod consul;
 mod fault;

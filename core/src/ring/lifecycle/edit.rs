@@ -316,7 +316,7 @@ impl Edit {
         let now = clock.max(self.min_timestamp(current, now));
         entry.timestamp = match stored {
             None => now,
-            // While the stored timestamp is in the future, only a new one shows liveness (`ring/sightings.rs`).
+            // While the stored timestamp is in the future, only a new one shows liveness (`ring/health/sightings.rs`).
             Some(stored) if stored.same_content(&entry) && stored.timestamp <= clock => now.max(stored.timestamp),
             Some(stored) => now.max(stored.timestamp.saturating_add(1)),
         };

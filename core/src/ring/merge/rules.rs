@@ -1,4 +1,4 @@
-//! The merge and admission settings of a ring. `ruled.rs` applies them.
+//! The merge and admission settings of a ring. `merge/rules_codec.rs` applies them.
 
 use std::time::Duration;
 

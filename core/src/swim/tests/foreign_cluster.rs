@@ -1,6 +1,6 @@
 //! Simulates the incident that labels prevent: two clusters swap an address, and each keeps contacting a node that now
 //! belongs to the other. A table in docs/labels.md gives the outcome at each step of a label rollout.
-//! `tests/reused_address.rs` tests the same with real nodes.
+//! `cli/tests/command/reused_address.rs` tests the same with real nodes.
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -3,27 +3,27 @@
 //! - a label header alone, of length 0, longer than the rest: refused (`tests`:
 //!   a_packet_that_ends_too_early_is_refused; `label`)
 //! - a label of 255 bytes, not UTF-8: compared as bytes, escaped when shown (`label`; here)
-//! - a label twice, or on one transport only: refused; compared before anything is answered (`tests`, `layer_tests`:
-//!   each_layer_…; `stream_tests`: only_the_dialer_sends_a_label)
+//! - a label twice, or on one transport only: refused; compared before anything is answered (`tests`, `tests::layers`:
+//!   each_layer_…; `stream::tests`: only_the_dialer_sends_a_label)
 //! - ciphertext that is too short, truncated, or has the wrong version, key, label or transport: the same error for
-//!   all; at most eight keys are tried (`crypt_tests`; `layer_tests`: another_key_or_label_or_transport_is_refused;
+//!   all; at most eight keys are tried (`crypt::tests`; `tests::layers`: another_key_or_label_or_transport_is_refused;
 //!   `keyring`)
-//! - a padding of 0, beyond 16, beyond the text, uneven: refused, and the plaintext is overwritten (`crypt_tests`:
+//! - a padding of 0, beyond 16, beyond the text, uneven: refused, and the plaintext is overwritten (`crypt::tests`:
 //!   invalid_padding_is_rejected)
-//! - an encrypted frame of 4 GiB: refused before it is read (`layer_tests`: an_encrypted_frame_that_is_too_long_…)
+//! - an encrypted frame of 4 GiB: refused before it is read (`tests::layers`: an_encrypted_frame_that_is_too_long_…)
 //! - a checksum of four bytes, wrong, or twice: once, outermost after decryption (`tests`: the_checksum_is_…,
 //!   each_layer_…)
 //! - LZW that expands excessively, lacks its end code or uses undefined codes; an unknown algorithm: decoding stops one
-//!   byte past the limit; the table holds 4,096 codes; empty data is refused (`compress_tests`; here)
+//!   byte past the limit; the table holds 4,096 codes; empty data is refused (`compress::tests`; here)
 //! - LZW that does not begin with a literal: refused; LZW that never clears its table: accepted (here)
 //! - snappy that declares 4 GiB or a wrong length, or has a varint of over five bytes: refused before allocation
-//!   (`compress_tests`)
+//!   (`compress::tests`)
 //! - snappy that copies from offset 0 or from before its beginning, literals past the end: refused (here)
 //! - a compound that has 0 or 255 parts or empty parts, or is truncated or nested: only leaf messages are returned; a
 //!   bad part does not affect the others (`tests`: parts_of_a_compound_…, truncated_compound_…)
 //! - a packet whose layers or parts together cost too much: one budget for all of them (here)
 //! - msgpack nested deep, with lengths of 2³²−1, wrong types, keys twice or missing or unknown, negative, ext, floats,
-//!   old and new forms: depth 8, 16 keys, fixed structs (`msgpack_tests`)
+//!   old and new forms: depth 8, 16 keys, fixed structs (`msgpack::tests`)
 //! - meta beyond 512 bytes, addresses of another length, versions of fewer than six bytes: refused (`tests`:
 //!   fields_beyond_their_limits_are_refused, versions_are_six_bytes_or_none)
 //! - a member without address, port or versions: read here (a push/pull may leave the port out), refused by the
@@ -31,9 +31,9 @@
 //! - a name with control characters or of more than 255 bytes: refused; treated as empty if it names the sender and not
 //!   the subject. The limit is not 128 because host names have up to 253 bytes (here; `tests`)
 //! - a push/pull that declares −1, 2³¹ or a million members, or a state length of −1, 2³¹ or more than is present: at
-//!   most 65,536 members, allocated as they arrive (`stream_tests`: a_header_that_claims_too_much_…,
+//!   most 65,536 members, allocated as they arrive (`stream::tests`: a_header_that_claims_too_much_…,
 //!   declared_sizes_do_not_cause_allocation)
-//! - a member in state 4 or −1, or twice: read, and ignored by the merge (`stream_tests`:
+//! - a member in state 4 or −1, or twice: read, and ignored by the merge (`stream::tests`:
 //!   invalid_member_is_skipped_…; here)
 //! - dskit's framing: an unknown type, cut, a wrong digest, without end: refused; a wrong digest too, which dskit lets
 //!   pass (`grafana`)
