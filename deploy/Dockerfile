@@ -25,8 +25,7 @@ LABEL org.opencontainers.image.title="annulus" \
       org.opencontainers.image.description="A node of a hash ring, and the commands that ask it" \
       org.opencontainers.image.version="0.1.0" \
       org.opencontainers.image.revision="$REVISION" \
-      org.opencontainers.image.licenses="MIT OR Apache-2.0" \
-      org.opencontainers.image.documentation="https://docs.rs/annulus"
+      org.opencontainers.image.licenses="MIT OR Apache-2.0"
 COPY --from=build /rootfs /
 ENV PATH=/usr/bin SSL_CERT_FILE=/etc/ssl/certs/ca-certificates.crt
 # By number, or Kubernetes could not tell that it is not root.

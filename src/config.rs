@@ -31,17 +31,17 @@
 // | `text.rs` | file parsing, with resource limits |
 // | `layer.rs` | one source of values, checked against the table of keys |
 // | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
-// | `distinct.rs` | checks for keys, files and ports that are used twice |
-// | `expand.rs`, `unexpanded.rs` | `${NAME}` expansion, and detection of unexpanded placeholders |
-// | `stray.rs`, `oversized.rs` | checks for stray characters and for values that are too long |
+// | `validate/duplicates.rs` | checks for keys, files and ports that are used twice |
+// | `load/expand_env.rs`, `validate/placeholders.rs` | `${NAME}` expansion, and detection of unexpanded placeholders |
+// | `validate/stray_characters.rs`, `validate/lengths.rs` | checks for stray characters and for values that are too long |
 // | `report.rs` | the result of `Node::check` |
 // | `interfaces.rs` | addresses of local network interfaces |
-// | `outline.rs` | YAML output |
+// | `yaml_writer.rs` | YAML output |
 // | `dskit/` | mapping and conversion of Mimir, Loki and Tempo settings |
 // | `consul_key.rs` | checks for keys that Consul cannot store |
 // | `consul_environment.rs` | the `CONSUL_*` environment variables |
 // | `store_address.rs` | parsing of Consul and etcd addresses |
-// | `dial.rs` | checks for unreachable addresses |
+// | `validate/addresses.rs` | checks for unreachable addresses |
 // | `builder.rs` | building a `Config` in code |
 // | `runtime/` | the runtime files and the cache of the last good configuration |
 // | `durable.rs` | crash-safe state files |
@@ -50,7 +50,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-pub use annulus_core::kv::StoreKind;
+pub use annulus_core::kv::{StoreKind, StoreName};
 pub use annulus_core::ring::{LookupStrategy, MergeStrategy};
 pub use annulus_core::swim::NodeRole;
 pub use annulus_core::swim::{Networks, NotANetwork};
@@ -72,10 +72,13 @@ mod sections;
 pub(crate) mod spread_minimizing;
 pub(crate) mod state_file;
 pub(crate) mod store_address;
+pub(crate) mod store_names;
 mod text;
 mod units;
 pub(crate) mod validate;
 mod yaml_writer;
+
+pub(crate) use self::load::layer::edit_distance;
 
 pub use builder::ConfigBuilder;
 pub use error::{ConfigError, ConfigProblem, Origin};
@@ -169,9 +172,9 @@ impl Config {
         found
     }
 
-    /// Returns the stores that a runtime file may name as the primary. An empty list allows any store.
-    pub(crate) fn runtime_stores(&self) -> Vec<StoreKind> {
-        if self.kv.store == StoreKind::Multi { self.kv.stores() } else { Vec::new() }
+    /// Returns `true` if the node gossips: one of its stores is gossip, or it coordinates a guided migration.
+    pub(crate) fn runs_gossip(&self) -> bool {
+        self.kv.uses_gossip() || (self.migration.enabled && self.kv.is_multi())
     }
 
     /// Returns the configuration of the ring with the given name.
@@ -222,7 +225,7 @@ section! {
     /// The `migration` section: migration from one store to another.
     pub struct MigrationConfig {
         /// Let annulus migrate coordinate a migration of all nodes. Its decisions override the runtime file. Must be
-        /// the same on every node. Needs kv.store multi with memberlist as one store.
+        /// the same on every node. Needs kv.store multi. Starts gossip even if neither store is memberlist.
         pub enabled: bool,
         /// Switch the primary store only while every gate (safety check) is open. Until then the node keeps the old
         /// primary, reports the blocker and retries.

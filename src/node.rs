@@ -40,12 +40,14 @@ mod readiness;
 mod ring;
 mod shutdown;
 mod status;
+mod verdict;
 mod wait;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use rand::RngExt as _;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -60,6 +62,7 @@ pub use self::migration::Preflight;
 pub use self::partition_ring::{PartitionRingHandle, PartitionRingStatus, PartitionStatus};
 pub use self::ring::{RingHandle, RingView, ShardChange, shard_of};
 pub use self::status::{ActorStatus, InstanceStatus, RingStatus};
+pub use self::verdict::{DeadInstance, Health, Notice, RingVerdict, Verdict};
 #[cfg(feature = "http")]
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::membership::shared::JoinState;
@@ -73,12 +76,15 @@ use crate::config::Config;
 use crate::env::Env;
 #[cfg(feature = "http")]
 use crate::task;
+use annulus_core::clock::Now;
+use annulus_core::kv::Writer;
 use annulus_core::kv::cbor::CborCodec;
 use annulus_core::kv::client::Kv;
 use annulus_core::kv::{Codec, Codecs, Mergeable, SharedStore};
 
 pub use crate::actors::config_watcher::RuntimeView;
 pub use crate::actors::diagnostics::events::NodeEvent;
+pub use crate::actors::diagnostics::explanation::{Explanation, Explanations, UnknownCode};
 pub use crate::actors::diagnostics::problem_code::ProblemCode;
 pub use crate::actors::diagnostics::problems::{Problem, Severity};
 pub use crate::actors::membership::keys::KeyChangeError;
@@ -108,6 +114,7 @@ pub struct Node {
     /// The node stops when the last clone of this sender is dropped.
     commands: tokio::sync::mpsc::UnboundedSender<Command>,
     store: SharedStore,
+    writer: Arc<OnceLock<Writer>>,
 }
 
 impl Node {
@@ -206,6 +213,22 @@ impl Node {
             self.system.codecs.register(prefix, cbor_codec::<T>(prefix));
         }
         Kv::new(self.store.clone(), prefix).with_codecs(self.system.codecs.clone())
+    }
+
+    /// Returns the time on the node's clock. Use it to write to last-writer-wins values.
+    ///
+    /// In production this equals [`Now::read`]. In a test cluster it is the node's virtual time, which the node also
+    /// uses to expire tombstones.
+    #[must_use]
+    pub fn now(&self) -> Now {
+        self.system.env.now()
+    }
+
+    /// Returns the identity under which this node changes a [`Counter`](annulus_core::kv::Counter). It consists of the
+    /// node's id and a random number, and differs after each restart.
+    #[must_use]
+    pub fn writer(&self) -> &Writer {
+        self.writer.get_or_init(|| Writer::new(format!("{}/{:016x}", self.id(), self.system.env.rng().random::<u64>())))
     }
 
     /// Returns untyped access to the store. Use it for keys that have a registered codec.

@@ -8,3 +8,4 @@ mod labels;
 mod propagation;
 mod srv_seeds;
 mod tls;
+mod transport_mismatch;

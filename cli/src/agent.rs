@@ -1,6 +1,24 @@
 //! `annulus agent`: runs one node as a standalone process.
 
-pub(crate) mod systemd;
+#[cfg(target_os = "linux")]
+mod systemd;
+/// A placeholder for platforms without systemd.
+#[cfg(not(target_os = "linux"))]
+mod systemd {
+    pub(crate) struct Systemd;
+
+    impl Systemd {
+        pub(crate) fn watch(_: &annulus::Node) -> Self {
+            Self
+        }
+
+        pub(crate) fn reload(&self, node: &annulus::Node) {
+            node.reload();
+        }
+
+        pub(crate) async fn leaving(&self) {}
+    }
+}
 pub(crate) mod wait_for_port;
 
 use std::io::IsTerminal;
@@ -18,6 +36,7 @@ use self::wait_for_port::PortWaiter;
 use crate::commands::config::ConfigSource;
 use crate::output::escape;
 use crate::output::log::{self, Log, print_stderr};
+use crate::output::log_format::{PrintableFields, WithNodeId, set_node_id};
 use crate::signals::{Signal, Signals};
 
 const EXAMPLES: &str = "\
@@ -34,7 +53,7 @@ pub(crate) struct Agent {
     #[command(flatten)]
     source: ConfigSource,
 
-    /// Filter for the log on standard error: a level, or directives such as `annulus::swim=debug,info`.
+    /// Filter for the log on standard error: a level, or directives such as `annulus::actors=debug,info`.
     #[arg(long, env = "RUST_LOG", hide_env_values = true, default_value = "info", value_name = "FILTER")]
     #[arg(value_parser = log_filter)]
     log: String,
@@ -81,15 +100,19 @@ impl Agent {
 
     fn start_logging(&self) -> anyhow::Result<Log> {
         let log = Log::start()?;
+        let colours = std::io::stderr().is_terminal();
         let logs = tracing_subscriber::fmt()
             .with_env_filter(EnvFilter::try_new(&self.log)?)
-            .with_ansi(std::io::stderr().is_terminal())
+            .with_ansi(colours)
             // Internal errors would bypass the log's queue and write to standard error directly.
             .log_internal_errors(false)
             .with_writer(log.clone());
         match self.log_format {
-            LogFormat::Text => logs.fmt_fields(log::PrintableFields).init(),
-            LogFormat::Json => logs.json().init(),
+            LogFormat::Text => {
+                let text = tracing_subscriber::fmt::format().with_ansi(colours);
+                logs.fmt_fields(PrintableFields).event_format(WithNodeId::Text(text)).init();
+            }
+            LogFormat::Json => logs.json().map_event_format(WithNodeId::Json).init(),
         }
         Ok(log)
     }
@@ -97,6 +120,7 @@ impl Agent {
     async fn serve(self, log: Log) -> anyhow::Result<ExitCode> {
         catch_sigxfsz()?;
         let config = self.source.load()?.config;
+        set_node_id(&config.node.id);
         let mut signals = Signals::listen()?;
         // Bind and read certificates first, so that a failure happens before the node joins the cluster.
         let server = http::Server::from_config(&config.http).await?;

@@ -5,6 +5,8 @@ pub(crate) mod debug;
 pub(crate) mod decode;
 pub(crate) mod deploy;
 pub(crate) mod dev;
+pub(crate) mod explain;
+pub(crate) mod keygen;
 pub(crate) mod keys;
 pub(crate) mod kv;
 pub(crate) mod label;

@@ -58,7 +58,7 @@ enum Command {
     Dev(commands::dev::Dev),
     /// Run one node. On SIGTERM or SIGINT it leaves the cluster gracefully; a second signal ends it immediately.
     Agent(agent::Agent),
-    /// Show the state of every node, and where nodes disagree. Exits with 1 if anything is wrong.
+    /// Show the health verdict, dead instances and the state of every node. Exits with 1 unless the fleet is healthy.
     #[command(after_help = "Example:\n  annulus status --node http://10.0.0.5:8080")]
     Status(View),
     /// List the members of the gossip cluster.
@@ -67,6 +67,8 @@ enum Command {
     /// List a node's current problems. Exits with 1 if there are any.
     #[command(after_help = "Example:\n  annulus problems --node http://10.0.0.5:8080")]
     Problems(View),
+    /// Explain a problem code or an alert, with its remedy. Needs no running node.
+    Explain(commands::explain::Explain),
     /// Wait until nodes meet a condition. Exits with 1 on timeout.
     Wait(commands::wait::Wait),
     /// Show rings, look up the owners of a key, and manage ring instances.
@@ -83,7 +85,7 @@ enum Command {
     #[command(subcommand)]
     Label(commands::label::LabelCommand),
     /// Generate a gossip encryption key and print it in base64.
-    Keygen(commands::keys::Keygen),
+    Keygen(commands::keygen::Keygen),
     /// List and rotate the gossip encryption keys of running nodes. Name every node with --node.
     #[command(subcommand)]
     Keys(commands::keys::KeysCommand),
@@ -144,6 +146,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Status(view) => block_on_with_code(view.show(&target, output, commands::status::run)),
         Command::Members(view) => block_on(view.show(&target, output, commands::members::run)),
         Command::Problems(view) => block_on_with_code(view.show(&target, output, commands::problems::run)),
+        Command::Explain(explain) => explain.run(output),
         Command::Wait(wait) => block_on_with_code(wait.run(&target, output)),
         Command::Ring(ring) => block_on(ring.run(&target, output)),
         Command::Partitions(partitions) => block_on(partitions.run(&target, output)),

@@ -1,7 +1,9 @@
 //! Output formatting: text for people, JSON for scripts.
 
 pub(crate) mod log;
+pub(crate) mod log_format;
 pub(crate) mod table;
+pub(crate) mod verdict;
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};

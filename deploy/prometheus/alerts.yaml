@@ -1,4 +1,6 @@
-# Alerts for Annulus nodes. Each alert has a runbook: see its `runbook_url`, or docs/runbooks.md.
+# Alerts for Annulus nodes. Each alert has a runbook. The command in its `runbook` annotation prints it, and its
+# `runbook_url` opens it on the affected node, or on any node that is up. The link needs an `instance` label that a
+# browser can reach over HTTP. Otherwise publish docs/runbooks.md, and pass its URL to `annulus deploy rules --runbooks`.
 #
 # The file in deploy/prometheus selects the scrape job `annulus`. `annulus deploy rules` prints these alerts and the
 # recording rules for another job (`--job`), a metric prefix (`--metrics-prefix`) or other grouping labels (`--by`).
@@ -20,7 +22,8 @@ groups:
         annotations:
           summary: Prometheus is not scraping any Annulus node.
           description: The job has no targets, so no other Annulus alert can fire.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusnotscraped
+          runbook: annulus explain AnnulusNotScraped
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusNotScraped{{ end }}'
 
       # The average also catches a node that keeps restarting. `and up` excludes targets that were removed, as in a
       # scale-down.
@@ -31,7 +34,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is down or unreachable.'
           description: 'Only {{ $value | humanizePercentage }} of the scrapes of {{ $labels.instance }} succeeded in the last ten minutes.'
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusnodedown
+          runbook: annulus explain AnnulusNodeDown
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusNodeDown{{ end }}'
 
       # A rolling update waits for each node to become ready, so this node blocks it.
       - alert: AnnulusRolloutStuck
@@ -41,7 +45,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is running but not ready.'
           description: '/ready on {{ $labels.instance }} has returned 503 for 15 minutes, which blocks a rolling update.'
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusrolloutstuck
+          runbook: annulus explain AnnulusRolloutStuck
+          runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusRolloutStuck'
 
       # Every actor's counter is exported from startup, so the first restart is detected too.
       - alert: AnnulusActorRestarts
@@ -53,7 +58,8 @@ groups:
         annotations:
           summary: 'Actor {{ $labels.actor }} on {{ $labels.instance }} crashed and was restarted.'
           description: No acknowledged write was lost. More than ten crashes a minute restart dependent actors and eventually stop the node.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusactorrestarts
+          runbook: annulus explain AnnulusActorRestarts
+          runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusActorRestarts'
 
       - alert: AnnulusClockSkew
         expr: annulus_problems{job=~"annulus", code=~"clock_off|future_heartbeat|key_dated_ahead"} > 0
@@ -62,13 +68,14 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} reports clock skew ({{ $labels.code }}).'
           description: A wrong clock makes a live instance look dead, or a dead instance look alive.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusclockskew
+          runbook: annulus explain AnnulusClockSkew
+          runbook_url: 'http://{{ $labels.instance }}/explain/{{ $labels.code }}'
 
       # Excludes the codes that have their own alert; a test checks this list. During the first rollout of a migration,
       # which can take hours, seeds that do not gossip yet are expected to be unreachable.
       - alert: AnnulusProblem
         expr: >-
-          annulus_problems{job=~"annulus", code!~"actor_panicked|alone|broadcasts_lost|clock_off|direct_path_lost|entry_overwritten|fleet_on_other_store|foreign_keys|foreign_label|future_heartbeat|id_taken|key_dated_ahead|mirror_behind|name_taken|no_active_partition|owns_nothing|partition_without_owner|primary_refuses_writes|runtime_config_refused|runtime_file_awaited|seed_unreachable|store_lost|tokens_held|too_few_instances|udp_blocked"} > 0
+          annulus_problems{job=~"annulus", code!~"actor_panicked|alone|broadcasts_lost|clock_off|direct_path_lost|entry_overwritten|fleet_on_other_store|foreign_keys|foreign_label|future_heartbeat|id_taken|key_dated_ahead|mirror_behind|name_taken|no_active_partition|owns_nothing|partition_without_owner|primary_refuses_writes|ring_degraded|ring_failing|runtime_config_refused|runtime_file_awaited|seed_unreachable|store_lost|suspected_merge|tokens_held|too_few_instances|too_few_zones|udp_blocked"} > 0
           or
           annulus_problems{job=~"annulus", code=~"alone|seed_unreachable"} > 0
           unless on (cluster, namespace, job, instance) (
@@ -80,7 +87,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} reports the problem {{ $labels.code }}.'
           description: 'Run `annulus problems` against {{ $labels.instance }} for details and a remedy.'
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusproblem
+          runbook: annulus explain AnnulusProblem
+          runbook_url: 'http://{{ $labels.instance }}/explain/{{ $labels.code }}'
 
   - name: annulus-ring
     rules:
@@ -93,7 +101,27 @@ groups:
         annotations:
           summary: 'Ring {{ $labels.name }} has up to {{ $value }} unhealthy instances.'
           description: Their keys have one replica fewer. Lookups of those keys fail if a second owner dies.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusinstanceunhealthy
+          runbook: annulus explain AnnulusInstanceUnhealthy
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusInstanceUnhealthy{{ end }}'
+
+      # Covers the causes that have no alert of their own: dead instances and store outages do. A rolling restart also
+      # degrades the ring, but only while an instance is missing.
+      - alert: AnnulusRingDegraded
+        expr: >-
+          max by (cluster, namespace, job) (
+            annulus_ring_health{job=~"annulus", health="degraded"} == 1
+            unless on (cluster, namespace, job, instance, name) ring_members{job=~"annulus", state="Unhealthy"} > 0
+            unless on (cluster, namespace, job, instance)
+            annulus_problems{job=~"annulus", code=~"store_lost|primary_refuses_writes"} > 0
+            or annulus_problems{job=~"annulus", code="too_few_zones"} > 0
+          )
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: A ring has less redundancy than its replication factor requires.
+          description: No instance is dead, but a single failure would stop writes. Run `annulus status` against any node.
+          runbook: annulus explain AnnulusRingDegraded
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusRingDegraded{{ end }}'
 
       # Checks each node's view, to find a node that is alone in a ring because of a mistyped key. Ignores nodes that
       # have not joined the ring yet.
@@ -110,19 +138,23 @@ groups:
         annotations:
           summary: '{{ $value }} nodes see the wrong number of instances in ring {{ $labels.name }}.'
           description: The number of live instances that they see differs from the number of nodes that send heartbeats to the ring.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusringmembersmismatch
+          runbook: annulus explain AnnulusRingMembersMismatch
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusRingMembersMismatch{{ end }}'
 
       # Ignores nodes that are not ready, because they receive no requests.
       - alert: AnnulusLookupsFail
         expr: >-
-          annulus_problems{job=~"annulus", code="too_few_instances"} > 0
+          max by (cluster, namespace, job, instance) (
+            annulus_problems{job=~"annulus", code=~"ring_failing|too_few_instances"}
+          ) > 0
           unless on (cluster, namespace, job, instance) annulus_ready{job=~"annulus"} == 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: 'Lookups fail on {{ $labels.instance }}: too few healthy instances for a quorum.'
-          description: 'Run `annulus problems` against {{ $labels.instance }} to see the ring and the number of instances that it needs.'
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annuluslookupsfail
+          summary: 'Lookups fail on {{ $labels.instance }}: some or all keys have no quorum.'
+          description: 'Run `annulus status` against {{ $labels.instance }} to see the dead instances and the share of writes and reads that fail.'
+          runbook: annulus explain AnnulusLookupsFail
+          runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusLookupsFail'
 
       # The second clause catches heartbeats that fail without a reported problem. It ignores nodes that are waiting for
       # their runtime file, which AnnulusBadRuntimeConfig covers.
@@ -142,7 +174,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot use the store that holds its ring.'
           description: Lookups use the last known ring. The node does not notice instances that join, leave or fail.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusstorefailure
+          runbook: annulus explain AnnulusStoreFailure
+          runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusStoreFailure'
 
       # Consul and etcd respond to a watch at least every ten seconds, even without changes.
       - alert: AnnulusWatchStale
@@ -152,7 +185,8 @@ groups:
         annotations:
           summary: '{{ $labels.store }} has not responded to a watch from {{ $labels.instance }} for {{ $value | humanizeDuration }}.'
           description: The ring on this node may be out of date.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annuluswatchstale
+          runbook: annulus explain AnnulusWatchStale
+          runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusWatchStale'
 
       - alert: AnnulusInstanceOwnsNothing
         expr: >-
@@ -164,7 +198,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} reports a live instance that owns no keys.'
           description: All its tokens belong to other instances, so it takes no load.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusinstanceownsnothing
+          runbook: annulus explain AnnulusInstanceOwnsNothing
+          runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusInstanceOwnsNothing'
 
       # Every node that reads the partition ring reports the problem, so the alert is aggregated over the fleet.
       - alert: AnnulusPartitionUnavailable
@@ -177,7 +212,8 @@ groups:
         annotations:
           summary: A partition ring cannot serve some or all keys.
           description: An ACTIVE partition has no live owner, or no partition is ACTIVE. Run `annulus partitions` against any node.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annuluspartitionunavailable
+          runbook: annulus explain AnnulusPartitionUnavailable
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusPartitionUnavailable{{ end }}'
 
       - alert: AnnulusDuplicateId
         expr: annulus_problems{job=~"annulus", code=~"id_taken|entry_overwritten|name_taken"} > 0
@@ -186,10 +222,22 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has the same id as another node ({{ $labels.code }}).'
           description: Both nodes write the same ring entry, so lookups alternate between them.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusduplicateid
+          runbook: annulus explain AnnulusDuplicateId
+          runbook_url: 'http://{{ $labels.instance }}/explain/{{ $labels.code }}'
 
   - name: annulus-gossip
     rules:
+      # Every node that was running at the time reports the problem, so the alert is aggregated over the fleet.
+      - alert: AnnulusSuspectedMerge
+        expr: max by (cluster, namespace, job) (annulus_problems{job=~"annulus", code="suspected_merge"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Another gossip cluster may have merged with this one.
+          description: Lookups send keys to unknown instances. Run `annulus status` against any node for their names.
+          runbook: annulus explain AnnulusSuspectedMerge
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusSuspectedMerge{{ end }}'
+
       # Counts all targets, including those that are down, so that a failed scrape does not look like a foreign member.
       - alert: AnnulusGossipMembersTooHigh
         expr: >-
@@ -200,7 +248,8 @@ groups:
         annotations:
           summary: 'The gossip cluster has {{ $value }} members, more than Prometheus has targets.'
           description: Another cluster has merged with this one, or some nodes are not scraped.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusgossipmemberstoohigh
+          runbook: annulus explain AnnulusGossipMembersTooHigh
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusGossipMembersTooHigh{{ end }}'
 
       # Fires if even the best-connected node misses members. Only nodes that gossip export this metric, so nodes that
       # still use only Consul or etcd do not count as missing.
@@ -213,7 +262,8 @@ groups:
         annotations:
           summary: 'No node sees more than {{ $value }} members, although more nodes are gossiping.'
           description: The cluster is split, or some nodes never joined. If the ring is stored in gossip, each part has its own ring.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusgossipmemberstoolow
+          runbook: annulus explain AnnulusGossipMembersTooLow
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusGossipMembersTooLow{{ end }}'
 
       - alert: AnnulusGossipMembersOutOfSync
         expr: >-
@@ -225,7 +275,8 @@ groups:
         annotations:
           summary: Nodes see different numbers of gossip members.
           description: 'One node sees {{ $value }} fewer members than another.'
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusgossipmembersoutofsync
+          runbook: annulus explain AnnulusGossipMembersOutOfSync
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusGossipMembersOutOfSync{{ end }}'
 
       # Uses the problem, because the counter of rejected packets has no series until the first rejection.
       - alert: AnnulusForeignLabel
@@ -235,7 +286,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} is rejecting gossip with a different label or key ({{ $labels.code }}).'
           description: Either one of your nodes has the wrong label or key, or another cluster uses your addresses as seeds.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusforeignlabel
+          runbook: annulus explain AnnulusForeignLabel
+          runbook_url: 'http://{{ $labels.instance }}/explain/{{ $labels.code }}'
 
       - alert: AnnulusUdpBlocked
         expr: annulus_problems{job=~"annulus", code=~"udp_blocked|direct_path_lost|broadcasts_lost"} > 0
@@ -244,7 +296,8 @@ groups:
         annotations:
           summary: 'Gossip packets between {{ $labels.instance }} and its peers are being lost ({{ $labels.code }}).'
           description: Ring changes arrive late and heartbeats look old, so healthy instances may appear dead.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusudpblocked
+          runbook: annulus explain AnnulusUdpBlocked
+          runbook_url: 'http://{{ $labels.instance }}/explain/{{ $labels.code }}'
 
       - alert: AnnulusIncarnationJumps
         expr: increase(annulus_incarnation_jumps_total{job=~"annulus"}[15m]) > 0
@@ -252,7 +305,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} received implausibly high incarnation numbers.'
           description: A peer may be forging member announcements.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusincarnationjumps
+          runbook: annulus explain AnnulusIncarnationJumps
+          runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusIncarnationJumps'
 
   - name: annulus-runtime-config
     rules:
@@ -264,7 +318,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot load its runtime file.'
           description: The last good file stays in effect, and changes do not apply. A new node without a saved copy writes nothing until the file is fixed.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusbadruntimeconfig
+          runbook: annulus explain AnnulusBadRuntimeConfig
+          runbook_url: 'http://{{ $labels.instance }}/explain/AnnulusBadRuntimeConfig'
 
       # Kubernetes can take two minutes to deliver a changed ConfigMap to all pods.
       - alert: AnnulusInconsistentRuntimeConfig
@@ -277,7 +332,8 @@ groups:
         annotations:
           summary: 'Nodes are using {{ $value }} different runtime files.'
           description: During a migration, they may be reading and writing different stores.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusinconsistentruntimeconfig
+          runbook: annulus explain AnnulusInconsistentRuntimeConfig
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusInconsistentRuntimeConfig{{ end }}'
 
   - name: annulus-migration
     rules:
@@ -294,7 +350,8 @@ groups:
         annotations:
           summary: 'Migration gate {{ $labels.gate }} is closed on {{ $value }} nodes.'
           description: The mirror is on, but a flip would not be safe.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusgateclosed
+          runbook: annulus explain AnnulusGateClosed
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusGateClosed{{ end }}'
 
       # The `lag` gate applies the threshold, a quarter of the heartbeat timeout. The value is the lag itself.
       - alert: AnnulusMirrorLag
@@ -309,7 +366,8 @@ groups:
         annotations:
           summary: 'The secondary store is {{ $value | humanizeDuration }} behind the primary.'
           description: Writes are queued in memory on the nodes. After a flip, nodes would read an outdated ring.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusmirrorlag
+          runbook: annulus explain AnnulusMirrorLag
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusMirrorLag{{ end }}'
 
       # The outbox holds one entry per key, so an outage fills it only up to the number of keys. Continued growth means
       # that new keys arrive faster than the store accepts them.
@@ -324,7 +382,8 @@ groups:
         annotations:
           summary: The queue of writes for the secondary store keeps growing.
           description: 'On one node it grew by {{ $value | humanize }} keys in ten minutes. The queue exists only in memory, so do not kill the node.'
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusoutboxgrowing
+          runbook: annulus explain AnnulusOutboxGrowing
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusOutboxGrowing{{ end }}'
 
       # Uses the gate, which ignores writes that may still be in transit. annulus_parity_equal does not.
       - alert: AnnulusParityLost
@@ -338,7 +397,8 @@ groups:
         annotations:
           summary: The primary and secondary stores differ.
           description: '{{ $value }} nodes report a lasting difference. A flip would lose data or change the owners of keys.'
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusparitylost
+          runbook: annulus explain AnnulusParityLost
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusParityLost{{ end }}'
 
       # `solo` is normal beside `wired` (the first rollout) and beside `flipped` (the last one), and those can take
       # hours. Beside `dual`, it marks a node that the rollout missed and that a flip would leave alone on the old
@@ -359,7 +419,8 @@ groups:
         annotations:
           summary: Nodes are at different stages of the migration.
           description: They do not all read or write the same stores. That is safe only while all nodes mirror their writes.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusphasesdisagree
+          runbook: annulus explain AnnulusPhasesDisagree
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusPhasesDisagree{{ end }}'
 
       - alert: AnnulusFlipStuck
         expr: count by (cluster, namespace, job) (annulus_migration_phase{job=~"annulus", phase="flipping"} == 1)
@@ -368,7 +429,8 @@ groups:
         annotations:
           summary: 'A flip is blocked on {{ $value }} nodes.'
           description: They keep reading the current primary, and switch automatically when the blocker clears.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusflipstuck
+          runbook: annulus explain AnnulusFlipStuck
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusFlipStuck{{ end }}'
 
       - alert: AnnulusRollbackUnsafe
         expr: count by (cluster, namespace, job) (annulus_rollback_safe{job=~"annulus"} == 0)
@@ -377,7 +439,8 @@ groups:
         annotations:
           summary: 'A rollback would be unsafe on {{ $value }} nodes.'
           description: The previous primary lacks recent writes, which a rollback would lose.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusrollbackunsafe
+          runbook: annulus explain AnnulusRollbackUnsafe
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusRollbackUnsafe{{ end }}'
 
       # Warns at 80 %, because a ring grows with each instance and cannot be mirrored once it exceeds the limit.
       - alert: AnnulusValueTooLarge
@@ -387,7 +450,8 @@ groups:
         annotations:
           summary: 'A value has reached {{ $value | humanizePercentage }} of the size limit of the secondary store.'
           description: Above 100 %, it cannot be mirrored and blocks the migration.
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusvaluetoolarge
+          runbook: annulus explain AnnulusValueTooLarge
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusValueTooLarge{{ end }}'
 
       # Ignores mismatches while the ring is changing or the mirror is off, when the stores are expected to differ.
       - alert: AnnulusShadowMismatches
@@ -402,4 +466,5 @@ groups:
         annotations:
           summary: 'The two stores return different owners for keys in ring {{ $labels.name }}.'
           description: '{{ $value | humanize }} shadow lookups differed in the last ten minutes. A flip would move those keys.'
-          runbook_url: https://docs.rs/annulus/latest/annulus/runbooks/index.html#annulusshadowmismatches
+          runbook: annulus explain AnnulusShadowMismatches
+          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusShadowMismatches{{ end }}'

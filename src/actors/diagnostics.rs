@@ -1,7 +1,10 @@
 //! Node events, active problems, and the detectors that raise them.
 
+mod event_log;
 pub(crate) mod events;
+pub(crate) mod explanation;
 pub(super) mod failed_servers;
+pub(crate) mod history;
 pub(super) mod isolated_ring;
 pub(crate) mod lost_broadcasts;
 pub(crate) mod problem_code;

@@ -2,6 +2,7 @@
 
 pub(super) mod actors;
 pub(super) mod events;
+pub(super) mod explain;
 pub(super) mod fleet;
 pub(super) mod health;
 pub(super) mod json_form;

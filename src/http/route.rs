@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use super::call::{Call, decode};
 use super::error::ApiError;
 use super::handlers::{
-    actors, events, fleet, health, keys, kv, labels, members, messages, migration, partitions, rings,
+    actors, events, explain, fleet, health, keys, kv, labels, members, messages, migration, partitions, rings,
 };
 use super::pages;
 use super::response::{Response, json};
@@ -75,7 +75,12 @@ pub static ROUTES: &[Route] = routes! {
     "/" "overview page, or this route index as JSON" { GET index }
     "/live" "liveness: the node has not failed and does not hang" { GET health::live } probe
     "/ready" "readiness: every joined ring is ready and the node is not leaving" { GET health::ready } probe
+    "/api/v1/verdict" "healthy, degraded or failing, with the cause and its effect" { GET health::verdict }
     "/api/v1/problems" "this node's current problems" { GET health::problems }
+    "/explain" "page of problem codes and alerts; JSON as /api/v1/explain" { GET pages::explain::list }
+    "/explain/{code}" "page of one problem code or alert; JSON as /api/v1/explain/{code}" { GET pages::explain::show }
+    "/api/v1/explain" "meaning and remedy of every problem code and alert" { GET explain::list }
+    "/api/v1/explain/{code}" "meaning and remedy of one problem code or alert" { GET explain::show }
     "/metrics" "metrics, as Prometheus text or OpenMetrics" { GET health::metrics } probe
     "/memberlist" "members page; JSON as /api/v1/members" { GET pages::members::list }
     "/api/v1/members" "members of the gossip cluster" { GET members::list }

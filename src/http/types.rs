@@ -12,10 +12,11 @@ pub use self::store::{
     Deleted, GossipedMessage, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys, Written,
 };
 pub use crate::node::{
-    ActorStatus, Fault, GuideLog, GuideOrder, GuideStatus, GuidedMove, InstanceStatus, KeyStatus, LabelPlan,
-    LabelStatus, LabelStep, PartitionRingStatus, PartitionStatus, Preflight, Problem, RingStatus, RuntimeView,
-    SeedStatus, Severity, ShadowStatus, ZoneStatus,
+    ActorStatus, Explanation, Explanations, Fault, GuideLog, GuideOrder, GuideStatus, GuidedMove, InstanceStatus,
+    KeyStatus, LabelPlan, LabelStatus, LabelStep, PartitionRingStatus, PartitionStatus, Preflight, Problem, RingStatus,
+    RuntimeView, SeedStatus, Severity, ShadowStatus, ZoneStatus,
 };
+pub use crate::node::{DeadInstance, Health, Notice, RingVerdict, Verdict};
 pub use annulus_core::kv::StoreKind;
 pub use annulus_core::kv::gossip::MessageWay;
 pub use annulus_core::migration::{Gate, MigrationStatus, ParityReport, Rollback};
@@ -152,7 +153,7 @@ pub struct MemberStatus {
     /// The URL of the member's HTTP API, if announced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api: Option<String>,
-    /// The member's zone, if it uses zone-aware routing.
+    /// The member's zone: the one it announces for zone-aware routing, or else that of its ring instance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     /// The member's role in zone-aware routing.

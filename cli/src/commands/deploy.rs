@@ -24,8 +24,8 @@ const SELECTOR: &str = "{job=~";
 const JOB: &str = r#"{job=~"annulus""#;
 /// The labels that identify a fleet.
 const FLEET: &str = "cluster, namespace, job";
-/// The runbook URL used in the files.
-const RUNBOOKS: &str = "https://docs.rs/annulus/latest/annulus/runbooks/index.html";
+/// The released default of `--runbooks`. That page does not exist, so this value selects the pages that nodes serve.
+const NODE_RUNBOOKS: &str = "https://docs.rs/annulus/latest/annulus/runbooks/index.html";
 /// Metrics that Prometheus generates itself.
 const BUILTIN_METRICS: [&str; 2] = ["ALERTS", "up"];
 
@@ -89,8 +89,9 @@ pub(crate) struct Rules {
     #[arg(value_parser = label)]
     by: Vec<String>,
 
-    /// URL of the runbooks page. The alert's name is appended to it.
-    #[arg(long, default_value = RUNBOOKS, value_name = "URL", value_parser = one_word)]
+    /// URL of your own copy of the runbooks page. `#` and the alert's name in lower case are appended to it. By default,
+    /// alerts link to the runbooks that nodes serve at `http://INSTANCE/explain`.
+    #[arg(long, default_value = NODE_RUNBOOKS, hide_default_value = true, value_name = "URL", value_parser = one_word)]
     runbooks: String,
 
     /// Print a PrometheusRule resource for the Prometheus Operator in Kubernetes.
@@ -155,11 +156,27 @@ impl Rules {
         let text = add_prefixes(&text, &self.names);
         // Escape backslashes and quotes for a quoted PromQL string.
         let job = self.job.replace('\\', r"\\").replace('"', r#"\""#);
-        let text = text.replace(JOB, &format!(r#"{SELECTOR}"{job}""#)).replace(RUNBOOKS, &self.runbooks);
+        let text = text.replace(JOB, &format!(r#"{SELECTOR}"{job}""#));
+        let text = if self.runbooks == NODE_RUNBOOKS { text } else { link_runbooks(&text, &self.runbooks) };
         let text =
             if (self.time_scale - 1.0).abs() < f64::EPSILON { text } else { scale_durations(&text, self.time_scale) };
         Ok(if self.prometheus_rule { resource(&text) } else { text })
     }
+}
+
+/// Points every alert's `runbook_url` at its section of `page`.
+fn link_runbooks(text: &str, page: &str) -> String {
+    let mut alert = String::new();
+    let line = |line: &str| {
+        if let Some(name) = line.trim_start().strip_prefix("- alert: ") {
+            alert = name.to_lowercase();
+        }
+        match line.split_once("runbook_url: ") {
+            Some((indent, _)) => format!("{indent}runbook_url: {page}#{alert}\n"),
+            None => format!("{line}\n"),
+        }
+    };
+    text.lines().map(line).collect()
 }
 
 /// Adds the configured prefixes to every metric name.

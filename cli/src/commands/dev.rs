@@ -66,7 +66,7 @@ pub(crate) struct Dev {
     #[arg(long, value_name = "HOST:PORT", value_parser = old_store::address)]
     etcd: Option<String>,
 
-    /// Filter for the nodes' log on standard error: a level, or directives such as `annulus::swim=debug,info`.
+    /// Filter for the nodes' log on standard error: a level, or directives such as `annulus::actors=debug,info`.
     #[arg(long, default_value = "error", value_name = "FILTER", value_parser = log_filter)]
     log: String,
 
@@ -135,6 +135,7 @@ impl Dev {
             .with_thread_names(true)
             .log_internal_errors(false)
             .with_writer(Log::start()?)
+            .fmt_fields(crate::output::log_format::PrintableFields)
             .init();
         Ok(())
     }

@@ -4,19 +4,30 @@ use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use annulus::Severity;
-use annulus::http::types::{Problem, Problems};
+use annulus::http::types::{Health, Problem, Problems};
 
 use crate::client::{ApiResponse, NodeArgs};
+use crate::output::log::print_stderr;
 use crate::output::table::{Highlight, Table, View};
+use crate::output::verdict::{WithVerdict, headline, notice};
 use crate::output::{Format, cell, escape, whole_seconds};
 
 pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<ExitCode> {
-    let answer: ApiResponse<Problems> = target.client()?.get("/api/v1/problems").await?;
-    output.try_print(&answer, || text(&answer.problems, view))?;
-    Ok(if answer.problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    let client = target.client()?;
+    let answer: ApiResponse<WithVerdict<Problems>> = client.get("/api/v1/problems").await?;
+    let (problems, verdict) = (&answer.body.problems, answer.verdict.as_ref());
+    // The table describes everything except the state of the rings.
+    let headline =
+        verdict.filter(|verdict| verdict.rings.iter().any(|ring| ring.health != Health::Healthy)).map(headline);
+    output.try_print(&answer, || Ok(headline.unwrap_or_default() + &text(problems, client.url(), view)?))?;
+    if output == Format::Text {
+        verdict.iter().flat_map(|verdict| &verdict.notices).for_each(|one| print_stderr(&notice(one)));
+    }
+    let fails = verdict.is_some_and(|verdict| verdict.health == Health::Failing);
+    Ok(if problems.is_empty() && !fails { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn text(problems: &[Problem], view: &View) -> anyhow::Result<String> {
+fn text(problems: &[Problem], node: &str, view: &View) -> anyhow::Result<String> {
     if problems.is_empty() {
         return Ok("no known problems\n".to_owned());
     }
@@ -34,7 +45,11 @@ fn text(problems: &[Problem], view: &View) -> anyhow::Result<String> {
             ],
         );
     }
-    let urls: BTreeSet<String> = problems.iter().map(Problem::url).collect();
-    let urls: String = urls.iter().map(|url| format!("{}\n", escape(url))).collect();
-    Ok(format!("{}\n{urls}", table.arranged(view)?.into_text()))
+    // The node explains the codes that this program does not know: those of its application, or of a later version.
+    let help = |problem: &Problem| match annulus::ProblemCode::from_name(&problem.code) {
+        Some(code) => format!("annulus explain {code}\n"),
+        None => format!("{}\n", escape(&format!("{}{}", node.trim_end_matches('/'), problem.url()))),
+    };
+    let help: String = problems.iter().map(help).collect::<BTreeSet<_>>().into_iter().collect();
+    Ok(format!("{}\n{help}", table.arranged(view)?.into_text()))
 }

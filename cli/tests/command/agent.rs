@@ -3,5 +3,6 @@
 pub(crate) mod clock_skew;
 pub(crate) mod config_validation;
 pub(crate) mod consul_environment;
+mod log;
 pub(crate) mod process_environment;
 pub(crate) mod settings;

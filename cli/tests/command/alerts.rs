@@ -18,7 +18,6 @@ use serde_json::Value;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_annulus");
 const DASHBOARDS: [&str; 3] = ["ring", "gossip", "migration"];
-const RUNBOOKS: &str = "https://docs.rs/annulus/latest/annulus/runbooks/index.html";
 
 fn deployed(path: &str) -> String {
     std::fs::read_to_string(root().join("deploy").join(path)).unwrap()
@@ -92,7 +91,7 @@ fn generated_rules_work_with_a_custom_job_prefix_and_grouping() {
     file("rules.yaml", &other);
     assert!(
         !other.contains("namespace, job")
-            && !other.contains("docs.rs")
+            && !other.contains("/explain/")
             && other.contains("https://wiki/annulus#annulusnodedown")
     );
     let cases = deployed("prometheus/tests/alerts.yaml").replace("../alerts.yaml", "rules.yaml");
@@ -117,14 +116,15 @@ fn generated_rules_work_with_a_custom_job_prefix_and_grouping() {
 }
 
 #[test]
-fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert_and_an_anchor() {
+fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert() {
     let books = runbook::read(&page("runbooks.md"));
     let alerts = rules(&deployed("prometheus/alerts.yaml"), "alert");
     let names: Vec<_> = alerts.iter().map(|(name, _)| name).collect();
     assert_eq!(books.keys().collect::<BTreeSet<_>>(), names.iter().copied().collect(), "runbooks must match alerts");
     for (name, rule) in &alerts {
-        let link = format!("runbook_url: {RUNBOOKS}#{}\n", name.to_lowercase());
-        assert!(rule.contains(&link), "{name} does not link to its runbook");
+        let link = rule.lines().find_map(|line| line.trim().strip_prefix("runbook_url: ")).unwrap();
+        assert!(link.contains(&format!("/explain/{name}")) || link.contains("/explain/{{ $labels.code }}"), "{link}");
+        assert!(rule.contains(&format!("runbook: annulus explain {name}\n")), "{name} does not name its runbook");
         let book = &books[name];
         assert!(!book.shown.is_empty() && !book.cure.is_empty(), "{name}: the runbook lacks a diagnosis or a fix");
     }
@@ -136,17 +136,17 @@ fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert_and_an_anchor()
     };
     let of = |name: &str| codes(&alerts.iter().find(|(alert, _)| alert == name).unwrap().1);
     let others = alerts.iter().filter(|(name, _)| name != "AnnulusProblem").flat_map(|(_, rule)| codes(rule));
-    let told = ["actor_panicked", "mirror_behind", "runtime_config_refused", "alone", "seed_unreachable"];
+    let told =
+        ["actor_panicked", "mirror_behind", "ring_degraded", "runtime_config_refused", "alone", "seed_unreachable"];
     let told = told.map(str::to_owned);
     assert_eq!(of("AnnulusProblem"), others.chain(told).collect());
 
-    // `annulus problems` and the pages link to the runbook of a code that has an alert of its own.
-    for code in of("AnnulusProblem") {
-        let problem = serde_json::json!({ "code": code, "subject": "", "text": "", "severity": "warning", "for_ms": 0, "times": 1 });
-        let url = serde_json::from_value::<annulus::Problem>(problem).unwrap().url();
-        let linked = names.iter().find(|name| url == format!("{RUNBOOKS}#{}", name.to_lowercase()));
-        let has_none = ["alone", "seed_unreachable", "runtime_file_awaited"].contains(&&*code);
-        assert!(has_none || linked.is_some_and(|name| of(name).is_empty() || of(name).contains(&code)), "{url}");
+    // Each code names the alert that covers it.
+    for code in annulus::ProblemCode::ALL {
+        let (alert, name) = (code.alert(), code.as_str());
+        let is_excluded = of("AnnulusProblem").contains(name) && !["alone", "seed_unreachable"].contains(&name);
+        assert_eq!(alert != "AnnulusProblem", is_excluded, "{name} names the wrong alert, {alert}");
+        assert!(!is_excluded || of(alert).is_empty() || of(alert).contains(name), "{alert} does not cover {name}");
     }
 }
 

@@ -3,13 +3,14 @@
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use annulus_core::escape::printable;
 use annulus_core::rate::{Rate, TokenBucket};
 use annulus_core::ring::InstanceState;
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::broadcast;
 
+use super::event_log;
+use super::history::History;
 use super::problem_code::ProblemCode;
 use super::problems::{Problem, ProblemRegistry, RaiseOutcome, Severity};
 use crate::actors::supervision::exit::Exit;
@@ -117,7 +118,8 @@ pub enum NodeEvent {
         /// A human-readable description.
         what: String,
     },
-    /// This node flipped: it switched its primary to the other store.
+    /// This node flipped: it switched its primary to the other store. A custom store appears as a placeholder, which
+    /// [`Node::store_names`](crate::Node::store_names) translates.
     Flipped {
         /// The previous primary.
         from: annulus_core::kv::StoreKind,
@@ -165,9 +167,12 @@ pub(crate) struct EventHub(Arc<Hub>);
 #[derive(Debug, Default)]
 struct Hub {
     env: Env,
+    /// The node's id, for the log.
+    node: String,
     readers: OnceLock<broadcast::Sender<NodeEvent>>,
     limits: Mutex<LogLimits>,
     problems: ProblemRegistry,
+    history: History,
 }
 
 /// Number of events buffered for a subscriber.
@@ -175,7 +180,12 @@ const EVENT_BUFFER: usize = 1024;
 
 impl EventHub {
     pub(crate) fn new(env: Env) -> Self {
-        Self(Arc::new(Hub { env, ..Hub::default() }))
+        Self::for_node(env, "")
+    }
+
+    /// Creates a hub whose log lines carry this node id.
+    pub(crate) fn for_node(env: Env, id: &str) -> Self {
+        Self(Arc::new(Hub { env, node: id.to_owned(), ..Hub::default() }))
     }
 
     /// Returns the environment whose clock timestamps events and problems.
@@ -213,10 +223,10 @@ impl EventHub {
         self.expire(now);
         match self.0.problems.record(now, (code, subject), text.clone(), severity, lasts) {
             RaiseOutcome::New => {
-                tracing::warn!(problem = code, subject, "{}", printable(&text));
+                event_log::problem(&self.0.node, code, subject, &text, false);
                 self.publish_unlogged(NodeEvent::ProblemBegan { code, subject: subject.to_owned(), text });
             }
-            RaiseOutcome::LogAgain => tracing::warn!(problem = code, subject, "still: {}", printable(&text)),
+            RaiseOutcome::LogAgain => event_log::problem(&self.0.node, code, subject, &text, true),
             RaiseOutcome::Suppressed => {}
         }
     }
@@ -251,29 +261,31 @@ impl EventHub {
     }
 
     fn ended(&self, code: &'static str, subject: String) {
-        tracing::info!(problem = code, subject, "problem resolved");
+        event_log::problem_resolved(&self.0.node, code, &subject);
         self.publish_unlogged(NodeEvent::ProblemEnded { code, subject });
     }
 
     pub(crate) fn publish(&self, event: NodeEvent) {
         let now = self.0.env.instant();
         let line = self.0.limits.lock().of(&event).map_or(Some(0), |limit| limit.line(now));
-        match line {
-            Some(0) => tracing::info!(event = ?event),
-            Some(unlogged) => {
-                tracing::info!(event = ?event, unlogged, "earlier member events were not logged (rate limit)");
-            }
-            None => {}
+        if let Some(unlogged) = line {
+            event_log::event(&self.0.node, &event, unlogged);
         }
         self.publish_unlogged(event);
     }
 
     /// Publishes an event without logging it, for callers that have logged it already.
     pub(crate) fn publish_unlogged(&self, event: NodeEvent) {
+        self.0.history.record_event(self.0.env.now(), &event);
         if let Some(readers) = self.0.readers.get() {
             // Sending fails only if there are no subscribers.
             let _ = readers.send(event);
         }
+    }
+
+    /// Returns the history of recent changes.
+    pub(crate) fn history(&self) -> &History {
+        &self.0.history
     }
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<NodeEvent> {

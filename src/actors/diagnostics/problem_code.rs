@@ -7,7 +7,7 @@ use std::fmt;
 use annulus_core::migration::MigrationFault;
 
 /// The alert that covers every code without an alert of its own.
-const DEFAULT_ALERT: &str = "AnnulusProblem";
+pub(super) const DEFAULT_ALERT: &str = "AnnulusProblem";
 
 /// The documentation of one code.
 struct Entry {
@@ -141,8 +141,8 @@ problem_codes! {
     Alone = "alone" {
         explanation: "Seeds are configured, but the node knows no other member, so it forms a separate cluster and \
             ring. This is normal for the first node until the second joins.",
-        remedy: "The message gives each seed's error. Check cluster labels, encryption keys, addresses, DNS and \
-            firewalls.",
+        remedy: "The message gives each seed's error. Check transports, cluster labels, encryption keys, addresses, \
+            DNS and firewalls.",
         not_ready: "depending on `memberlist.ready_without_seeds`",
     }
     AutoForgetHeldBack = "auto_forget_held_back" {
@@ -229,6 +229,11 @@ problem_codes! {
         remedy: "Fix the peer's `memberlist.cluster_label`. If the peer belongs to another cluster, remove your \
             addresses from its `join_members`.",
         alert: "AnnulusForeignLabel",
+    }
+    ForeignTransport = "foreign_transport" {
+        explanation: "Gossip from the address in the subject is rejected, because that peer uses the transport `tcp` \
+            and this node uses `udp`. In the opposite case, only the peer reports a problem: `seed_unreachable`.",
+        remedy: "Set the same `memberlist.transport` on all members. Mimir, Loki and Tempo use `tcp`.",
     }
     FutureHeartbeat = "future_heartbeat" {
         explanation: "An instance's heartbeat is over 30 minutes in the future. The instance counts as unhealthy and \
@@ -378,6 +383,19 @@ problem_codes! {
             been written again exist.",
         remedy: "Bring the other store back. The restore is automatic.",
     }
+    RingDegraded = "ring_degraded" {
+        explanation: "Instances of the ring are dead, but every key can still be written and read. The message names \
+            them, and gives the share of writes that one more failure would stop.",
+        remedy: "Restart the instances. If they will not return, remove them with `annulus ring forget`.",
+        alert: "AnnulusInstanceUnhealthy",
+    }
+    RingFailing = "ring_failing" {
+        explanation: "Some keys have too few healthy replicas for a quorum, so their writes or reads fail. The message \
+            gives the cause and the share of the keys.",
+        remedy: "Restart the dead instances, or remove them with `annulus ring forget`. If no instance is dead, let \
+            fewer instances join or leave at a time.",
+        alert: "AnnulusLookupsFail",
+    }
     RuntimeConfigCached = "runtime_config_cached" {
         explanation: "The node started without a usable runtime file. It uses its saved copy, or waits if it has no \
             trustworthy copy.",
@@ -393,6 +411,7 @@ problem_codes! {
             which store is the primary. It writes nothing and is not in the ring. The stores are not at fault.",
         remedy: "Put the file at `runtime_config.file`; no restart is needed. If it exists, see \
             `runtime_config_refused`.",
+        alert: "AnnulusStoreFailure",
         not_ready: "always",
     }
     RuntimeFileOverruled = "runtime_file_overruled" {
@@ -439,6 +458,14 @@ problem_codes! {
             s.",
         remedy: "Repair it, or remove it from `kv.etcd.endpoints`.",
     }
+    SuspectedMerge = "suspected_merge" {
+        explanation: "The instances in the message appeared long after they registered, and without any member that \
+            this node has known. They may belong to [another cluster](labels.md#detecting-a-merge). The problem lasts \
+            for an hour, or until they leave the ring.",
+        remedy: "If the instances are not yours, give each cluster its own `memberlist.cluster_label`, then remove \
+            them with `annulus ring forget`.",
+        alert: "AnnulusSuspectedMerge",
+    }
     TlsFailed = "tls_failed" {
         explanation: "The TLS handshake with the address in the subject failed. A certificate is untrusted, expired, \
             missing or for the wrong name, or one side does not use TLS.",
@@ -468,8 +495,8 @@ problem_codes! {
         remedy: "Find out how the tokens file was copied, for example in an image or a volume snapshot.",
     }
     TooFewInstances = "too_few_instances" {
-        explanation: "For longer than its heartbeat timeout, the ring has had too few healthy instances for a write \
-            quorum. All lookups fail.",
+        explanation: "The ring has too few healthy instances for a write quorum, so all writes fail. A ring that is \
+            [starting](operations.md#the-verdict) gets one heartbeat timeout to fill.",
         remedy: "Start more instances, or lower `replication_factor`. If enough nodes are already running, check that \
             all have the same `kv.prefix` and `rings[].key`.",
         alert: "AnnulusLookupsFail",
@@ -479,6 +506,7 @@ problem_codes! {
             For example, with a replication factor of 3 but only 2 zones, a key gets two replicas, and both must be \
             healthy.",
         remedy: "Add a zone, or turn zone awareness off.",
+        alert: "AnnulusRingDegraded",
     }
     UdpBlocked = "udp_blocked" {
         explanation: "The member in the subject responds to probes over TCP only. It counts as alive, but receives \

@@ -42,7 +42,7 @@ impl Severity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Problem {
-    /// The problem code. It is a label of the `annulus_problems` metric; the codes are listed in `docs/operations.md`.
+    /// The problem code. It is a label of the `annulus_problems` metric; see [`ProblemCode`](crate::ProblemCode).
     pub code: Cow<'static, str>,
     /// The affected member, ring, key, file or setting. May be empty.
     pub subject: String,
@@ -57,27 +57,11 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Returns the URL of the problem's documentation: the runbook of its alert, or else its entry in
-    /// `docs/operations.md`. Codes defined by the application have no such entry.
+    /// Returns the URL of the page that explains the problem, such as `/explain/store_lost`. It is relative to the
+    /// address at which the node serves its pages. [`Explanation`](crate::node::Explanation) has the same text.
     #[must_use]
     pub fn url(&self) -> String {
-        const DOCS: &str = "https://docs.rs/annulus/latest/annulus";
-        let alert = match &*self.code {
-            "actor_panicked" => "AnnulusActorRestarts",
-            "runtime_config_refused" => "AnnulusBadRuntimeConfig",
-            "clock_off" | "future_heartbeat" | "key_dated_ahead" => "AnnulusClockSkew",
-            "id_taken" | "entry_overwritten" | "name_taken" => "AnnulusDuplicateId",
-            "foreign_label" | "foreign_keys" => "AnnulusForeignLabel",
-            "owns_nothing" | "tokens_held" => "AnnulusInstanceOwnsNothing",
-            "no_active_partition" | "partition_without_owner" => "AnnulusPartitionUnavailable",
-            "too_few_instances" => "AnnulusLookupsFail",
-            "mirror_behind" => "AnnulusMirrorLag",
-            "fleet_on_other_store" => "AnnulusPhasesDisagree",
-            "store_lost" | "primary_refuses_writes" => "AnnulusStoreFailure",
-            "udp_blocked" | "direct_path_lost" | "broadcasts_lost" => "AnnulusUdpBlocked",
-            code => return format!("{DOCS}/operations/index.html#{code}"),
-        };
-        format!("{DOCS}/runbooks/index.html#{}", alert.to_lowercase())
+        format!("/explain/{}", self.code)
     }
 }
 

@@ -1,5 +1,5 @@
-//! Reports peers whose gossip is rejected because of their label or keys. They belong to another cluster or are
-//! misconfigured.
+//! Reports peers whose gossip is rejected because of their label, keys or transport. They belong to another cluster or
+//! are misconfigured.
 //!
 //! A misconfigured node only sees seeds that do not respond. The nodes that reject it know the cause, so they report it
 //! with its address. If the misconfigured node was a member before, it keeps receiving their packets for a while, and
@@ -24,11 +24,13 @@ pub(crate) struct RejectedPeers {
     wire: Arc<WireOptions>,
     /// Each peer's rejected label, or `None` if it was rejected for its keys.
     limiter: Mutex<PeerReportLimiter<Option<Label>>>,
+    /// The peers that use the other transport.
+    tcp_peers: Mutex<PeerReportLimiter<()>>,
 }
 
 impl RejectedPeers {
     pub(crate) fn new(events: EventHub, wire: Arc<WireOptions>) -> Arc<Self> {
-        Arc::new(Self { events, wire, limiter: Mutex::default() })
+        Arc::new(Self { events, wire, limiter: Mutex::default(), tcp_peers: Mutex::default() })
     }
 
     /// Records that a packet or stream from `from` was rejected.
@@ -63,6 +65,17 @@ impl RejectedPeers {
                 );
                 self.events.raise_for(PROBLEM_TTL, ProblemCode::ForeignKeys, &subject, Severity::Warning, text);
             }
+        }
+    }
+
+    /// Records that `from` opened a stream of the transport `tcp`, while this node uses `udp`.
+    pub(crate) fn uses_tcp(&self, from: SocketAddr) {
+        let ip = from.ip().to_canonical();
+        if self.tcp_peers.lock().should_report(self.events.env().instant(), ip, ()) {
+            let text = "gossip from this address is rejected because it uses the transport tcp and this node uses udp. \
+                        If the sender belongs to this cluster, set the same memberlist.transport on all members \
+                        (Mimir, Loki and Tempo use tcp)";
+            self.events.raise_for(PROBLEM_TTL, ProblemCode::ForeignTransport, &ip.to_string(), Severity::Warning, text);
         }
     }
 

@@ -45,7 +45,7 @@ pub struct SeedStatus {
     /// * `not_tried`: no contact has finished yet, for example because other seeds answered first.
     /// * `unresolved`: DNS returned no address.
     /// * The way in which the last contact failed: `refused`, `unreachable`, `timeout`, `closed`, `label`, `keys`,
-    ///   `tls`, `versions`, `rejected`, `unreadable` or `failed`.
+    ///   `tls`, `transport`, `versions`, `rejected`, `unreadable` or `failed`.
     pub outcome: Cow<'static, str>,
     /// The error and its most likely cause, if the seed could not be resolved or contacted.
     pub reason: Option<String>,
@@ -313,7 +313,8 @@ fn explain(error: &ContactError, address: SocketAddr, context: &SeedContext<'_>)
             ContactErrorKind::Closed,
             format!(
                 "{text}. Most likely the peer has a different memberlist.cluster_label (this node has {own}). It may \
-                 also require TLS (memberlist.tls_enabled), or not be a gossip member at all"
+                 also require TLS (memberlist.tls_enabled), differ in both memberlist.transport and its label or \
+                 keys, or not be a gossip member at all"
             ),
         ),
         (kind @ ContactErrorKind::Label, None) => {

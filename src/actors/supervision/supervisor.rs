@@ -76,7 +76,7 @@ impl Tree {
             let ended = ended(done).await;
             let cause = match (ended, watched.state()) {
                 (Ok(()), _) if tree.stopping.load(Ordering::Relaxed) => return,
-                (Ok(()), ActorState::Failed) => watched.last_death().map(|(_, death)| format!("{death:?}")),
+                (Ok(()), ActorState::Failed) => watched.last_death().map(|(_, death)| death.to_string()),
                 (Ok(()), _) => None,
                 (Err(panic), _) => Some(format!("its guard panicked: {panic}")),
             };
@@ -155,7 +155,7 @@ impl Tree {
             ChildEvent::Restarted { status, death } => self.report_restart(&status, death),
             ChildEvent::Escalated { status, death, decision } => {
                 let _ = decision.send(Decision::GiveUp);
-                self.end(Exit::Failed { actor: status.name.clone(), cause: format!("{death:?}") });
+                self.end(Exit::Failed { actor: status.name.clone(), cause: death.to_string() });
             }
         }
     }
@@ -259,16 +259,16 @@ impl Supervisor {
     fn decide(&self, status: &ChildStatus, death: &Death, decision: tokio::sync::oneshot::Sender<Decision>) {
         if self.tree.allow_escalation() {
             ignore_panic(|| {
-                tracing::error!(actor = %status.name, ?death,
+                tracing::error!(actor = %status.name, cause = %death, ?death,
                     "actor crashed too often; restarting it and all actors started after it");
             });
             self.tree.restart_those_after(&status.name);
             let _ = decision.send(Decision::Restart);
         } else {
             let _ = decision.send(Decision::GiveUp);
-            self.tree.end(Exit::Failed { actor: status.name.clone(), cause: format!("{death:?}") });
+            self.tree.end(Exit::Failed { actor: status.name.clone(), cause: death.to_string() });
             ignore_panic(|| {
-                tracing::error!(actor = %status.name, ?death, "actor keeps crashing; stopping the node");
+                tracing::error!(actor = %status.name, cause = %death, ?death, "actor keeps crashing; stopping the node");
             });
         }
     }

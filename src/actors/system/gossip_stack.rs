@@ -135,7 +135,7 @@ pub(super) fn start_gossip(
     let own_types = compact || !to_all;
     // With two stores, the mirror actor keeps this report up to date.
     let mirroring = match config.kv.store {
-        StoreKind::Multi => Some(Mirroring::Off),
+        _ if config.kv.is_multi() => Some(Mirroring::Off),
         StoreKind::Memberlist => own_types.then_some(Mirroring::GossipOnly),
         _ => own_types.then_some(Mirroring::Off),
     };

@@ -1,7 +1,7 @@
 //! Builds a node's actors in dependency order.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
@@ -22,7 +22,7 @@ use super::migration_setup::{gated_ring, start_guide, start_mirror};
 use super::partition_rings::{register_partition_rings, start_partition_ring};
 use super::rings::{joined_rings, register_rings, start_ring};
 use super::spawner::Spawner;
-use super::stores::open_non_gossip_store;
+use super::stores::{open_custom_store, open_non_gossip_store};
 use super::tls_setup::GossipTlsSetup;
 use super::{StartOptions, System};
 use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, RuntimeView};
@@ -42,7 +42,7 @@ use crate::actors::system::file_locks::FileLocks;
 use crate::actors::system::host_name_check;
 use crate::actors::transport::tls::certificates::Expiries;
 use crate::config::runtime::RuntimeLoader;
-use crate::config::{Config, JSON_PREFIX, StoreKind};
+use crate::config::{Config, JSON_PREFIX, StoreKind, StoreName};
 use crate::stores::timed::{BOTH_STORES, NodeStore, PRIMARY, Requests, SECONDARY};
 use crate::task;
 use crate::transport::Transport;
@@ -66,8 +66,8 @@ impl System {
 
         // Everything that can fail comes before the first actor is spawned.
         let file_locks = FileLocks::take(&config, &events)?;
-        let tls = if config.kv.uses_gossip() { GossipTlsSetup::open(&config, &events)? } else { None };
-        let sockets = if config.kv.uses_gossip() { Some(sockets(&config, &extras, tls.as_ref())?) } else { None };
+        let tls = if config.runs_gossip() { GossipTlsSetup::open(&config, &events)? } else { None };
+        let sockets = if config.runs_gossip() { Some(sockets(&config, &extras, tls.as_ref())?) } else { None };
         let swim = SwimConfig { delegate_versions: extras.delegate_versions, ..swim_config(&config)? };
         if let Some((_, own)) = sockets.as_ref().filter(|(_, own)| !swim.allowed_networks.allows(own.ip())) {
             let reason = format!(
@@ -81,9 +81,12 @@ impl System {
         let (memory, instance_options) = (extras.memory.unwrap_or_default(), extras.instance_options);
         let (requests, mut others) = (Arc::<Requests>::default(), Vec::new());
         let mut monitors = Vec::new();
-        for kind in config.kv.stores().into_iter().filter(|kind| *kind != StoreKind::Memberlist) {
-            others
-                .push((kind, open_non_gossip_store(kind, &config, &env, &codecs, &memory, &requests, &mut monitors)?));
+        for name in config.kv.names().into_iter().filter(|name| *name != StoreKind::Memberlist) {
+            let store = match extras.backends.get(name) {
+                Some(backend) => open_custom_store(name, backend, &config, &env, &codecs)?,
+                None => open_non_gossip_store(name.kind(), &config, &env, &codecs, &memory, &requests, &mut monitors)?,
+            };
+            others.push((name, store));
         }
 
         let own = sockets.as_ref().map(|(_, own)| *own);
@@ -122,9 +125,9 @@ impl System {
         });
         let known = gossip.is_some().then(|| members.clone());
         let stores = Stores { gossip: gossip.as_ref(), others };
-        let (store, two_stores) = match config.kv.store {
-            StoreKind::Multi => {
-                let (first, second) = (config.kv.multi.primary, config.kv.multi.secondary);
+        let (store, two_stores) = match config.kv.store_name() {
+            name if name == StoreKind::Multi => {
+                let [first, second] = config.kv.multi.names();
                 let sides = [(stores.find(first)?, PRIMARY), (stores.find(second)?, SECONDARY)];
                 let sides = sides.map(|(store, role)| requests.timed(&env, &store, BOTH_STORES, role));
                 let links = MirrorLinks {
@@ -213,12 +216,12 @@ impl System {
 
 /// Refuses to start with `migration.enabled` off while a guided migration that this node took part in is unfinished.
 fn check_no_unfinished_migration(config: &Config, events: &EventHub) -> Result<(), StartError> {
-    if config.kv.store != StoreKind::Multi || config.migration.enabled || config.node.data_dir.is_empty() {
+    if !config.kv.is_multi() || config.migration.enabled || config.node.data_dir.is_empty() {
         return Ok(());
     }
-    let follower = GuideShared::load_follower(Some(Path::new(&config.node.data_dir)), events);
-    let is_over =
-        |epoch: &Epoch| epoch.is_released() || (epoch.stage == Stage::Clean && config.kv.multi.primary == epoch.to);
+    let follower = GuideShared::load_follower(GuideShared::state_file(config).as_deref(), events);
+    let (names, (primary, _)) = (config.kv.store_names(), config.kv.reported_pair());
+    let is_over = |epoch: &Epoch| epoch.is_released() || (epoch.stage == Stage::Clean && primary == epoch.to);
     match follower.persisted().filter(|memory| !is_over(&memory.epoch)) {
         None => Ok(()),
         Some(memory) => Err(StartError::config(
@@ -227,7 +230,9 @@ fn check_no_unfinished_migration(config: &Config, events: &EventHub) -> Result<(
                 "is off, but this node is part of a guided migration that is at {}. The node would read {} while \
                  other nodes may read the other store. Keep migration.enabled on until the migration is aborted or \
                  complete; after completion, configure {} as the primary or the only store",
-                memory.epoch.stage, config.kv.multi.primary, memory.epoch.to
+                memory.epoch.stage,
+                names.of(primary),
+                names.of(memory.epoch.to)
             ),
         )),
     }
@@ -247,12 +252,12 @@ fn sockets(
 /// The individual stores of a node.
 struct Stores<'a> {
     gossip: Option<&'a GossipStack>,
-    others: Vec<(StoreKind, SharedStore)>,
+    others: Vec<(StoreName, SharedStore)>,
 }
 
 impl Stores<'_> {
-    fn find(&self, wanted: StoreKind) -> Result<SharedStore, StartError> {
-        if let (StoreKind::Memberlist, Some(gossip)) = (wanted, self.gossip) {
+    fn find(&self, wanted: StoreName) -> Result<SharedStore, StartError> {
+        if let (Some(StoreKind::Memberlist), Some(gossip)) = (wanted.built_in(), self.gossip) {
             return Ok(gossip.client.clone());
         }
         let found = self.others.iter().find(|(kind, _)| *kind == wanted);
@@ -273,7 +278,7 @@ fn start_config_watcher(
         return None;
     }
     let files = runtime.file.iter().map(PathBuf::from).collect();
-    let loader = RuntimeLoader::new(files).with_stores(config.runtime_stores());
+    let loader = RuntimeLoader::new(files).for_node(&config.kv);
     let shared = Arc::new(ConfigShared {
         env: events.env().clone(),
         period: runtime.period,
@@ -281,7 +286,8 @@ fn start_config_watcher(
         view: ArcSwap::from_pointee(RuntimeView::default()),
         events: events.clone(),
         mirror,
-        static_primary: (config.kv.store == StoreKind::Multi).then_some(config.kv.multi.primary),
+        static_primary: config.kv.is_multi().then(|| config.kv.multi.names()[0]),
+        names: config.kv.store_names(),
         cache: (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir)),
         unsaved: AtomicBool::new(false),
         readings: AtomicU64::new(0),

@@ -87,6 +87,8 @@ pub(crate) struct ReadFailure {
     pub(crate) error: StreamError,
     /// The stream's label, if this node accepts it.
     pub(crate) label: Option<Label>,
+    /// The first byte of the stream, if any arrived.
+    pub(crate) first_byte: Option<u8>,
 }
 
 impl ReadFailure {
@@ -143,8 +145,9 @@ pub(crate) async fn read(
     permit: &mut BytePermit,
 ) -> Result<(Label, StreamMessage), ReadFailure> {
     let mut decoder = StreamDecoder::new(options, side);
-    let mut message = None;
+    let (mut message, mut first_byte) = (None, None);
     let fed = feed_until(stream, limits, permit, |piece| {
+        first_byte = first_byte.or_else(|| piece.first().copied());
         decoder.feed(piece)?;
         message = decoder.poll()?;
         Ok(message.is_some())
@@ -163,7 +166,7 @@ pub(crate) async fn read(
         (Ok(_), None) => StreamError::NoMessage,
         (Err(error), _) => error.into(),
     };
-    Err(ReadFailure { error, label })
+    Err(ReadFailure { error, label, first_byte })
 }
 
 /// Writes all bytes. The write side stays open, because peers respond on the same stream.

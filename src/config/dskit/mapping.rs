@@ -102,7 +102,7 @@ pub(in crate::config) const MEMBERLIST: &[DskitSetting] = &[
         "acquire-writer-timeout",
         Nothing("packets are queued per member instead of waiting for a writer"),
     ),
-    row("", "transport-debug", Instead("run annulus agent with --log annulus::transport=debug,info")),
+    row("", "transport-debug", Instead("run annulus agent with --log annulus::actors::transport=debug,info")),
     row("tls_enabled", "tls-enabled", Key("memberlist.tls_enabled")),
     row("tls_cert_path", "tls-cert-path", Key("memberlist.tls_cert_path")),
     row("tls_key_path", "tls-key-path", Key("memberlist.tls_key_path")),

@@ -22,6 +22,7 @@ pub(crate) fn membership(node: &Node) -> MembershipStatus {
     let mut list: Vec<_> =
         members.list.iter().map(|member| status(member, &members, node.gossip_name(), now)).collect();
     list.sort_by(|a, b| a.name.cmp(&b.name));
+    add_zones(node, &mut list);
     MembershipStatus {
         health_score: members.health_score,
         queued_broadcasts: members.queued_broadcasts,
@@ -32,10 +33,31 @@ pub(crate) fn membership(node: &Node) -> MembershipStatus {
     }
 }
 
+/// Sets the zones that members do not announce, from this node's configuration and the rings' instances.
+fn add_zones(node: &Node, members: &mut [MemberStatus]) {
+    let snapshots: Vec<_> = node.rings().iter().map(RingHandle::snapshot).collect();
+    let zone_of = |id: &str| {
+        let mut instances = snapshots.iter().filter_map(|snapshot| snapshot.instance(id));
+        instances.find(|instance| !instance.zone.is_empty()).map(|instance| instance.zone.to_string())
+    };
+    for member in members.iter_mut().filter(|member| member.zone.is_none()) {
+        member.zone = match member.name == node.gossip_name() {
+            true => Some(node.config().node.zone.clone()).filter(|zone| !zone.is_empty()),
+            false => zone_of(&member.name).or_else(|| zone_of(without_random_suffix(&member.name)?)),
+        };
+    }
+}
+
+/// Returns a member's name without the suffix that `randomize_node_name` adds, or `None` if it has no such suffix.
+fn without_random_suffix(name: &str) -> Option<&str> {
+    let (id, suffix) = name.rsplit_once('-')?;
+    (suffix.len() == 8 && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(id)
+}
+
 /// Explains why there are fewer members than ring instances. Until a migration to gossip completes, instances register
 /// in another store and need not gossip. Returns `None` if no member is missing or gossip is the primary store.
 fn missing_members_note(node: &Node) -> Option<String> {
-    let store = node.migration().map_or_else(|| node.store().kind(), |status| status.primary);
+    let store = node.primary_store();
     let live = node.members().list.iter().filter(|member| member.is_live()).count();
     let larger = |ring: RingHandle| {
         let snapshot = ring.snapshot();

@@ -45,6 +45,8 @@ pub enum ContactErrorKind {
     Keys,
     /// Only one side uses TLS, or one side rejected the other's certificate.
     Tls,
+    /// One side uses the transport `udp`, and the other `tcp`.
+    Transport,
     /// The protocol versions are incompatible.
     Versions,
     /// The peer responded with an error.
@@ -67,6 +69,7 @@ impl ContactErrorKind {
             Self::Label => "label",
             Self::Keys => "keys",
             Self::Tls => "tls",
+            Self::Transport => "transport",
             Self::Versions => "versions",
             Self::Rejected => "rejected",
             Self::Unreadable => "unreadable",

@@ -1,0 +1,92 @@
+//! Detects peers that use the other transport (`memberlist.transport`).
+//!
+//! Such a peer closes the connection or returns an error, like a peer with another label or key. To distinguish the
+//! cases, the dialer sends a ping in the other transport's framing. Only an ack counts as evidence, so a peer whose
+//! label or keys also differ is not detected.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use annulus_core::swim::{ContactError, ContactErrorKind};
+use annulus_core::wire::grafana::Connection;
+use annulus_core::wire::message::Ping;
+use annulus_core::wire::{StreamMessage, StreamSide, encode_request};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::{TransportShared, streams};
+use crate::config::TransportKind;
+use crate::transport::Stream;
+use crate::transport::io::ReadLimits;
+
+/// Maximum duration of the whole check.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long to wait for the peer to close a connection, in addition to twice the time that connecting took.
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Maximum size of the response to the ping, in bytes.
+const MAX_RESPONSE: usize = 4096;
+
+/// The first byte of a label header. The transport `udp` waits for the rest, and `tcp` closes the connection.
+const LABEL_HEADER: u8 = 244;
+
+/// Returns the error to report for a failed exchange with `peer`: a transport mismatch if there is one, or else `error`.
+pub(super) async fn diagnose(
+    shared: &TransportShared,
+    peer: SocketAddr,
+    error: ContactError,
+    deadline: Instant,
+) -> ContactError {
+    use ContactErrorKind::{Closed, Keys, Rejected, Unreadable};
+    let deadline = deadline.min(Instant::now() + CHECK_TIMEOUT);
+    let check = async {
+        match (shared.plaintext?, error.kind) {
+            (TransportKind::Udp, Closed) => uses_tcp(shared, peer, deadline).await.map(|()| ("tcp", "udp")),
+            (TransportKind::Tcp, Closed | Keys | Rejected | Unreadable) => {
+                uses_udp(shared, peer, deadline).await.map(|()| ("udp", "tcp"))
+            }
+            _ => None,
+        }
+    };
+    let Ok(Some((remote, local))) = timeout_at(deadline, check).await else { return error };
+    let text = format!(
+        "the peer uses the transport {remote}, and this node uses {local}; set the same memberlist.transport on all \
+         members (Mimir, Loki and Tempo use tcp; HashiCorp's memberlist uses udp)"
+    );
+    ContactError::new(ContactErrorKind::Transport, text)
+}
+
+/// Returns `Some` if the peer acknowledges a ping in dskit's framing.
+async fn uses_tcp(shared: &TransportShared, peer: SocketAddr, deadline: Instant) -> Option<()> {
+    // A `udp` peer would report that framing as a fault of this node, so rule out such a peer first.
+    let start = Instant::now();
+    let mut stream = shared.transport.connect(peer, deadline).await.ok()?;
+    let wait = CLOSE_TIMEOUT + 2 * start.elapsed();
+    stream.write_all(&[LABEL_HEADER]).await.ok()?;
+    timeout(wait, stream.read_u8()).await.ok()?.err()?;
+
+    let mut stream = shared.transport.connect(peer, deadline).await.ok()?;
+    stream.write_all(&[Connection::Stream.byte()]).await.ok()?;
+    ping(shared, stream, deadline).await
+}
+
+/// Returns `Some` if the peer acknowledges a ping without dskit's framing.
+async fn uses_udp(shared: &TransportShared, peer: SocketAddr, deadline: Instant) -> Option<()> {
+    // The transport adds its framing to every connection, so the check needs a socket of its own. An application's
+    // transport may not use the host's network at all.
+    shared.transport.tcp_counters()?;
+    let stream = TcpStream::connect(peer).await.ok()?;
+    ping(shared, stream, deadline).await
+}
+
+async fn ping(shared: &TransportShared, mut stream: impl Stream, deadline: Instant) -> Option<()> {
+    let options = shared.wire.options();
+    let ping = StreamMessage::Ping(Ping { seq_no: 0, node: "".into(), source: None });
+    let request = encode_request(&ping, &options, &mut shared.env.rng());
+    streams::write(&mut stream, &request).await.ok()?;
+    let (limits, mut permit) = (ReadLimits::new(deadline, MAX_RESPONSE), shared.budget.permit());
+    let (_, response) = streams::read(&mut stream, &options, StreamSide::Dialed, &limits, &mut permit).await.ok()?;
+    matches!(response, StreamMessage::Ack(_)).then_some(())
+}
