@@ -84,12 +84,13 @@
 //! | `https` | no | TLS for that server, and for its requests to other nodes |
 //! | `axum`, `actix-web` | no | mounting the pages and API in your own server |
 //! | `routing` | no | the `routing` module: middleware that forwards each request to an owner of its key |
+//! | `routing-tls` | no | TLS for forwarded requests |
 //! | `testing` | no | the `testing` module: clusters in virtual time for your own tests |
 //! | `tls` | no | TLS for gossip between nodes |
 //! | `dns-srv` | no | `dnssrv+name` and `dnssrvnoa+name` seeds in `join_members` |
 //! | `interfaces` | no | network interface names in place of addresses |
 //!
-//! Gossip and the in-memory store need no feature, so they work with `default-features = false`. The four TLS features
+//! Gossip and the in-memory store need no feature, so they work with `default-features = false`. The five TLS features
 //! build the `ring` cryptography crate, which needs a C compiler. To see the items of all features, run
 //! `cargo doc -p annulus --all-features --open` in the repository.
 //!
@@ -111,6 +112,8 @@
 
 mod actors;
 pub mod config;
+#[cfg(feature = "_client")]
+mod connector;
 pub mod env;
 mod histogram;
 #[cfg(feature = "http")]
@@ -143,11 +146,12 @@ pub mod clock {
 /// The key-value store: typed access, ready-made mergeable values, and the traits for custom value types.
 pub mod kv {
     pub use annulus_core::kv::laws;
+    pub use annulus_core::kv::Writer;
     pub use annulus_core::kv::{
         Admitted, BoxFuture, CasAction, CasFn, CasOutcome, CborCodec, Changed, Codec, CodecError, Codecs, Counter,
-        Decide, Entry, FailedServer, Joined, KeyChange, Known, Kv, LwwMap, LwwRegister, LwwSet, LwwValue, MergeMap,
-        MergeValue, Mergeable, Refused, SharedStore, Store, StoreError, StoreKind, TypeMismatch, UpdateError, Value,
-        ValueError, ValueSize, Watch,
+        Decide, Entry, FailedServer, InvalidStoreName, Joined, KeyChange, Known, Kv, LwwMap, LwwRegister, LwwSet,
+        LwwValue, MergeMap, MergeValue, Mergeable, Refused, SharedStore, Store, StoreError, StoreKind, StoreName,
+        StoreNames, TypeMismatch, UpdateError, Value, ValueError, ValueSize, Watch,
     };
     pub use annulus_core::names::UnknownName;
 }
@@ -165,10 +169,10 @@ pub mod migration {
 /// The ring as it is stored, the snapshots that lookups read, and lookup results.
 pub mod ring {
     pub use annulus_core::ring::{
-        Balance, Batch, CallError, Desc, Heartbeat, Instance, InstanceCounts, InstanceState, KeyRange, LookupStrategy,
-        MergeStrategy, Operation, Owner, Plan, PlanError, PlannedChange, PlannedInstance, Quorum, RangeMove, Replicas,
-        ReplicationSet, Rest, RingCodec, RingError, RingInstance, RingOptions, Shard, Shift, Snapshot, Strategy,
-        UnknownOperation, key_hash,
+        Availability, Balance, Batch, CallError, Desc, Heartbeat, Instance, InstanceCounts, InstanceState, KeyRange,
+        LookupStrategy, MergeStrategy, Operation, Owner, Plan, PlanError, PlannedChange, PlannedInstance, Quorum,
+        RangeMove, Replicas, ReplicationSet, Rest, RingCodec, RingError, RingInstance, RingOptions, Shard, Shift,
+        Snapshot, Strategy, UnknownOperation, key_hash,
     };
 
     /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.

@@ -13,12 +13,13 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
-use tokio::net::TcpStream;
 
-use super::server::tls::Io;
 use crate::config::HttpConfig;
 #[cfg(feature = "https")]
-use crate::tls::{Authorities, Connector, Fault};
+use crate::connector::Tls;
+use crate::connector::{Connector, Io, causes};
+#[cfg(feature = "https")]
+use crate::tls::{Authorities, Fault};
 
 /// Maximum size of a response body.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -74,42 +75,29 @@ impl PeerClient {
     }
 
     async fn connect(&self, config: &HttpConfig, uri: &Uri) -> Result<Box<dyn Io>, String> {
-        let is_https = uri.scheme_str() == Some("https");
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let port = uri.port_u16().unwrap_or(if is_https { 443 } else { 80 });
-        let stream = TcpStream::connect((host, port)).await.map_err(|error| error.to_string())?;
-        if is_https { self.secure(config, host, stream).await } else { Ok(Box::new(stream)) }
+        let connector = if uri.scheme_str() == Some("https") { self.tls_connector(config)? } else { Connector::new() };
+        let connection = connector.connect(uri.clone()).await;
+        connection.map_err(|error| causes(&*error).last().map(ToString::to_string).unwrap_or_default())
     }
 
     #[cfg(feature = "https")]
-    async fn secure(&self, config: &HttpConfig, host: &str, stream: TcpStream) -> Result<Box<dyn Io>, String> {
-        let make = || {
-            let authorities = match config.tls_ca_path.as_str() {
-                "" => Authorities::System { setting: "http.tls_ca_path" },
-                path => Authorities::File(path.into()),
-            };
-            Connector::new("other nodes", authorities, None)
+    fn tls_connector(&self, config: &HttpConfig) -> Result<Connector, String> {
+        if let Some(connector) = self.tls.get() {
+            return Ok(connector.clone());
+        }
+        let authorities = match config.tls_ca_path.as_str() {
+            "" => Authorities::System { setting: "http.tls_ca_path" },
+            path => Authorities::File(path.into()),
         };
-        let connector = match self.tls.get() {
-            Some(connector) => connector,
-            None => {
-                let connector = make()?;
-                self.tls.get_or_init(|| connector)
-            }
-        };
-        let name = host.to_owned().try_into().map_err(|_| format!("{host} is not a valid TLS server name"))?;
-        let secured = connector.connect(name, stream).await;
-        let explain = |error: std::io::Error| match Fault::of(&error) {
-            Some(Fault::Certificate(bad)) => {
-                format!("its certificate {}", bad.explain("a trusted CA (see http.tls_ca_path)", host))
-            }
-            _ => error.to_string(),
-        };
-        Ok(Box::new(secured.map_err(explain)?))
+        let tls = Tls::new("other nodes", &[], authorities, None)?.with_explanation(|error, name| {
+            let Fault::Certificate(bad) = Fault::of(error)? else { return None };
+            Some(format!("its certificate {}", bad.explain("a trusted CA (see http.tls_ca_path)", name)))
+        });
+        Ok(self.tls.get_or_init(|| Connector::new().with_tls(tls)).clone())
     }
 
     #[cfg(not(feature = "https"))]
-    async fn secure(&self, _: &HttpConfig, _: &str, _: TcpStream) -> Result<Box<dyn Io>, String> {
+    fn tls_connector(&self, _: &HttpConfig) -> Result<Connector, String> {
         Err("uses TLS, but this node was built without the feature `https`".to_owned())
     }
 }

@@ -38,6 +38,17 @@ pub(crate) struct OwnCertificate {
     pub(crate) key: PathBuf,
 }
 
+impl OwnCertificate {
+    /// Combines two optional settings. Fails if only one of them is set.
+    pub(crate) fn from_paths(cert: Option<PathBuf>, key: Option<PathBuf>) -> Result<Option<Self>, String> {
+        match (cert, key) {
+            (Some(cert), Some(key)) => Ok(Some(Self { cert, key })),
+            (None, None) => Ok(None),
+            _ => Err("the client certificate and its key must be set together".to_owned()),
+        }
+    }
+}
+
 /// Performs TLS handshakes on outgoing connections.
 pub(crate) struct Connector(FromFiles<(Arc<ClientConfig>, Validity)>);
 

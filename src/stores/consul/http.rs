@@ -4,8 +4,6 @@
 //! their own size limits.
 
 use std::error::Error as StdError;
-use std::fmt::Write as _;
-use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,10 +19,9 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::Instant;
 
 use super::ConsulOptions;
-use super::connect::Connector;
-use super::tls::Tls;
 use super::token::Token;
 use crate::config::store_address::StoreAddress;
+use crate::connector::{Connector, causes};
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
@@ -36,7 +33,9 @@ pub(super) struct Http {
     /// The datacenter, namespace and partition query parameters added to every request.
     scope: String,
     token: Token,
-    pub(super) tls: Tls,
+    pub(super) connector: Connector,
+    /// The host of `base`.
+    host: String,
     timeout: Duration,
 }
 
@@ -72,18 +71,23 @@ impl Http {
             None => Token::fixed(config.acl_token.expose()),
         };
         let token = token.map_err(unavailable)?;
-        let tls = match secure {
-            true => Tls::new(config.tls.clone().unwrap_or_default(), &host)?,
-            false => Tls::none(),
+        let connector = match (socket, secure) {
+            (Some(path), _) => Connector::new().with_unix_socket(path),
+            (None, false) => Connector::new(),
+            #[cfg(feature = "consul-tls")]
+            (None, true) => {
+                super::tls::connector(config.tls.clone().unwrap_or_default(), &host).map_err(unavailable)?
+            }
+            #[cfg(not(feature = "consul-tls"))]
+            (None, true) => return Err(unavailable("TLS requires a build with the `consul-tls` feature")),
         };
-        let client = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .build(Connector::new(tls.clone(), socket));
+        let client =
+            legacy::Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector.clone());
         let scope = [("dc", &config.datacenter), ("ns", &config.namespace), ("partition", &config.partition)];
         let scope = scope.into_iter().filter(|(_, value)| !value.is_empty());
         let scope: Vec<String> = scope.map(|(name, value)| format!("{name}={}", escape(value))).collect();
         let scope = scope.join("&");
-        Ok(Self { client, base, scope, token, tls, timeout: config.http_client_timeout })
+        Ok(Self { client, base, scope, token, connector, host, timeout: config.http_client_timeout })
     }
 
     /// Sends a request to `path`, which includes the query, and waits for the response headers.
@@ -132,17 +136,9 @@ impl Http {
     }
 
     fn failed(&self, error: &(dyn StdError + 'static)) -> RequestError {
-        let causes: Vec<_> = std::iter::successors(Some(error), |error| (*error).source()).collect();
-        let io = || causes.iter().filter_map(|error| error.downcast_ref::<io::Error>());
-        if let Some(reason) = io().find_map(|error| self.tls.explain(error)) {
-            return RequestError::Other(reason);
-        }
         // Include all causes: the outermost error is just "client error".
-        let mut text = String::new();
-        for cause in &causes {
-            let _ = write!(text, "{}{cause}", if text.is_empty() { "" } else { ": " });
-        }
-        RequestError::Other(text)
+        let chain = || causes(error).map(ToString::to_string).collect::<Vec<_>>().join(": ");
+        RequestError::Other(self.connector.tls_failure(error, &self.host).unwrap_or_else(chain))
     }
 }
 

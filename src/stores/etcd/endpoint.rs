@@ -10,6 +10,7 @@ use tonic::transport::{Channel, Endpoint};
 use super::EtcdOptions;
 use super::error::unavailable;
 use crate::config::store_address::StoreAddress;
+use crate::connector::Connector;
 use crate::tls::Reload;
 
 /// etcd disconnects clients that send HTTP/2 pings more often than every 5 s.
@@ -30,49 +31,36 @@ pub(super) fn endpoint(address: &str, config: &EtcdOptions) -> Result<Endpoint, 
     }
     Ok(endpoint
         .connect_timeout(config.dial_timeout)
-        .tcp_nodelay(true)
         .http2_keep_alive_interval(config.request_timeout.clamp(MIN_KEEPALIVE, MAX_KEEPALIVE))
         .keep_alive_timeout(config.request_timeout)
         .keep_alive_while_idle(true))
 }
 
 /// Opens channels to the servers, with or without TLS.
-pub(super) struct Dialer {
-    #[cfg(feature = "etcd-tls")]
-    tls: Option<super::tls::Tls>,
-}
+pub(super) struct Dialer(Connector);
 
 impl Dialer {
     /// Loads the certificate files if TLS is enabled.
-    #[cfg(feature = "etcd-tls")]
     pub(super) fn new(config: &EtcdOptions) -> Result<Self, StoreError> {
-        Ok(Self { tls: config.tls.as_ref().map(super::tls::Tls::new).transpose().map_err(unavailable)? })
-    }
-
-    /// Fails if TLS is enabled, because this build does not support it.
-    #[cfg(not(feature = "etcd-tls"))]
-    pub(super) fn new(config: &EtcdOptions) -> Result<Self, StoreError> {
-        match config.tls {
-            None => Ok(Self {}),
-            Some(_) => Err(unavailable("TLS requires a build with the `etcd-tls` feature")),
-        }
+        let mut connector = match &config.tls {
+            None => Connector::new(),
+            #[cfg(feature = "etcd-tls")]
+            Some(tls) => super::tls::connector(tls).map_err(unavailable)?,
+            #[cfg(not(feature = "etcd-tls"))]
+            Some(_) => return Err(unavailable("TLS requires a build with the `etcd-tls` feature")),
+        };
+        // The endpoint has the same timeout. This one is divided among a host's addresses, so that each is tried.
+        connector.tcp_mut().set_connect_timeout(Some(config.dial_timeout));
+        Ok(Self(connector))
     }
 
     /// Returns a channel that connects on first use.
     pub(super) fn channel(&self, endpoint: &Endpoint) -> Channel {
-        #[cfg(feature = "etcd-tls")]
-        if let Some(tls) = &self.tls {
-            return endpoint.connect_with_connector_lazy(tls.clone());
-        }
-        endpoint.connect_lazy()
+        endpoint.connect_with_connector_lazy(self.0.clone())
     }
 
     /// Returns the certificate files if TLS is enabled.
     pub(super) fn files(&self) -> Option<Arc<dyn Reload>> {
-        #[cfg(feature = "etcd-tls")]
-        if let Some(tls) = &self.tls {
-            return Some(tls.connector.clone());
-        }
-        None
+        self.0.files()
     }
 }
