@@ -10,17 +10,15 @@ use std::time::Duration;
 
 use annulus::http::types::{Failure, Index, MemberState, MembershipStatus};
 use anyhow::{Context, bail};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::{Bytes, Incoming};
-use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
-use hyper::{Method, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use serde::{Serialize, Serializer};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use self::connection::{Endpoint, RequestError, root_cause};
+use self::connection::{Endpoint, RequestError, read_body};
 use crate::output::escape;
 
 /// Timeout for a response. Does not apply to event streams.
@@ -78,6 +76,19 @@ pub(crate) struct Client {
 pub(crate) struct ApiResponse<T> {
     json: Value,
     read: T,
+}
+
+impl<T> ApiResponse<T> {
+    /// Returns the table that translates the placeholders of custom stores in this response.
+    pub(crate) fn store_names(&self) -> annulus::kv::StoreNames {
+        self.store_names_in("")
+    }
+
+    /// Like [`Self::store_names`], for the object at a JSON pointer.
+    pub(crate) fn store_names_in(&self, pointer: &str) -> annulus::kv::StoreNames {
+        let names = self.json.pointer(&format!("{pointer}/store_names"));
+        names.and_then(|names| serde_json::from_value(names.clone()).ok()).unwrap_or_default()
+    }
 }
 
 impl<T> Deref for ApiResponse<T> {
@@ -153,7 +164,6 @@ impl NodeArgs {
     fn client_for(&self, node: &str) -> anyhow::Result<Client> {
         let url = node.trim_end_matches('/');
         let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-        // Nodes are on this host or the local network, so proxy environment variables are ignored.
         let endpoint = Endpoint::new("--node", &url, self.ca_cert.as_deref())?;
         let token = match &self.token_file {
             None => None,
@@ -202,16 +212,11 @@ impl Client {
     }
 
     /// Sends a request and reads the whole response body.
-    async fn read(&self, method: Method, path: &str, body: Option<String>) -> anyhow::Result<Bytes> {
+    async fn read(&self, method: Method, path: &str, body: Option<String>) -> anyhow::Result<Vec<u8>> {
         let answered = async {
             let response = self.send(method, path, body).await?;
-            match Limited::new(response.into_body(), MAX_LINE).collect().await {
-                Ok(body) => Ok(body.to_bytes()),
-                Err(error) if error.is::<LengthLimitError>() => {
-                    Err(anyhow::anyhow!("the response of {} is larger than the limit of {MAX_LINE} bytes", self.url))
-                }
-                Err(error) => Err(self.explain(&RequestError::Broken(root_cause(&*error)))),
-            }
+            let body = read_body(response, MAX_LINE).await.map_err(|error| self.explain(&error))?;
+            body.with_context(|| format!("the response of {} is larger than the limit of {MAX_LINE} bytes", self.url))
         };
         timeout(RESPONSE_TIMEOUT, answered).await.map_err(|_| self.timeout_error())?
     }
@@ -219,28 +224,25 @@ impl Client {
     /// Opens a stream of server-sent events.
     pub(crate) async fn stream(&self, path: &str) -> anyhow::Result<Events<'_>> {
         let response = self.send(Method::GET, path, None).await?;
-        Ok(Events { client: self, body: response.into_body(), buffer: Vec::new() })
+        Ok(Events { client: self, response, buffer: Vec::new() })
     }
 
     /// Sends a request. A status other than 2xx becomes an error with the node's message.
-    async fn send(&self, method: Method, path: &str, json: Option<String>) -> anyhow::Result<Response<Incoming>> {
-        let mut request = Request::builder().method(method).uri(path);
-        if json.is_some() {
-            request = request.header(CONTENT_TYPE, "application/json");
+    async fn send(&self, method: Method, path: &str, json: Option<String>) -> anyhow::Result<Response> {
+        let mut request = self.endpoint.request(method, path);
+        if let Some(json) = json {
+            request = request.header(CONTENT_TYPE, "application/json").body(json);
         }
         if let Some(token) = &self.token {
-            request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            request = request.bearer_auth(token);
         }
-        let request = request.body(Full::new(Bytes::from(json.unwrap_or_default())))?;
-        let response = self.endpoint.send(request).await.map_err(|failed| self.explain(&failed))?;
+        let response = request.send().await.map_err(|error| self.explain(&error.into()))?;
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
-        let text = timeout(RESPONSE_TIMEOUT, Limited::new(response.into_body(), MAX_LINE).collect())
-            .await
-            .map_err(|_| self.timeout_error())?;
-        let text = text.map(|body| body.to_bytes()).unwrap_or_default();
+        let text = timeout(RESPONSE_TIMEOUT, read_body(response, MAX_LINE)).await.map_err(|_| self.timeout_error())?;
+        let text = text.ok().flatten().unwrap_or_default();
         match serde_json::from_slice::<Failure>(&text) {
             Ok(Failure { error }) if status == StatusCode::UNAUTHORIZED => {
                 bail!("{}; pass the token's file with --token-file", escape(&error))
@@ -271,7 +273,7 @@ impl Client {
 /// The items of a stream of server-sent events.
 pub(crate) struct Events<'a> {
     client: &'a Client,
-    body: Incoming,
+    response: Response,
     buffer: Vec<u8>,
 }
 
@@ -293,10 +295,8 @@ impl Events<'_> {
             if searched > MAX_LINE {
                 bail!("the node sent an event larger than 128 MiB");
             }
-            let frame = self.body.frame().await.transpose();
-            let broken = |error| self.client.explain(&RequestError::Broken(root_cause(&error)));
-            match frame.map_err(broken)? {
-                Some(frame) => self.buffer.extend_from_slice(frame.data_ref().unwrap_or(&Bytes::new())),
+            match self.response.chunk().await.map_err(|error| self.client.explain(&error.into()))? {
+                Some(chunk) => self.buffer.extend_from_slice(&chunk),
                 None => bail!("the node ended the stream; it is shutting down"),
             }
         }

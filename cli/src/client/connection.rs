@@ -1,26 +1,16 @@
-//! A minimal HTTP client. Each request opens its own connection, because a command sends only a few.
+//! Configures reqwest for one HTTP API, and explains its errors.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::certificate_advice;
 use annulus_core::escape::hide_password;
-use anyhow::{Context, bail};
-use http_body_util::Full;
-use hyper::body::{Bytes, Incoming};
-use hyper::client::conn::http1;
-use hyper::header::HOST;
-use hyper::rt::{Read, Write};
-use hyper::{Request, Response, Uri};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject as _;
-use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore};
+use anyhow::{Context, anyhow, bail};
+use http::Uri;
+use reqwest::redirect::Policy;
+use reqwest::{Certificate, ClientBuilder, Method, RequestBuilder, Response, Url};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
 
 use crate::output::escape;
 use crate::output::log::print_stderr;
@@ -28,16 +18,14 @@ use crate::output::log::print_stderr;
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The address and TLS settings of an HTTP API.
+/// The address of an HTTP API, and a client for it.
 pub(crate) struct Endpoint {
-    /// Scheme, host and path prefix.
-    base: Uri,
-    host: String,
-    port: u16,
-    tls: Option<(TlsConnector, ServerName<'static>)>,
+    /// Scheme, host and path prefix, without credentials or a trailing slash.
+    base: String,
+    client: reqwest::Client,
 }
 
-/// The reason that a request got no response.
+/// The reason that a request got no complete response.
 pub(crate) enum RequestError {
     /// No connection could be established.
     Connect(String),
@@ -45,112 +33,116 @@ pub(crate) enum RequestError {
     Broken(String),
 }
 
+impl From<reqwest::Error> for RequestError {
+    fn from(error: reqwest::Error) -> Self {
+        let reason = root_cause(&error);
+        if !error.is_connect() {
+            return Self::Broken(reason);
+        }
+        Self::Connect(if error.is_timeout() {
+            format!("no connection within {}", humantime::format_duration(CONNECT_TIMEOUT))
+        } else if reason.contains("InvalidContentType") {
+            "the server does not use TLS; use http://".to_owned()
+        } else if reason.contains("UnknownIssuer") {
+            format!("{reason}; pass the server's CA certificate with --ca-cert FILE")
+        } else if reason.contains("invalid peer certificate") {
+            format!("the server's certificate cannot be accepted: {}", certificate_advice::explain(&reason))
+        } else {
+            reason
+        })
+    }
+}
+
 impl Endpoint {
     /// Parses `url`. `ca_cert` replaces the system's CA certificates for `https://`. `option` is the name of the
     /// command-line option, for error messages.
     pub(crate) fn new(option: &str, url: &str, ca_cert: Option<&Path>) -> anyhow::Result<Self> {
         let public = escape(&hide_password(url));
-        let shown = || format!("{option} {public} is not a URL");
-        let base: Uri = url.parse().with_context(shown)?;
+        let invalid = || format!("{option} {public} is not a URL");
+        let uri: Uri = url.parse().with_context(invalid)?;
+        // reqwest would send a user name and password as basic authentication, so they are removed.
+        let authority = uri.authority().map_or("", |authority| authority.as_str());
+        let host_port = authority.rsplit('@').next().unwrap_or_default();
         // A comma or slash in a password cuts the URL short, and the start of the password then looks like a port.
-        let after_host = authority(&base).strip_prefix(base.host().unwrap_or_default()).unwrap_or_default();
-        if after_host.len() > 1 && base.port_u16().is_none() {
+        let after_host = host_port.strip_prefix(uri.host().unwrap_or_default()).unwrap_or_default();
+        if after_host.len() > 1 && uri.port_u16().is_none() {
             bail!("{option}: the port is not a number; a URL cannot contain a user name or password");
         }
-        if base.authority().is_some_and(|authority| authority.as_str().contains('@')) {
+        if authority.contains('@') {
             print_stderr(&format!("annulus: {option} {public}: the user name and password are ignored"));
         }
-        let host = base.host().with_context(shown)?.trim_matches(['[', ']']).to_owned();
-        let (port, tls) = match base.scheme_str() {
-            Some("http") => (80, None),
-            Some("https") => {
-                let name = ServerName::try_from(host.clone());
-                let name = name.with_context(|| format!("{} is not a valid TLS server name", escape(&host)))?;
-                (443, Some((TlsConnector::from(Arc::new(client_config(ca_cert)?)), name)))
+        let host = uri.host().with_context(invalid)?.trim_matches(['[', ']']);
+        let scheme = uri.scheme_str().unwrap_or_default();
+        let client = match scheme {
+            // An empty trust store lets plain HTTP work on a system without CA certificates.
+            "http" => builder().tls_certs_only([]).build()?,
+            "https" => {
+                ServerName::try_from(host)
+                    .with_context(|| format!("{} is not a valid TLS server name", escape(host)))?;
+                tls_client(ca_cert)?
             }
             _ => bail!("{option} {public}: the URL must start with http:// or https://"),
         };
-        Ok(Self { port: base.port_u16().unwrap_or(port), base, host, tls })
+        // Check the origin alone: with an empty host, the URL parser would read the path as the host.
+        let origin = format!("{scheme}://{host_port}");
+        Url::parse(&origin).with_context(invalid)?;
+        Ok(Self { base: origin + uri.path().trim_end_matches('/'), client })
     }
 
-    /// Sends a request whose path is relative to this endpoint. Returns as soon as the response headers arrive.
-    pub(crate) async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, RequestError> {
-        let broken = |error: &dyn std::error::Error| RequestError::Broken(root_cause(error));
-        let below = request.uri().path_and_query().map_or("/", |path| path.as_str());
-        let target = format!("{}{below}", self.base.path().trim_end_matches('/'));
-        *request.uri_mut() = target.parse().map_err(|error| broken(&error))?;
-        let host = authority(&self.base);
-        request.headers_mut().insert(HOST, host.parse().map_err(|error| broken(&error))?);
-        let late =
-            |_| RequestError::Connect(format!("no connection within {}", humantime::format_duration(CONNECT_TIMEOUT)));
-        timeout(CONNECT_TIMEOUT, self.connect()).await.map_err(late)??.send(request).await
-    }
-
-    async fn connect(&self) -> Result<Connection, RequestError> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await;
-        let stream = stream.map_err(|error| RequestError::Connect(error.to_string()))?;
-        let Some((connector, name)) = &self.tls else { return Connection::handshake(TokioIo::new(stream)).await };
-        let stream = connector.connect(name.clone(), stream).await;
-        let hint = |error: std::io::Error| match error.to_string() {
-            reason if reason.contains("InvalidContentType") => "the server does not use TLS; use http://".to_owned(),
-            reason if reason.contains("UnknownIssuer") => {
-                format!("{reason}; pass the server's CA certificate with --ca-cert FILE")
-            }
-            reason if reason.contains("invalid peer certificate") => {
-                format!("the server's certificate cannot be accepted: {}", certificate_advice::explain(&reason))
-            }
-            reason => reason,
-        };
-        let stream = stream.map_err(|error| RequestError::Connect(hint(error)))?;
-        Connection::handshake(TokioIo::new(stream)).await
+    /// Starts a request. `path` includes the query, and is relative to this endpoint.
+    pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
+        self.client.request(method, format!("{}{path}", self.base))
     }
 }
 
-/// Returns the host and port of a URL, without any user name and password.
-fn authority(url: &Uri) -> &str {
-    url.authority().and_then(|authority| authority.as_str().rsplit('@').next()).unwrap_or_default()
+/// Reads a whole response body. Returns `None` as soon as it exceeds `limit` bytes.
+pub(crate) async fn read_body(mut response: Response, limit: usize) -> Result<Option<Vec<u8>>, RequestError> {
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await? {
+        if chunk.len() > limit - body.len() {
+            return Ok(None);
+        }
+        body.extend_from_slice(&chunk);
+    }
+    Ok(Some(body))
 }
 
-struct Connection(http1::SendRequest<Full<Bytes>>);
+/// Returns the settings that all clients share.
+///
+/// Nodes are on this host or the local network, so proxy variables are ignored. A redirect could send the admin token
+/// or a change elsewhere. Connections are not reused, so a request never fails on one that the node has just closed.
+fn builder() -> ClientBuilder {
+    // reqwest uses the process-wide provider. This call fails only if one is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    reqwest::Client::builder()
+        .no_proxy()
+        .redirect(Policy::none())
+        .pool_max_idle_per_host(0)
+        .http1_only()
+        .connect_timeout(CONNECT_TIMEOUT)
+}
 
-impl Connection {
-    async fn handshake(stream: impl Read + Write + Send + Unpin + 'static) -> Result<Self, RequestError> {
-        let shaken = http1::handshake(stream).await;
-        let (sender, connection) = shaken.map_err(|error| RequestError::Connect(root_cause(&error)))?;
-        // Drives the connection. Its errors surface when the response is read.
-        tokio::spawn(connection);
-        Ok(Self(sender))
+/// Returns a client that trusts the CAs in `ca_cert`, or else those of the system.
+fn tls_client(ca_cert: Option<&Path>) -> anyhow::Result<reqwest::Client> {
+    let Some(file) = ca_cert else {
+        let client = builder().build();
+        return client.map_err(|_| anyhow!("this system has no CA certificates; pass one with --ca-cert FILE"));
+    };
+    let pem = crate::input::pem(file)?;
+    let mut certificates = Vec::new();
+    for der in CertificateDer::pem_slice_iter(&pem) {
+        certificates.push(Certificate::from_der(&der?)?);
     }
-
-    async fn send(mut self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, RequestError> {
-        self.0.send_request(request).await.map_err(|error| RequestError::Broken(root_cause(&error)))
-    }
+    anyhow::ensure!(!certificates.is_empty(), "{} contains no PEM certificate", file.display());
+    let client = builder().tls_certs_only(certificates).build();
+    client.map_err(|error| anyhow!("{} cannot be used: {}", file.display(), root_cause(&error)))
 }
 
 /// Returns the root cause of an error. The outer errors only say that a request failed.
-pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let mut cause = error;
     while let Some(deeper) = cause.source() {
         cause = deeper;
     }
     cause.to_string()
-}
-
-fn client_config(ca_cert: Option<&Path>) -> anyhow::Result<ClientConfig> {
-    let mut roots = RootCertStore::empty();
-    match ca_cert {
-        Some(file) => {
-            let pem = crate::input::pem(file)?;
-            for certificate in CertificateDer::pem_slice_iter(&pem) {
-                roots.add(certificate?).with_context(|| format!("{} cannot be used", file.display()))?;
-            }
-            anyhow::ensure!(!roots.is_empty(), "{} contains no PEM certificate", file.display());
-        }
-        None => {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            anyhow::ensure!(!roots.is_empty(), "this system has no CA certificates; pass one with --ca-cert FILE");
-        }
-    }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
 }

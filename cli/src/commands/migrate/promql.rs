@@ -5,13 +5,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::header::{HeaderName, HeaderValue};
-use hyper::{HeaderMap, Request, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
+use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 
-use crate::client::connection::{Endpoint, RequestError};
+use crate::client::connection::{Endpoint, RequestError, read_body};
 
 /// Maximum response size in bytes. A passing check returns no series.
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
@@ -75,14 +74,13 @@ impl Query {
     /// # Errors
     /// Returns a description of the first series in the result, or the reason that the query failed.
     pub(crate) async fn run(&self) -> Result<(), String> {
-        let mut request = Request::get(&self.target).body(Full::default()).map_err(|error| error.to_string())?;
-        request.headers_mut().clone_from(&self.headers);
-        let silent =
-            |(RequestError::Connect(why) | RequestError::Broken(why))| format!("cannot reach Prometheus: {why}");
-        let (head, body) = self.server.send(request).await.map_err(silent)?.into_parts();
-        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
-        let body = body.map_err(|error| format!("cannot read the response from Prometheus: {error}"))?.to_bytes();
-        verdict(head.status, &body)
+        let reason = |(RequestError::Connect(reason) | RequestError::Broken(reason))| reason;
+        let response = self.server.request(Method::GET, &self.target).headers(self.headers.clone()).send().await;
+        let response = response.map_err(|error| format!("cannot reach Prometheus: {}", reason(error.into())))?;
+        let status = response.status();
+        let body = read_body(response, MAX_RESPONSE_BYTES).await.map_err(reason);
+        let body = body.and_then(|body| body.ok_or_else(|| "length limit exceeded".to_owned()));
+        verdict(status, &body.map_err(|reason| format!("cannot read the response from Prometheus: {reason}"))?)
     }
 }
 

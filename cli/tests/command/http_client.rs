@@ -1,0 +1,81 @@
+//! The command connects only to the given node, and explains why a connection fails.
+
+use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
+use std::net::TcpListener;
+use std::process::Command;
+
+#[cfg(target_os = "linux")]
+use annulus_testkit::certificates::{Authority, MemberFiles, days_ago};
+#[cfg(target_os = "linux")]
+use annulus_testkit::cluster::agent::Agent;
+use annulus_testkit::cluster::agent::annulus_command;
+
+fn members(node: &str) -> Command {
+    let mut command = annulus_command();
+    command.args(["members", "--node", node]);
+    command
+}
+
+#[track_caller]
+fn assert_fails(command: &mut Command, expected: &str) {
+    let output = command.output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && stderr.contains(expected), "{expected:?} is not in {output:?}");
+}
+
+#[test]
+fn proxy_variables_redirects_and_url_credentials_are_ignored() {
+    let [node, other] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let other_url = format!("http://{}", other.local_addr().unwrap());
+    let mut command = members(&format!("http://user:secret@{}/prefix/", node.local_addr().unwrap()));
+    command.env("HTTP_PROXY", &other_url).env("ALL_PROXY", &other_url).env_remove("NO_PROXY").env_remove("no_proxy");
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = node.accept().unwrap();
+        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        write!(stream, "HTTP/1.1 307 Temporary Redirect\r\nLocation: {other_url}\r\nContent-Length: 0\r\n\r\n")
+            .unwrap();
+        head.join("\n").to_lowercase()
+    });
+    assert_fails(&mut command, "307 Temporary Redirect");
+    let head = server.join().unwrap();
+    assert!(head.starts_with("get /prefix/api/v1/") && !head.contains("authorization"), "{head}");
+    other.set_nonblocking(true).unwrap();
+    assert_eq!(other.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn system_certificates_are_needed_only_for_https_and_tls_errors_are_explained() {
+    let authority = Authority::new("nodes");
+    let (valid, expired) = (MemberFiles::of(&authority), MemberFiles::of(&authority));
+    expired.set_certificate(authority.certificate(&["127.0.0.1"], days_ago(1)));
+    let start = |files: Option<&MemberFiles>| {
+        let tls = files.map_or_else(String::new, |files| {
+            format!(
+                ", tls_cert_path: '{}', tls_key_path: '{}'",
+                files.path("cert").display(),
+                files.path("key").display()
+            )
+        });
+        let node = "node: { id: n1 }\nmemberlist: { bind_addr: [127.0.0.1], bind_port: 0 }";
+        Agent::start_with(&format!("{node}\nhttp: {{ listen: '127.0.0.1:0'{tls} }}\n"), &[])
+    };
+    let (plain, secure, outdated) = (start(None), start(Some(&valid)), start(Some(&expired)));
+    let empty = tempfile::tempdir().unwrap();
+    let trusting = |file: &std::path::Path, scheme: &str, agent: &Agent| {
+        let mut command = members(&format!("{scheme}://{}", agent.http()));
+        command.env("SSL_CERT_FILE", file).env("SSL_CERT_DIR", empty.path());
+        command
+    };
+    let (none, ca) = (empty.path().join("none.pem"), valid.path("ca"));
+
+    assert!(trusting(&none, "http", &plain).output().unwrap().status.success());
+    assert!(trusting(&ca, "https", &secure).output().unwrap().status.success());
+    assert_fails(&mut trusting(&none, "https", &secure), "this system has no CA certificates");
+    assert_fails(&mut trusting(&ca, "https", &plain), "the server does not use TLS; use http://");
+    assert_fails(&mut trusting(&ca, "https", &outdated), "the server's certificate cannot be accepted");
+    // `--ca-cert` replaces the system's certificates.
+    let unrelated = MemberFiles::of(&Authority::new("unrelated"));
+    assert_fails(trusting(&ca, "https", &secure).arg("--ca-cert").arg(unrelated.path("ca")), "UnknownIssuer");
+}
