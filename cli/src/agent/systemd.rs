@@ -3,12 +3,20 @@
 //!
 //! The protocol is sd_notify(3): lines of text in a datagram to the socket in `NOTIFY_SOCKET`. If that variable is not
 //! set, nothing is sent.
+//!
+//! The `sd-notify` crate provides the messages, the clock and the watchdog settings. Its `notify` function is not used,
+//! because it does not support abstract socket names and blocks while the socket's queue is full.
 
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use annulus::Node;
+use sd_notify::NotifyState;
+use tokio::net::UnixDatagram as Socket;
 use tokio::time::{sleep, timeout};
 
 use crate::output::escape;
@@ -18,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout extension requested at every check during startup and shutdown, whose duration depends on other nodes. A
 /// stalled node requests no extension.
-const TIMEOUT_EXTENSION: Duration = Duration::from_secs(30);
+const TIMEOUT_EXTENSION_MICROS: u32 = 30_000_000;
 
 /// Timeout for sending a datagram.
 const SEND_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,8 +53,7 @@ impl Systemd {
                 return Self(None);
             }
         };
-        let variable = |name| std::env::var(name).ok();
-        let watchdog = watchdog(variable("WATCHDOG_USEC"), variable("WATCHDOG_PID"), std::process::id());
+        let watchdog = sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero());
         let manager = Arc::new(Manager { socket, watchdog, ready_sent: AtomicBool::new(false) });
         tokio::spawn(manager.clone().watch(node.clone()));
         Self(Some(manager))
@@ -61,9 +68,12 @@ impl Systemd {
         };
         let node = node.clone();
         tokio::spawn(async move {
-            manager.notify(&format!("RELOADING=1\nMONOTONIC_USEC={}", monotonic_micros())).await;
+            // systemd uses the timestamp to distinguish one reload from the next.
+            let mut states = vec![NotifyState::Reloading];
+            states.extend(NotifyState::monotonic_usec_now().ok());
+            manager.notify(&states).await;
             node.reload_runtime_config().await;
-            if !manager.notify("READY=1").await {
+            if !manager.notify(&[NotifyState::Ready]).await {
                 // The next status check resends it.
                 manager.ready_sent.store(false, Ordering::Relaxed);
             }
@@ -73,7 +83,7 @@ impl Systemd {
     /// Reports that the node is shutting down.
     pub(crate) async fn leaving(&self) {
         if let Some(manager) = &self.0 {
-            manager.notify("STOPPING=1").await;
+            manager.notify(&[NotifyState::Stopping]).await;
         }
     }
 }
@@ -81,7 +91,7 @@ impl Systemd {
 impl Manager {
     async fn watch(self: Arc<Self>, node: Node) {
         let period = self.watchdog.map_or(POLL_INTERVAL, |watchdog| POLL_INTERVAL.min(watchdog / 4));
-        let mut told = String::new();
+        let mut last_status = String::new();
         loop {
             let responsive = match timeout(period, node.pulse()).await {
                 Ok(Ok(())) => true,
@@ -90,20 +100,21 @@ impl Manager {
             };
             let seen = Snapshot::of(&node, responsive);
             let ready_sent = self.ready_sent.load(Ordering::Relaxed);
-            let mut lines = seen.lines(ready_sent, self.watchdog.is_some());
-            if seen.status != told {
-                lines.push(format!("STATUS={}", seen.status));
+            let mut states = seen.states(ready_sent, self.watchdog.is_some());
+            if seen.status != last_status {
+                states.push(NotifyState::Status(&seen.status));
             }
-            if !lines.is_empty() && self.notify(&lines.join("\n")).await {
+            if !states.is_empty() && self.notify(&states).await {
                 self.ready_sent.store(ready_sent || seen.ready, Ordering::Relaxed);
-                told = seen.status;
+                last_status = seen.status;
             }
             sleep(period).await;
         }
     }
 
     /// Sends a notification and returns whether that succeeded.
-    async fn notify(&self, lines: &str) -> bool {
+    async fn notify(&self, states: &[NotifyState<'_>]) -> bool {
+        let lines = states.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
         matches!(timeout(SEND_TIMEOUT, self.socket.send(lines.as_bytes())).await, Ok(Ok(_)))
     }
 }
@@ -128,47 +139,35 @@ impl Snapshot {
                 wrong.dedup();
                 let alive = node.members().list.iter().filter(|member| member.is_live()).count();
                 let with = if wrong.is_empty() { String::new() } else { format!("; problems: {}", wrong.join(", ")) };
-                if alive == 0 { format!("ready{with}") } else { format!("ready, {alive} members alive{with}") }
+                if alive == 0 {
+                    format!("ready{with}")
+                } else {
+                    format!("ready, {} alive{with}", annulus_core::plural::count(alive, "member"))
+                }
             }
             Some(reasons) => reasons.iter().map(|reason| escape(&reason.to_string())).collect::<Vec<_>>().join("; "),
         };
         Self { responsive, ready: responsive && reasons.is_none(), leaving: node.is_leaving(), status }
     }
 
-    /// Returns the notification lines for one check, other than `STATUS`.
-    fn lines(&self, ready_sent: bool, watchdog: bool) -> Vec<String> {
-        let mut lines = Vec::new();
+    /// Returns the notifications for one check, other than `STATUS`.
+    fn states(&self, ready_sent: bool, watchdog: bool) -> Vec<NotifyState<'static>> {
+        let mut states = Vec::new();
         if self.ready && !ready_sent {
-            lines.push("READY=1".to_owned());
+            states.push(NotifyState::Ready);
         }
         if self.responsive && watchdog {
-            lines.push("WATCHDOG=1".to_owned());
+            states.push(NotifyState::Watchdog);
         }
         if self.responsive && (self.leaving || !(ready_sent || self.ready)) {
-            lines.push(format!("EXTEND_TIMEOUT_USEC={}", TIMEOUT_EXTENSION.as_micros()));
+            states.push(NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION_MICROS));
         }
-        lines
+        states
     }
 }
-
-/// Returns the watchdog timeout, or `None` if the watchdog is off or applies to another process.
-fn watchdog(micros: Option<String>, of: Option<String>, process: u32) -> Option<Duration> {
-    if of.is_some_and(|of| of != process.to_string()) {
-        return None;
-    }
-    micros?.parse().ok().filter(|micros| *micros > 0).map(Duration::from_micros)
-}
-
-#[cfg(target_os = "linux")]
-use tokio::net::UnixDatagram as Socket;
 
 /// Connects to the socket in `NOTIFY_SOCKET`: a path, or an abstract name prefixed with `@`.
-#[cfg(target_os = "linux")]
 fn connect() -> std::io::Result<Option<Socket>> {
-    use std::os::linux::net::SocketAddrExt as _;
-    use std::os::unix::ffi::OsStrExt as _;
-    use std::os::unix::net::{SocketAddr, UnixDatagram};
-
     let Some(name) = std::env::var_os("NOTIFY_SOCKET").filter(|name| !name.is_empty()) else { return Ok(None) };
     let address = match name.as_bytes().strip_prefix(b"@") {
         Some(name) => SocketAddr::from_abstract_name(name)?,
@@ -180,38 +179,15 @@ fn connect() -> std::io::Result<Option<Socket>> {
     Socket::from_std(socket).map(Some)
 }
 
-/// Returns the monotonic time that systemd uses to distinguish one reload from the next.
-#[cfg(target_os = "linux")]
-fn monotonic_micros() -> i64 {
-    let now = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    now.tv_sec * 1_000_000 + now.tv_nsec / 1000
-}
-
-/// A placeholder for platforms without systemd.
-#[cfg(not(target_os = "linux"))]
-enum Socket {}
-
-#[cfg(not(target_os = "linux"))]
-impl Socket {
-    async fn send(&self, _: &[u8]) -> std::io::Result<usize> {
-        match *self {}
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-#[expect(clippy::unnecessary_wraps, reason = "as on Linux")]
-fn connect() -> std::io::Result<Option<Socket>> {
-    Ok(None)
-}
-
-#[cfg(not(target_os = "linux"))]
-fn monotonic_micros() -> i64 {
-    0
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Snapshot {
+        fn lines(&self, ready_sent: bool, watchdog: bool) -> Vec<String> {
+            self.states(ready_sent, watchdog).iter().map(ToString::to_string).collect()
+        }
+    }
 
     fn seen(responsive: bool, ready: bool, leaving: bool) -> Snapshot {
         Snapshot { responsive, ready, leaving, status: String::new() }
@@ -228,14 +204,5 @@ mod tests {
         for (leaving, ready_sent) in [(false, false), (false, true), (true, true)] {
             assert!(seen(false, false, leaving).lines(ready_sent, true).is_empty(), "a hung node sends nothing");
         }
-    }
-
-    #[test]
-    fn watchdog_for_another_pid_is_ignored() {
-        let text = |text: &str| Some(text.to_owned());
-        assert_eq!(watchdog(text("3000000"), None, 7), Some(Duration::from_secs(3)));
-        assert_eq!(watchdog(text("3000000"), text("7"), 7), Some(Duration::from_secs(3)));
-        assert_eq!(watchdog(text("3000000"), text("8"), 7), None);
-        assert_eq!([watchdog(None, None, 7), watchdog(text("0"), None, 7), watchdog(text("x"), None, 7)], [None; 3]);
     }
 }
