@@ -1,4 +1,4 @@
-//! `annulus keygen` and `annulus keys`: generate gossip encryption keys and rotate them on running nodes.
+//! `annulus keys`: rotates gossip encryption keys on running nodes.
 //!
 //! A rotation has three rounds: `install`, `use` and `remove`, each on every node. Starting a round before the previous
 //! one is complete cuts nodes off. So each command checks all nodes before it changes any, and fails if a cluster
@@ -10,43 +10,13 @@ use std::process::ExitCode;
 use annulus::http::types::{self, InstallKey, KeyStatus};
 use annulus::wire::Key;
 use anyhow::{Context, bail};
-use base64::Engine;
-use clap::{Args, Subcommand};
-use hyper::Method;
-use rand::TryRng;
+use clap::Subcommand;
+use reqwest::Method;
 use serde::Serialize;
 
 use crate::client::{ApiResponse, Client, FleetArgs, NodeArgs, segment};
 use crate::output::table::Table;
 use crate::output::{Format, cell, escape};
-
-/// Generate a gossip encryption key.
-#[derive(Debug, Args)]
-#[command(after_help = "Example:\n  annulus keygen > gossip.key")]
-pub(crate) struct Keygen {
-    /// Key length in bits.
-    #[arg(long, default_value = "256", value_parser = ["128", "192", "256"], value_name = "BITS")]
-    bits: String,
-}
-
-/// The output of `keygen`.
-#[derive(Serialize)]
-struct NewKey {
-    key: String,
-    id: String,
-    bits: usize,
-}
-
-impl Keygen {
-    pub(crate) fn run(&self, output: Format) -> anyhow::Result<ExitCode> {
-        let mut key = vec![0; self.bits.parse::<usize>()? / 8];
-        rand::rngs::SysRng.try_fill_bytes(&mut key).context("cannot get random bytes from the operating system")?;
-        let text = base64::engine::general_purpose::STANDARD.encode(&key);
-        let made = NewKey { id: Key::new(&key)?.id(), bits: key.len() * 8, key: text };
-        output.print(&made, || made.key.clone())?;
-        Ok(ExitCode::SUCCESS)
-    }
-}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeysCommand {
