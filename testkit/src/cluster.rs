@@ -1,5 +1,6 @@
 //! Clusters of nodes: in this process, in virtual time, or as processes on simulated hosts.
 
+pub mod agent;
 pub mod fleet;
 #[cfg(feature = "virtual-time")]
 pub mod guided;

@@ -9,10 +9,10 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
-use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::cluster::fleet::{MIRROR, RING_KEY};
 use annulus_testkit::peers::dskit::DskitPeer;
 use annulus_testkit::servers::prometheus::{Prometheus, Target};
@@ -62,98 +62,6 @@ fn written(text: &str) -> (TempDir, String) {
     let path = dir.path().join("annulus.yaml");
     fs::write(&path, text).unwrap();
     (dir, path.to_str().unwrap().to_owned())
-}
-
-/// A running agent. Killed when dropped.
-struct Agent {
-    child: ChildGuard,
-    url: String,
-    /// Log lines after startup.
-    log: mpsc::Receiver<String>,
-    _dir: TempDir,
-}
-
-impl Agent {
-    /// Starts an agent on ports chosen by the OS, and reads them from its log.
-    fn start(config: &str) -> Self {
-        let agent = Self::start_with(config, &[]);
-        agent.eventually_in_ring("ACTIVE");
-        agent
-    }
-
-    /// Starts an agent with extra arguments, without waiting until it is ready.
-    fn start_with(config: &str, arguments: &[&str]) -> Self {
-        let (dir, path) = written(config);
-        let mut child = annulus(&["agent", "--config", &path, "--log-format", "json"])
-            .args(arguments)
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        let (lines, log) = mpsc::channel();
-        std::thread::spawn(move || stderr.lines().map_while(Result::ok).try_for_each(|line| lines.send(line)));
-        let mut agent = Self { child: child.into(), url: String::new(), log, _dir: dir };
-        let address = agent.wait_for_log(|line| {
-            let line: Value = serde_json::from_str(line).ok()?;
-            let said = line["fields"]["message"] == "HTTP is listening";
-            said.then(|| line["fields"]["address"].as_str().unwrap().to_owned())
-        });
-        agent.url = format!("http://{address}");
-        agent
-    }
-
-    fn eventually_in_ring(&self, state: &str) {
-        self.eventually(&["ring", "--output", "json"], |rings| rings["rings"][0]["instances"][0]["state"] == state);
-    }
-
-    fn wait_for_log<T>(&self, find: impl Fn(&str) -> Option<T>) -> T {
-        let end = Instant::now() + DEADLINE;
-        let mut seen = String::new();
-        loop {
-            let left = end.saturating_duration_since(Instant::now());
-            let line = self.log.recv_timeout(left).unwrap_or_else(|_| panic!("not in the log:\n{seen}"));
-            if let Some(found) = find(&line) {
-                return found;
-            }
-            seen = seen + &line + "\n";
-        }
-    }
-
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = annulus(arguments);
-        command.env("ANNULUS_NODE", &self.url);
-        command
-    }
-
-    fn ask(&self, arguments: &[&str]) -> Output {
-        self.command(arguments).output().unwrap()
-    }
-
-    fn text(&self, arguments: &[&str]) -> String {
-        stdout(&self.ask(arguments))
-    }
-
-    /// Runs a command with `--output json`, and parses its output as a single object.
-    fn json(&self, arguments: &[&str]) -> Value {
-        serde_json::from_str(&self.text(&[arguments, &["--output", "json"]].concat())).unwrap()
-    }
-
-    fn eventually(&self, arguments: &[&str], condition: impl Fn(&Value) -> bool) {
-        let end = Instant::now() + DEADLINE;
-        loop {
-            let output = self.ask(arguments);
-            let answer = serde_json::from_slice(&output.stdout).unwrap_or_default();
-            if output.status.success() && condition(&answer) {
-                return;
-            }
-            assert!(Instant::now() < end, "{arguments:?}: {output:?}");
-        }
-    }
-
-    fn ends_with(&mut self) -> Option<i32> {
-        self.child.wait_for_exit(DEADLINE)
-    }
 }
 
 #[test]
@@ -448,7 +356,7 @@ fn encrypted_pair() -> (Agent, Agent, String) {
 
 #[test]
 fn keys_are_changed_on_all_nodes_or_on_none() {
-    let (first, second, both) = encrypted_pair();
+    let (mut first, second, both) = encrypted_pair();
     let on_both = |arguments: &[&str]| run(&[arguments, &["--node", &both, "--output", "json"]].concat());
     let key = stdout(&run(&["keygen"]));
     let install = |node: &str| {
@@ -484,9 +392,10 @@ fn keys_are_changed_on_all_nodes_or_on_none() {
 
     // Keys never appear in output, not even invalid ones.
     first.child.signal("TERM");
-    let log: Vec<String> = first.log.iter().collect();
-    assert!(log.iter().any(|line| line.contains("gossip key installed")), "{log:?}");
-    assert!(!log.iter().any(|line| line.contains(key.trim())), "{log:?}");
+    first.ends_with();
+    let log = first.log();
+    assert!(log.contains("gossip key installed"), "{log}");
+    assert!(!log.contains(key.trim()), "{log}");
     assert!(!listed.contains(key.trim()));
 }
 

@@ -2,11 +2,9 @@
 //! files that a kubelet would provide.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::Duration;
 
-use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::cluster::agent::{Agent, AgentBuilder, annulus_command};
 use annulus_testkit::cluster::manifests::{Pod, Rendered};
 use annulus_testkit::wait_until;
 use serde_json::Value;
@@ -27,34 +25,10 @@ const HERE: [&str; 6] = [
     "rings.0.heartbeat_period=1s",
 ];
 
-/// A pod that runs.
-struct Agent {
-    pod: String,
-    child: ChildGuard,
-    log: PathBuf,
-    http: String,
-    gossip: Option<String>,
-}
-
-impl Agent {
-    fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
-    }
-
-    /// Returns the address in the log line with this message.
-    fn listens(&self, message: &str) -> Option<String> {
-        let log = self.log();
-        let mut lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        let line = lines.find(|line| line["fields"]["message"] == message)?;
-        line["fields"]["address"].as_str().map(str::to_owned)
-    }
-}
-
 /// The pods of the most recently applied manifests.
 pub(crate) struct Cluster<'a> {
     applied: Option<&'a Rendered>,
     agents: Vec<Agent>,
-    client: reqwest::Client,
     /// The parent of each pod's directories, which survive restarts.
     root: TempDir,
     /// Settings for all pods, with the old store's address.
@@ -63,9 +37,8 @@ pub(crate) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     pub(crate) fn new(settings: &[String]) -> Self {
-        let client = annulus_testkit::http_client().timeout(Duration::from_secs(10)).build().unwrap();
         let settings = settings.to_vec();
-        Self { applied: None, agents: Vec::new(), client, root: tempfile::tempdir().unwrap(), settings }
+        Self { applied: None, agents: Vec::new(), root: tempfile::tempdir().unwrap(), settings }
     }
 
     /// Simulates `kubectl apply -k` and `deploy/kubernetes/roll`. Files change under running pods. Pods whose template
@@ -96,7 +69,7 @@ impl<'a> Cluster<'a> {
 
     /// Stops a pod's process gracefully. Returns whether it had one.
     pub(crate) fn stop(&mut self, pod: &str) -> bool {
-        let Some(at) = self.agents.iter().position(|agent| agent.pod == pod) else { return false };
+        let Some(at) = self.agents.iter().position(|agent| agent.id == pod) else { return false };
         let mut agent = self.agents.remove(at);
         agent.child.signal("TERM");
         let status = agent.child.wait_for_exit(WAIT_TIMEOUT);
@@ -106,9 +79,7 @@ impl<'a> Cluster<'a> {
 
     /// Returns whether a pod is ready, or `None` if it has no process.
     pub(crate) async fn is_ready(&self, pod: &str) -> Option<bool> {
-        let agent = self.agents.iter().find(|agent| agent.pod == pod)?;
-        let answer = self.client.get(format!("http://{}/ready", agent.http)).send().await;
-        Some(answer.is_ok_and(|answer| answer.status().is_success()))
+        Some(self.agents.iter().find(|agent| agent.id == pod)?.is_ready().await)
     }
 
     /// Starts a [placed](Self::placed) pod, and waits until it listens.
@@ -116,32 +87,16 @@ impl<'a> Cluster<'a> {
         pod.write();
         let folder = self.root.path().join(&pod.name);
         std::fs::create_dir_all(folder.join("var/lib/annulus")).unwrap();
-        let log = folder.join("log");
-        let file = std::fs::File::create(&log).unwrap();
         let seeds: Vec<_> = self.agents.iter().filter_map(|agent| agent.gossip.clone()).collect();
         // Override any configured seeds, because there is no cluster DNS here.
         let seeds = (pod.files.values().any(|text| text.contains("join_members:")))
             .then(|| format!("memberlist.join_members={}", seeds.join(",")));
         let settings = HERE.iter().map(|one| (*one).to_owned()).chain(self.settings.clone()).chain(seeds);
-        let child = clean_command(env!("CARGO_BIN_EXE_annulus"))
-            .args(&pod.arguments)
-            .args(settings.flat_map(|setting| ["--set".to_owned(), setting]))
-            .envs(&pod.environment)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(file)
-            .spawn()
-            .unwrap();
-        let (http, gossip) = (String::new(), None);
-        let mut agent = Agent { pod: pod.name.clone(), child: child.into(), log, http, gossip };
-        let up = wait_until(WAIT_TIMEOUT, async || {
-            !agent.child.is_running() || agent.listens("HTTP is listening").is_some()
-        })
-        .await;
-        assert!(up && agent.child.is_running(), "{} does not start: {}", pod.name, agent.log());
-        agent.http = agent.listens("HTTP is listening").unwrap();
-        // This line was logged earlier.
-        agent.gossip = agent.listens("gossip is listening");
+        let mut command = annulus_command();
+        command.args(&pod.arguments).args(settings.flat_map(|setting| ["--set".to_owned(), setting]));
+        command.envs(&pod.environment);
+        let mut agent = AgentBuilder::new(command).id(&pod.name).spawn();
+        agent.listening().await;
         self.agents.push(agent);
     }
 
@@ -149,11 +104,7 @@ impl<'a> Cluster<'a> {
     pub(crate) async fn ask(&self, path: &str) -> Vec<Value> {
         let mut answers = Vec::new();
         for agent in &self.agents {
-            let answer = self.client.get(format!("http://{}{path}", agent.http)).send().await;
-            let text = match answer {
-                Ok(answer) => answer.text().await.unwrap_or_default(),
-                Err(_) => String::new(),
-            };
+            let (_, text) = agent.get(path).await;
             answers.push(serde_json::from_str(&text).unwrap_or(Value::String(text)));
         }
         answers
@@ -167,7 +118,7 @@ impl<'a> Cluster<'a> {
             seen.iter().all(&holds)
         });
         if !done.await {
-            let logs: String = self.agents.iter().map(|agent| format!("\n\n{}\n{}", agent.pod, agent.log())).collect();
+            let logs: String = self.agents.iter().map(|agent| format!("\n\n{}\n{}", agent.id, agent.log())).collect();
             panic!("{what}: not true on every node: {seen:#?}{logs}");
         }
         seen
@@ -186,7 +137,7 @@ impl<'a> Cluster<'a> {
 
     /// The files that the first pod keeps on its volume.
     pub(crate) fn kept(&self) -> Vec<String> {
-        let volume = self.root.path().join(&self.agents[0].pod).join("var/lib/annulus");
+        let volume = self.root.path().join(&self.agents[0].id).join("var/lib/annulus");
         let files = std::fs::read_dir(volume).unwrap().map(|file| file.unwrap().file_name());
         files.map(|file| file.into_string().unwrap()).collect()
     }
@@ -203,13 +154,4 @@ impl<'a> Cluster<'a> {
         self.until(&format!("{step}: all have the ring of the first"), path, |ring| of(ring) == first).await;
         first
     }
-}
-
-/// Sends a blocking request and returns the response status.
-pub(crate) fn request(method: reqwest::Method, url: &str) -> u16 {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    runtime.block_on(async {
-        let client = annulus_testkit::http_client().timeout(WAIT_TIMEOUT).build().unwrap();
-        client.request(method, url).send().await.unwrap().status().as_u16()
-    })
 }

@@ -7,10 +7,11 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use annulus_testkit::child_process::ChildGuard;
+use annulus_testkit::cluster::agent::blocking_request;
 use annulus_testkit::{root, skip_or_fail};
 use tempfile::TempDir;
 
-use crate::agents::{WAIT_TIMEOUT, request};
+use crate::agents::WAIT_TIMEOUT;
 
 /// The maximum exposure score, out of 100. `systemd-analyze` rates scores below 20 as OK.
 const EXPOSURE: u32 = 15;
@@ -231,7 +232,7 @@ fn systemd_starts_reloads_watches_and_stops_the_unit() {
 
     // A node that hangs is killed by the watchdog, and started again.
     let drill = format!("http://{address}/api/v1/drills/heartbeat/ingester?fault=hang");
-    assert_eq!(request(reqwest::Method::POST, &drill), 200);
+    assert_eq!(blocking_request("POST", &drill, "").0, 200);
     systemd.until("it is started again", |unit| unit["NRestarts"] == "1" && unit["ActiveState"] == "active");
 
     assert!(systemd.ctl(&["stop", "annulus.service"]).status.success());

@@ -1,67 +1,14 @@
 //! A fleet of `annulus agent` processes.
 
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::time::Duration;
 
-use serde_json::Value;
 use tempfile::TempDir;
 
-use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::{Agent, AgentBuilder};
 use annulus_testkit::cluster::fleet::{RING, WAIT_TIMEOUT};
 use annulus_testkit::wait_until;
-
-/// A process. Killed when it is dropped.
-pub(crate) struct Agent {
-    pub(crate) id: String,
-    pub(crate) child: ChildGuard,
-    log: PathBuf,
-    /// Where it listens; known once it has started.
-    http: String,
-    gossip: String,
-}
-
-impl Agent {
-    pub(crate) fn gossip(&self) -> &str {
-        &self.gossip
-    }
-
-    pub(crate) fn http(&self) -> &str {
-        &self.http
-    }
-
-    pub(crate) fn log(&self) -> String {
-        std::fs::read_to_string(&self.log).unwrap_or_default()
-    }
-
-    /// The value of a field of a line in the log.
-    fn logged(&self, message: &str, field: &str) -> Option<String> {
-        self.log().lines().find_map(|line| {
-            let line: Value = serde_json::from_str(line).ok()?;
-            (line["fields"]["message"] == message).then(|| line["fields"][field].as_str().unwrap().to_owned())
-        })
-    }
-
-    /// Status and body of an answer; `None` when there was none.
-    pub(crate) async fn get(&self, client: &reqwest::Client, path: &str) -> Option<(u16, String)> {
-        let response = client.get(format!("http://{}{path}", self.http)).send().await.ok()?;
-        let status = response.status().as_u16();
-        Some((status, response.text().await.ok()?))
-    }
-
-    /// The ids of the healthy, ACTIVE instances that it sees.
-    pub(crate) async fn active(&self, client: &reqwest::Client) -> Vec<String> {
-        let Some((200, text)) = self.get(client, &format!("/api/v1/rings/{RING}")).await else { return Vec::new() };
-        let ring: Value = serde_json::from_str(&text).unwrap();
-        let instances = ring["instances"].as_array().cloned().unwrap_or_default();
-        let living = instances.iter().filter(|instance| instance["healthy"] == true && instance["state"] == "ACTIVE");
-        living.map(|instance| instance["id"].as_str().unwrap().to_owned()).collect()
-    }
-
-    pub(crate) async fn is_ready(&self, client: &reqwest::Client) -> bool {
-        self.get(client, "/ready").await.is_some_and(|(status, _)| status == 200)
-    }
-}
 
 /// The processes of one cluster.
 pub(crate) struct Agents {
@@ -97,7 +44,8 @@ impl Agents {
 
     /// Starts an agent that joins through the first three. `shell` is a command prefix such as `ulimit -n 64;`.
     pub(crate) fn spawn(&mut self, id: &str, shell: &str) {
-        let seeds: Vec<_> = self.list.iter().take(3).map(|agent| format!("'{}'", agent.gossip)).collect();
+        let seeds: Vec<_> =
+            self.list.iter().take(3).flat_map(|agent| &agent.gossip).map(|seed| format!("'{seed}'")).collect();
         let seconds = self.heartbeat.as_secs();
         let (mut disk, mut tokens) = (String::new(), String::new());
         if self.have_disks {
@@ -115,37 +63,18 @@ impl Agents {
             seconds * 4,
             self.more,
         );
-        let path = self.directory.path().join(format!("{id}.yaml"));
-        std::fs::write(&path, config).unwrap();
-        let log = self.directory.path().join(format!("{id}.log"));
         let mut command = clean_command("sh");
-        command.arg("-c").arg(format!(
-            "{shell} exec '{}' agent --config '{}' --log-format json",
-            self.program.display(),
-            path.display()
-        ));
-        let file = std::fs::File::create(&log).unwrap();
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(file).spawn().unwrap();
-        self.list.push(Agent {
-            id: id.to_owned(),
-            child: child.into(),
-            log,
-            http: String::new(),
-            gossip: String::new(),
-        });
+        command.arg("-c").arg(format!(r#"{shell} exec "$0" "$@""#)).arg(&self.program);
+        let mut agent = AgentBuilder::new(command).config(&config).id(id).spawn();
+        agent.client = self.client.clone();
+        self.list.push(agent);
     }
 
-    /// Waits until the newest agent logs its address.
+    /// Waits until the newest agent logs its addresses.
     pub(crate) async fn listening(&mut self) {
         let agent = self.list.last_mut().expect("an agent");
-        let listens = wait_until(WAIT_TIMEOUT, async || {
-            let http = agent.logged("HTTP is listening", "address");
-            let gossip = agent.logged("gossip is listening", "address");
-            (agent.http, agent.gossip) = (http.unwrap_or_default(), gossip.unwrap_or_default());
-            !agent.http.is_empty() && !agent.gossip.is_empty()
-        })
-        .await;
-        assert!(listens, "{} does not listen: {}", agent.id, agent.log());
+        agent.listening().await;
+        assert!(agent.gossip.is_some(), "{} does not gossip: {}", agent.id, agent.log());
     }
 
     /// Creates a fleet of `count` agents, and waits until each sees all of them.
@@ -184,8 +113,8 @@ impl Agents {
         for agent in &self.list {
             let mut seen = Vec::new();
             let complete = wait_until(WAIT_TIMEOUT * 3, async || {
-                seen = agent.active(&self.client).await;
-                seen == ids && agent.is_ready(&self.client).await
+                seen = agent.active_instances(RING).await;
+                seen == ids && agent.is_ready().await
             })
             .await;
             assert!(complete, "{} sees {seen:?}, expected {ids:?}", agent.id);

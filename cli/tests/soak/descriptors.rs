@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_testkit::cluster::fleet::RING;
 use tokio::net::TcpStream;
 
 use crate::agents::Agents;
@@ -20,14 +21,14 @@ async fn node_recovers_from_file_descriptor_exhaustion() {
     for _ in 0..rounds {
         let mut taken = Vec::new();
         for _ in 0..100 {
-            for address in [agents.list[0].gossip(), agents.list[0].http()] {
+            for address in [agents.list[0].gossip.as_deref().unwrap(), agents.list[0].http()] {
                 // The kernel's backlog accepts connections even when the process cannot.
                 let connected = tokio::time::timeout(Duration::from_secs(2), TcpStream::connect(address)).await;
                 taken.extend(connected.ok().and_then(Result::ok));
             }
         }
         // Packets need no new descriptor, so the peer still sees the node as alive.
-        assert_eq!(agents.list[1].active(&agents.client).await, all);
+        assert_eq!(agents.list[1].active_instances(RING).await, all);
         drop(taken);
         agents.see(&all).await;
     }

@@ -7,12 +7,13 @@ use std::process::Output;
 use std::time::Duration;
 
 use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::wait_until;
 use serde_json::Value;
 
-use crate::agents::{Agent, Agents};
+use crate::agents::Agents;
 use crate::sized;
 use crate::writer::Writer;
 
@@ -26,9 +27,9 @@ async fn migrate(agent: &Agent, arguments: &[&str]) -> Output {
 }
 
 /// The number of the last decision that an agent knows, and which store it reads.
-async fn stands(agents: &Agents, agent: &Agent) -> Option<(u64, String)> {
+async fn stands(agent: &Agent) -> Option<(u64, String)> {
     let read = async |path: &str| -> Option<Value> {
-        let (_, text) = agent.get(&agents.client, path).await.filter(|(status, _)| *status == 200)?;
+        let (_, text) = Some(agent.get(path).await).filter(|(status, _)| *status == 200)?;
         serde_json::from_str(&text).ok()
     };
     let number = read("/api/v1/migration/guide").await?["epoch"]["number"].as_u64().unwrap_or(0);
@@ -42,10 +43,10 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
     writer.write_to(&agents.list[last]);
     let begun = migrate(&agents.list[0], &[order, "--no-wait"]).await;
     assert!(begun.status.success(), "{order}: {begun:?}");
-    let (from, _) = stands(agents, &agents.list[1]).await.unwrap();
+    let (from, _) = stands(&agents.list[1]).await.unwrap();
     let deadly = from + 1 + turn % 6;
     let moves = wait_until(WAIT_TIMEOUT, async || {
-        let at = stands(agents, &agents.list[1]).await;
+        let at = stands(&agents.list[1]).await;
         at.is_some_and(|(number, primary)| number >= deadly || primary == store)
     });
     assert!(moves.await, "no decision was recorded after {order}");
@@ -67,7 +68,7 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
     for agent in &agents.list {
         let mut at = None;
         let reads = wait_until(WAIT_TIMEOUT, async || {
-            at = stands(agents, agent).await;
+            at = stands(agent).await;
             at.as_ref().is_some_and(|(_, primary)| primary == store)
         });
         assert!(reads.await, "{} is at {at:?} after {order}: {}", agent.id, agent.log());

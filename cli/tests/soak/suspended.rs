@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::agents::Agents;
 use crate::sized;
-use annulus_testkit::cluster::fleet::WAIT_TIMEOUT;
+use annulus_testkit::cluster::fleet::{RING, WAIT_TIMEOUT};
 use annulus_testkit::wait_until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -19,7 +19,7 @@ async fn suspended_process_removes_no_instance_when_it_resumes() {
     let end = Instant::now() + Duration::from_secs(sized(1, 120));
     while Instant::now() < end {
         for agent in &agents.list {
-            assert_eq!(agent.active(&agents.client).await, others, "seen from {}", agent.id);
+            assert_eq!(agent.active_instances(RING).await, others, "seen from {}", agent.id);
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -28,12 +28,12 @@ async fn suspended_process_removes_no_instance_when_it_resumes() {
     let back = wait_until(WAIT_TIMEOUT, async || {
         let mut complete = true;
         for agent in &agents.list {
-            let seen = agent.active(&agents.client).await;
+            let seen = agent.active_instances(RING).await;
             assert!(others.iter().all(|id| seen.contains(id)), "{} lost an instance: {seen:?}", agent.id);
             complete &= seen == all;
             looks += 1;
         }
-        complete && frozen.is_ready(&agents.client).await && frozen.active(&agents.client).await == all
+        complete && frozen.is_ready().await && frozen.active_instances(RING).await == all
     })
     .await;
     assert!(back, "the resumed node did not recover: {}", frozen.log());

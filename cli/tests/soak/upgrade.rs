@@ -5,21 +5,18 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::cluster::fleet::{MIRROR, RING_KEY, RuntimeFile};
 use annulus_testkit::servers::consul::Consul;
 use serde_json::Value;
 
-use crate::agents::{Agent, Agents};
+use crate::agents::Agents;
 use crate::writer::Writer;
 use crate::{is_whole, sized};
 
-async fn json(agents: &Agents, agent: &Agent, path: &str) -> Value {
-    serde_json::from_str(&agent.get(&agents.client, path).await.unwrap().1).unwrap()
-}
-
 /// The tokens of all instances, by their ids.
 async fn tokens(agents: &Agents) -> Vec<Value> {
-    let ring = json(agents, &agents.list[0], &format!("/api/v1/kv/{RING_KEY}")).await;
+    let ring = agents.list[0].get_json(&format!("/api/v1/kv/{RING_KEY}")).await;
     let of = |id: &String| ring["value"]["instances"][id]["tokens"].clone();
     let tokens: Vec<Value> = agents.ids().iter().map(of).collect();
     assert!(tokens.iter().all(|tokens| tokens[0].is_number()), "{ring}");
@@ -78,7 +75,7 @@ async fn each_version_reads_the_others_consul_data_and_runtime_config_cache() {
     std::fs::remove_file(runtime.path()).unwrap();
     let all_mirror = async |agents: &Agents| {
         for agent in &agents.list {
-            assert_eq!(json(agents, agent, "/api/v1/migration").await["mirror_enabled"], true, "{}", agent.log());
+            assert_eq!(agent.get_json("/api/v1/migration").await["mirror_enabled"], true, "{}", agent.log());
         }
     };
     there_and_back(agents, "Consul", all_mirror).await;

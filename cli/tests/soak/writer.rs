@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::wait_until;
 use serde_json::{Value, json};
 
-use crate::agents::{Agent, Agents};
+use crate::agents::Agents;
 
 /// Keys below this are maps of JSON values.
 const KEY: &str = "/api/v1/kv/annulus/kv/soak";
@@ -60,7 +61,7 @@ impl Writer {
         for agent in &agents.list {
             let mut found = 0;
             let complete = wait_until(Duration::from_secs(30), async || {
-                found = entries(agents, agent).await;
+                found = entries(agent).await;
                 found >= written
             });
             assert!(complete.await, "{} has {found} of {written} entries", agent.id);
@@ -69,8 +70,8 @@ impl Writer {
     }
 }
 
-async fn entries(agents: &Agents, agent: &Agent) -> usize {
-    let Some((200, text)) = agent.get(&agents.client, KEY).await else { return 0 };
+async fn entries(agent: &Agent) -> usize {
+    let (200, text) = agent.get(KEY).await else { return 0 };
     let entry: Value = serde_json::from_str(&text).unwrap();
     entry["value"].as_object().map_or(0, serde_json::Map::len)
 }

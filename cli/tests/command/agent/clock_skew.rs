@@ -6,80 +6,43 @@
 #![cfg(unix)]
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{ChildStderr, Stdio};
-use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-use annulus_testkit::child_process::{ChildGuard, clean_command, libfaketime};
+use annulus_testkit::child_process::libfaketime;
+use annulus_testkit::cluster::agent::Agent;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(40);
 
 /// An agent with a clock of its own. Killed when dropped.
-struct Agent {
-    child: ChildGuard,
-    dir: TempDir,
-    address: String,
-    library: Option<PathBuf>,
+struct ClockedAgent {
+    process: Agent,
 }
 
-impl Agent {
+impl ClockedAgent {
     fn start(config: &str, library: Option<PathBuf>, offset: &str) -> Self {
-        let dir = TempDir::new().unwrap();
-        fs::write(dir.path().join("annulus.yaml"), config).unwrap();
-        fs::write(dir.path().join("clock"), offset).unwrap();
-        let (child, address) = Self::spawn(&dir, library.as_ref());
-        Self { child, dir, address, library }
-    }
-
-    fn spawn(dir: &TempDir, library: Option<&PathBuf>) -> (ChildGuard, String) {
-        let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
-        command.args(["agent", "--log-format", "json", "--config"]).arg(dir.path().join("annulus.yaml"));
+        let mut builder = Agent::builder(config);
+        let clock = builder.file("clock");
+        fs::write(&clock, offset).unwrap();
         if let Some(library) = library {
-            command.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", dir.path().join("clock"));
-            command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "1");
+            builder = builder.env("LD_PRELOAD", library).env("FAKETIME_TIMESTAMP_FILE", clock);
+            builder = builder.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_CACHE_DURATION", "1");
         }
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut child = ChildGuard::from(child);
-        match listening(BufReader::new(child.stderr.take().unwrap())) {
-            Ok(address) => (child, address),
-            Err(seen) => panic!("the agent is not listening:\n{seen}"),
-        }
-    }
-
-    fn start_again(&mut self) {
-        (self.child, self.address) = Self::spawn(&self.dir, self.library.as_ref());
+        Self { process: builder.start() }
     }
 
     fn set_clock(&self, offset: &str) {
-        fs::write(self.dir.path().join("clock"), offset).unwrap();
+        fs::write(self.process.file("clock"), offset).unwrap();
     }
 
-    /// Status and body; status 0 when it does not answer.
-    fn ask(&self, method: &str, path: &str, body: &str) -> (u16, String) {
-        let exchange = || -> std::io::Result<String> {
-            let mut stream = TcpStream::connect(&self.address)?;
-            stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-            let (host, length) = (&self.address, body.len());
-            write!(
-                stream,
-                "{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
-            )?;
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer)?;
-            Ok(answer)
-        };
-        let Ok(answer) = exchange() else { return (0, String::new()) };
-        let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok()).unwrap_or(0);
-        (status, answer.split_once("\r\n\r\n").map_or_else(String::new, |(_, body)| body.to_owned()))
+    fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+        self.process.blocking_request(method, path, body)
     }
 
     fn get(&self, path: &str) -> Value {
-        serde_json::from_str(&self.ask("GET", path, "").1).unwrap_or_default()
+        serde_json::from_str(&self.request("GET", path, "").1).unwrap_or_default()
     }
 
     fn ring(&self) -> Value {
@@ -96,7 +59,7 @@ impl Agent {
     }
 
     fn has_problem(&self, code: &str) -> bool {
-        self.ask("GET", "/api/v1/problems", "").1.contains(&format!("\"{code}\""))
+        self.request("GET", "/api/v1/problems", "").1.contains(&format!("\"{code}\""))
     }
 
     fn owners(&self) -> Vec<Value> {
@@ -108,7 +71,7 @@ impl Agent {
     fn eventually(&self, what: &str, condition: impl Fn(&Self) -> bool) {
         let end = Instant::now() + DEADLINE;
         while !condition(self) {
-            let said = || [self.ask("GET", "/api/v1/rings/r", "").1, self.ask("GET", "/api/v1/problems", "").1];
+            let said = || [self.request("GET", "/api/v1/rings/r", "").1, self.request("GET", "/api/v1/problems", "").1];
             assert!(Instant::now() < end, "{what}: {:?}", said());
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -121,27 +84,6 @@ impl Agent {
     }
 }
 
-/// Returns the address that an agent logs at startup, or its log if there is none.
-fn listening(stderr: BufReader<ChildStderr>) -> Result<String, String> {
-    let (lines, log) = mpsc::channel();
-    // Keep draining the log so that the agent does not block on it.
-    std::thread::spawn(move || {
-        for line in stderr.lines().map_while(Result::ok) {
-            let _ = lines.send(line);
-        }
-    });
-    let end = Instant::now() + DEADLINE;
-    let mut seen = String::new();
-    while let Ok(line) = log.recv_timeout(end.saturating_duration_since(Instant::now())) {
-        let parsed: Value = serde_json::from_str(&line).unwrap_or_default();
-        if parsed["fields"]["message"] == "HTTP is listening" {
-            return Ok(parsed["fields"]["address"].as_str().unwrap().to_owned());
-        }
-        seen = seen + &line + "\n";
-    }
-    Err(seen)
-}
-
 fn config(id: &str, store: &str, extra: &str) -> String {
     format!(
         "node: {{ id: {id}, address: '127.0.0.1:9095' }}\n\
@@ -151,7 +93,7 @@ fn config(id: &str, store: &str, extra: &str) -> String {
     )
 }
 
-fn joining(seed: Option<&Agent>) -> String {
+fn joining(seed: Option<&ClockedAgent>) -> String {
     seed.map_or_else(String::new, |seed| format!(", join_members: ['{}']", seed.gossip_address()))
 }
 
@@ -160,24 +102,24 @@ const KEY: &str = "/api/v1/kv/annulus/kv/z";
 #[test]
 fn fleet_started_with_wrong_clocks_loses_nothing_when_they_are_corrected() {
     let Some(library) = libfaketime() else { return };
-    let mut fleet: Vec<Agent> = Vec::new();
+    let mut fleet: Vec<ClockedAgent> = Vec::new();
     for id in ["n0", "n1", "n2", "n3"] {
         let config = config(id, &joining(fleet.first()), ", heartbeat_timeout: 20s");
-        fleet.push(Agent::start(&config, Some(library.clone()), "+3600"));
+        fleet.push(ClockedAgent::start(&config, Some(library.clone()), "+3600"));
     }
     for agent in &fleet {
         agent.eventually("four instances", |agent| agent.healthy() == 4);
     }
-    assert_eq!(fleet[0].ask("PUT", KEY, r#"{"a":1}"#).0, 200);
-    fleet[3].eventually("the first write", |agent| agent.ask("GET", KEY, "").1.contains("\"a\""));
+    assert_eq!(fleet[0].request("PUT", KEY, r#"{"a":1}"#).0, 200);
+    fleet[3].eventually("the first write", |agent| agent.request("GET", KEY, "").1.contains("\"a\""));
     for agent in &fleet {
         agent.set_clock("+0");
     }
-    let right = |agent: &Agent| agent.instance("n0")["heartbeat_age_s"].as_i64().is_some_and(|age| age < -1800);
+    let right = |agent: &ClockedAgent| agent.instance("n0")["heartbeat_age_s"].as_i64().is_some_and(|age| age < -1800);
     fleet[0].eventually("the clock is right", right);
     for agent in &mut fleet[2..] {
-        agent.child.stop();
-        agent.start_again();
+        agent.process.child.stop();
+        agent.process.restart();
     }
     for agent in &fleet {
         agent.eventually("all four again", |agent| {
@@ -185,64 +127,64 @@ fn fleet_started_with_wrong_clocks_loses_nothing_when_they_are_corrected() {
         });
         agent.eventually("the same owners", |agent| agent.owners() == fleet[0].owners());
     }
-    assert!(fleet[3].has_problem("key_dated_ahead"), "{}", fleet[3].ask("GET", "/api/v1/problems", "").1);
-    assert!(fleet[3].ask("GET", "/metrics", "").1.contains("annulus_pairs_refused_total{reason=\"dated_ahead\"}"));
+    assert!(fleet[3].has_problem("key_dated_ahead"), "{}", fleet[3].request("GET", "/api/v1/problems", "").1);
+    assert!(fleet[3].request("GET", "/metrics", "").1.contains("annulus_pairs_refused_total{reason=\"dated_ahead\"}"));
     for (writer, entry) in [(1, "b"), (3, "c")] {
-        assert_eq!(fleet[writer].ask("PUT", KEY, &json!({ entry: 1 }).to_string()).0, 200);
+        assert_eq!(fleet[writer].request("PUT", KEY, &json!({ entry: 1 }).to_string()).0, 200);
         for agent in &fleet {
             let entry = format!("\"{entry}\"");
-            agent.eventually("the write", |agent| agent.ask("GET", KEY, "").1.contains(&entry));
+            agent.eventually("the write", |agent| agent.request("GET", KEY, "").1.contains(&entry));
         }
     }
-    assert_eq!(fleet[2].ask("DELETE", KEY, "").0, 200);
+    assert_eq!(fleet[2].request("DELETE", KEY, "").0, 200);
     for agent in &fleet {
-        agent.eventually("the delete", |agent| agent.ask("GET", KEY, "").0 == 404);
+        agent.eventually("the delete", |agent| agent.request("GET", KEY, "").0 == 404);
     }
 }
 
 #[test]
 fn clock_two_hours_ahead_is_reported_and_its_deletes_and_leave_still_apply() {
     let Some(library) = libfaketime() else { return };
-    let mut fleet: Vec<Agent> = Vec::new();
+    let mut fleet: Vec<ClockedAgent> = Vec::new();
     for id in ["n0", "n1", "n2", "fast"] {
         let config = config(id, &joining(fleet.first()), ", heartbeat_timeout: 5s");
-        fleet.push(Agent::start(&config, Some(library.clone()), "+0"));
+        fleet.push(ClockedAgent::start(&config, Some(library.clone()), "+0"));
     }
     for agent in &fleet {
         agent.eventually("four instances", |agent| agent.healthy() == 4);
     }
-    assert_eq!(fleet[0].ask("PUT", KEY, r#"{"a":1}"#).0, 200);
+    assert_eq!(fleet[0].request("PUT", KEY, r#"{"a":1}"#).0, 200);
     let mut fast = fleet.pop().unwrap();
-    fast.eventually("the write", |agent| agent.ask("GET", KEY, "").0 == 200);
+    fast.eventually("the write", |agent| agent.request("GET", KEY, "").0 == 200);
     fast.set_clock("+7200");
     // With only one peer, a node could not tell which clock is wrong.
     fast.eventually("its clock is off", |agent| {
         agent.has_problem("clock_off")
-            && agent.ask("GET", "/api/v1/problems", "").1.contains("ahead of the clocks of most of")
+            && agent.request("GET", "/api/v1/problems", "").1.contains("ahead of the clocks of most of")
     });
-    let problems = fast.ask("GET", "/api/v1/problems", "").1;
+    let problems = fast.request("GET", "/api/v1/problems", "").1;
     assert!(
         problems.contains("this node's clock is 1h 59m") || problems.contains("this node's clock is 2h"),
         "{problems}"
     );
     assert!(fleet.iter().all(|agent| !agent.has_problem("clock_off")));
-    assert_eq!(fast.ask("DELETE", KEY, "").0, 200);
+    assert_eq!(fast.request("DELETE", KEY, "").0, 200);
     for agent in &fleet {
-        agent.eventually("the delete", |agent| agent.ask("GET", KEY, "").0 == 404);
+        agent.eventually("the delete", |agent| agent.request("GET", KEY, "").0 == 404);
     }
-    fast.child.signal("TERM");
+    fast.process.child.signal("TERM");
     for agent in &fleet {
         agent.eventually("the goodbye", |agent| agent.instance("fast").is_null());
     }
-    assert!(fast.child.wait().unwrap().success());
+    assert!(fast.process.child.wait().unwrap().success());
 }
 
 /// Starts three agents whose clocks are ahead by `offset` seconds, then corrects the clocks.
-fn fleet_that_was_ahead(library: &std::path::Path, offset: &str, ring: &str) -> Vec<Agent> {
-    let mut fleet: Vec<Agent> = Vec::new();
+fn fleet_that_was_ahead(library: &std::path::Path, offset: &str, ring: &str) -> Vec<ClockedAgent> {
+    let mut fleet: Vec<ClockedAgent> = Vec::new();
     for id in ["n0", "n1", "n2"] {
         let config = config(id, &joining(fleet.first()), ring);
-        fleet.push(Agent::start(&config, Some(library.to_owned()), offset));
+        fleet.push(ClockedAgent::start(&config, Some(library.to_owned()), offset));
     }
     for agent in &fleet {
         agent.eventually("three instances", |agent| agent.healthy() == 3);
@@ -251,7 +193,7 @@ fn fleet_that_was_ahead(library: &std::path::Path, offset: &str, ring: &str) -> 
         agent.set_clock("+0");
     }
     for agent in &fleet {
-        let set = |agent: &Agent| agent.instance("n0")["heartbeat_age_s"].as_i64().is_some_and(|age| age < -600);
+        let set = |agent: &ClockedAgent| agent.instance("n0")["heartbeat_age_s"].as_i64().is_some_and(|age| age < -600);
         agent.eventually("its clock is right", set);
     }
     fleet
@@ -264,7 +206,7 @@ fn after_clock_correction_a_dead_instance_is_detected_despite_a_future_heartbeat
     for offset in ["+1200", "+3600"] {
         let ring = ", heartbeat_timeout: 5s, auto_forget_unhealthy_periods: 2";
         let mut fleet = fleet_that_was_ahead(&library, offset, ring);
-        fleet.pop().unwrap().child.stop();
+        fleet.pop().unwrap().process.child.stop();
         for agent in &fleet {
             agent.eventually("the dead one is not healthy", |agent| agent.healthy() == 2);
             agent.eventually("it is forgotten", |agent| agent.instance("n2").is_null());
@@ -276,9 +218,9 @@ fn after_clock_correction_a_dead_instance_is_detected_despite_a_future_heartbeat
 fn after_clock_correction_a_restarted_instance_rejoins_the_ring() {
     let Some(library) = libfaketime() else { return };
     let mut fleet = fleet_that_was_ahead(&library, "+3600", ", heartbeat_timeout: 5s");
-    fleet[2].child.signal("TERM");
-    assert!(fleet[2].child.wait().unwrap().success());
-    fleet[2].start_again();
+    fleet[2].process.child.signal("TERM");
+    assert!(fleet[2].process.child.wait().unwrap().success());
+    fleet[2].process.restart();
     for agent in &fleet {
         agent.eventually("all three", |agent| agent.healthy() == 3);
         agent.eventually("the same owners", |agent| agent.owners() == fleet[0].owners());
@@ -298,7 +240,7 @@ mod through_consul {
         let (Some(library), Some(consul)) = (libfaketime(), Consul::start()) else { return };
         let start = |id: &str, offset: &str| {
             let config = consul_config(&consul, id, ", heartbeat_timeout: 4s");
-            Agent::start(&config, (offset != "+0").then(|| library.clone()), offset)
+            ClockedAgent::start(&config, (offset != "+0").then(|| library.clone()), offset)
         };
         let fleet = ["n0", "n1", "n2"].map(|id| start(id, "+0"));
         let mut bad = start("bad", "+400d");
@@ -308,13 +250,13 @@ mod through_consul {
             });
             assert_eq!(agent.instance("bad")["healthy"], false);
             assert!(agent.has_problem("future_heartbeat"));
-            assert!(agent.ask("GET", "/api/v1/problems", "").1.contains("r/bad"));
-            assert!(agent.ask("GET", "/metrics", "").1.contains("annulus_ring_dated_ahead{name=\"r\"} 1"));
+            assert!(agent.request("GET", "/api/v1/problems", "").1.contains("r/bad"));
+            assert!(agent.request("GET", "/metrics", "").1.contains("annulus_ring_dated_ahead{name=\"r\"} 1"));
         }
         bad.eventually("its own clock is off", |agent| agent.has_problem("clock_off"));
-        bad.child.stop();
+        bad.process.child.stop();
         bad.set_clock("+0");
-        bad.start_again();
+        bad.process.restart();
         for agent in &fleet {
             agent.eventually("it has dated itself back", |agent| {
                 agent.healthy() == 4
@@ -322,7 +264,7 @@ mod through_consul {
             });
             agent.eventually("that is over", |agent| !agent.has_problem("future_heartbeat"));
         }
-        bad.child.stop();
+        bad.process.child.stop();
         for agent in &fleet {
             agent.eventually("it is dead", |agent| agent.healthy() == 3);
         }
@@ -338,7 +280,7 @@ mod through_consul {
             fs::write(&next, format!("multi_kv_config: {{ mirror_enabled: true, primary: {store} }}\n")).unwrap();
             fs::rename(next, &runtime).unwrap();
         };
-        let start = |id: &str, seed: Option<&Agent>| {
+        let start = |id: &str, seed: Option<&ClockedAgent>| {
             let stores = format!(
                 "kv: {{ store: multi, consul: {{ host: '{}', watch_rate_limit: 0 }} }}\n\
                  runtime_config: {{ file: '{}', period: 200ms }}\n",
@@ -346,15 +288,18 @@ mod through_consul {
                 runtime.display()
             );
             let ring = config(id, &joining(seed), ", heartbeat_timeout: 4s");
-            Agent::start(&format!("{stores}{ring}"), None, "+0")
+            ClockedAgent::start(&format!("{stores}{ring}"), None, "+0")
         };
         name_primary("consul");
         let mut fleet = vec![start("n0", None)];
         for id in ["n1", "n2"] {
             fleet.push(start(id, fleet.first()));
         }
-        let mut bad =
-            Agent::start(&consul_config(&consul, "bad", ", heartbeat_timeout: 4s"), Some(library.clone()), "+400d");
+        let mut bad = ClockedAgent::start(
+            &consul_config(&consul, "bad", ", heartbeat_timeout: 4s"),
+            Some(library.clone()),
+            "+400d",
+        );
         for agent in &fleet {
             agent.eventually("three are healthy, one is dated ahead", |agent| {
                 agent.healthy() == 3 && agent.instance("bad")["dated_ahead"] == true
@@ -371,7 +316,7 @@ mod through_consul {
                 })
             });
         }
-        bad.child.stop();
+        bad.process.child.stop();
         name_primary("memberlist");
         for agent in &fleet {
             agent.eventually("it reads gossip", |agent| agent.get("/api/v1/migration")["primary"] == "memberlist");
@@ -393,12 +338,12 @@ mod through_consul {
         let (Some(library), Some(consul)) = (libfaketime(), Consul::start()) else { return };
         let extra = ", heartbeat_timeout: 4s, auto_forget_unhealthy_periods: 2";
         let start = |id: &str, library: Option<PathBuf>, offset: &str| {
-            Agent::start(&consul_config(&consul, id, extra), library, offset)
+            ClockedAgent::start(&consul_config(&consul, id, extra), library, offset)
         };
         let fleet = ["n0", "n1", "n2"].map(|id| start(id, None, "+0"));
         let mut bad = start("bad", Some(library), "+400d");
         fleet[0].eventually("it is there", |agent| agent.instance("bad")["dated_ahead"] == true);
-        bad.child.stop();
+        bad.process.child.stop();
         for agent in &fleet {
             agent.eventually("it is forgotten", |agent| agent.instance("bad").is_null() && agent.healthy() == 3);
         }
@@ -407,18 +352,18 @@ mod through_consul {
     #[test]
     fn lookups_succeed_after_a_suspension_longer_than_the_heartbeat_timeout() {
         let Some(consul) = Consul::start() else { return };
-        let start = |id: &str| Agent::start(&consul_config(&consul, id, ", heartbeat_timeout: 4s"), None, "+0");
+        let start = |id: &str| ClockedAgent::start(&consul_config(&consul, id, ", heartbeat_timeout: 4s"), None, "+0");
         let fleet = ["n0", "n1", "n2"].map(start);
         for agent in &fleet {
             agent.eventually("three instances", |agent| agent.healthy() == 3);
         }
-        fleet[2].child.pause();
+        fleet[2].process.child.pause();
         // Wait longer than the timeout, so that its view of the others expires.
         std::thread::sleep(Duration::from_secs(5));
-        fleet[2].child.resume();
+        fleet[2].process.child.resume();
         let end = Instant::now() + Duration::from_millis(1500);
         while Instant::now() < end {
-            let (status, body) = fleet[2].ask("GET", "/api/v1/rings/r/lookup?key=k&op=read", "");
+            let (status, body) = fleet[2].request("GET", "/api/v1/rings/r/lookup?key=k&op=read", "");
             assert_eq!(status, 200, "{body}");
         }
     }

@@ -17,11 +17,10 @@ use annulus::config::{ConfigBuilder, StoreKind};
 use annulus::kv::LwwMap;
 use annulus::transport::MemoryNetwork;
 use annulus::{Config, Exit, Node};
-use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::cluster::fleet::MIRROR;
 use annulus_testkit::faults::lossy::LossyTransport;
 use annulus_testkit::{PortLease, wait_until};
-use serde_json::Value;
 use tempfile::TempDir;
 
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -29,92 +28,39 @@ const DEADLINE: Duration = Duration::from_secs(30);
 /// The default capacity of a pipe.
 const PIPE: usize = 65_536;
 
-/// A running agent. Killed when dropped.
-struct Agent {
-    child: ChildGuard,
-    url: String,
-    gossip: u16,
-    client: reqwest::Client,
-    _dir: TempDir,
-}
-
 /// Optional settings for an agent.
 #[derive(Default)]
 struct Setup<'a> {
-    /// Gossip port of a member to join.
-    join: Option<u16>,
+    /// Gossip address of a member to join.
+    join: Option<&'a str>,
     /// Lines of the configuration.
     config: &'a str,
     /// Further arguments.
     arguments: &'a [&'a str],
 }
 
-impl Agent {
-    /// Starts an agent with this standard error. The ports are chosen in advance because the log may be unreadable.
-    /// Retries if another process takes one of them first.
-    async fn start(name: &str, setup: Setup<'_>, stderr: impl Fn() -> Stdio) -> Self {
-        for _ in 0..5 {
-            let ports = PortLease::new(2);
-            let dir = TempDir::new().unwrap();
-            let [gossip, http] = ports.release()[..] else { unreachable!() };
-            let join = setup.join.map_or_else(String::new, |port| format!("127.0.0.1:{port}"));
-            let config = format!(
-                "node: {{ id: {name}, address: '10.0.0.5:9095' }}\n\
-                 memberlist: {{ profile: local, bind_addr: [127.0.0.1], bind_port: {gossip}, join_members: ['{join}'] }}\n\
-                 http: {{ listen: '127.0.0.1:{http}' }}\n{}",
-                setup.config
-            )
-            .replace(", join_members: ['']", "");
-            let path = dir.path().join("annulus.yaml");
-            fs::write(&path, config).unwrap();
-            let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
-            command.args(["agent", "--config", path.to_str().unwrap()]).args(setup.arguments);
-            let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr()).spawn().unwrap();
-            let client = annulus_testkit::http_client().timeout(DEADLINE).build().unwrap();
-            let mut agent =
-                Self { child: child.into(), url: format!("http://127.0.0.1:{http}"), gossip, client, _dir: dir };
-            let up = wait_until(DEADLINE, async || !agent.child.is_running() || agent.get("/ready").await.0 != 0);
-            assert!(up.await, "the agent does not answer");
-            if agent.child.is_running() {
-                return agent;
-            }
-        }
-        panic!("the agent does not start");
-    }
-
-    /// Status and body; status 0 when there is no answer.
-    async fn get(&self, path: &str) -> (u16, String) {
-        match self.client.get(format!("{}{path}", self.url)).send().await {
-            Ok(response) => (response.status().as_u16(), response.text().await.unwrap_or_default()),
-            Err(_) => (0, String::new()),
+/// Starts an agent with this standard error. The ports are chosen in advance because the log may be unreadable.
+/// Retries if another process takes one of them first.
+async fn start_agent(name: &str, setup: Setup<'_>, stderr: impl Fn() -> Stdio) -> Agent {
+    for _ in 0..5 {
+        let [gossip, http] = PortLease::new(2).release()[..] else { unreachable!() };
+        let join = setup.join.map_or_else(String::new, |seed| format!(", join_members: ['{seed}']"));
+        let config = format!(
+            "node: {{ id: {name}, address: '10.0.0.5:9095' }}\n\
+             memberlist: {{ profile: local, bind_addr: [127.0.0.1], bind_port: {gossip}{join} }}\n\
+             http: {{ listen: '127.0.0.1:{http}' }}\n{}",
+            setup.config
+        );
+        let mut agent = Agent::builder(&config).args(setup.arguments).stderr(stderr()).spawn();
+        agent.url = format!("http://127.0.0.1:{http}");
+        agent.gossip = Some(format!("127.0.0.1:{gossip}"));
+        let up = wait_until(DEADLINE, async || !agent.child.is_running() || agent.get("/ready").await.0 != 0);
+        assert!(up.await, "the agent does not answer");
+        if agent.child.is_running() {
+            return agent;
         }
     }
-
-    async fn json(&self, path: &str) -> Value {
-        serde_json::from_str(&self.get(path).await.1).unwrap_or_default()
-    }
-
-    async fn put(&self, key: &str, body: &str) -> u16 {
-        let url = format!("{}/api/v1/kv/{key}", self.url);
-        self.client.put(url).body(body.to_owned()).send().await.unwrap().status().as_u16()
-    }
-
-    /// The state of a member as this one sees it.
-    async fn sees(&self, name: &str) -> String {
-        let members = self.json("/api/v1/members").await;
-        let found = members["members"].as_array().into_iter().flatten().find(|member| member["name"] == name);
-        found.and_then(|member| member["state"].as_str()).unwrap_or_default().to_owned()
-    }
-
-    async fn problem(&self, code: &str) -> Option<String> {
-        let problems = self.json("/api/v1/problems").await;
-        let found = problems["problems"].as_array().into_iter().flatten().find(|problem| problem["code"] == code);
-        found.and_then(|problem| problem["text"].as_str()).map(str::to_owned)
-    }
-
-    fn ends_with(&mut self) -> Option<i32> {
-        self.child.wait_for_exit(DEADLINE)
-    }
+    panic!("the agent does not start");
 }
 
 /// Checks that an agent with an unwritable log remains a normal member, reports the problem and leaves gracefully.
@@ -124,32 +70,32 @@ async fn a_log_that_cannot_be_written(
     stderr: impl Fn() -> Stdio,
     break_log: impl FnOnce(&mut Child),
 ) {
-    let witness = Agent::start("witness", Setup::default(), Stdio::null).await;
-    let setup = Setup { join: Some(witness.gossip), arguments, ..Setup::default() };
-    let mut mute = Agent::start("mute", setup, stderr).await;
+    let witness = start_agent("witness", Setup::default(), Stdio::null).await;
+    let setup = Setup { join: witness.gossip.as_deref(), arguments, ..Setup::default() };
+    let mut mute = start_agent("mute", setup, stderr).await;
     break_log(&mut mute.child);
-    assert!(wait_until(DEADLINE, async || witness.sees("mute").await == "alive").await);
-    assert!(wait_until(DEADLINE, async || mute.sees("witness").await == "alive").await);
+    assert!(wait_until(DEADLINE, async || witness.member_state("mute").await == "alive").await);
+    assert!(wait_until(DEADLINE, async || mute.member_state("witness").await == "alive").await);
 
     // Joins and leaves write log lines. A failed write must not stop an actor.
-    let guest = Agent::start("guest", Setup { join: Some(witness.gossip), ..Setup::default() }, Stdio::null).await;
-    assert!(wait_until(DEADLINE, async || mute.sees("guest").await == "alive").await);
+    let guest = start_agent("guest", Setup { join: witness.gossip.as_deref(), ..Setup::default() }, Stdio::null).await;
+    assert!(wait_until(DEADLINE, async || mute.member_state("guest").await == "alive").await);
     drop(guest);
-    assert!(wait_until(DEADLINE, async || mute.sees("guest").await == "dead").await);
+    assert!(wait_until(DEADLINE, async || mute.member_state("guest").await == "dead").await);
     assert!(wait_until(DEADLINE, async || mute.problem("log_unwritable").await.is_some()).await);
     let (status, text) = mute.get("/ready").await;
     assert!(status == 200 && text.contains("warning: log_unwritable (stderr): "), "{text}");
-    let actors = mute.json("/api/v1/actors").await;
+    let actors = mute.get_json("/api/v1/actors").await;
     assert!(actors["actors"].as_array().unwrap().iter().all(|actor| actor["state"] == "running"), "{actors}");
 
-    assert_eq!(mute.put("annulus/kv/k", r#"{"a": 1}"#).await, 200);
-    let seen = async || witness.json("/api/v1/kv/annulus/kv/k").await["value"]["a"]["value"] == 1;
+    assert_eq!(mute.request("PUT", "/api/v1/kv/annulus/kv/k", r#"{"a": 1}"#).await.0, 200);
+    let seen = async || witness.get_json("/api/v1/kv/annulus/kv/k").await["value"]["a"]["value"] == 1;
     assert!(wait_until(DEADLINE, seen).await, "an acknowledged write must reach peers");
-    assert_eq!(witness.sees("mute").await, "alive");
+    assert_eq!(witness.member_state("mute").await, "alive");
 
     mute.child.signal("TERM");
     assert_eq!(mute.ends_with(), Some(0));
-    assert!(wait_until(DEADLINE, async || witness.sees("mute").await == "left").await);
+    assert!(wait_until(DEADLINE, async || witness.member_state("mute").await == "left").await);
 }
 
 #[tokio::test]
@@ -203,7 +149,7 @@ const RING: &str = "rings: [{ name: r, key: ring, replication_factor: 1, num_tok
 #[tokio::test]
 async fn node_is_not_ready_from_sigterm_until_exit() {
     let ring = RING.replace("EXTRA", "final_sleep: 10m");
-    let agent = Agent::start("n1", Setup { config: &ring, ..Setup::default() }, Stdio::null).await;
+    let agent = start_agent("n1", Setup { config: &ring, ..Setup::default() }, Stdio::null).await;
     assert!(wait_until(DEADLINE, async || agent.get("/ready").await.0 == 200).await);
     agent.child.signal("TERM");
     let leaving = async || {
@@ -211,11 +157,13 @@ async fn node_is_not_ready_from_sigterm_until_exit() {
         status == 503 && text.starts_with("leaving")
     };
     assert!(wait_until(DEADLINE, leaving).await);
-    let state = async || agent.json("/api/v1/rings/r").await["instances"][0]["state"].clone();
+    let state = async || agent.get_json("/api/v1/rings/r").await["instances"][0]["state"].clone();
     assert!(wait_until(DEADLINE, async || state().await == "LEAVING").await);
     assert!(leaving().await, "the final sleep is not over");
-    assert_eq!(agent.json("/").await["state"], "leaving");
-    assert!(agent.json("/api/v1/rings/r").await["own"]["not_ready"].as_str().unwrap().contains("is leaving the ring"));
+    assert_eq!(agent.get_json("/").await["state"], "leaving");
+    assert!(
+        agent.get_json("/api/v1/rings/r").await["own"]["not_ready"].as_str().unwrap().contains("is leaving the ring")
+    );
     assert_eq!(agent.get("/live").await, (200, "live".to_owned()));
 }
 
@@ -227,7 +175,7 @@ async fn failed_ring_update_on_shutdown_is_reported_and_exits_1() {
     };
     let (goes, stays) = (store("unregister_on_shutdown: true"), store("unregister_on_shutdown: false"));
     let start = async |name: &str, config: &str| {
-        let agent = Agent::start(name, Setup { config, ..Setup::default() }, Stdio::piped).await;
+        let agent = start_agent(name, Setup { config, ..Setup::default() }, Stdio::piped).await;
         assert!(wait_until(DEADLINE, async || agent.get("/ready").await.0 == 200).await);
         agent
     };
@@ -267,12 +215,12 @@ async fn sigusr_and_sighup_do_not_stop_the_agent_and_files_are_reloaded() {
         "runtime_config.period=1h".to_owned(),
     ];
     let arguments: Vec<&str> = set.iter().map(String::as_str).collect();
-    let mut agent = Agent::start("n1", Setup { arguments: &arguments, ..Setup::default() }, Stdio::null).await;
+    let mut agent = start_agent("n1", Setup { arguments: &arguments, ..Setup::default() }, Stdio::null).await;
     let write = async |token: &str| {
         let request = agent.client.put(format!("{}/api/v1/kv/annulus/kv/k", agent.url)).bearer_auth(token);
         request.body("{}").send().await.unwrap().status().as_u16()
     };
-    let hash = async || agent.json("/runtime_config").await["hash"].as_str().unwrap_or_default().to_owned();
+    let hash = async || agent.get_json("/runtime_config").await["hash"].as_str().unwrap_or_default().to_owned();
     assert!(wait_until(DEADLINE, async || !hash().await.is_empty()).await);
     assert_eq!((write("one").await, write("two").await), (200, 401));
 
@@ -304,8 +252,8 @@ async fn sigusr_and_sighup_do_not_stop_the_agent_and_files_are_reloaded() {
 
 #[tokio::test]
 async fn idle_http_connections_do_not_block_probes() {
-    let agent = Agent::start("n1", Setup::default(), Stdio::null).await;
-    let address = agent.url.strip_prefix("http://").unwrap();
+    let agent = start_agent("n1", Setup::default(), Stdio::null).await;
+    let address = agent.http();
     let mut crowd = Vec::new();
     for number in 0..600 {
         let mut stream = TcpStream::connect(address).unwrap();
