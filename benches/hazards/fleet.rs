@@ -1,7 +1,6 @@
 //! The process with N Annulus nodes and the observers. `interop/dskit-fleet` is the same with dskit's.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -11,10 +10,11 @@ use annulus::ring::{Desc, InstanceState};
 use annulus::{Config, Node};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
 use crate::FleetOptions;
 use annulus_testkit::checks::ring_in_consul::RING_KEY;
+use annulus_testkit::cluster::runtime_file::{FLIPPED, MIRROR, RuntimeFile, WIRED};
+use annulus_testkit::measure::fleet::{Commands, WAIT_TIMEOUT, migrate_from_consul, node_config, seed};
 
 const RING: &str = "ring";
 
@@ -23,23 +23,19 @@ const HEARTBEAT: Duration = Duration::from_secs(2);
 /// An address with no listener.
 const NOWHERE: &str = "127.0.0.1:1";
 
-/// The longest wait for the fleet to be complete.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Polling interval of the observers, the same as on the dskit side.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-const MIRROR: &str = "multi_kv_config: { mirror_enabled: true }\n";
-const FLIPPED: &str = "multi_kv_config: { mirror_enabled: true, primary: memberlist }\n";
 
 pub(crate) fn main(options: &FleetOptions) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         let mut fleet = Fleet::start(options.clone()).await?;
         println!("{}", json!({ "program": "annulus" }));
-        for line in std::io::stdin().lines() {
+        let mut commands = Commands::from_stdin();
+        loop {
+            let command = commands.next_or_exit().await;
             let begin = Instant::now();
-            let mut answer = match line?.as_str() {
+            let mut answer = match command.as_str() {
                 "mirror" => fleet.mirror().await?,
                 "join" => fleet.join()?,
                 "flip" => fleet.flip().await?,
@@ -50,8 +46,6 @@ pub(crate) fn main(options: &FleetOptions) -> Result<()> {
             answer["took_ms"] = json!(begin.elapsed().as_millis());
             println!("{answer}");
         }
-        // The run is over, so skip the graceful leave.
-        std::process::exit(0)
     })
 }
 
@@ -60,7 +54,7 @@ type Left = Arc<Mutex<BTreeMap<String, BTreeSet<i64>>>>;
 
 struct Fleet {
     options: FleetOptions,
-    directory: TempDir,
+    runtime_file: RuntimeFile,
     nodes: Arc<Mutex<Vec<Node>>>,
     failed: Arc<Mutex<Vec<String>>>,
     started: usize,
@@ -72,7 +66,7 @@ impl Fleet {
     /// Returns when Consul has all nodes, ACTIVE.
     async fn start(options: FleetOptions) -> Result<Self> {
         let mut fleet = Self {
-            directory: tempfile::tempdir()?,
+            runtime_file: RuntimeFile::new(WIRED),
             nodes: Arc::default(),
             failed: Arc::default(),
             started: 0,
@@ -80,8 +74,7 @@ impl Fleet {
             left: Left::default(),
             options,
         };
-        fleet.write("multi_kv_config: {}\n")?;
-        let first = fleet.config(Vec::new());
+        let first = fleet.config(None);
         fleet.add(first)?;
         fleet.until("the first node runs", |fleet| fleet.nodes().len() == 1).await?;
         for number in 0..fleet.options.observers {
@@ -93,7 +86,7 @@ impl Fleet {
         }
         for number in 1..fleet.options.nodes {
             let cut = fleet.options.isolated && number + 1 == fleet.options.nodes;
-            let config = fleet.config(if cut { vec![NOWHERE.to_owned()] } else { fleet.seeds() });
+            let config = fleet.config(if cut { Some(NOWHERE.to_owned()) } else { seed(&fleet.nodes()) });
             fleet.add(config)?;
         }
         let all = fleet.options.nodes;
@@ -113,41 +106,22 @@ impl Fleet {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn seeds(&self) -> Vec<String> {
-        self.nodes().first().and_then(Node::gossip_addr).map(|addr| addr.to_string()).into_iter().collect()
-    }
-
-    /// Returns a node's configuration. Settings not listed here keep their defaults.
-    fn config(&self, seeds: Vec<String>) -> Config {
-        let mut config = Config::default();
+    /// Returns a node's configuration, without its id. Settings not listed here keep their defaults.
+    fn config(&self, seed: Option<String>) -> Config {
+        let mut config = node_config("", seed);
         config.node.address = "127.0.0.1:9095".to_owned();
-        config.memberlist.bind_addr = vec![IpAddr::V4(Ipv4Addr::LOCALHOST)];
-        config.memberlist.bind_port = 0;
-        config.memberlist.join_members = seeds;
-        config.kv.store = StoreKind::Multi;
-        config.kv.multi.primary = StoreKind::Consul;
-        config.kv.multi.secondary = StoreKind::Memberlist;
-        config.kv.consul.host.clone_from(&self.options.consul);
+        migrate_from_consul(&mut config, &self.options.consul, self.runtime_file.path(), Duration::from_millis(200));
         config.rings = vec![RingConfig::named(RING).with(|ring| ring.heartbeat_period = HEARTBEAT)];
-        config.runtime_config.file = vec![self.directory.path().join("runtime.yaml").display().to_string()];
-        config.runtime_config.period = Duration::from_millis(200);
-        config.http.listen = String::new();
         config
     }
 
     /// Returns the configuration of a node that gossips but does not join the ring.
     fn observer(&self) -> Config {
-        let mut config = self.config(self.seeds());
+        let mut config = self.config(seed(&self.nodes()));
         config.kv.store = StoreKind::Memberlist;
         config.runtime_config.file = Vec::new();
         config.rings[0].join = false;
         config
-    }
-
-    fn write(&self, text: &str) -> Result<()> {
-        let next = self.directory.path().join("next");
-        std::fs::write(&next, text)?;
-        Ok(std::fs::rename(next, self.directory.path().join("runtime.yaml"))?)
     }
 
     /// Starts one more node and does not wait for it.
@@ -166,13 +140,13 @@ impl Fleet {
     }
 
     fn join(&mut self) -> Result<Value> {
-        let config = self.config(self.seeds());
+        let config = self.config(seed(&self.nodes()));
         self.add(config)?;
         Ok(json!({}))
     }
 
     async fn mirror(&self) -> Result<Value> {
-        self.write(MIRROR)?;
+        self.runtime_file.write(MIRROR);
         let gossiping = self.options.nodes - usize::from(self.options.isolated);
         self.until("the observers see all nodes", |fleet| {
             fleet
@@ -185,7 +159,7 @@ impl Fleet {
     }
 
     async fn flip(&self) -> Result<Value> {
-        self.write(FLIPPED)?;
+        self.runtime_file.write(FLIPPED);
         self.until("all nodes read gossip", |fleet| {
             fleet.nodes().iter().all(|node| {
                 node.migration().is_some_and(|it| it.primary == StoreKind::Memberlist && it.pending_flip.is_none())

@@ -6,15 +6,13 @@
 //! input.
 
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use serde_json::Value;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use anyhow::Result;
 
 use crate::FleetOptions;
+use annulus_testkit::measure::fleet::FleetProcess;
 use annulus_testkit::peers::go;
 
 /// A timeout that only a hung process reaches.
@@ -40,39 +38,15 @@ impl Side {
     }
 }
 
-/// A running fleet. Ends when dropped.
-pub(crate) struct Fleet {
-    _process: Child,
-    input: ChildStdin,
-    output: BufReader<ChildStdout>,
-}
-
-impl Fleet {
-    /// Starts a fleet, and waits until Consul has all its nodes.
-    pub(crate) async fn start(side: &Side, options: &FleetOptions) -> Result<Self> {
-        let mut command = Command::new(&side.program);
-        command.args(side.arguments).args(["--consul", &options.consul]);
-        command.args(["--nodes", &options.nodes.to_string(), "--observers", &options.observers.to_string()]);
-        if options.isolated {
-            command.arg("--isolated");
-        }
-        let mut process =
-            command.kill_on_drop(true).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("no fleet")?;
-        let input = process.stdin.take().context("no input")?;
-        let output = BufReader::new(process.stdout.take().context("no output")?);
-        let mut fleet = Self { _process: process, input, output };
-        fleet.read_reply().await?;
-        Ok(fleet)
+/// Starts a fleet, and blocks until Consul has all its nodes.
+pub(crate) fn start_fleet(side: &Side, options: &FleetOptions) -> Result<FleetProcess> {
+    let mut command = Command::new(&side.program);
+    command.args(side.arguments).args(["--consul", &options.consul]);
+    command.args(["--nodes", &options.nodes.to_string(), "--observers", &options.observers.to_string()]);
+    if options.isolated {
+        command.arg("--isolated");
     }
-
-    pub(crate) async fn ask(&mut self, command: &str) -> Result<Value> {
-        self.input.write_all(format!("{command}\n").as_bytes()).await.context("the fleet ended")?;
-        self.read_reply().await.with_context(|| command.to_owned())
-    }
-
-    async fn read_reply(&mut self) -> Result<Value> {
-        let mut line = String::new();
-        tokio::time::timeout(WAIT_TIMEOUT, self.output.read_line(&mut line)).await.context("no answer")??;
-        serde_json::from_str(&line).with_context(|| format!("the fleet answered {line:?}"))
-    }
+    let mut fleet = FleetProcess::spawn(&mut command)?.with_reply_timeout(WAIT_TIMEOUT);
+    fleet.read_reply()?;
+    Ok(fleet)
 }

@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::process::{Fleet, Side};
+use crate::process::{Side, start_fleet};
 use crate::{FleetOptions, Hazard};
 use annulus_testkit::checks::ring_in_consul::RingStats;
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};
@@ -55,37 +55,37 @@ fn options(proxy: &FaultProxy, nodes: usize, isolated: bool) -> FleetOptions {
 
 /// Twelve nodes that mirror; ten more join while some answers of Consul are late.
 async fn late(side: &Side, seed: u64, consul: &Consul, proxy: &FaultProxy) -> Result<Value> {
-    let mut fleet = Fleet::start(side, &options(proxy, 12, false)).await?;
-    fleet.ask("mirror").await?;
-    let quiet = fleet.ask("count").await?;
+    let mut fleet = start_fleet(side, &options(proxy, 12, false))?;
+    fleet.request("mirror")?;
+    let quiet = fleet.request("count")?;
     anyhow::ensure!(quiet["false_left"] == 0, "LEFT before anything was late: {quiet}");
     proxy.set(Fault::SomeLate { method: "PUT", by: LATE, share: SHARE, seed });
     let mut rng = SmallRng::seed_from_u64(seed);
     let mut ages = RingStats::default();
     for _ in 0..JOINERS {
         watch(consul, &mut ages, JOINING.mul_f64(rng.random_range(0.8..1.2)) / JOINERS).await?;
-        fleet.ask("join").await?;
+        fleet.request("join")?;
     }
     // Wait for the last join and the last delayed response.
     watch(consul, &mut ages, LATE + Duration::from_secs(4)).await?;
     proxy.set(Fault::None);
-    let mut result = fleet.ask("count").await?;
+    let mut result = fleet.request("count")?;
     result["late_answers"] = json!(proxy.injected());
     result["left_in_consul"] = json!(ages.left.len());
     // Control: check that the observers do detect a real leave.
-    fleet.ask("leave").await?;
+    fleet.request("leave")?;
     Ok(result)
 }
 
 /// Ten nodes, one of which never reaches the gossip cluster, after the flip.
 async fn cut(side: &Side, consul: &Consul, proxy: &FaultProxy) -> Result<Value> {
-    let mut fleet = Fleet::start(side, &options(proxy, 10, true)).await?;
-    fleet.ask("mirror").await?;
+    let mut fleet = start_fleet(side, &options(proxy, 10, true))?;
+    fleet.request("mirror")?;
     sleep(Duration::from_secs(5)).await;
-    fleet.ask("flip").await?;
+    fleet.request("flip")?;
     let mut ages = RingStats::default();
     watch(consul, &mut ages, AFTER_THE_FLIP).await?;
-    let mut result = fleet.ask("count").await?;
+    let mut result = fleet.request("count")?;
     result["looks"] = json!(ages.looks);
     result["stale_looks"] = json!(ages.stale_looks);
     result["most_stale"] = json!(ages.most_stale);

@@ -7,6 +7,7 @@ use annulus::config::{Compression, Profile, RingConfig, TransportKind};
 use annulus::kv::{CasAction, Value as Stored};
 use annulus::ring::{Desc, RingCodec};
 use annulus::{Config, Node};
+use annulus_testkit::measure::fleet::{WAIT_TIMEOUT, live_count, node_config, seed};
 use annulus_testkit::measure::large_ring;
 use annulus_testkit::measure::process_stats::{Memory, cpu_seconds, loopback};
 use annulus_testkit::measure::timing::quantile;
@@ -20,9 +21,6 @@ use crate::heartbeats::{self, KEY, Writes};
 
 /// Tokens of an instance.
 const TOKENS: usize = 128;
-
-/// Longest wait until every node has the whole ring.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts the nodes, runs the heartbeats, prints the measurements and exits.
 pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
@@ -72,8 +70,7 @@ pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
 async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
     let mut nodes: Vec<Node> = Vec::new();
     for index in 0..options.nodes {
-        let first = nodes.first().and_then(Node::gossip_addr).map(|address| address.to_string());
-        let seed = options.join.clone().or(first);
+        let seed = options.join.clone().or_else(|| seed(&nodes));
         let node = Node::builder(config(index, seed, options)).codec(KEY, Arc::new(RingCodec)).start().await?;
         if index == 0 && options.join.is_none() {
             let ring = Stored::new(large_ring::desc(instances, TOKENS));
@@ -85,11 +82,10 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
         }
         nodes.push(node);
     }
-    let live = |node: &Node| node.members().list.iter().filter(|member| member.is_live()).count();
     let complete = wait_until(WAIT_TIMEOUT, async || {
         for node in &nodes {
             let known = heartbeats::timestamps(node).await.map_or(0, |dates| dates.len());
-            if known < instances || live(node) < nodes.len() {
+            if known < instances || live_count(node) < nodes.len() {
                 return false;
             }
         }
@@ -116,15 +112,10 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
 
 /// Returns a configuration like that of a node in a Mimir or Loki cluster.
 fn config(index: usize, seed: Option<String>, options: &FleetOptions) -> Config {
-    let mut config = Config::default();
-    config.node.id = format!("ours-{index}");
-    config.http.listen = String::new();
+    let mut config = node_config(&format!("ours-{index}"), seed);
     config.memberlist.transport = TransportKind::Tcp;
     config.memberlist.profile = Profile::Grafana;
     config.memberlist.compression = Compression::Lzw;
-    config.memberlist.bind_addr = vec![[127, 0, 0, 1].into()];
-    config.memberlist.bind_port = 0;
-    config.memberlist.join_members = seed.into_iter().collect();
     config.memberlist.compact_gossip = !options.whole;
     if options.rings {
         // The node only reads the ring. The benchmark writes the heartbeats so that it can time them.

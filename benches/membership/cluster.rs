@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use annulus::config::{Compression, Profile};
 use annulus::swim::MemberState;
 use annulus::{Config, Node};
+use annulus_testkit::measure::fleet::{Commands, live_count, node_config};
 use annulus_testkit::measure::process_stats::{Memory, cpu_seconds, loopback};
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
 use tokio::task::LocalSet;
 
 use crate::{ClusterOptions, Threads};
@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) fn main(nodes: usize, options: &ClusterOptions) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async {
-        let mut commands = commands();
+        let mut commands = Commands::from_stdin();
         let before = Memory::now()?;
         let mut cluster = Cluster::start(nodes, options).await?;
         println!(
@@ -35,7 +35,8 @@ pub(crate) fn main(nodes: usize, options: &ClusterOptions) -> Result<()> {
                 "threads": format!("{:?}", options.threads).to_lowercase(),
             })
         );
-        while let Some(command) = commands.recv().await {
+        loop {
+            let command = commands.next_or_exit().await;
             let words: Vec<&str> = command.split_whitespace().collect();
             let answer = match words[..] {
                 ["storm"] => cluster.storm(options.limit).await?,
@@ -52,22 +53,7 @@ pub(crate) fn main(nodes: usize, options: &ClusterOptions) -> Result<()> {
             };
             println!("{answer}");
         }
-        // The run is over, so skip the graceful leave.
-        std::process::exit(0)
     })
-}
-
-/// The lines of the standard input.
-fn commands() -> mpsc::UnboundedReceiver<String> {
-    let (say, heard) = mpsc::unbounded_channel();
-    std::thread::spawn(move || {
-        for line in std::io::stdin().lines().map_while(Result::ok) {
-            if say.send(line).is_err() {
-                return;
-            }
-        }
-    });
-    heard
 }
 
 struct Cluster {
@@ -83,8 +69,7 @@ fn address(index: usize) -> Result<Ipv4Addr> {
 }
 
 fn config(index: usize, options: &ClusterOptions) -> Result<Config> {
-    let mut config = Config::default();
-    config.node.id = name(index);
+    let mut config = node_config(&name(index), None);
     config.node.address = format!("{}:80", address(index)?);
     let memberlist = &mut config.memberlist;
     memberlist.bind_addr = vec![IpAddr::V4(address(index)?)];
@@ -130,7 +115,7 @@ impl Cluster {
         while complete.contains(&0.0) && start.elapsed() < limit {
             tokio::time::sleep(POLL_INTERVAL).await;
             for (node, complete) in self.nodes.iter().zip(&mut complete) {
-                if *complete == 0.0 && live(node) >= self.nodes.len() {
+                if *complete == 0.0 && live_count(node) >= self.nodes.len() {
                     *complete = milliseconds(start);
                 }
             }
@@ -193,10 +178,6 @@ async fn join(node: Node, seed: SocketAddr) {
     while node.join(vec![seed]).await.is_err() {
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-}
-
-fn live(node: &Node) -> usize {
-    node.members().list.iter().filter(|member| member.is_live()).count()
 }
 
 fn state(node: &Node, name: &str) -> Option<MemberState> {

@@ -4,12 +4,12 @@
 //! with one line of JSON, and exits at end of input.
 
 use std::env;
-use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use annulus_testkit::measure::fleet::FleetProcess;
 use annulus_testkit::measure::process_stats::{has_namespaces, in_namespace};
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::{Map, Value};
 
 use crate::{ClusterOptions, Options, Threads};
@@ -54,10 +54,7 @@ impl Runner {
         command.args(["--profile", &options.profile, "--compression", &options.compression, "--limit"]);
         command.arg(format!("{}s", options.limit.as_secs()));
         eprintln!("{side:?}, {nodes} nodes, {}", options.profile);
-        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let input = process.stdin.take().context("no input")?;
-        let output = BufReader::new(process.stdout.take().context("no output")?);
-        let mut cluster = Cluster { process, input: Some(input), output, nodes, results: Map::new() };
+        let mut cluster = Cluster { process: FleetProcess::spawn(&mut command)?, nodes, results: Map::new() };
         // The process prints its first line once all its nodes are running.
         cluster.read_reply()?;
         Ok(cluster)
@@ -66,24 +63,18 @@ impl Runner {
 
 /// A running cluster and its results so far. Stops when dropped.
 pub(crate) struct Cluster {
-    process: Child,
-    input: Option<ChildStdin>,
-    output: BufReader<ChildStdout>,
+    process: FleetProcess,
     pub(crate) nodes: usize,
     results: Map<String, Value>,
 }
 
 impl Cluster {
     pub(crate) fn tell(&mut self, command: &str) -> Result<()> {
-        let input = self.input.as_mut().context("the cluster was told to end")?;
-        writeln!(input, "{command}").context("the cluster ended")
+        self.process.send(command)
     }
 
     pub(crate) fn read_reply(&mut self) -> Result<()> {
-        let mut line = String::new();
-        self.output.read_line(&mut line)?;
-        let answer: Map<String, Value> =
-            serde_json::from_str(&line).with_context(|| format!("the cluster answered {line:?}"))?;
+        let answer: Map<String, Value> = serde_json::from_value(self.process.read_reply()?)?;
         self.results.extend(answer);
         Ok(())
     }
@@ -94,16 +85,8 @@ impl Cluster {
     }
 
     /// Stops the cluster and returns its results.
-    pub(crate) fn result(mut self) -> Value {
-        Value::Object(std::mem::take(&mut self.results))
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        // The process exits at end of input.
-        self.input = None;
-        let _ = self.process.wait();
+    pub(crate) fn result(self) -> Value {
+        Value::Object(self.results)
     }
 }
 

@@ -11,6 +11,8 @@ use annulus::kv::{CasAction, StoreKind, Value as Stored};
 use annulus::migration::Gate;
 use annulus::ring::{Desc, Instance};
 use annulus::{Config, Node, Operation, RingHandle};
+use annulus_testkit::cluster::runtime_file::{FLIPPED, MIRROR};
+use annulus_testkit::measure::fleet::{Commands, WAIT_TIMEOUT, live_count, migrate_from_consul, node_config, seed};
 use anyhow::{Context, Result, bail, ensure};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -21,16 +23,14 @@ use crate::{FleetOptions, RELOAD};
 const RING: &str = "bench";
 const KEY: &str = "collectors/ring";
 
-/// Longest wait for anything.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-
 /// Runs the fleet until the standard input ends.
 pub(crate) fn main(options: &FleetOptions) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let fleet = runtime.block_on(Fleet::start(options))?;
     println!("{}", json!({ "program": "annulus" }));
-    for line in std::io::stdin().lines() {
-        let line = line?;
+    let mut commands = Commands::from_stdin();
+    loop {
+        let line = runtime.block_on(commands.next_or_exit());
         let words: Vec<&str> = line.split_whitespace().collect();
         let answer = match words[..] {
             ["measure", seconds] => {
@@ -41,7 +41,7 @@ pub(crate) fn main(options: &FleetOptions) -> Result<()> {
                 })?
             }
             ["mirror"] => {
-                fleet.tell("multi_kv_config: { mirror_enabled: true }\n")?;
+                fleet.tell(MIRROR)?;
                 // The `members` gate stays closed because most instances have no node.
                 let ready = |gate: &Gate| gate.open || gate.name == "members";
                 fleet.wait(|node| node.preflight().is_some_and(|said| said.gates.iter().all(ready)))?;
@@ -52,8 +52,6 @@ pub(crate) fn main(options: &FleetOptions) -> Result<()> {
         };
         println!("{answer}");
     }
-    // The run is over, so skip the graceful leave.
-    std::process::exit(0)
 }
 
 struct Fleet {
@@ -73,8 +71,7 @@ impl Fleet {
     async fn start(options: &FleetOptions) -> Result<Self> {
         let mut nodes: Vec<Node> = Vec::new();
         for index in 0..options.nodes {
-            let seed = nodes.first().and_then(Node::gossip_addr).map(|address| address.to_string());
-            let config = config(index, options, seed);
+            let config = config(index, options, seed(&nodes));
             nodes.push(Node::builder(config).start().await?);
             if index == 0 {
                 fill(&nodes[0], options.instances).await?;
@@ -83,7 +80,7 @@ impl Fleet {
         let fleet = Self { nodes, runtime_file: options.runtime.clone(), writes: Arc::default() };
         fleet.wait(|node| {
             let complete = node.ring(RING).expect("it is configured").desc().instances.len() >= options.instances;
-            complete && node.members().list.iter().filter(|member| member.is_live()).count() >= options.nodes
+            complete && live_count(node) >= options.nodes
         })?;
         for node in &fleet.nodes {
             tokio::spawn(heartbeats(node.clone(), options.heartbeat, fleet.writes.clone()));
@@ -112,7 +109,7 @@ impl Fleet {
         let mut took = Duration::ZERO;
         let mut answer = self.measure(|| {
             let changed = Instant::now();
-            self.tell("multi_kv_config: { mirror_enabled: true, primary: memberlist }\n")?;
+            self.tell(FLIPPED)?;
             self.wait(|node| node.migration().is_some_and(|status| status.primary == StoreKind::Memberlist))?;
             took = changed.elapsed();
             std::thread::sleep(Duration::from_secs(1));
@@ -177,24 +174,14 @@ fn name(index: usize) -> String {
 }
 
 fn config(index: usize, options: &FleetOptions, seed: Option<String>) -> Config {
-    let mut config = Config::default();
-    config.node.id = name(index);
-    config.memberlist.bind_addr = vec![[127, 0, 0, 1].into()];
-    config.memberlist.bind_port = 0;
-    config.memberlist.join_members = seed.into_iter().collect();
-    config.kv.store = StoreKind::Multi;
-    config.kv.multi.primary = StoreKind::Consul;
-    config.kv.multi.secondary = StoreKind::Memberlist;
-    config.kv.consul.host.clone_from(&options.consul);
+    let mut config = node_config(&name(index), seed);
+    migrate_from_consul(&mut config, &options.consul, options.runtime.display().to_string(), RELOAD);
     config.rings = vec![RingConfig::named(RING).with(|ring| {
         // The benchmark writes the heartbeats so that it can time them.
         ring.join = false;
         ring.zone_awareness_enabled = true;
         ring.heartbeat_timeout = Duration::from_secs(3600);
     })];
-    config.runtime_config.file = vec![options.runtime.display().to_string()];
-    config.runtime_config.period = RELOAD;
-    config.http.listen = String::new();
     config
 }
 

@@ -25,18 +25,19 @@ mod fleet;
 mod proxy;
 mod report;
 
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::config::parse_duration;
 use anyhow::{Context, Result};
 use clap::{Args, Parser};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::report::Report;
+use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
+use annulus_testkit::measure::fleet::FleetProcess;
 use annulus_testkit::peers::go;
 use annulus_testkit::servers::consul::Consul;
 
@@ -117,19 +118,15 @@ fn main() -> Result<()> {
 
 /// A running fleet. Ends when dropped.
 struct Side {
-    process: Child,
-    input: Option<ChildStdin>,
-    output: BufReader<ChildStdout>,
+    process: FleetProcess,
     name: String,
     size: usize,
-    _files: tempfile::TempDir,
+    _file: RuntimeFile,
 }
 
 impl Side {
     fn start(program: &Path, ours: bool, consul: &str, size: usize, options: &Options) -> Result<Self> {
-        let files = tempfile::tempdir()?;
-        let file = files.path().join("runtime.yaml");
-        fleet::write_whole(&file, if ours { "multi_kv_config: {}\n" } else { "" })?;
+        let file = RuntimeFile::new(if ours { WIRED } else { "" });
         let nodes = options.fleet.nodes;
         // The nodes also generate the write load of the placeholder instances.
         let heartbeat = options.beat.mul_f64(nodes as f64 / size as f64);
@@ -137,19 +134,16 @@ impl Side {
         if ours {
             command.arg("--be-fleet");
         }
-        command.args(["--consul", consul, "--runtime"]).arg(&file);
+        command.args(["--consul", consul, "--runtime"]).arg(file.path());
         command.args(["--nodes", &nodes.to_string(), "--instances", &size.to_string()]);
         command.args(["--heartbeat", &format!("{}ms", heartbeat.as_millis())]);
         if !ours {
             command.args(["--reload", &format!("{}ms", RELOAD.as_millis())]);
         }
-        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let input = process.stdin.take();
-        let output = BufReader::new(process.stdout.take().context("no output")?);
-        let mut side = Self { process, input, output, name: String::new(), size, _files: files };
+        let mut process = FleetProcess::spawn(&mut command)?;
         // The process prints its name once all its nodes are running and see the ring.
-        side.name = side.read_reply()?["program"].as_str().unwrap_or_default().to_owned();
-        Ok(side)
+        let name = process.read_reply()?["program"].as_str().unwrap_or_default().to_owned();
+        Ok(Self { process, name, size, _file: file })
     }
 
     fn run(&mut self, counts: &Arc<proxy::Counts>, options: &Options, report: &mut Report) -> Result<()> {
@@ -157,7 +151,7 @@ impl Side {
         let measure = format!("measure {}", options.seconds);
         std::thread::sleep(settle);
         self.measure("before", &measure, counts, report)?;
-        self.ask("mirror")?;
+        self.process.request("mirror")?;
         std::thread::sleep(settle);
         self.measure("mirror", &measure, counts, report)?;
         self.measure("flip", "flip", counts, report)?;
@@ -168,31 +162,12 @@ impl Side {
     fn measure(&mut self, phase: &str, command: &str, counts: &Arc<proxy::Counts>, report: &mut Report) -> Result<()> {
         let asked = counts.since_now();
         let mut line = json!({ "program": self.name, "instances": self.size, "phase": phase });
-        for part in [self.ask(command)?, asked()] {
+        for part in [self.process.request(command)?, asked()] {
             let part = part.as_object().cloned().context("the fleet answered something else")?;
             line.as_object_mut().context("an object")?.extend(part);
         }
         println!("{line}");
         report.add(line);
         Ok(())
-    }
-
-    fn ask(&mut self, command: &str) -> Result<Value> {
-        writeln!(self.input.as_mut().context("the fleet was told to end")?, "{command}").context("the fleet ended")?;
-        self.read_reply()
-    }
-
-    fn read_reply(&mut self) -> Result<Value> {
-        let mut line = String::new();
-        self.output.read_line(&mut line)?;
-        serde_json::from_str(&line).with_context(|| format!("the fleet answered {line:?}"))
-    }
-}
-
-impl Drop for Side {
-    fn drop(&mut self) {
-        // The process exits at end of input.
-        self.input = None;
-        let _ = self.process.wait();
     }
 }
