@@ -31,6 +31,7 @@ mod hash;
 pub mod kv;
 pub mod migration;
 pub mod names;
+pub mod plural;
 mod prefetch;
 pub mod rate;
 pub mod ring;

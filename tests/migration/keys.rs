@@ -143,7 +143,7 @@ async fn keys_invalid_in_consul_are_rejected_and_close_the_keys_gate_until_delet
         values(&second).delete(key).await.unwrap();
     }
     let one_left =
-        async || closed(&second).iter().any(|(name, reason)| *name == "keys" && reason.contains("cannot store 1 keys"));
+        async || closed(&second).iter().any(|(name, reason)| *name == "keys" && reason.contains("cannot store 1 key:"));
     assert!(wait_until(DEADLINE, one_left).await, "{:?}", closed(&second));
     values(&second).delete(bad[0]).await.unwrap();
     assert!(wait_until(DEADLINE, async || closed(&second).iter().all(|(name, _)| *name != "keys")).await);

@@ -76,7 +76,7 @@ impl DebugCommand {
         }
         let made = json!({ "file": path.display().to_string(), "nodes": clients.len(), "silent": silent });
         output.print(&made, || {
-            let mut text = format!("{}: {} nodes\n", path.display(), clients.len());
+            let mut text = format!("{}: {}\n", path.display(), annulus_core::plural::count(clients.len(), "node"));
             silent.iter().for_each(|url| text += &format!("did not answer: {}\n", escape(url)));
             text
         })

@@ -121,7 +121,7 @@ fn status(answer: &LabelStatus) -> String {
         row("also accepted", answer.accepted.iter().map(cell).collect::<Vec<_>>().join(", "));
     }
     for (label, count) in &answer.sent {
-        row("sent", format!("{} by {count} members", format_label(label)));
+        row("sent", format!("{} by {}", format_label(label), annulus_core::plural::count(count, "member")));
     }
     for (name, label) in &answer.members {
         match label {
@@ -133,7 +133,14 @@ fn status(answer: &LabelStatus) -> String {
         }
     }
     for (label, count) in &answer.refused {
-        row("refused", format!("{count} packets and streams with {}", format_label(label)));
+        row(
+            "refused",
+            format!(
+                "{} with {}",
+                annulus_core::plural::counted(count, "packet or stream", "packets and streams"),
+                format_label(label)
+            ),
+        );
     }
     if answer.refused_others > 0 {
         row("refused", format!("{} with other labels", answer.refused_others));

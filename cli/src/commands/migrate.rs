@@ -12,16 +12,18 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use annulus::http::types::{GuidedMove, Migration, Progress, RestoreBegun, ShadowStatus};
+use annulus::kv::StoreNames;
 use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
 use annulus::migration::{Fields, Heartbeats, Ids, RingParity, Sides};
 use clap::Subcommand;
-use hyper::Method;
+use reqwest::Method;
 
 use self::guided::{CanaryArgs, LeadArgs, with_next_steps};
 use self::health_check::CheckArgs;
 use crate::client::{ApiResponse, FleetArgs, NodeArgs};
 use crate::output::table::Table;
 use crate::output::{Format, cell, date, millis, rollback};
+use annulus_core::plural::count;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
@@ -115,14 +117,18 @@ impl MigrateCommand {
             Self::Status => {
                 let client = target.client()?;
                 let answer: ApiResponse<Migration> = client.get("/api/v1/migration").await?;
-                output.print(&with_next_steps(&client, &answer, output).await, || status(&answer))?;
+                output.print(&with_next_steps(&client, &answer, output).await, || {
+                    status(&answer, answer.store_names())
+                })?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Plan { goal } => guided::plan(&target.client()?, goal, output).await,
             Self::Parity => {
                 let client = target.client()?;
                 let report: ApiResponse<Parity> = client.get("/api/v1/migration/parity").await?;
-                output.print(&with_next_steps(&client, &report, output).await, || parity(&report))?;
+                output.print(&with_next_steps(&client, &report, output).await, || {
+                    parity(&report, report.store_names())
+                })?;
                 Ok(if report.compared.equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }
             Self::Restore => {
@@ -146,23 +152,23 @@ impl MigrateCommand {
     }
 }
 
-fn status(answer: &Migration) -> String {
+fn status(answer: &Migration, names: StoreNames) -> String {
     let mut rows = match (&answer.progress, &answer.guided) {
         // After the seal the old store is expected to go stale, so its lag and parity are not shown.
-        (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided),
+        (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided, names),
         (Progress::Multi(status), _) => {
             let stage =
                 answer.stage.map_or_else(|| status.phase.as_str().to_owned(), |at| format!("{at}: {}", at.about()));
             let mut rows = Rows::new("stage", &stage);
             rows.add("store", answer.store);
-            rows.add("primary", status.primary);
-            add_store_rows(&mut rows, status, answer);
+            rows.add("primary", names.of(status.primary));
+            add_store_rows(&mut rows, status, answer, names);
             rows
         }
         (Progress::Solo { primary, .. }, _) => {
             let mut rows = Rows::new("stage", "solo: this node has one store, so there is nothing to migrate");
-            rows.add("store", answer.store);
-            rows.add("primary", primary);
+            rows.add("store", names.of(answer.store));
+            rows.add("primary", names.of(*primary));
             rows
         }
     };
@@ -171,7 +177,7 @@ fn status(answer: &Migration) -> String {
             "runtime config",
             match &runtime.last_error {
                 Some(error) => format!("NOT READ: {error}"),
-                None => format!("read, {} changes", runtime.reloads),
+                None => format!("read, {}", count(runtime.reloads, "change")),
             },
         );
     }
@@ -179,23 +185,23 @@ fn status(answer: &Migration) -> String {
 }
 
 /// Returns the status of a sealed or finished migration: since when, and the remaining steps.
-fn completed_rows(guided: &GuidedMove) -> Rows {
+fn completed_rows(guided: &GuidedMove, names: StoreNames) -> Rows {
     let means = match guided.stage {
         Stage::Clean => "the migration is over",
         _ => "rollback is no longer possible, and one step remains",
     };
     let mut rows = Rows::new("stage", &format!("{} since {} UTC: {means}", guided.stage, date(guided.since_unix_ms)));
-    rows.add("store", guided.to);
-    rows.add("old store", format!("{}, no longer read or written", guided.from));
+    rows.add("store", names.of(guided.to));
+    rows.add("old store", format!("{}, no longer read or written", names.of(guided.from)));
     guided.next_steps.iter().for_each(|step| rows.add("left to do", step));
     rows
 }
 
-fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &Migration) {
-    rows.add("secondary", status.secondary);
+fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &Migration, names: StoreNames) {
+    rows.add("secondary", names.of(status.secondary));
     rows.add("mirror", if status.mirror_enabled { "on" } else { "off" });
     rows.add("mirror lag", millis(status.mirror_lag_ms));
-    rows.add("outbox", format!("{} keys, oldest {}", status.outbox_len, millis(status.oldest_outbox_age_ms)));
+    rows.add("outbox", format!("{}, oldest {}", count(status.outbox_len, "key"), millis(status.oldest_outbox_age_ms)));
     rows.add("backfill", backfill(&status.backfill));
     rows.add("flips", status.flips_total);
     rows.add("rollback", rollback(status.rollback));
@@ -204,16 +210,17 @@ fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &Migration)
         rows.add(format!("{} gate", gate.state()), format!("{}: {}", gate.name, gate.reason));
     }
     for LargeValue { key, size, limit } in &status.large_values {
-        rows.add("large value", format!("{key}: {size} of at most {limit} bytes in {}", status.secondary));
+        rows.add("large value", format!("{key}: {size} of at most {limit} bytes in {}", names.of(status.secondary)));
     }
     for ShadowStatus { ring, compared, mismatched, .. } in &answer.shadow_lookups {
         rows.add("shadow lookups", format!("{ring}: {compared} compared, {mismatched} mismatched"));
     }
     if let Some(PendingFlip { to, since_ms, reason }) = &status.pending_flip {
-        rows.add("pending flip", format!("to {to}, for {}: {reason}", millis(*since_ms)));
+        rows.add("pending flip", format!("to {}, for {}: {reason}", names.of(*to), millis(*since_ms)));
     }
     if let Some(restore) = &status.restore {
-        let progress = format!("{} of {} keys of {}", restore.joined, restore.keys, status.secondary);
+        let progress =
+            format!("{} of {} of {}", restore.joined, count(restore.keys, "key"), names.of(status.secondary));
         let holds = if restore.holds { "; reads and writes wait for the restore" } else { "" };
         rows.add("restore", format!("{progress}, for {}{holds}", millis(restore.since_ms)));
         if let Some(error) = &restore.last_error {
@@ -241,7 +248,7 @@ impl Rows {
 }
 
 fn backfill(backfill: &BackfillStatus) -> String {
-    let progress = format!("{} of {} keys", backfill.done, backfill.keys);
+    let progress = format!("{} of {}", backfill.done, count(backfill.keys, "key"));
     match (backfill.running, backfill.verified) {
         (true, _) => format!("running, {progress}"),
         (false, true) => format!("verified, {progress}"),
@@ -291,15 +298,15 @@ struct Parity {
     not_compared_error: Option<String>,
 }
 
-fn parity(Parity { compared: report, not_compared, not_compared_error }: &Parity) -> String {
+fn parity(Parity { compared: report, not_compared, not_compared_error }: &Parity, names: StoreNames) -> String {
     let verdict = match (report.equal, not_compared.count == 0 && not_compared_error.is_none()) {
         (true, true) => "equal",
         (true, false) => "equal in the compared keys, UNKNOWN for the others",
         (false, _) => "DIFFERENT",
     };
     let mut rows = Rows::new("verdict", verdict);
-    rows.add("primary", report.primary);
-    rows.add("secondary", report.secondary);
+    rows.add("primary", names.of(report.primary));
+    rows.add("secondary", names.of(report.secondary));
     let (owners, replicas) = (percent(report.ownership_delta), percent(report.replica_set_delta));
     rows.add("a flip moves", format!("{owners} of the ring, replica sets {replicas}"));
     rows.add("keys", format_sides(report.keys));

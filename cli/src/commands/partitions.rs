@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use annulus::http::types::{ChangePartition, Forgotten, PartitionState, PartitionStatus};
 use annulus::ring::partition::OwnerHealth;
 use clap::{Args, Subcommand};
-use hyper::Method;
+use reqwest::Method;
 use serde::Deserialize;
 
 use crate::client::{ApiResponse, Client, NodeArgs, segment};
@@ -150,5 +150,5 @@ fn partitions(ring: &PartitionRingStatus) -> String {
     let lost: String = lost
         .map(|(id, partition)| format!("{} owns partition {partition}, which does not exist\n", cell(id)))
         .collect();
-    format!("{}\n{} partitions\n{lost}", table.into_text(), ring.partitions.len())
+    format!("{}\n{}\n{lost}", table.into_text(), annulus_core::plural::count(ring.partitions.len(), "partition"))
 }

@@ -10,7 +10,7 @@ use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{InstanceStatus, Lookup, Owner, RingEvent, RingStatus, Rings, TenantShard};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
-use hyper::Method;
+use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
 use self::plan::PlanArgs;
@@ -170,7 +170,11 @@ fn all(rings: &[RingStatus], view: &View) -> anyhow::Result<String> {
 
 fn instances(ring: &RingStatus, view: &View) -> anyhow::Result<String> {
     let table = table(&ring.instances).arranged(view)?.into_text();
-    Ok(format!("{table}\n{} instances, digest {}\n", ring.instances.len(), cell(&ring.digest)))
+    Ok(format!(
+        "{table}\n{}, digest {}\n",
+        annulus_core::plural::count(ring.instances.len(), "instance"),
+        cell(&ring.digest)
+    ))
 }
 
 fn table<'a>(instances: impl IntoIterator<Item = &'a InstanceStatus>) -> Table {

@@ -6,9 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::follower::Follower;
-use super::gates::{MAJORITY, SKEW, Transition, VERSIONS, closed, gates, reached};
+use super::gates::{MAJORITY, SKEW, Transition, VERSIONS, closed, gates, reached, reached_under};
 use super::summary::summarize;
-use crate::kv::StoreKind;
+use crate::kv::{StoreKind, StoreNames};
 use crate::migration::{MigrationStatus, Objection};
 
 /// Limit on the offset between a node's clock and the leader's. Merges compare timestamps in whole seconds.
@@ -164,7 +164,7 @@ impl Ack {
         let epoch = &persisted.epoch;
         let is_ours = [stores, (stores.1, stores.0)].contains(&(epoch.from, epoch.to));
         ack.stage = match follower.target(own).filter(|_| is_ours) {
-            Some(target) => reached(status, target, (epoch.from, epoch.to)),
+            Some(target) => reached_under(epoch, status, target),
             // The runtime file applies again, whichever stage it selects.
             None => epoch.stage,
         };
@@ -188,9 +188,9 @@ impl Ack {
     }
 
     /// Formats the result of `blocking_gates` as one message.
-    pub(super) fn describe_blockers(&self, epoch: &Epoch) -> Option<String> {
+    pub(super) fn describe_blockers(&self, epoch: &Epoch, names: StoreNames) -> Option<String> {
         let describe = |(gate, reason): (&String, &Objection)| {
-            format!("{gate}: {}{reason}", if reason.is_unknown() { "unknown: " } else { "" })
+            format!("{gate}: {}{}", if reason.is_unknown() { "unknown: " } else { "" }, reason.describe(names))
         };
         let held: Vec<String> = self.blocking_gates(epoch).map(describe).collect();
         (!held.is_empty()).then(|| held.join("; "))

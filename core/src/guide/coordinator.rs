@@ -17,11 +17,11 @@ use super::ack::{Ack, Fleet, compare_nodes};
 use super::chain::Chain;
 use super::epoch::{Epoch, EpochId, Stage};
 use super::follower::{Follower, FollowerState};
-use super::gates::reached;
+use super::gates::reached_under;
 use super::leader::{Leader, Patience};
 use super::participants::Participants;
 use crate::clock::Now;
-use crate::kv::{Mergeable as _, StoreKind};
+use crate::kv::{Mergeable as _, StoreKind, StoreNames};
 use crate::migration::{MigrationStatus, Objection, RuntimeMulti};
 use crate::swim::Member;
 
@@ -32,6 +32,9 @@ pub struct CoordinatorConfig {
     pub own: String,
     /// The old store and the new one.
     pub stores: (StoreKind, StoreKind),
+    /// The names of the custom stores. All decisions and acknowledgements passed in must belong to the same pair of
+    /// stores then, because they hold only placeholders.
+    pub names: StoreNames,
     /// The node's Annulus version.
     pub version: &'static str,
     /// Whether there is a runtime file to wait for.
@@ -167,7 +170,7 @@ impl Coordinator {
     /// Returns the stage that this node has reached, or `None` if no decision applies.
     #[must_use]
     pub fn stage(&self, status: &MigrationStatus) -> Option<Stage> {
-        self.target().map(|(target, epoch)| reached(status, target, (epoch.from, epoch.to)))
+        self.target().map(|(target, epoch)| reached_under(epoch, status, target))
     }
 
     /// Returns whether a decision concerns this node's two stores, in either direction.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::epoch::Stage;
+use super::epoch::{Epoch, Stage};
 use crate::kv::StoreKind;
 use crate::migration::{MigrationStatus, Objection, Rollback, RuntimeMulti};
 
@@ -107,6 +107,15 @@ pub fn reached(status: &MigrationStatus, target: Stage, (from, to): (StoreKind, 
     };
     let is_there = is(target) && status.pending_flip.is_none() && !status.waiting_for_runtime;
     if is_there { target } else { Stage::ALL.into_iter().find(|stage| is(*stage)).unwrap_or(Stage::Wired) }
+}
+
+/// Like [`reached`], for a node that follows `epoch`. A node that has yet to flip is still at `Shadow`, although its
+/// settings are also those of `Dual`.
+pub(super) fn reached_under(epoch: &Epoch, status: &MigrationStatus, target: Stage) -> Stage {
+    match (epoch.stage, target, reached(status, target, (epoch.from, epoch.to))) {
+        (Stage::Shadow, Stage::Flipped, Stage::Dual) => Stage::Shadow,
+        (.., stage) => stage,
+    }
 }
 
 /// Returns the closed gates, from `status` and `extra_blockers`, that block `transition`.

@@ -31,6 +31,7 @@ use super::status::{BackfillStatus, Gate, LargeValue, MAX_LISTED_KEYS, format_la
 use super::write_path::outbox::{Reason, is_outage};
 use crate::clock::Now;
 use crate::kv::{StoreError, Value};
+use crate::plural::count;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
@@ -137,7 +138,7 @@ impl Backfill {
         shared.event(match too_large {
             0 => MigrationEvent::BackfillVerified { keys, joined },
             _ => MigrationEvent::BackfillIncomplete {
-                store: shared.other_kind(),
+                store: shared.other_name(),
                 keys,
                 done,
                 too_large: format_large_values(&run.too_large.into_values().collect::<Vec<_>>()),
@@ -256,7 +257,7 @@ impl Backfill {
                 let entries = seen.into_iter().take(MAX_LISTED_KEYS).collect::<Vec<_>>();
                 let reason = format!(
                     "{} accepts writes but does not keep {entries:?}: these entries are missing when read back",
-                    shared.other_kind()
+                    shared.other_name()
                 );
                 self.record_key_error(shared, key, reason);
             }
@@ -299,7 +300,7 @@ impl Backfill {
     pub(super) fn gate(&self, shared: &Shared) -> Gate {
         let (status, store) = (self.status(), shared.other_kind());
         let state = match (status.verified, status.running) {
-            (true, _) => Ok(format!("{} keys verified in {store}", status.keys)),
+            (true, _) => Ok(format!("{} verified in {store}", count(status.keys, "key"), store = shared.other_name())),
             (false, true) => {
                 let waits_for = self.run.as_ref().and_then(Run::describe_errors);
                 Err(Objection::BackfillRuns { store, done: status.done, keys: status.keys, waits_for })
@@ -307,7 +308,7 @@ impl Backfill {
             (false, false) if status.too_large > 0 => Err(Objection::BackfillLeftOut { store, keys: status.too_large }),
             (false, false) => Err(Objection::BackfillNotVerified),
         };
-        Gate::new("backfill", state)
+        shared.gate("backfill", state)
     }
 }
 

@@ -16,6 +16,7 @@ use super::status::{Gate, Rollback, millis};
 use crate::clock::Now;
 use crate::kv::StoreKind;
 use crate::kv::beacons::Arrival;
+use crate::plural::counted;
 
 /// The gate that closes when the primary rejects writes.
 const PRIMARY: &str = "primary";
@@ -55,16 +56,16 @@ impl MultiCore {
     #[must_use]
     pub fn gates(&self, now: Now) -> Vec<Gate> {
         let mut gates = self.store_gates(now);
-        gates.push(Gate::new(PRIMARY, self.shared.primary_gate(now)));
+        gates.push(self.shared.gate(PRIMARY, self.shared.primary_gate(now)));
         gates.extend(self.evidence_gates(now));
         if self.uses_gossip() {
-            gates.extend(self.propagation_gate().map(|state| Gate::new(PROPAGATION, state)));
+            gates.extend(self.propagation_gate().map(|state| self.shared.gate(PROPAGATION, state)));
         }
         gates
     }
 
     pub(super) fn uses_gossip(&self) -> bool {
-        [self.shared.config.primary, self.shared.config.secondary].contains(&StoreKind::Memberlist)
+        [self.shared.primary_name(), self.shared.other_name()].contains(&StoreKind::Memberlist.into())
     }
 
     /// Returns the gates that show whether the secondary has all of the primary's data.
@@ -74,10 +75,10 @@ impl MultiCore {
         if let Some(objection) =
             self.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared))
         {
-            parity = Gate { warning: parity.warning, ..Gate::new("parity", Err(objection)) };
+            parity = Gate { warning: parity.warning, ..shared.gate("parity", Err(objection)) };
         }
         let mirror = if shared.durable.mirror { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) };
-        let mut gates = vec![Gate::new(MIRROR, mirror)];
+        let mut gates = vec![shared.gate(MIRROR, mirror)];
         gates.extend(shared.keys_gate());
         gates.extend(self.sizes.gate(shared));
         gates.extend([self.backfill.gate(shared), outbox_gate(shared, now), lag_gate(shared, now), parity]);
@@ -154,9 +155,13 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
     } else if outbox.len() == 0 {
         Ok("empty".to_owned())
     } else {
-        Ok(format!("{} keys are being sent to {store}", outbox.len()))
+        Ok(format!(
+            "{} being sent to {store}",
+            counted(outbox.len(), "key is", "keys are"),
+            store = shared.other_name()
+        ))
     };
-    let mut gate = Gate::new("outbox", state);
+    let mut gate = shared.gate("outbox", state);
     // The store's error names a key that it keeps rejecting.
     if let Some(error) = outbox.error().filter(|_| !gate.open) {
         gate.reason = format!("{}: {error}", gate.reason);
@@ -167,5 +172,5 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
 fn lag_gate(shared: &Shared, now: Now) -> Gate {
     let (lag_ms, limit_ms) = (millis(shared.mirror_lag(now)), millis(shared.config.heartbeat_timeout / 4));
     let text = format!("{lag_ms} ms (limit {limit_ms} ms)");
-    Gate::new("lag", if lag_ms < limit_ms { Ok(text) } else { Err(Objection::MirrorLags { lag_ms, limit_ms }) })
+    shared.gate("lag", if lag_ms < limit_ms { Ok(text) } else { Err(Objection::MirrorLags { lag_ms, limit_ms }) })
 }

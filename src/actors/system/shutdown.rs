@@ -93,7 +93,10 @@ impl System {
             (0, Err(_)) => {
                 Some("mirror: timed out before confirming that all writes reached the other store".to_owned())
             }
-            (left, _) => Some(format!("mirror: {left} keys were not copied to the other store")),
+            (left, _) => Some(format!(
+                "mirror: {} not copied to the other store",
+                annulus_core::plural::counted(left, "key was", "keys were")
+            )),
         }
     }
 

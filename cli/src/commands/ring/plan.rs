@@ -233,7 +233,8 @@ fn show(plan: &Plan) -> String {
         text += &format!("and {} more with smaller changes\n", touched.len() - MAX_ROWS);
     }
     text + &format!(
-        "\n{untouched} instances are unaffected. Tokens are random, so the actual figures will differ slightly.\n"
+        "\n{} unaffected. Tokens are random, so the actual figures will differ slightly.\n",
+        annulus_core::plural::counted(untouched, "instance is", "instances are")
     )
 }
 

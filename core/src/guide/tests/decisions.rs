@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::super::*;
-use super::{ack, blocker, rest};
+use super::{ack, blocker, rest, status_at};
 use crate::clock::Now;
+use crate::kv::StoreNames;
 use crate::kv::{Mergeable, laws};
 use crate::migration::{Objection, Phase};
 
@@ -33,7 +34,7 @@ impl InstantFleet {
             let said = Ack { closed: self.closed.clone(), ..ack(follower, follower.target(node).unwrap()) };
             fleet.nodes.insert(node.clone(), Some(said));
         }
-        let next = advance(latest, &fleet, late, soaked);
+        let next = advance(latest, &fleet, late, soaked, StoreNames::default());
         if let Next::Issue(epoch) = &next {
             self.chain.push((**epoch).clone());
         }
@@ -59,13 +60,13 @@ impl InstantFleet {
 fn fleet_advances_and_rolls_back_but_cannot_roll_back_once_finished() {
     let mut fleet = InstantFleet::new(rest(Stage::Wired, Stage::Flipped));
     assert_eq!(fleet.go(), [Stage::Wired, Stage::Dual, Stage::Shadow, Stage::Flipped]);
-    let back = retarget(fleet.chain.latest().unwrap(), Stage::Dual).unwrap();
+    let back = retarget(fleet.chain.latest().unwrap(), Stage::Dual, StoreNames::default()).unwrap();
     fleet.chain.push(back);
     assert_eq!(fleet.go(), [Stage::Flipped, Stage::Shadow, Stage::Dual]);
-    let on = retarget(fleet.chain.latest().unwrap(), Stage::Clean).unwrap();
+    let on = retarget(fleet.chain.latest().unwrap(), Stage::Clean, StoreNames::default()).unwrap();
     fleet.chain.push(on);
     assert_eq!(fleet.go().last(), Some(&Stage::Clean));
-    let refused = retarget(fleet.chain.latest().unwrap(), Stage::Flipped).unwrap_err();
+    let refused = retarget(fleet.chain.latest().unwrap(), Stage::Flipped, StoreNames::default()).unwrap_err();
     assert!(refused.contains("cannot roll back"), "{refused}");
     assert_eq!(fleet.chain.breaks(), []);
 }
@@ -81,7 +82,8 @@ fn closed_gate_blocks_the_fleet_until_overridden() {
         matches!(fleet.step(true, true), (Next::Issue(epoch), _) if epoch.step == Step::Rest && epoch.goal == Stage::Wired)
     );
     let overrides = BTreeMap::from([("size".to_owned(), "one value, which nobody needs".to_owned())]);
-    let again = Epoch { overrides, ..retarget(fleet.chain.latest().unwrap(), Stage::Dual).unwrap() };
+    let again =
+        Epoch { overrides, ..retarget(fleet.chain.latest().unwrap(), Stage::Dual, StoreNames::default()).unwrap() };
     fleet.chain.push(again);
     assert_eq!(fleet.go().last(), Some(&Stage::Dual));
 }
@@ -110,7 +112,7 @@ fn decision_log_reports_when_the_current_stage_was_reached() {
     assert_eq!(chain.since(), None);
     let first = Epoch { unix_ms: 5, ..rest(Stage::Flipped, Stage::Sealed) };
     let there = Epoch { unix_ms: 70, ..first.successor(&first.id(), Stage::Sealed, Step::Rest, Stage::Sealed) };
-    let on = Epoch { unix_ms: 90, ..retarget((&there.id(), &there), Stage::Clean).unwrap() };
+    let on = Epoch { unix_ms: 90, ..retarget((&there.id(), &there), Stage::Clean, StoreNames::default()).unwrap() };
     [first, there, on].into_iter().for_each(|epoch| chain.push(epoch));
     assert_eq!(chain.since(), Some(70));
 }
@@ -143,12 +145,12 @@ fn unresponsive_node_triggers_a_fleet_rollback() {
         all.nodes.insert(node.clone(), Some(ack(follower, follower.target(node).unwrap())));
     }
     all.nodes.insert("c".to_owned(), Some(ack(&deaf, Stage::Shadow)));
-    let Next::Wait(waits) = advance(latest, &all, false, true) else { panic!() };
+    let Next::Wait(waits) = advance(latest, &all, false, true, StoreNames::default()) else { panic!() };
     assert_eq!(waits, ["c has not answered"]);
-    let Next::Issue(back) = advance(latest, &all, true, true) else { panic!() };
+    let Next::Issue(back) = advance(latest, &all, true, true, StoreNames::default()) else { panic!() };
     assert_eq!((back.step.clone(), back.stage, back.goal), (Step::Return, Stage::Shadow, Stage::Shadow));
     // The migration is not finished until that node has rolled back too.
-    let Next::Wait(waits) = advance((&back.id(), &back), &all, false, true) else { panic!() };
+    let Next::Wait(waits) = advance((&back.id(), &back), &all, false, true, StoreNames::default()) else { panic!() };
     assert_eq!(waits.len(), 3);
 }
 
@@ -158,7 +160,7 @@ fn decision_log_merges_keeps_100_entries_and_detects_tampering() {
     for number in 0..120 {
         let goal = if number % 2 == 0 { Stage::Dual } else { Stage::Wired };
         let last: &Epoch = epochs.last().unwrap();
-        epochs.push(retarget((&last.id(), last), goal).unwrap());
+        epochs.push(retarget((&last.id(), last), goal, StoreNames::default()).unwrap());
     }
     let whole = Chain::from(epochs.clone());
     assert_eq!((whole.iter().count(), whole.breaks().len()), (100, 0));
@@ -180,7 +182,9 @@ fn decision_log_merges_keeps_100_entries_and_detects_tampering() {
 #[test]
 fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
     let first = rest(Stage::Flipped, Stage::Sealed);
-    let Next::Wait(waits) = advance((&first.id(), &first), &Fleet::default(), true, true) else { panic!() };
+    let Next::Wait(waits) = advance((&first.id(), &first), &Fleet::default(), true, true, StoreNames::default()) else {
+        panic!()
+    };
     assert_eq!(waits.len(), 1);
     // Nodes that would fall two stages behind must be advanced first.
     for (stage, goal, first) in [
@@ -199,7 +203,7 @@ fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
             follower.adopt(id, latest);
             all.nodes.insert(node.clone(), Some(ack(follower, stage)));
         }
-        match (advance((id, latest), &all, false, true), first) {
+        match (advance((id, latest), &all, false, true, StoreNames::default()), first) {
             (Next::Wait(waits), Some(first)) => {
                 assert!(waits.len() == 1 && waits[0].starts_with("others: "), "{waits:?}");
                 assert!(waits[0].contains(first) && waits[0].ends_with("mimir-1"), "{waits:?}");
@@ -208,7 +212,7 @@ fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
         }
         let overrides = BTreeMap::from([("others".to_owned(), "done by hand".to_owned())]);
         let taken = Epoch { overrides, ..latest.clone() };
-        assert!(matches!(advance((id, &taken), &all, false, true), Next::Issue(_)));
+        assert!(matches!(advance((id, &taken), &all, false, true, StoreNames::default()), Next::Issue(_)));
     }
 }
 
@@ -230,7 +234,10 @@ fn dead_canary_triggers_rollback_and_a_timed_out_abort_does_not_release_the_flee
     let (_, latest) = fleet.chain.latest().unwrap();
     assert_eq!((latest.stage, latest.goal, latest.is_released()), (Stage::Flipped, Stage::Flipped, false));
     fleet.closed.clear();
-    let back = Epoch { releases: true, ..retarget(fleet.chain.latest().unwrap(), Stage::Wired).unwrap() };
+    let back = Epoch {
+        releases: true,
+        ..retarget(fleet.chain.latest().unwrap(), Stage::Wired, StoreNames::default()).unwrap()
+    };
     fleet.chain.push(back);
     for _ in 0..20 {
         if fleet.chain.latest().unwrap().1.is_released() {
@@ -274,7 +281,13 @@ impl SoakingFleet {
     /// Returns the decision made `seconds` after the start.
     fn at(&mut self, seconds: u64) -> Next {
         let now = self.begun + Duration::from_secs(seconds);
-        self.leader.decide(self.fleet.chain.latest().unwrap(), &self.answers, Patience::default(), now)
+        self.leader.decide(
+            self.fleet.chain.latest().unwrap(),
+            &self.answers,
+            Patience::default(),
+            now,
+            StoreNames::default(),
+        )
     }
 
     fn assert_rolls_back(&mut self, seconds: u64, why: &str) {
@@ -374,4 +387,11 @@ fn non_canary_nodes_flip_only_while_their_gates_are_open() {
     watched.report("a", Some("members"));
     assert!(matches!(watched.at(61), Next::Wait(_)));
     watched.assert_rolls_back(662, "a: members");
+}
+
+#[test]
+fn node_that_has_yet_to_flip_stays_at_shadow() {
+    let flip = Epoch { step: Step::Commit { next: Stage::Flipped, only: None }, ..rest(Stage::Shadow, Stage::Flipped) };
+    let stage = |status| crate::guide::gates::reached_under(&flip, &status_at(status), Stage::Flipped);
+    assert_eq!([Stage::Wired, Stage::Shadow, Stage::Flipped].map(stage), [Stage::Wired, Stage::Shadow, Stage::Flipped]);
 }

@@ -13,6 +13,7 @@ use crate::clock::Now;
 use crate::kv::StoreKind;
 use crate::migration::core::MultiCore;
 use crate::migration::status::Gate;
+use crate::plural::count;
 use crate::ring::Desc;
 use crate::swim::Mirroring;
 
@@ -67,12 +68,15 @@ impl MultiCore {
         }
         let (mut gates, gossips) = (Vec::new(), self.uses_gossip());
         if gossips {
-            gates.extend([Gate::new(MEMBERS, self.members_gate(&live)), Gate::new(VERSIONS, self.versions_gate())]);
+            gates.extend([
+                self.shared.gate(MEMBERS, self.members_gate(&live)),
+                self.shared.gate(VERSIONS, self.versions_gate()),
+            ]);
         }
         if self.shared.durable.mirror {
-            gates.push(Gate::new(HEARTBEATS, self.heartbeats_gate(&live, now)));
-            gates.extend(gossips.then(|| Gate::new(MIRRORING, self.mirroring_gate(&live))));
-            gates.extend(self.prefix_gate().map(|state| Gate::new(PREFIX, state)));
+            gates.push(self.shared.gate(HEARTBEATS, self.heartbeats_gate(&live, now)));
+            gates.extend(gossips.then(|| self.shared.gate(MIRRORING, self.mirroring_gate(&live))));
+            gates.extend(self.prefix_gate().map(|state| self.shared.gate(PREFIX, state)));
         }
         gates
     }
@@ -85,7 +89,7 @@ impl MultiCore {
         if let Some((instances, such_as)) = select(live, |one| one.member == Match::Ambiguous) {
             return Err(Objection::MembersAmbiguous { instances, such_as });
         }
-        Ok(format!("every live instance is one of the {members} members"))
+        Ok(format!("every live instance is a gossip member ({})", count(members, "member")))
     }
 
     fn versions_gate(&self) -> Result<String, Objection> {
@@ -117,7 +121,7 @@ impl MultiCore {
         match summarize_names(extras.values().flatten().map(|id| &**id)) {
             Some((instances, such_as)) => Err(Objection::ForeignHeartbeats { store, instances, such_as }),
             None if self.retains_lost => Err(Objection::PrimaryLostEntries { store: shared.primary_kind() }),
-            None => Ok(format!("every live instance writes heartbeats to {store}")),
+            None => Ok(format!("every live instance writes heartbeats to {store}", store = shared.other_name())),
         }
     }
 
@@ -126,7 +130,7 @@ impl MultiCore {
         let store = self.shared.other_kind();
         let is_off = |one: &Live<'_>| match one.kind() {
             Some(PeerKind::Reports(Mirroring::Off)) => true,
-            Some(PeerKind::Reports(Mirroring::GossipOnly)) => store != StoreKind::Memberlist,
+            Some(PeerKind::Reports(Mirroring::GossipOnly)) => self.shared.other_name() != StoreKind::Memberlist,
             _ => false,
         };
         if let Some((instances, such_as)) = select(live, is_off) {
@@ -135,7 +139,10 @@ impl MultiCore {
         // Outdated members close `versions` instead, because they accept an override of that gate.
         match select(live, |one| matches!(one.kind(), None | Some(PeerKind::Foreign))) {
             Some((instances, such_as)) => Err(Objection::MirroringUnknown { instances, such_as }),
-            None => Ok(format!("no live instance reports that it does not write to {store}")),
+            None => Ok(format!(
+                "no live instance reports that it does not write to {store}",
+                store = self.shared.other_name()
+            )),
         }
     }
 

@@ -2,218 +2,350 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::kv::StoreKind;
+use crate::kv::{StoreKind, StoreNames};
 use crate::migration::status::MAX_LISTED_KEYS;
+use crate::plural::{count, counted};
 
 /// The reason why a gate is closed or unknown: a blocker for the next migration step.
 ///
 /// In JSON, `code` holds the variant name in snake case, next to the variant's fields. `Display` gives the message.
+/// If the node has a custom store, use [`Objection::describe`], which translates the placeholders in the fields.
 ///
 /// Fields ending in `_ms` are milliseconds. `moved_ppm` is the share of the token space, in parts per million, whose
 /// first owner a flip would change. `such_as` lists the first few of the counted items.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "code", rename_all = "snake_case")]
 #[non_exhaustive]
-#[allow(missing_docs, reason = "each variant's message explains its fields")]
+#[allow(missing_docs, reason = "the documentation of the type and of each variant explains the fields")]
 pub enum Objection {
     /// Gate `mirror`: writes are not mirrored to the secondary store.
-    #[error("mirroring is off")]
     MirrorOff,
     /// Gate `keys`: the secondary store cannot hold some key names.
-    #[error("{store} cannot store {keys} keys: {such_as}; delete or rename them")]
     UnfitKeys { store: StoreKind, keys: usize, such_as: String },
     /// Gate `size`: some values exceed the secondary store's size limit.
-    #[error(
-        "{} too large for {store}: {such_as}; make {} smaller (fewer tokens or instances), or delete unused keys",
-        values_are(*.values), if *.values == 1 { "it" } else { "them" }
-    )]
     TooLarge { store: StoreKind, values: usize, such_as: String },
     /// Gate `size`: the size check has not finished, or it failed.
-    #[error(
-        "it is not known {}whether all values fit {store}{}", if Option::is_none(.error) { "yet " } else { "" },
-        prefixed(": ", .error)
-    )]
     SizesUnknown { store: StoreKind, error: Option<String> },
     /// Gate `backfill`: the backfill is still running.
-    #[error("the backfill of {store} is running: {done} of {keys} keys copied{}", prefixed("; blocked by ", .waits_for))]
     BackfillRuns { store: StoreKind, done: usize, keys: usize, waits_for: Option<String> },
     /// Gate `backfill`: the backfill skipped oversized values.
-    #[error("the backfill is not verified: {keys} keys are too large for {store}")]
     BackfillLeftOut { store: StoreKind, keys: usize },
     /// Gate `backfill`: no verified backfill has completed.
-    #[error("the backfill is not verified")]
     BackfillNotVerified,
     /// Gate `outbox`: writes have been queued for longer than the mirror timeout.
-    #[error("{keys} keys are queued for {store}, the oldest for {} s", .oldest_ms / 1000)]
     OutboxWaits { store: StoreKind, keys: usize, oldest_ms: u64 },
     /// Gate `lag`: mirrored writes arrive too late.
-    #[error("the mirror lags by {lag_ms} ms (limit {limit_ms} ms)")]
     MirrorLags { lag_ms: u64, limit_ms: u64 },
     /// Gate `parity`: there is no recent comparison. `age_ms` is `None` if there is none at all.
-    #[error(
-        "the stores have not been compared {}{}", if Option::is_some(.age_ms) { "recently" } else { "yet" },
-        prefixed(": ", .error)
-    )]
     NotCompared { age_ms: Option<u64>, error: Option<String> },
     /// Gate `parity`: some keys cannot be read.
-    #[error(
-        "{keys} keys cannot be read in one of the stores, such as {such_as:?}: repair or delete them, or check the \
-         store's permissions"
-    )]
     Unreadable { keys: usize, such_as: String },
     /// Gate `parity`: the secondary store is missing data. `dated_ahead` lists instances with future timestamps.
-    #[error(
-        "{store} is missing {keys} keys, {instances} instances and parts of {values} other values: {}{}",
-        would_move(*.moved_ppm), describe_future_dated(.dated_ahead)
-    )]
     Missing { store: StoreKind, keys: usize, instances: usize, values: usize, moved_ppm: u32, dated_ahead: Vec<String> },
     /// Gate `parity`: some keys exist only in the secondary store.
-    #[error(
-        "{store} has {keys} keys that {primary} lacks ({such_as}): {}. If they belong to this cluster, copy them with \
-         `annulus migrate restore`; if they are unused, delete them", would_move(*.moved_ppm)
-    )]
     ExtraKeys { store: StoreKind, primary: StoreKind, keys: usize, such_as: String, moved_ppm: u32 },
     /// Gate `parity`: some instances exist only in the secondary store.
-    #[error(
-        "{store} has {instances} instances that {primary} lacks ({such_as}): a flip would give them a part of the \
-         ring, and {}. If they belong to another cluster, remove them from that store with `annulus ring forget`; \
-         otherwise copy them with `annulus migrate restore`", would_move(*.moved_ppm)
-    )]
     ExtraInstances { store: StoreKind, primary: StoreKind, instances: usize, such_as: String, moved_ppm: u32 },
     /// Gate `parity`: the primary store has removed or lost ring entries that a flip would bring back.
-    #[error(
-        "{primary} no longer has {such_as}{}, which a flip to {store} would bring back. This resolves itself: an entry \
-         returns with its next heartbeat, or is removed from {store} after a heartbeat timeout without one",
-        if *.entries > MAX_LISTED_KEYS { format!(" and {} more", .entries - MAX_LISTED_KEYS) } else { String::new() }
-    )]
     RemovalsPending { store: StoreKind, primary: StoreKind, entries: usize, such_as: String },
     /// Gate `parity`: the stores disagree about token ownership.
-    #[error("{store} and {primary} have disagreed on owners for {} s: {}", .since_ms / 1000, would_move(*.moved_ppm))]
     OwnersDiffer { store: StoreKind, primary: StoreKind, since_ms: u64, moved_ppm: u32 },
     /// Gate `parity`: a restore from the secondary store is in progress.
-    #[error("restoring from {store} into {primary}: {joined} of {keys} keys copied{}", prefixed(": ", .error))]
     RestoreRuns { store: StoreKind, primary: StoreKind, joined: usize, keys: usize, error: Option<String> },
     /// Gate `primary`: the primary store rejects this node's ring writes.
-    #[error(
-        "this node's ring writes to {store} have been failing for {} s: {error}. This gate does not block a flip, but \
-         a rollback to {store} would not be possible", .since_ms / 1000
-    )]
     WritesRefused { store: StoreKind, since_ms: u64, error: String },
     /// Gate `members`: the size of the gossip cluster is not known yet.
-    #[error("the gossip members are not known yet")]
     MembersUnknown,
     /// Gate `members`: some live instances are not gossip members.
-    #[error("{instances} live instances are not in the gossip cluster: {such_as}")]
     NotMembers { instances: usize, such_as: String },
     /// Gate `members`, unknown: some live instances cannot be matched to a member.
-    #[error(
-        "{instances} live instances match no gossip member by name or by an unshared address: {such_as}. Check that \
-         they have joined, and name their members after their instance IDs"
-    )]
     MembersAmbiguous { instances: usize, such_as: String },
     /// Gate `versions`: some members run a version whose flip can restore departed instances.
-    #[error(
-        "{members} members run an earlier version of Annulus, whose flip can restore departed instances: {such_as}. \
-         Upgrade them first. A current member is listed too if its metadata is within 3 bytes of the limit"
-    )]
     OutdatedMembers { members: usize, such_as: String },
     /// Gate `heartbeats`: the secondary store has tombstones for instances that the primary store still has.
-    #[error("{instances} instances are marked as LEFT in {store}, so a flip would remove them: {such_as}")]
     RemovedInSecondary { store: StoreKind, instances: usize, such_as: String },
     /// Gate `heartbeats`, unknown: the primary store was wiped or restored, and has not regained all its ring entries.
-    #[error(
-        "{store} was wiped or restored, and this node still shows ring entries that it lost. They return with their \
-         next heartbeat, or expire after left_ingesters_timeout"
-    )]
     PrimaryLostEntries { store: StoreKind },
     /// Gate `heartbeats`: the heartbeats of some live instances do not reach the secondary store.
-    #[error("the heartbeats of {instances} live instances do not reach {store}: {such_as}")]
     HeartbeatsStalled { store: StoreKind, instances: usize, such_as: String },
     /// Gate `heartbeats`, unknown: some live instances have not been seen writing to the secondary store yet.
-    #[error("waiting for {instances} live instances to write heartbeats to {store}: {such_as}")]
     HeartbeatsAwaited { store: StoreKind, instances: usize, such_as: String },
     /// Gate `heartbeats`: some instances recently wrote heartbeats only to the secondary store.
-    #[error("{instances} instances recently wrote heartbeats only to {store}: {such_as}")]
     ForeignHeartbeats { store: StoreKind, instances: usize, such_as: String },
     /// Gate `mirroring`: some live instances report that they do not write to the secondary store.
-    #[error("{instances} live instances report that they do not mirror to {store}: {such_as}")]
     NotMirroring { store: StoreKind, instances: usize, such_as: String },
     /// Gate `mirroring`, unknown: some live instances cannot report whether they mirror.
-    #[error(
-        "{instances} live instances do not report whether they mirror: {such_as}. Check their runtime configuration, \
-         then use --override mirroring=REASON"
-    )]
     MirroringUnknown { instances: usize, such_as: String },
     /// Gate `prefix`, unknown: the primary store has keys that this node neither mirrors nor compares.
-    #[error(
-        "{store} has {keys} keys that this node neither mirrors nor compares: {such_as}. Check that they are unused or \
-         mirrored by their writers, then use --override prefix=REASON"
-    )]
     UnmirroredKeys { store: StoreKind, keys: usize, such_as: String },
     /// Gate `prefix`, unknown: the listing has not finished, or it failed.
-    #[error("the keys under {prefix:?} in {store} have not been listed yet{}", prefixed(": ", .error))]
     PrefixNotListed { store: StoreKind, prefix: String, error: Option<String> },
     /// Gate `members`, reported only by earlier versions: the live members number less than 95 % of the largest ring's
     /// instances.
-    #[error("only {members} members for {instances} instances")]
     FewMembers { members: usize, instances: usize },
     /// Gate `propagation`: no beacon has arrived. Beacons are messages that measure gossip delay.
-    #[error("no gossip beacon has arrived from another node yet")]
     NoBeacon,
     /// Gate `propagation`: beacons have stopped arriving.
-    #[error("no gossip beacon has arrived from another node for {} s", .since_ms / 1000)]
     BeaconsOverdue { since_ms: u64 },
     /// Gate `propagation`: beacons arrive too slowly.
-    #[error("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")]
     SlowBeacons { worst_ms: u64, limit_ms: u64 },
     /// Gate `ready`: the node is not ready to serve.
-    #[error("{problem}")]
     NotReady { problem: String },
     /// Gate `rollback`: the old store is missing data. `age_ms` is `None` if the duration is unknown.
-    #[error(
-        "the old store is missing data{} (run `annulus problems` on that node for details)",
-        prefixed(", for ", &Option::map(*.age_ms, seconds))
-    )]
     NoWayBack { age_ms: Option<u64> },
     /// Gate `islands`: some live instances are outside this node's gossip cluster.
-    #[error(
-        "{instances} instances write heartbeats to ring {ring} but are not in this node's gossip cluster: {such_as}"
-    )]
     Islands { ring: String, instances: usize, such_as: String },
     /// Gate `steady`: the ring changed recently.
-    #[error(
-        "ring {ring} has changed, or this node has started, within the last {} (migration.steady_for)",
-        seconds(*.limit_ms)
-    )]
     RingChanges { ring: String, limit_ms: u64 },
     /// Gate `lookups`: recent lookups gave different results in the two stores.
-    #[error("the two stores returned different owners for {mismatches} lookups in ring {ring}")]
     LookupsDiffer { ring: String, mismatches: u64 },
     /// Gate `window`: nodes would read different stores for too long during the flip.
-    #[error(
-        "nodes would read different stores for {window_ms} ms, more than a quarter of the heartbeat_timeout of ring \
-         {ring} ({timeout_ms} ms)"
-    )]
     LongWindow { ring: String, window_ms: u64, timeout_ms: u64 },
     /// Gate `health`: more instances are unhealthy than before the canary flipped.
-    #[error("{unhealthy} instances of ring {ring} are unhealthy, up from {before} before the flip")]
     MoreUnhealthy { ring: String, unhealthy: usize, before: usize },
     /// Gate `watch`: the canary stopped receiving other instances' heartbeats after its flip.
-    #[error("the newest heartbeat from another instance in ring {ring} is {} old", seconds(*.age_ms))]
     StaleRing { ring: String, age_ms: u64 },
     /// Gate `skew`: the node's clock is too far from the leader's.
-    #[error("the node's clock differs from the leader's by {ahead_ms:+} ms or more (limit {limit_ms} ms)")]
     ClockOff { ahead_ms: i64, limit_ms: u64 },
     /// Gate `versions`: the node runs a different major or minor version.
-    #[error("it runs {version}, but the queried node runs {expected}: finish the upgrade first")]
     OtherVersion { version: String, expected: String },
     /// A code that only a newer version of Annulus knows.
-    #[error("unknown reason, reported by a newer version")]
     #[serde(other)]
     Unknown,
 }
 
+impl std::fmt::Display for Objection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.describe(StoreNames::default()))
+    }
+}
+
+impl std::error::Error for Objection {}
+
 impl Objection {
+    /// Returns the message, given the store names of the node that reported the objection.
+    #[must_use]
+    pub fn describe(&self, names: StoreNames) -> String {
+        match self {
+            Self::MirrorOff => "mirroring is off".to_owned(),
+            Self::UnfitKeys { store, keys, such_as } => format!(
+                "{store} cannot store {}: {such_as}; delete or rename {}",
+                count(keys, "key"),
+                if *keys == 1 { "it" } else { "them" },
+                store = names.of(*store)
+            ),
+            Self::TooLarge { store, values, such_as } => format!(
+                "{} too large for {store}: {such_as}; make {} smaller (fewer tokens or instances), or delete unused keys",
+                values_are(*values),
+                if *values == 1 { "it" } else { "them" },
+                store = names.of(*store)
+            ),
+            Self::SizesUnknown { store, error } => format!(
+                "it is not known {}whether all values fit {store}{}",
+                if Option::is_none(error) { "yet " } else { "" },
+                prefixed(": ", error),
+                store = names.of(*store)
+            ),
+            Self::BackfillRuns { store, done, keys, waits_for } => format!(
+                "the backfill of {store} is running: {done} of {} copied{}",
+                count(keys, "key"),
+                prefixed("; blocked by ", waits_for),
+                store = names.of(*store)
+            ),
+            Self::BackfillLeftOut { store, keys } => format!(
+                "the backfill is not verified: {} too large for {store}",
+                counted(keys, "key is", "keys are"),
+                store = names.of(*store)
+            ),
+            Self::BackfillNotVerified => "the backfill is not verified".to_owned(),
+            Self::OutboxWaits { store, keys, oldest_ms } => format!(
+                "{} queued for {store}, the oldest for {} s",
+                counted(keys, "key is", "keys are"),
+                oldest_ms / 1000,
+                store = names.of(*store)
+            ),
+            Self::MirrorLags { lag_ms, limit_ms } => format!("the mirror lags by {lag_ms} ms (limit {limit_ms} ms)"),
+            Self::NotCompared { age_ms, error } => format!(
+                "the stores have not been compared {}{}",
+                if Option::is_some(age_ms) { "recently" } else { "yet" },
+                prefixed(": ", error)
+            ),
+            Self::Unreadable { keys, such_as } => format!(
+                "{} cannot be read in one of the stores, such as {such_as:?}: repair or delete them, or check the \
+                 store's permissions",
+                count(keys, "key")
+            ),
+            Self::Missing { store, keys, instances, values, moved_ppm, dated_ahead } => format!(
+                "{store} is missing {}, {} and parts of {}: {}{}",
+                count(keys, "key"),
+                count(instances, "instance"),
+                count(values, "other value"),
+                would_move(*moved_ppm),
+                describe_future_dated(dated_ahead),
+                store = names.of(*store)
+            ),
+            Self::ExtraKeys { store, primary, keys, such_as, moved_ppm } => format!(
+                "{store} has {} that {primary} lacks ({such_as}): {}. If they belong to this cluster, copy them with \
+                 `annulus migrate restore`; if they are unused, delete them",
+                count(keys, "key"),
+                would_move(*moved_ppm),
+                store = names.of(*store),
+                primary = names.of(*primary)
+            ),
+            Self::ExtraInstances { store, primary, instances, such_as, moved_ppm } => format!(
+                "{store} has {} that {primary} lacks ({such_as}): a flip would give them a part of the \
+                 ring, and {}. If they belong to another cluster, remove them from that store with `annulus ring forget`; \
+                 otherwise copy them with `annulus migrate restore`",
+                count(instances, "instance"),
+                would_move(*moved_ppm),
+                store = names.of(*store),
+                primary = names.of(*primary)
+            ),
+            Self::RemovalsPending { store, primary, entries, such_as } => format!(
+                "{primary} no longer has {such_as}{}, which a flip to {store} would bring back. This resolves itself: an entry \
+                 returns with its next heartbeat, or is removed from {store} after a heartbeat timeout without one",
+                if *entries > MAX_LISTED_KEYS {
+                    format!(" and {} more", entries - MAX_LISTED_KEYS)
+                } else {
+                    String::new()
+                },
+                store = names.of(*store),
+                primary = names.of(*primary)
+            ),
+            Self::OwnersDiffer { store, primary, since_ms, moved_ppm } => format!(
+                "{store} and {primary} have disagreed on owners for {} s: {}",
+                since_ms / 1000,
+                would_move(*moved_ppm),
+                store = names.of(*store),
+                primary = names.of(*primary)
+            ),
+            Self::RestoreRuns { store, primary, joined, keys, error } => format!(
+                "restoring from {store} into {primary}: {joined} of {} copied{}",
+                count(keys, "key"),
+                prefixed(": ", error),
+                store = names.of(*store),
+                primary = names.of(*primary)
+            ),
+            Self::WritesRefused { store, since_ms, error } => format!(
+                "this node's ring writes to {store} have been failing for {} s: {error}. This gate does not block a flip, but \
+                 a rollback to {store} would not be possible",
+                since_ms / 1000,
+                store = names.of(*store)
+            ),
+            Self::MembersUnknown => "the gossip members are not known yet".to_owned(),
+            Self::NotMembers { instances, such_as } => format!(
+                "{} not in the gossip cluster: {such_as}",
+                counted(instances, "live instance is", "live instances are")
+            ),
+            Self::MembersAmbiguous { instances, such_as } => format!(
+                "{} no gossip member by name or by an unshared address: {such_as}. Check that \
+                 they have joined, and name their members after their instance IDs",
+                counted(instances, "live instance matches", "live instances match")
+            ),
+            Self::OutdatedMembers { members, such_as } => format!(
+                "{} an earlier version of Annulus, whose flip can restore departed instances: {such_as}. \
+                 Upgrade them first. A current member is listed too if its metadata is within 3 bytes of the limit",
+                counted(members, "member runs", "members run")
+            ),
+            Self::RemovedInSecondary { store, instances, such_as } => format!(
+                "{} marked as LEFT in {store}, so a flip would remove {}: {such_as}",
+                counted(instances, "instance is", "instances are"),
+                if *instances == 1 { "it" } else { "them" },
+                store = names.of(*store)
+            ),
+            Self::PrimaryLostEntries { store } => format!(
+                "{store} was wiped or restored, and this node still shows ring entries that it lost. They return with their \
+                 next heartbeat, or expire after left_ingesters_timeout",
+                store = names.of(*store)
+            ),
+            Self::HeartbeatsStalled { store, instances, such_as } => format!(
+                "the heartbeats of {} do not reach {store}: {such_as}",
+                count(instances, "live instance"),
+                store = names.of(*store)
+            ),
+            Self::HeartbeatsAwaited { store, instances, such_as } => format!(
+                "waiting for {} to write heartbeats to {store}: {such_as}",
+                count(instances, "live instance"),
+                store = names.of(*store)
+            ),
+            Self::ForeignHeartbeats { store, instances, such_as } => format!(
+                "{} recently wrote heartbeats only to {store}: {such_as}",
+                count(instances, "instance"),
+                store = names.of(*store)
+            ),
+            Self::NotMirroring { store, instances, such_as } => format!(
+                "{} not mirror to {store}: {such_as}",
+                counted(instances, "live instance reports that it does", "live instances report that they do"),
+                store = names.of(*store)
+            ),
+            Self::MirroringUnknown { instances, such_as } => format!(
+                "{}: {such_as}. Check their runtime configuration, then use --override mirroring=REASON",
+                counted(
+                    instances,
+                    "live instance does not report whether it mirrors",
+                    "live instances do not report whether they mirror"
+                )
+            ),
+            Self::UnmirroredKeys { store, keys, such_as } => format!(
+                "{store} has {} that this node neither mirrors nor compares: {such_as}. Check that they are unused or \
+                 mirrored by their writers, then use --override prefix=REASON",
+                count(keys, "key"),
+                store = names.of(*store)
+            ),
+            Self::PrefixNotListed { store, prefix, error } => format!(
+                "the keys under {prefix:?} in {store} have not been listed yet{}",
+                prefixed(": ", error),
+                store = names.of(*store)
+            ),
+            Self::FewMembers { members, instances } => {
+                format!("only {} for {}", count(members, "member"), count(instances, "instance"))
+            }
+            Self::NoBeacon => "no gossip beacon has arrived from another node yet".to_owned(),
+            Self::BeaconsOverdue { since_ms } => {
+                format!("no gossip beacon has arrived from another node for {} s", since_ms / 1000)
+            }
+            Self::SlowBeacons { worst_ms, limit_ms } => {
+                format!("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")
+            }
+            Self::NotReady { problem } => problem.clone(),
+            Self::NoWayBack { age_ms } => format!(
+                "the old store is missing data{} (run `annulus problems` on that node for details)",
+                prefixed(", for ", &Option::map(*age_ms, seconds))
+            ),
+            Self::Islands { ring, instances, such_as } => format!(
+                "{} heartbeats to ring {ring} but {} not in this node's gossip cluster: {such_as}",
+                counted(instances, "instance writes", "instances write"),
+                if *instances == 1 { "is" } else { "are" }
+            ),
+            Self::RingChanges { ring, limit_ms } => format!(
+                "ring {ring} has changed, or this node has started, within the last {} (migration.steady_for)",
+                seconds(*limit_ms)
+            ),
+            Self::LookupsDiffer { ring, mismatches } => {
+                format!("the two stores returned different owners for {} in ring {ring}", count(mismatches, "lookup"))
+            }
+            Self::LongWindow { ring, window_ms, timeout_ms } => format!(
+                "nodes would read different stores for {window_ms} ms, more than a quarter of the heartbeat_timeout of ring \
+                 {ring} ({timeout_ms} ms)"
+            ),
+            Self::MoreUnhealthy { ring, unhealthy, before } => format!(
+                "{} of ring {ring} {} unhealthy, up from {before} before the flip",
+                count(unhealthy, "instance"),
+                if *unhealthy == 1 { "is" } else { "are" }
+            ),
+            Self::StaleRing { ring, age_ms } => {
+                format!("the newest heartbeat from another instance in ring {ring} is {} old", seconds(*age_ms))
+            }
+            Self::ClockOff { ahead_ms, limit_ms } => {
+                format!("the node's clock differs from the leader's by {ahead_ms:+} ms or more (limit {limit_ms} ms)")
+            }
+            Self::OtherVersion { version, expected } => {
+                format!("it runs {version}, but the queried node runs {expected}: finish the upgrade first")
+            }
+            Self::Unknown => "unknown reason, reported by a newer version".to_owned(),
+        }
+    }
+
     /// Returns `true` if the condition could not be checked, and `false` if it is known to be violated.
     #[must_use]
     pub const fn is_unknown(&self) -> bool {

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::kv::StoreKind;
+use crate::kv::StoreName;
 use crate::migration::shared::view::Phase;
+use crate::plural::{count, counted};
 
 /// An event in a migration.
 ///
@@ -28,7 +29,7 @@ pub enum MigrationEvent {
     /// The backfill finished but skipped values that are too large for the secondary.
     BackfillIncomplete {
         /// The secondary store.
-        store: StoreKind,
+        store: StoreName,
         /// The number of keys checked.
         keys: usize,
         /// The number of keys that are complete in the secondary.
@@ -48,7 +49,7 @@ pub enum MigrationEvent {
     /// A value in the primary exceeds 80 % of the secondary's size limit.
     ValueLarge {
         /// The secondary store.
-        store: StoreKind,
+        store: StoreName,
         /// The key.
         key: String,
         /// The value's size in that store, in bytes.
@@ -59,7 +60,7 @@ pub enum MigrationEvent {
     /// A value in the primary exceeds the secondary's size limit.
     ValueTooLarge {
         /// The secondary store.
-        store: StoreKind,
+        store: StoreName,
         /// The key.
         key: String,
         /// The value's size in that store, in bytes.
@@ -70,14 +71,14 @@ pub enum MigrationEvent {
     /// A value that was too large now fits.
     ValueFits {
         /// The secondary store.
-        store: StoreKind,
+        store: StoreName,
         /// The key.
         key: String,
     },
     /// A queued write was dropped because its key had been deleted.
     DeletedKeyLeft {
         /// The store that the write was queued for.
-        store: StoreKind,
+        store: StoreName,
         /// The key.
         key: String,
     },
@@ -112,29 +113,29 @@ pub enum MigrationEvent {
     /// A flip was requested. The node copies its last known values to the new primary before switching.
     FlipBegun {
         /// The current primary.
-        from: StoreKind,
+        from: StoreName,
         /// The new primary.
-        to: StoreKind,
+        to: StoreName,
     },
     /// A flip is blocked by a closed gate or because the new primary does not accept the copied values. It stays
     /// pending and continues automatically when the blocker clears.
     FlipHeld {
         /// The store that should become primary.
-        to: StoreKind,
+        to: StoreName,
         /// The blocker.
         reason: String,
     },
     /// A newer runtime configuration cancelled a pending flip.
     FlipCancelled {
         /// The store that stays primary.
-        stays: StoreKind,
+        stays: StoreName,
     },
     /// Reads and writes now use the new primary.
     Flipped {
         /// The old primary.
-        from: StoreKind,
+        from: StoreName,
         /// The new primary.
-        to: StoreKind,
+        to: StoreName,
         /// The time from the request to the switch.
         took: Duration,
         /// The number of flips on this node, including this one.
@@ -144,19 +145,19 @@ pub enum MigrationEvent {
     /// gossip store with no live data.
     RestoreStarted {
         /// The secondary store.
-        from: StoreKind,
+        from: StoreName,
     },
     /// The secondary did not respond in time. The node continues with an empty primary and completes the restore later.
     RestoreDelayed {
         /// The secondary store.
-        from: StoreKind,
+        from: StoreName,
         /// The last error.
         reason: String,
     },
     /// The restore finished: the secondary's data is in the primary.
     Restored {
         /// The secondary store.
-        from: StoreKind,
+        from: StoreName,
         /// The number of keys restored.
         keys: usize,
         /// The first few keys that could not be read or written, with the reasons. Empty if there were none.
@@ -170,19 +171,19 @@ pub enum MigrationEvent {
     /// The secondary has all the data that this node has seen in the primary.
     ParityRegained {
         /// The secondary store.
-        store: StoreKind,
+        store: StoreName,
     },
     /// The secondary is missing data.
     ParityLost {
         /// The secondary store.
-        store: StoreKind,
+        store: StoreName,
         /// The fraction of the token space, from 0 to 1, whose owner a flip would change.
         ownership_delta: f64,
     },
     /// A store is reachable again and all writes queued for it have been delivered.
     OutboxDrained {
         /// The store that recovered.
-        store: StoreKind,
+        store: StoreName,
     },
     /// The shutdown finished.
     ShutdownDrained {
@@ -233,10 +234,14 @@ impl fmt::Display for MigrationEvent {
             Self::MirrorDisabled => f.write_str("mirroring is off"),
             Self::BackfillStarted => f.write_str("backfill started: copying all keys to the secondary store"),
             Self::BackfillVerified { keys, joined } => {
-                write!(f, "backfill finished: {keys} keys checked, {joined} updated, all verified")
+                write!(f, "backfill finished: {} checked, {joined} updated, all verified", count(keys, "key"))
             }
             Self::BackfillIncomplete { store, keys, done, too_large } => {
-                write!(f, "backfill incomplete: {store} has {done} of {keys} keys; too large to copy: {too_large}")
+                write!(
+                    f,
+                    "backfill incomplete: {store} has {done} of {}; too large to copy: {too_large}",
+                    count(keys, "key")
+                )
             }
             Self::KeyNotCopied { key, reason } => {
                 write!(f, "{key:?} cannot be copied, which blocks the backfill: {reason}")
@@ -255,7 +260,12 @@ impl fmt::Display for MigrationEvent {
             Self::GateOpened { gate, reason } => write!(f, "gate {gate} is open: {reason}"),
             Self::GateClosed { gate, reason } => write!(f, "gate {gate} is closed: {reason}"),
             Self::OutboxHighWater { keys, oldest } => {
-                write!(f, "{keys} keys are queued in the outbox, the oldest for {} s", oldest.as_secs())
+                write!(
+                    f,
+                    "{} queued in the outbox, the oldest for {} s",
+                    counted(keys, "key is", "keys are"),
+                    oldest.as_secs()
+                )
             }
             Self::FlipBegun { from, to } => write!(f, "flip from {from} to {to} started"),
             Self::FlipHeld { to, reason } => write!(f, "flip to {to} is blocked: {reason}"),
@@ -269,17 +279,19 @@ impl fmt::Display for MigrationEvent {
                  restores it later: {reason}"
             ),
             Self::Restored { from, keys, left_out } if left_out.is_empty() => {
-                write!(f, "restored {keys} keys from {from} into the primary store")
+                write!(f, "restored {} from {from} into the primary store", count(keys, "key"))
             }
             Self::Restored { from, keys, left_out } => {
-                write!(f, "restored {keys} keys from {from} into the primary store; skipped: {left_out}")
+                write!(f, "restored {} from {from} into the primary store; skipped: {left_out}", count(keys, "key"))
             }
             Self::ParityRegained { store } => write!(f, "{store} has all the data that this node has seen"),
             Self::ParityLost { store, ownership_delta } => {
                 write!(f, "{store} is missing data: a flip would move {:.2} % of the ring", 100.0 * ownership_delta)
             }
             Self::OutboxDrained { store } => write!(f, "{store} is reachable again and has all queued writes"),
-            Self::ShutdownDrained { left } => write!(f, "outbox drained for shutdown, {left} keys not delivered"),
+            Self::ShutdownDrained { left } => {
+                write!(f, "outbox drained for shutdown, {} not delivered", count(left, "key"))
+            }
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::clock::Now;
 use crate::migration::config::side::Side;
 use crate::migration::core::MultiCore;
 use crate::migration::gates::evidence::summarize_names;
+use crate::plural::counted;
 
 /// The kinds of problem that a migration can have. Each has a problem code of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,12 +48,13 @@ impl MultiCore {
 
     /// Reports the instances that write only to the secondary, unless an outage of the primary explains them.
     fn foreign_instances(&self, now: Now) -> impl Iterator<Item = MigrationProblem> {
-        let (primary, other) = (self.shared.primary_kind(), self.shared.other_kind());
+        let (primary, other) = (self.shared.primary_name(), self.shared.other_name());
         let rings = self.parity.foreign.iter().filter(move |_| self.shared.refused(now).is_none());
         rings.filter_map(move |(key, ids)| {
             let (count, names) = summarize_names(ids.iter().map(|id| &**id))?;
+            let instances = counted(count, "instance that is", "instances that are");
             let text = format!(
-                "{count} instances write heartbeats to {other} but are not in the primary store {primary} ({names}). \
+                "{other} receives heartbeats from {instances} not in the primary store {primary} ({names}). \
                  A flip would give them a part of the ring. If they belong to another cluster, separate the clusters \
                  with memberlist.cluster_label or kv.prefix; otherwise configure them to write to both stores"
             );
@@ -62,7 +64,7 @@ impl MultiCore {
 
     fn restore_waits(&self, now: Now) -> Option<MigrationProblem> {
         let (since, error) = self.restore.overdue(&self.shared, now)?;
-        let (primary, other) = (self.shared.primary_kind(), self.shared.other_kind());
+        let (primary, other) = (self.shared.primary_name(), self.shared.other_name());
         let text = format!(
             "this node started with no data in {primary} and has been trying to restore from {other} for {} s: \
              {error}. Until it succeeds, keys that are not rewritten are missing, and instances without a tokens \
@@ -83,19 +85,19 @@ impl MultiCore {
             return None;
         }
         let named = keys.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
-        let (primary, other) = (shared.primary_kind(), shared.other_kind());
+        let (primary, other) = (shared.primary_name(), shared.other_name());
         let text = format!(
-            "{other} has {} keys that are missing from the primary store {primary} ({named}). If they belong to this \
+            "{other} has {} missing from the primary store {primary} ({named}). If they belong to this \
              cluster (the whole fleet crashed, or a store was rolled back or came back empty), copy them with \
              `annulus migrate restore`. If they are unused, delete them, or a flip will make them visible",
-            keys.len()
+            counted(keys.len(), "key that is", "keys that are")
         );
         Some(MigrationProblem { code: MigrationFault::OnlyInOtherStore, subject: other.to_string(), text })
     }
 
     /// Reports that local writes are not reaching the secondary, which makes a flip or rollback to it unsafe.
     fn mirror_behind(&self, now: Now) -> Option<MigrationProblem> {
-        let (shared, other) = (&self.shared, self.shared.other_kind());
+        let (shared, other) = (&self.shared, self.shared.other_name());
         if !shared.durable.mirror {
             return None;
         }
@@ -105,10 +107,14 @@ impl MultiCore {
         let allowed = shared.config.request_timeout().max(shared.config.heartbeat_timeout / 4);
         let waiting = waits.filter(|waits| *waits > allowed).map(|waits| {
             let answer = outbox.error().unwrap_or("no response");
-            format!("{} keys are queued for {other}, the oldest for {} s: {answer}", outbox.len(), waits.as_secs())
+            format!(
+                "{} queued for {other}, the oldest for {} s: {answer}",
+                counted(outbox.len(), "key is", "keys are"),
+                waits.as_secs()
+            )
         });
         let unstorable = shared.keys_gate().map(|gate| gate.reason);
-        let too_large = self.sizes.too_large_for(shared).map(|objection| objection.to_string());
+        let too_large = self.sizes.too_large_for(shared).map(|objection| objection.describe(shared.config.names));
         let lacks: Vec<_> = [waiting, too_large, unstorable].into_iter().flatten().collect();
         if lacks.is_empty() {
             return None;

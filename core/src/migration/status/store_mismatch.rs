@@ -101,7 +101,7 @@ impl StoreMismatch {
     /// Returns a message for each ring where the mismatch has lasted longer than all nodes need to reload a runtime
     /// file.
     pub(crate) fn problems(&self, shared: &Shared, now: Now) -> impl Iterator<Item = (&Arc<str>, String)> {
-        let (primary, other, mirror) = (shared.primary_kind(), shared.other_kind(), shared.durable.mirror);
+        let (primary, other, mirror) = (shared.primary_name(), shared.other_name(), shared.durable.mirror);
         let timeout = shared.config.heartbeat_timeout;
         let lasts = move |sighting: &Sighting| now.mono.saturating_duration_since(sighting.since) >= timeout;
         self.rings.iter().filter(move |(_, sighting)| lasts(sighting)).map(move |(key, sighting)| {
@@ -117,8 +117,9 @@ impl StoreMismatch {
                     "but this node writes its heartbeat only to {primary}, so nodes that read {other} cannot see it"
                 )
             };
+            let instances = crate::plural::count(count, "instance");
             let text = format!(
-                "for {seconds} s {other} has had fresh heartbeats from {count} instances ({ids}), {impact}. This node's \
+                "for {seconds} s {other} has had fresh heartbeats from {instances} ({ids}), {impact}. This node's \
                  multi_kv_config differs from the fleet's: compare runtime_config_hash, and give this node the same \
                  runtime file"
             );
