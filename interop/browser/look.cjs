@@ -3,6 +3,8 @@
 //   node look.cjs '{"browser": "/usr/bin/chromium", "nodes": ["http://127.0.0.1:8080", …], "guided": "http://…", "large": "http://…",
 //                   "ring": "ingester", "dead": "node-5", "key": "annulus/kv/flags", "pictures": "docs/pages"}'
 //
+// With `"incident": true` and three nodes, it watches the pages while the third node dies. It then prints "kill".
+//
 // Says on standard output what it wants done ("flip"), and what is wrong, a line each. Exits 1 when something is.
 "use strict";
 const { readFileSync } = require("node:fs");
@@ -13,9 +15,15 @@ const given = JSON.parse(process.argv[2]);
 let wrong = 0;
 const complain = (text) => { wrong += 1; console.log(`wrong: ${text}`); };
 
-async function open(context, url) {
+const DESKTOP = { width: 1280, height: 900 };
+const PHONE = { width: 360, height: 740 };
+
+async function open(context, url, { losesNode = false } = {}) {
   const page = await context.newPage();
-  page.on("console", (message) => { if (message.type() !== "log") complain(`${url}: console: ${message.text()}`); });
+  page.on("console", (message) => {
+    const expected = message.type() === "log" || (losesNode && message.text().startsWith("Failed to load resource"));
+    if (!expected) complain(`${url}: console: ${message.text()}`);
+  });
   page.on("pageerror", (error) => complain(`${url}: ${error.message}`));
   await page.goto(url, { waitUntil: "domcontentloaded" });
   return page;
@@ -30,20 +38,122 @@ async function accessible(page, url) {
   }
 }
 
+// Checks at phone width, with every section unfolded, that the page does not scroll sideways and breaks no word.
+async function fitsPhone(page, url) {
+  await page.setViewportSize(PHONE);
+  const faults = await page.evaluate(() => {
+    const folded = [...document.querySelectorAll("details:not([open])")];
+    for (const details of folded) details.open = true;
+    const { scrollWidth, clientWidth } = document.documentElement;
+    const faults = scrollWidth > clientWidth ? [`the page is ${scrollWidth} px wide`] : [];
+    const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
+    const range = document.createRange();
+    while (texts.nextNode()) {
+      for (const { 0: word, index } of texts.currentNode.data.matchAll(/[\p{L}\p{N}]+/gu)) {
+        range.setStart(texts.currentNode, index);
+        range.setEnd(texts.currentNode, index + word.length);
+        const lines = new Set([...range.getClientRects()].map((box) => Math.round(box.top)));
+        // A hash can be longer than a line.
+        if (lines.size > 1 && word.length < 30) faults.push(`"${word}" is broken`);
+      }
+    }
+    for (const details of folded) details.open = false;
+    return faults;
+  });
+  for (const fault of faults.slice(0, 5)) complain(`${url}: on a phone, ${fault}`);
+  await page.setViewportSize(DESKTOP);
+}
+
+const see = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor({ timeout: 60_000 });
+
+// No page is reloaded here: each must notice the change by itself.
+async function incident(browser) {
+  const [survivor, , victim] = given.nodes;
+  const views = [];
+  for (const colorScheme of ["light", "dark"]) {
+    const context = await browser.newContext({ colorScheme, bypassCSP: true, viewport: DESKTOP });
+    const [overview, lost] = [await open(context, `${survivor}/`), await open(context, `${victim}/`, { losesNode: true })];
+    for (const page of [overview, lost]) await see(page, "#verdict h2", "Healthy");
+    if (await lost.locator("#stale").isVisible()) complain("a live page shows the banner");
+    views.push({ colorScheme, overview, lost });
+  }
+  console.log("kill");
+  for (const { colorScheme, overview, lost } of views) {
+    await see(overview, "#verdict h2", "Degraded");
+    await see(overview, "#verdict", /node-3 has been dead.*Writes work/);
+    await see(overview, "#changes", `Unhealthy in ring ${given.ring}: node-3`);
+    await see(overview, "#next pre", `annulus ring`);
+    await see(lost, "#stale", "This page has lost its node, node-3");
+    await see(lost, `#stale a[href="${survivor}/"]`, "node-1");
+    if (/Healthy/.test(await lost.title() + await lost.locator("header").innerText())) complain("a lost page looks healthy");
+    for (const [name, page] of [["dead instance", overview], ["lost node", lost]]) {
+      await accessible(page, `${name} (${colorScheme})`);
+      await fitsPhone(page, `${name} (${colorScheme})`);
+    }
+    if (given.pictures && colorScheme === "light") await overview.screenshot({ path: `${given.pictures}/overview.png`, fullPage: true });
+    await lost.close();
+    await overview.close();
+  }
+
+  const context = await browser.newContext({ viewport: DESKTOP });
+  await context.clock.install();
+  const ring = await open(context, `${survivor}/ring/${given.ring}`, { losesNode: true });
+  await ring.locator(".dial").focus();
+  await ring.keyboard.press("End");
+  await see(ring, ".readout", /node-3 owns \d+ % of the keys.* is unhealthy/);
+  await see(ring, "tr[data-selected]", "node-3");
+  await ring.keyboard.press("ArrowRight");
+  // An update keeps the selection and the focus.
+  await ring.clock.fastForward(6000);
+  await ring.waitForResponse(`${survivor}/ring/${given.ring}`);
+  await ring.keyboard.press("ArrowRight");
+  await see(ring, ".readout", "node-2 owns");
+  await ring.keyboard.press("Escape");
+  const point = await ring.locator('.circle [data-instance="node-1"] path').evaluate((path) => {
+    const points = Array.from({ length: 50 }, (_, step) =>
+      path.getPointAtLength(path.getTotalLength() * step / 50).matrixTransform(path.getScreenCTM()));
+    const { x, y } = points.find(({ x, y }) => [-2, 2].every((by) => document.elementFromPoint(x + by, y + by) === path));
+    return { x, y };
+  });
+  await ring.mouse.move(point.x, point.y);
+  await see(ring, "tr[data-selected]", "node-1");
+
+  // A form in use holds back the updates, so the page becomes stale although its node is well.
+  const key = ring.getByLabel("Key", { exact: true });
+  await key.fill("half typed");
+  await ring.clock.fastForward(30_000);
+  await see(ring, "#stale", /out of date.*Updates are paused/);
+  if (await key.inputValue() !== "half typed") complain("an update discarded the input");
+  await key.fill("");
+  await key.blur();
+  await ring.locator("#stale").waitFor({ state: "hidden" });
+
+  // A node that hangs causes no connection error.
+  const held = [];
+  await ring.route(`${survivor}/ring/${given.ring}`, (route) => held.push(route));
+  await ring.clock.fastForward(30_000);
+  await see(ring, "#stale", /out of date|lost its node/);
+  await ring.unrouteAll();
+  for (const route of held) await route.abort().catch(() => {});
+  await ring.locator("#stale").waitFor({ state: "hidden" });
+}
+
 async function main() {
   const browser = await chromium.launch({
     executablePath: given.browser,
     args: ["--disable-quic", "--disable-background-networking", "--disable-component-update"],
   });
+  if (given.incident) return incident(browser).finally(() => browser.close());
   const [first] = given.nodes;
   const pages = ["/", "/ring", `/ring/${given.ring}`, `/ring/${given.ring}?key=tenant-7`, `/ring/${given.ring}?forget=${given.dead}`, "/memberlist", "/store",
-    `/store/${given.key}`, "/migration", "/actors", "/config", "/runtime_config", "/login"];
+    `/store/${given.key}`, "/migration", "/actors", "/config", "/runtime_config", "/explain/ring_degraded", "/login"];
   for (const colorScheme of ["light", "dark"]) {
     // The check itself is a script that our policy would refuse.
     const context = await browser.newContext({ colorScheme, bypassCSP: true, viewport: { width: 1280, height: 900 } });
     for (const path of pages) {
       const page = await open(context, first + path);
       await accessible(page, `${path} (${colorScheme})`);
+      await fitsPhone(page, `${path} (${colorScheme})`);
       await page.close();
     }
     await context.close();
@@ -55,6 +165,9 @@ async function main() {
   await ring.getByLabel("Key", { exact: true }).fill("tenant-7");
   await ring.getByRole("button", { name: "Look up" }).click();
   await shown(ring, "belongs to");
+  await ring.locator('tr[data-instance="node-4"] th').hover();
+  await see(ring, ".readout", "node-4 owns");
+  await ring.locator("h1").hover();
   if (given.pictures) await ring.screenshot({ path: `${given.pictures}/ring.png`, fullPage: true });
   await ring.goto(`${first}/ring/${given.ring}?forget=${given.dead}`);
   await ring.getByLabel(/^Type/).fill("1");
@@ -93,6 +206,7 @@ async function main() {
       await guided.reload();
     }
   }
+  await fitsPhone(guided, "guided migration");
   await guided.getByText("Audit log").click();
   await shown(guided, "canaries move to flipped: node-1");
 

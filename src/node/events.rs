@@ -45,6 +45,12 @@ impl Node {
         std::iter::from_fn(move || blocking::wait(&env, Duration::MAX, events.next()).flatten()).fuse()
     }
 
+    /// Returns the changes of the last minutes, for the overview page.
+    #[cfg(feature = "http")]
+    pub(crate) fn recent_changes(&self) -> crate::actors::diagnostics::history::RecentChanges {
+        self.system.events.history().recent(self.system.env.now())
+    }
+
     /// Returns the node's active problems: faults that it keeps running with. The list is empty on a healthy node.
     ///
     /// Problems also appear in the log, the `annulus_problems` metric and `/ready`.

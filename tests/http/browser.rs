@@ -1,6 +1,7 @@
 //! Checks in a real browser that the web pages work, raise no errors and are accessible.
 //!
-//! Takes over ten seconds, because it starts a browser and loads each page in light and dark mode.
+//! Takes over ten seconds, because it starts a browser and loads each page in light and dark mode, at desktop and
+//! phone width.
 //!
 //! `ANNULUS_WRITE_DOCS=1 cargo test --test library browser::` regenerates the screenshots in `docs/pages`.
 
@@ -31,6 +32,36 @@ async fn serve(node: &Node) -> String {
 async fn join(node: &Node, ring: Desc) {
     let join = move |_: Option<&Value>| CasAction::Join(Value::new(ring.clone()));
     node.store().cas(RING_KEY, Box::new(join)).await.unwrap();
+}
+
+/// Runs the browser script, and calls `act` when the script prints `request`. Any other output fails the test.
+async fn run_script(browser: &Browser, mut given: serde_json::Value, request: &str, act: impl AsyncFn()) {
+    let pictures = std::env::var_os("ANNULUS_WRITE_DOCS").map(|_| annulus_testkit::root().join("docs/pages"));
+    given["browser"] = json!(browser.program);
+    given["ring"] = json!(RING);
+    given["pictures"] = json!(pictures);
+    let mut script = Command::new("node")
+        .arg(annulus_testkit::root().join("interop/browser/look.cjs"))
+        .arg(given.to_string())
+        .env("NODE_PATH", browser.packages.join("node_modules"))
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(script.stdout.take().unwrap()).lines();
+    let mut faults = Vec::new();
+    let exit = tokio::time::timeout(Duration::from_secs(180), async {
+        while let Some(line) = lines.next_line().await.unwrap() {
+            if line == request {
+                act().await;
+            } else {
+                faults.push(line);
+            }
+        }
+        script.wait().await.unwrap()
+    });
+    let status = exit.await.expect("the browser should exit in time");
+    assert!(status.success() && faults.is_empty(), "{status}: {faults:#?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -70,39 +101,28 @@ async fn web_ui_views_and_admin_actions_work_in_a_real_browser() {
     for node in &fleet.nodes {
         nodes.push(serve(node).await);
     }
-    let pictures = annulus_testkit::root().join("docs/pages");
     let given = json!({
-        "browser": browser.program,
         "nodes": nodes,
         "guided": serve(&guided.nodes[0]).await,
         "large": serve(&large.nodes[0]).await,
-        "ring": RING,
         "dead": "node-6",
         "key": format!("{JSON_PREFIX}flags"),
-        "pictures": std::env::var_os("ANNULUS_WRITE_DOCS").map(|_| pictures),
     });
-    let mut look = Command::new("node")
-        .arg(annulus_testkit::root().join("interop/browser/look.cjs"))
-        .arg(given.to_string())
-        .env("NODE_PATH", browser.packages.join("node_modules"))
-        .stdout(Stdio::piped())
-        .kill_on_drop(true)
-        .spawn()
-        .unwrap();
-    let mut lines = BufReader::new(look.stdout.take().unwrap()).lines();
-    let mut wrong = Vec::new();
-    let over = tokio::time::timeout(Duration::from_secs(180), async {
-        while let Some(line) = lines.next_line().await.unwrap() {
-            match line.as_str() {
-                "flip" => runtime.write(FLIPPED),
-                _ => wrong.push(line),
-            }
-        }
-        look.wait().await.unwrap()
-    });
-    let status = over.await.expect("the browser should exit in time");
-    assert!(status.success() && wrong.is_empty(), "{status}: {wrong:#?}");
+    run_script(&browser, given, "flip", async || runtime.write(FLIPPED)).await;
     guided.stop().await;
     large.stop().await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn open_pages_report_a_dead_instance_a_lost_node_and_stale_content() {
+    let Some(browser) = Browser::find() else { return };
+    let fleet = Fleet::start(3, |_, _| {}).await;
+    let mut nodes = Vec::new();
+    for node in &fleet.nodes {
+        nodes.push(serve(node).await);
+    }
+    let kill = async || fleet.nodes[2].stop().await;
+    run_script(&browser, json!({ "incident": true, "nodes": nodes }), "kill", kill).await;
     fleet.stop().await;
 }

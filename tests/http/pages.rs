@@ -11,6 +11,7 @@ use annulus::kv::{CasAction, Value};
 use annulus::ring::{Desc, Instance};
 use annulus::stores::memory::Memory;
 use annulus::{Config, JSON_PREFIX, Node};
+use annulus_testkit::cluster::fleet::{Fleet, two_stores};
 use annulus_testkit::wait_until;
 use http_body_util::BodyExt;
 use reqwest::header::{ACCEPT, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE, LOCATION, SET_COOKIE};
@@ -202,6 +203,71 @@ async fn migration_form_advances_the_fleet_after_the_stage_is_typed() {
     node.stop().await;
 }
 
+/// Returns the part of a page from the element with this ID to the end of its section.
+fn section<'a>(html: &'a str, id: &str) -> &'a str {
+    let (_, rest) = html.split_once(&format!("id=\"{id}\"")).unwrap_or_else(|| panic!("no {id}: {html}"));
+    rest.split("</section>").next().unwrap()
+}
+
+#[tokio::test]
+async fn overview_leads_with_the_verdict_then_the_changes_then_the_next_command() {
+    let node = started(config()).await;
+    others(&node, (0..7).map(|number| format!("dead-{number}")), 600).await;
+    let overview = async || page(&node, "/").await.1;
+    let has_both = async || {
+        let html = overview().await;
+        section(&html, "verdict").contains("Failing")
+            && section(&html, "changes").contains("Unhealthy in ring ingester")
+    };
+    assert!(wait_until(DEADLINE, has_both).await, "{}", overview().await);
+    let html = overview().await;
+    assert!(["verdict", "changes", "next"].map(|id| html.find(&format!("id=\"{id}\"")).unwrap()).is_sorted());
+    assert!(section(&html, "changes").contains("<bdi>dead-4</bdi> and 2 more"), "{html}");
+    assert!(section(&html, "next").contains("annulus ring") && html.contains("<title>Failing"), "{html}");
+
+    node.ring("ingester").unwrap().forget("dead-6").await.unwrap();
+    let is_removed = async || overview().await.contains("Removed from ring ingester: <strong><bdi>dead-6</bdi>");
+    assert!(wait_until(DEADLINE, is_removed).await, "{}", overview().await);
+
+    node.stop().await;
+    let html = overview().await;
+    assert!(html.contains("This node has stopped") && html.contains("<title>Unknown"), "{html}");
+}
+
+#[tokio::test]
+async fn configuration_page_marks_what_differs_from_the_defaults() {
+    let mut config = config();
+    config.kv.consul.acl_token = annulus::config::Secret::new("s3cret");
+    let node = started(config).await;
+    let html = page(&node, "/config").await.1.replace("<wbr>", "");
+    let changed = section(&html, "changed");
+    let factor =
+        "rings[0].replication_factor</code></dt><dd><code>1</code></dd><dd class=\"default\">default: <code>3<";
+    assert!(
+        changed.contains(factor) && changed.contains("kv.consul.acl_token") && !html.contains("s3cret"),
+        "{changed}"
+    );
+    assert!(!changed.contains("heartbeat_period") && section(&html, "all").contains("rings[0].heartbeat_period"));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn migration_page_shows_a_blocker_of_several_nodes_once() {
+    let stores = |_, config: &mut Config| two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
+    let fleet = Fleet::start(2, stores).await;
+    let server = annulus::http::bind("127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let other = fleet.nodes[1].clone();
+    tokio::spawn(server.run(other.clone(), async move { drop(other.closed().await) }));
+    let gates = async || section(&page(&fleet.nodes[0], "/migration").await.1, "gates").to_owned();
+    let grouped = "mirroring is off<small>2 nodes: <bdi>node-1</bdi>, <bdi>node-2</bdi>";
+    assert!(wait_until(DEADLINE, async || gates().await.contains(grouped)).await, "{}", gates().await);
+    let gates = gates().await;
+    let (blocked, folded) = gates.split_once("<details id=\"open-gates\">").unwrap();
+    assert_eq!(blocked.matches("<strong>mirror</strong>").count(), 1, "{gates}");
+    assert!(folded.contains("<dt>primary</dt>") && !blocked.contains("<strong>primary</strong>"), "{gates}");
+    fleet.stop().await;
+}
+
 #[tokio::test]
 async fn entry_form_rejects_an_edit_with_a_stale_version() {
     let node = started(config()).await;
@@ -331,6 +397,7 @@ async fn serve_bare(node: &Node) -> SocketAddr {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_framework_mount_serves_the_same_responses_under_its_prefix() {
     let node = started(config()).await;
+    assert!(wait_until(DEADLINE, async || node.ready().is_ok()).await);
     let client = annulus_testkit::http_client().timeout(DEADLINE).redirect(Policy::none()).build().unwrap();
     for (mount, address) in
         [("axum", serve_axum(&node).await), ("actix-web", serve_actix(&node)), ("bare", serve_bare(&node).await)]

@@ -1,6 +1,7 @@
 //! The ring watcher actor: watches the ring's key and publishes the snapshot that lookups read. There is one per ring.
 
 mod clock_skew;
+mod instance_changes;
 mod reports;
 pub(crate) mod route_counts;
 pub(crate) mod shadow;
@@ -150,6 +151,7 @@ impl RingWatcher {
         self.shared.published.send_modify(|count| *count += 1);
         if matches!(self.shared.source, RingSource::Store(_)) {
             self.dates.observe(next.desc(), now);
+            instance_changes::record(self.shared.events.history(), now, &self.shared.name, &before, &next);
             let changed = next.digest() != before.digest();
             if changed {
                 let (ring, instances) = (self.shared.name.clone(), next.instances().len());
@@ -268,7 +270,7 @@ fn outage(store: &dyn Store, key: &str, reason: Option<&str>) -> String {
         "{} is unreachable, or its value for {key:?} cannot be read{reason}. Lookups use the last known ring. No \
          instance is marked unhealthy, even if it dies, and new instances cannot join. Check that the store is \
          running and reachable from this node, and check the value",
-        store.kind()
+        store.name()
     )
 }
 

@@ -4,6 +4,7 @@ use maud::{Markup, html};
 
 use super::display::{count, name, span, visible};
 use super::layout::{csrf_field, may_change, page, see_other};
+use super::parts::{Tone, badge, form_result, table};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::actors;
@@ -17,24 +18,17 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     }
     let all = call.node().actors();
     let drills = call.node().config().http.drills_enabled && may_change(&call);
+    let mut columns = vec!["Actor", "State", "Restarted", "Last failure"];
+    columns.extend(drills.then_some("Inject fault"));
+    let rows = html! { @for actor in &all { (row(&call, actor, drills)) } };
     let body = html! {
-        @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
-        p {
+        (form_result(&call))
+        p.lead {
             "A node consists of supervised actors. A failed actor restarts with its state while others keep running. "
-            "This node has been running for " (span(u64::try_from(call.node().uptime().as_millis()).unwrap_or(u64::MAX))) "."
+            "This node has been running for "
+            (span(u64::try_from(call.node().uptime().as_millis()).unwrap_or(u64::MAX))) "."
         }
-        div.wide {
-            table {
-                thead {
-                    tr {
-                        th scope="col" { "Actor" } th scope="col" { "State" } th scope="col" { "Restarted" }
-                        th scope="col" { "Last failure" }
-                        @if drills { th scope="col" { "Inject fault" } }
-                    }
-                }
-                tbody { @for actor in &all { (row(&call, actor, drills)) } }
-            }
-        }
+        section.card { (table("Actors", &columns, &rows)) }
     };
     Ok(page(&call, "actors", "Actors", &body))
 }
@@ -53,20 +47,22 @@ fn row(call: &Call, actor: &ActorStatus, drills: bool) -> Markup {
             th scope="row" { (name(&actor.name)) }
             td {
                 @match actor.state {
-                    ActorState::Running => "running",
-                    ActorState::Stopped => "stopped",
-                    ActorState::Restarting => strong.bad { "▲ waiting to restart" },
-                    ActorState::Escalated => strong.bad { "▲ failed too often; escalated to its parent" },
-                    ActorState::Failed => strong.bad { "▲ failed permanently" },
+                    ActorState::Running => { (badge(Tone::Good, "running")) },
+                    ActorState::Stopped => { (badge(Tone::Neutral, "stopped")) },
+                    ActorState::Restarting => { (badge(Tone::Warn, "waiting to restart")) },
+                    ActorState::Escalated => {
+                        (badge(Tone::Bad, "failed too often")) small { "escalated to its parent" }
+                    },
+                    ActorState::Failed => { (badge(Tone::Bad, "failed permanently")) },
                 }
             }
             td {
-                @match usize::try_from(actor.total_restarts()).unwrap_or(usize::MAX) {
+                @match actor.total_restarts() {
                     0 => "never",
                     restarts => { (count(restarts, "time")) },
                 }
             }
-            td {
+            td.text[actor.last_death.is_some()] {
                 @if let (Some(death), Some(ago)) = (&actor.last_death, actor.last_death_ms_ago) {
                     (span(ago)) " ago: "
                     @match death {
@@ -74,7 +70,7 @@ fn row(call: &Call, actor: &ActorStatus, drills: bool) -> Markup {
                         Death::Stop => "it stopped itself",
                         Death::Sibling => "restarted with a failed sibling",
                     }
-                }
+                } @else { span.quiet { "none" } }
             }
             @if drills {
                 td {

@@ -1,8 +1,10 @@
 //! Formatting of times, percentages, sizes and names for display.
 
 use std::fmt::Write as _;
+use std::time::{Duration, UNIX_EPOCH};
 
 use annulus_core::escape::is_hidden;
+pub(super) use annulus_core::plural::count;
 use maud::{Markup, html};
 
 /// Formats a duration using its two largest units.
@@ -29,15 +31,24 @@ pub(super) fn ago(seconds: i64) -> String {
 /// Formats a fraction from 0 to 1 as a percentage.
 pub(super) fn percent(share: f64) -> String {
     match share * 100.0 {
+        // Rounding must not turn "almost all" into "all".
+        most if (99.5..99.9999).contains(&most) => "> 99 %".to_owned(),
         whole if whole >= 10.0 || whole == 0.0 => format!("{whole:.0} %"),
         part if part >= 0.1 => format!("{part:.1} %"),
         _ => "< 0.1 %".to_owned(),
     }
 }
 
-/// Formats a count with its noun: "1 instance", "2 instances".
-pub(super) fn count(number: usize, of: &str) -> String {
-    format!("{number} {of}{}", if number == 1 { "" } else { "s" })
+/// Formats a timestamp. It may come from another node's clock, so it is clamped to the end of year 9999.
+pub(super) fn rfc3339(unix_ms: u64) -> String {
+    let at = Duration::from_millis(unix_ms).min(Duration::from_secs(253_402_300_799));
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + at).to_string()
+}
+
+/// Renders a date and time.
+pub(super) fn date(unix_ms: u64) -> Markup {
+    let at = rfc3339(unix_ms);
+    html! { time datetime=(at) { (at.replace('T', " ").replace('Z', " UTC")) } }
 }
 
 /// Formats a size in B, KiB or MiB.
@@ -79,7 +90,7 @@ mod tests {
         }
         assert_eq!([ago(3), ago(75), ago(-20)], ["3 s ago", "1 min 15 s ago", "20 s ahead"]);
         assert_eq!([0.0, 0.0001, 0.012, 0.5, 1.0].map(percent), ["0 %", "< 0.1 %", "1.2 %", "50 %", "100 %"]);
-        assert_eq!([count(1, "member"), count(0, "member")], ["1 member", "0 members"]);
+        assert_eq!(percent(0.998), "> 99 %");
         assert_eq!([bytes(900), bytes(2048), bytes(3 << 20)], ["900 B", "2.0 KiB", "3.0 MiB"]);
     }
 

@@ -1,15 +1,19 @@
-//! The parts common to all pages: navigation, login status and security headers.
+//! The frame of all pages: navigation, health, the banners for stale pages, login status and security headers.
 
 use ::http::header::{CONTENT_SECURITY_POLICY, HeaderValue, LOCATION, REFERRER_POLICY, VARY};
 use ::http::{StatusCode, request::Parts};
 use maud::{DOCTYPE, Markup, html};
 
 use super::display;
+use super::parts::{Tone, badge, node_link};
 use crate::http::auth::session::Visitor;
 use crate::http::call::{Call, relative_root, wants_page};
 use crate::http::error::ApiError;
 use crate::http::handlers::health::state;
+use crate::http::handlers::members::membership;
 use crate::http::response::{Response, buffered, text};
+use crate::http::types::MemberState;
+use crate::node::Node;
 
 /// Allows only same-origin resources and no inline scripts or styles, so that injected markup would be harmless.
 const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
@@ -27,18 +31,31 @@ const MENU: [(&str, &str); 8] = [
     ("runtime_config", "Runtime file"),
 ];
 
+/// Maximum other nodes that the banner of a stale page links to.
+const MAX_OTHER_NODES: usize = 3;
+
 /// Renders a page. `here` is the path of its menu entry.
 pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Response {
     let (node, root) = (call.node(), call.root.as_str());
-    let state = state(node);
-    let now = humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + node.env().now().unix).to_string();
+    let (state, verdict) = (state(node), node.verdict());
+    // An application can keep serving the pages of a node that has ended.
+    let has_ended = matches!(state, "stopped" | "failed");
+    let (tone, health) =
+        if has_ended { (Tone::Neutral, "Unknown") } else { Tone::of_verdict(verdict.health, verdict.starting) };
     document(
         root,
-        &format!("{title} · {}", display::visible(node.id())),
+        &format!("{health} · {title} · {}", display::visible(node.id())),
         &html! {
+            (banners(node, has_ended.then_some(state)))
             header {
-                strong { (display::name(node.id())) } " "
-                span.badge.(if state == "ready" { "good" } else { "bad" }) { (state) }
+                div.bar {
+                    a.brand href=(root) { "Annulus" }
+                    span.node { strong { (display::name(node.id())) } " " span.quiet { (state) } }
+                    a.health href=(root) {
+                        (badge(tone, health))
+                        span class="if-stale" { (badge(Tone::Neutral, "Unknown")) }
+                    }
+                }
                 nav aria-label="Pages" {
                     @for (path, name) in MENU {
                         @let current = (path == here).then_some("page");
@@ -46,15 +63,49 @@ pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Respo
                     }
                 }
             }
-            main id="main" tabindex="-1" data-live { h1 { (title) } (body) }
+            main id="main" tabindex="-1" { h1 { (title) } (body) }
             footer {
                 "Annulus " (env!("CARGO_PKG_VERSION")) ", as seen by " (display::name(node.id())) " at "
-                time datetime=(now) { (now.replace('T', " ").replace('Z', " UTC")) } " "
-                span id="live" role="status" {}
+                (display::date(u64::try_from(node.env().now().unix_millis()).unwrap_or_default())) " "
+                span id="live" {}
+                " · " a href={ (root) "explain" } { "problem codes" }
                 (login_status(call))
             }
         },
     )
+}
+
+/// Renders the banners for a page that is out of date. The script fills in and reveals the first. Without the script,
+/// the style sheet reveals the last after a minute.
+fn banners(node: &Node, ended: Option<&str>) -> Markup {
+    let members = membership(node).members;
+    let others =
+        members.iter().filter(|member| member.state == MemberState::Alive && member.name != node.gossip_name());
+    let others = others.filter_map(|member| Some(node_link(&member.name, member.api.as_deref()?)));
+    html! {
+        div.banner id="stale" role="alert" data-node=(display::visible(node.id())) hidden {
+            strong id="stale-title" {}
+            span id="stale-text" {} " "
+            span id="other-nodes" {
+                a href="" { "Reload" }
+                @for (place, link) in others.take(MAX_OTHER_NODES).enumerate() {
+                    @if place == 0 { " or open " } @else { ", " } (link)
+                }
+            }
+        }
+        div id="ended-place" {
+            @if let Some(state) = ended {
+                div.banner id="ended" role="alert" {
+                    strong { "This node has " (state) } "The page shows its last state, which is out of date."
+                }
+            }
+        }
+        noscript {
+            div.banner.late {
+                strong { "This page is out of date" } "It does not update without JavaScript. " a href="" { "Reload" }
+            }
+        }
+    }
 }
 
 /// Renders the visitor's permissions, with a login link or logout button.
@@ -119,9 +170,10 @@ pub(in crate::http) fn failure(head: &Parts, path: &str, error: &ApiError) -> Op
         &root,
         title,
         &html! {
+            header { div.bar { a.brand href=(root) { "Annulus" } } }
             main id="main" tabindex="-1" {
                 h1 { (title) }
-                p { (display::visible(&error.message)) }
+                p.alert { (display::visible(&error.message)) }
                 p {
                     @if error.status == StatusCode::UNAUTHORIZED { a href={ (root) "login" } { "Log in" } " · " }
                     a href=(root) { "Overview" }

@@ -11,14 +11,15 @@ use crate::http::response::Response;
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let body = html! {
-        p {
+        p.lead {
             "To make changes, enter this node's admin token. It is in the file named by "
             code { "http.admin_token_file" } "."
         }
-        form method="post" action={ (call.root) "login" } {
+        form.card.prose method="post" action={ (call.root) "login" } {
             // Password managers need a user name.
             input type="text" name="user" value="admin" autocomplete="username" hidden;
-            label { "Token " input type="password" name="token" required autocomplete="current-password" autofocus; } " "
+            label
+            { "Token " input type="password" name="token" required autocomplete="current-password" autofocus; } " "
             button { "Log in" }
         }
     };

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 
 use super::display::{count, name, span, visible};
 use super::layout;
+use super::parts::{self, Tone, badge, card, message, node_link};
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::handlers::members;
@@ -19,14 +20,15 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     let status = members::membership(call.node());
     let body = html! {
         @if status.members.is_empty() {
-            p { "This node does not gossip: its store is not " code { "memberlist" } "." }
+            p.notice { "This node does not gossip: its store is not " code { "memberlist" } "." }
         } @else {
-            (summary(&status))
-            (labels(&call))
-            (refused(&call))
-            (table(&status, call.node().gossip_name()))
+            div.split {
+                (card("summary", "Cluster", &summary(&status)))
+                (card("labels", "Cluster label", &html! { (labels(&call)) (refused(&call)) }))
+            }
+            (card("members", "All members", &table(&status, call.node().gossip_name())))
         }
-        @if let Some(unseen) = &status.unseen { p { (visible(unseen)) "." } }
+        @if let Some(unseen) = &status.unseen { p.notice { strong { "Note: " } (message(unseen)) "." } }
         (seeds(&status))
         (messages::section(&call))
     };
@@ -77,10 +79,9 @@ fn labels(call: &Call) -> Markup {
     let Some(labels) = call.node().labels() else { return html! {} };
     let shown = |label: &str| if label.is_empty() { "none".to_owned() } else { visible(label) };
     html! {
-        dl {
-            dt { "Label" }
-            dd {
-                (shown(&labels.label))
+        div {
+            p {
+                "This node's label: " strong { (shown(&labels.label)) }
                 @if !labels.accepted.is_empty() {
                     ", and accepts " (labels.accepted.iter().map(|label| shown(label)).collect::<Vec<_>>().join(", "))
                 }
@@ -93,6 +94,9 @@ fn labels(call: &Call) -> Markup {
                     ". Run " code { "annulus label plan --to LABEL" } " for the next step."
                 }
             }
+            @for notice in call.node().verdict().notices.iter().filter(|notice| notice.code == "no_cluster_label") {
+                p.quiet { (message(&notice.text)) }
+            }
         }
     }
 }
@@ -104,7 +108,7 @@ fn refused(call: &Call) -> Markup {
     html! {
         @if !members.refused.is_empty() || labels.as_ref().is_some_and(|labels| !labels.refused.is_empty()) {
             details id="refused" {
-                summary { "Rejected since startup: " (members.refused.values().sum::<u64>()) " packets and messages" }
+                summary { "Packets and messages rejected since startup: " (members.refused.values().sum::<u64>()) }
                 ul {
                     @for (reason, number) in &members.refused { li { (reason.replace('_', " ")) ": " (number) } }
                     @for (label, number) in foreign {
@@ -118,21 +122,16 @@ fn refused(call: &Call) -> Markup {
 
 fn table(status: &MembershipStatus, own: &str) -> Markup {
     let has_zones = status.members.iter().any(|member| member.zone.is_some());
-    html! {
-        div.wide {
-            table {
-                thead {
-                    tr {
-                        th scope="col" { "Member" } th scope="col" { "State" } th scope="col" { "Since" }
-                        @if has_zones { th scope="col" { "Zone" } }
-                        th scope="col" { "Label" } th scope="col" { "Probe transport" } th scope="col" { "Incarnation" }
-                        th scope="col" { "Protocol" } th scope="col" { "Metadata" }
-                    }
-                }
-                tbody { @for member in &status.members { (row(member, member.name == own, has_zones)) } }
-            }
-        }
-    }
+    let mut columns = vec!["Member", "State", "Time in state"];
+    columns.extend(has_zones.then_some("Zone"));
+    columns.extend(["Label", "Probe transport", "Incarnation", "Protocol", "Metadata"]);
+    let mut members: Vec<_> = status.members.iter().collect();
+    members.sort_by_key(|member| !matches!(member.state, MemberState::Dead | MemberState::Suspect));
+    parts::table(
+        "Members",
+        &columns,
+        &html! { @for member in members { (row(member, member.name == own, has_zones)) } },
+    )
 }
 
 fn row(member: &MemberStatus, mine: bool, has_zones: bool) -> Markup {
@@ -140,20 +139,18 @@ fn row(member: &MemberStatus, mine: bool, has_zones: bool) -> Markup {
         tr {
             th scope="row" {
                 @match &member.api {
-                    Some(api) if !mine => {
-                        a href={ (api.trim_end_matches('/')) "/" } rel="noreferrer" { (name(&member.name)) }
-                    },
+                    Some(api) if !mine => { (node_link(&member.name, api)) },
                     _ => { (name(&member.name)) },
                 }
-                @if mine { " (this node)" }
+                @if mine { span.quiet { " (this node)" } }
                 @if let Some(address) = &member.address { small { " " (address) } }
             }
             td {
                 @match member.state {
-                    MemberState::Alive => "alive",
-                    MemberState::Suspect => strong.bad { "▲ suspected" },
-                    MemberState::Dead => strong.bad { "▲ dead" },
-                    MemberState::Left => "left",
+                    MemberState::Alive => { (badge(Tone::Good, "alive")) },
+                    MemberState::Suspect => { (badge(Tone::Warn, "suspected")) },
+                    MemberState::Dead => { (badge(Tone::Bad, "dead")) },
+                    MemberState::Left => { (badge(Tone::Neutral, "left")) },
                 }
             }
             td { (span(member.since_ms)) }
@@ -176,7 +173,7 @@ fn row(member: &MemberStatus, mine: bool, has_zones: bool) -> Markup {
             }
             td { (member.incarnation) }
             td { @if let Some([_, _, protocol, ..]) = member.protocol { (protocol) } }
-            td { (name(&member.meta)) }
+            td.text[member.meta.len() > 40] { (name(&member.meta)) }
         }
     }
 }
@@ -184,14 +181,16 @@ fn row(member: &MemberStatus, mine: bool, has_zones: bool) -> Markup {
 fn seeds(status: &MembershipStatus) -> Markup {
     html! {
         @if !status.seeds.is_empty() {
-            h2 { "Seeds" }
-            ul {
-                @for seed in &status.seeds {
-                    li {
-                        (name(&seed.seed))
-                        @if let Some(address) = seed.address { " (" (address) ")" }
-                        ": " (seed.outcome.replace('_', " "))
-                        @if let Some(reason) = &seed.reason { ", " strong.bad { "▲ " (visible(reason)) } }
+            section.card {
+                h2 { "Seeds" }
+                ul.rows {
+                    @for seed in &status.seeds {
+                        li {
+                            (name(&seed.seed))
+                            @if let Some(address) = seed.address { " (" (address) ")" }
+                            ": " (seed.outcome.replace('_', " "))
+                            @if let Some(reason) = &seed.reason { ", " strong.bad { "▲ " (visible(reason)) } }
+                        }
                     }
                 }
             }

@@ -1,14 +1,18 @@
 //! The migration page: current stage, blockers, next step and rollback status.
 
+mod blockers;
 pub(crate) mod guide;
 pub(super) mod history;
 
 use annulus_core::guide::Stage;
+use annulus_core::kv::StoreNames;
 use annulus_core::migration::Phase;
 use maud::{Markup, html};
 
-use super::display::{count, name, percent, span, visible};
+use self::blockers::Blockers;
+use super::display::{count, date, name, percent, span, visible};
 use super::layout::page;
+use super::parts::{Tone, badge, card, message, snippet};
 use crate::config::runtime::{MultiKvConfig, RuntimeConfig};
 use crate::http::call::Call;
 use crate::http::error::ApiError;
@@ -33,29 +37,35 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
     if !call.wants_page() {
         return migration::status(call).await;
     }
+    let stores = call.node().store_names();
     let body = match call.node().migration() {
         None => html! {
-            p {
-                "This node has one store, " strong { (call.node().store().kind()) }
+            p.notice {
+                "This node has one store, " strong { (call.node().primary_store()) }
                 ". To migrate to another store, start by setting " code { "kv.store: multi" } "."
             }
         },
         Some(status) => html! {
-            (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired)))
+            (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired), stores))
             @let guided = call.node().guide_status().await;
             // Once the old store is retired it is expected to go stale, so hide the gates and comparisons.
             @if let Some(over) = call.node().guided_move().filter(|guided| guided.over) {
-                (retired_notice(&over))
+                (retired_notice(&over, stores))
                 @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
             } @else {
                 @let fleet = call.fleet.query_or_cached(call.node()).await;
-                @match &guided {
-                    Some(guided) => { (guide::panel(&call, guided)) },
-                    None => { (next(&status, &fleet)) },
+                @let blockers = flip_blockers(&call, &fleet);
+                @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
+                div.split {
+                    div {
+                        @if guided.is_none() { (next(&status, &blockers, stores)) }
+                        (gates(&status, &fleet, &blockers, stores))
+                    }
+                    div {
+                        (card("mirror", "Mirror status", &figures(&status)))
+                        (card("rollback", "Rollback", &rollback_status(&status, stores)))
+                    }
                 }
-                (gates(&status, &fleet))
-                (figures(&status))
-                (rollback_status(&status))
             }
             @if let Some(past) = call.node().migration_history() { (history::draw(&past)) }
         },
@@ -67,10 +77,11 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
 pub(super) fn summary_line(node: &Node) -> Markup {
     html! {
         @match node.migration() {
-            None => { (node.store().kind()) },
+            None => { (node.primary_store()) },
             Some(status) => {
-                @let stage = node.stage().unwrap_or(Stage::Wired);
-                (status.primary) " (secondary: " (status.secondary) "); migration stage " (stage) ": "
+                @let (stage, stores) = (node.stage().unwrap_or(Stage::Wired), node.store_names());
+                (stores.of(status.primary)) " (secondary: " (stores.of(status.secondary)) ")"
+                "; migration stage " (stage) ": "
                 (title(stage).to_lowercase())
                 @let closed = status.gates.iter().filter(|gate| !gate.open).count();
                 @if closed > 0 && status.phase == Phase::Dual { "; " (count(closed, "gate")) " not open" }
@@ -89,36 +100,36 @@ fn step(status: &MigrationStatus) -> usize {
 }
 
 /// Renders the notice that the old store has been retired.
-fn retired_notice(over: &GuidedMove) -> Markup {
+fn retired_notice(over: &GuidedMove, stores: StoreNames) -> Markup {
     let since = u64::try_from(over.since_unix_ms).unwrap_or_default();
     html! {
-        section aria-labelledby="over" {
+        section.card aria-labelledby="over" {
             h2 id="over" { "The migration is " (over.stage) }
             p {
-                "Since " (history::date(since)) ", only " (over.to) " is read and written. " (over.from)
+                "Since " (date(since)) ", only " (stores.of(over.to)) " is read and written. " (stores.of(over.from))
                 " is no longer updated, so rollback is not possible."
             }
             p { "Remaining steps:" }
-            ul { @for step in &over.next_steps { li { code { (step) } } } }
+            @for step in &over.next_steps { (guide::next_step(step)) }
         }
     }
 }
 
-fn progress_bar(status: &MigrationStatus, now: Stage) -> Markup {
+fn progress_bar(status: &MigrationStatus, now: Stage, stores: StoreNames) -> Markup {
     html! {
         ol.rail aria-label="Stages" {
             @for stage in Stage::ALL {
-                li.done[stage <= now] aria-current=[(stage == now).then_some("step")] {
-                    span { @if stage <= now { "✓ " } (stage) } br; (title(stage))
+                li.passed[stage < now] aria-current=[(stage == now).then_some("step")] {
+                    strong { @if stage < now { "✓ " } (stage) } " " (title(stage))
                 }
             }
         }
         @if status.waiting_for_runtime {
-            p { strong.bad { "▲ Writes are held" } " until the runtime file is loaded or the empty store is filled." }
+            p.alert { strong { "▲ Writes are held" } " until the runtime file is loaded or the empty store is filled." }
         }
         @if let Some(flip) = &status.pending_flip {
-            p {
-                strong.bad { "▲ The flip to " (flip.to) " has been blocked" } " for " (span(flip.since_ms)) ": "
+            p.alert {
+                strong { "▲ The flip to " (stores.of(flip.to)) " has been blocked" } " for " (span(flip.since_ms)) ": "
                 (visible(&flip.reason))
             }
         }
@@ -126,109 +137,100 @@ fn progress_bar(status: &MigrationStatus, now: Stage) -> Markup {
 }
 
 /// Returns the flip's blockers: those of the fleet's verdict, and the nodes that gave no preflight result.
-fn flip_blockers(fleet: &Fleet) -> Vec<String> {
+fn flip_blockers(call: &Call, fleet: &Fleet) -> Blockers {
     let reason = |node: &FleetNode| match (&node.summary, &node.error) {
-        (_, Some(error)) => Some(format!("{} {error}", node.name)),
+        (_, Some(error)) => Some(format!("The node {error}")),
         (Some(said), None) if said.preflight.is_none() => {
-            Some(format!("{} has one store only, {}", node.name, said.store))
+            let store = call.fleet.names_of(call.node(), &node.name).of(said.store);
+            Some(format!("The node has one store only, {store}"))
         }
         _ => None,
     };
     let nodes: Vec<_> = fleet.nodes.iter().filter_map(|node| node.summary.as_ref()?.preflight.as_ref()).collect();
-    let blockers = Preflight::verdict(&nodes, &[]).blockers;
-    let blockers = blockers.iter().map(|blocker| format!("{blocker} [{}: {}]", blocker.gate, blocker.state));
-    fleet.nodes.iter().filter_map(reason).chain(blockers).collect()
+    let mut blockers = Blockers::default();
+    for node in &fleet.nodes {
+        if let Some(reason) = reason(node) {
+            blockers.add("", "not checked", &reason, Some(&node.name));
+        }
+    }
+    for blocker in Preflight::verdict(&nodes, &[]).blockers {
+        blockers.add(&blocker.gate, &blocker.state.to_string(), &blocker.reason, blocker.node.as_deref());
+    }
+    blockers
 }
 
 /// Renders the configuration to apply next. A flip is suggested only if the fleet's verdict is safe.
-fn next(status: &MigrationStatus, fleet: &Fleet) -> Markup {
+fn next(status: &MigrationStatus, blockers: &Blockers, stores: StoreNames) -> Markup {
     let file = |mirror: bool, primary: Option<StoreKind>| {
-        RuntimeConfig { multi_kv_config: MultiKvConfig { mirror_enabled: Some(mirror), primary } }.to_yaml()
+        RuntimeConfig { multi_kv_config: MultiKvConfig { mirror_enabled: Some(mirror), primary } }.to_yaml_with(stores)
     };
-    let in_the_way = if step(status) == 1 { flip_blockers(fleet) } else { Vec::new() };
     let (about, text) = match step(status) {
         0 => ("Enable mirroring, so that every node writes to both stores.", Some(file(true, None))),
-        1 if !in_the_way.is_empty() => ("The flip is blocked until every gate is open on every node:", None),
+        1 if !blockers.is_empty() => ("The flip is blocked until every gate is open on every node.", None),
         1 => ("All nodes are ready. Switch reads to the new store.", Some(file(true, Some(status.secondary)))),
         _ => (
             "When you no longer need to roll back, configure the new store as the only store, one node at a time. \
              Leave the runtime file unchanged until the last node has restarted.",
-            Some(format!("kv:\n  store: {}\n", status.primary)),
+            Some(format!("kv:\n  store: {}\n", stores.of(status.primary))),
         ),
     };
     html! {
-        section aria-labelledby="next" {
-            h2 id="next" { "Next" }
+        section.card aria-labelledby="next" {
+            h2 id="next" { "Next step" }
             p { (about) }
-            @if !in_the_way.is_empty() { ul { @for one in in_the_way.iter().take(20) { li { (visible(one)) } } } }
-            @if !in_the_way.is_empty() {
-                p {
-                    "If you have checked an unknown gate yourself, get the verdict without it from "
-                    code { "annulus migrate preflight --all --override GATE=REASON" } "."
-                }
+            @if step(status) == 1 && blockers.has_state("unknown") {
+                p { "If you have checked an unknown gate yourself, get the verdict without it:" }
+                (snippet("annulus migrate preflight --all --override GATE=REASON"))
             }
             @if let Some(text) = text {
-                p { @if step(status) < 2 { "In the runtime file of all nodes:" } @else { "In the configuration of each node:" } }
-                pre tabindex="0" { (text) }
+                p {
+                    @if step(status) < 2 { "In the runtime file of all nodes:" } @else { "In the configuration of each node:" }
+                }
+                (snippet(&text))
             }
         }
     }
 }
 
-/// Renders the gates of every node, and this node's gates with their reasons.
-fn gates(status: &MigrationStatus, fleet: &Fleet) -> Markup {
-    html! {
-        h2 { "Gates" }
-        p { "These checks must pass on every node before reads switch to " (status.secondary) "." }
-        @if fleet.nodes.len() > 1 { (matrix(status, fleet)) }
-        @for wrong in &fleet.wrong { p { strong.bad { "▲ " } (visible(wrong)) } }
-        ul.gates {
-            @for gate in &status.gates {
-                li {
-                    @if gate.open { span.fine { "✓ open" } } @else { strong.bad { "▲ " (gate.state()) } }
-                    " " strong { (gate.name) } ": " (visible(&gate.reason))
-                    @if let Some(warning) = &gate.warning { "; " (visible(warning)) }
-                }
+/// Renders the gates that block the flip on any node. The gates that are open on all checked nodes are folded.
+fn gates(status: &MigrationStatus, fleet: &Fleet, blockers: &Blockers, stores: StoreNames) -> Markup {
+    let checked = || fleet.nodes.iter().filter_map(|node| node.summary.as_ref()?.preflight.as_ref());
+    // The fleet's result may be older than this node's status.
+    let (open, closed_here): (Vec<_>, Vec<_>) =
+        status.gates.iter().filter(|gate| !blockers.blocks(&gate.name)).partition(|gate| gate.open);
+    let mut newer = Blockers::default();
+    for gate in closed_here {
+        newer.add(&gate.name, &gate.state().to_string(), &gate.reason, None);
+    }
+    let mut warnings = Blockers::default();
+    for node in &fleet.nodes {
+        let preflight = node.summary.as_ref().and_then(|summary| summary.preflight.as_ref());
+        for gate in preflight.iter().flat_map(|preflight| &preflight.gates) {
+            if let Some(warning) = &gate.warning {
+                warnings.add(&gate.name, "warning", warning, Some(&node.name));
             }
         }
     }
-}
-
-fn matrix(status: &MigrationStatus, fleet: &Fleet) -> Markup {
-    html! {
-        div.wide {
-            table {
-                thead {
-                    tr { th scope="col" { "Node" } @for gate in &status.gates { th scope="col" { (gate.name) } } }
+    let body = html! {
+        p.quiet { "These checks must pass on every node before reads switch to " (stores.of(status.secondary)) "." }
+        @for wrong in &fleet.wrong { p { span.warn { "▲ " } (visible(wrong)) } }
+        (blockers.list()) (newer.list()) (warnings.list())
+        @if !open.is_empty() {
+            details id="open-gates" {
+                summary {
+                    (badge(Tone::Good, "open")) " " (count(open.len(), "gate")) " on "
+                    (count(checked().count(), "node"))
                 }
-                tbody {
-                    @for node in &fleet.nodes {
-                        tr {
-                            th scope="row" { (name(&node.name)) }
-                            @match node.summary.as_ref().and_then(|said| said.preflight.as_ref()) {
-                                None => td colspan=(status.gates.len()) { "unknown" },
-                                Some(said) => @for wanted in &status.gates {
-                                    td {
-                                        @match said.gates.iter().find(|gate| gate.name == wanted.name) {
-                                            None => "–",
-                                            Some(gate) if gate.open => span.fine title=(visible(&gate.reason)) { "✓ open" },
-                                            Some(gate) => { strong.bad { "▲ " (gate.state()) } small { (visible(&gate.reason)) } },
-                                        }
-                                    }
-                                },
-                            }
-                        }
-                    }
-                }
+                dl { @for gate in &open { dt { (gate.name) } dd { (message(&gate.reason)) } } }
+                p.quiet { "The figures are those of this node." }
             }
         }
-        h3 { "On this node" }
-    }
+    };
+    card("gates", "Gates", &body)
 }
 
 fn figures(status: &MigrationStatus) -> Markup {
     html! {
-        h2 { "Mirror status" }
         dl {
             dt { "Mirror backlog" }
             dd {
@@ -258,21 +260,21 @@ fn figures(status: &MigrationStatus) -> Markup {
     }
 }
 
-fn rollback_status(status: &MigrationStatus) -> Markup {
+fn rollback_status(status: &MigrationStatus, stores: StoreNames) -> Markup {
     html! {
-        h2 { "Rollback" }
         p {
             @match status.rollback {
                 _ if step(status) < 2 => {
-                    span.fine { "● Not needed yet: " } "this node still reads " (status.primary)
+                    strong { "Not needed yet: " } "this node still reads " (stores.of(status.primary))
                     ". To cancel the migration, disable mirroring."
                 },
                 Rollback::Safe => {
-                    span.fine { "● Safe: " } (status.secondary)
+                    strong.good { "✓ Safe: " } (stores.of(status.secondary))
                     " has all data. To roll back, set it as the primary in the runtime file."
                 },
                 Rollback::Stale { age_ms } => {
-                    strong.bad { "▲ Not safe yet: " } (status.secondary) " lacks the writes of the last " (span(age_ms))
+                    strong.bad { "▲ Not safe yet: " } (stores.of(status.secondary))
+                    " lacks the writes of the last " (span(age_ms))
                     ". Enable mirroring, and wait until this shows Safe."
                 },
                 Rollback::Impossible => strong.bad {

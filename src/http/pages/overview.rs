@@ -1,103 +1,156 @@
-//! The overview page, with problems at the top.
+//! The overview page: the verdict, recent changes, the next command, and then the details.
+
+mod changes;
 
 use maud::{Markup, html};
 
 use super::display::{count, name, span, visible};
 use super::layout::page;
+use super::parts::{self, Tone, badge, card, message, names, node_link, snippet, table};
 use super::{migration, partitions, rings};
-use crate::http::call::Call;
+use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::response::Response;
-use crate::http::types::Fleet;
-use crate::node::{Node, Severity};
+use crate::http::types::{Fleet, FleetNode};
+use crate::node::{ActorStatus, Node, Severity, Verdict};
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let (node, root) = (call.node(), call.root.as_str());
-    let (handles, partitioned) = (node.rings(), node.partition_rings());
+    let fleet = call.fleet.query_or_cached(node).await;
+    let (verdict, partitioned) = (node.verdict(), node.partition_rings());
+    let troubled = other_nodes_with_problems(node, &fleet);
+    let findings = html! {
+        @for wrong in &fleet.wrong { p.finding { span.warn { "▲ " } (visible(wrong)) } }
+        @if !troubled.is_empty() {
+            p.finding { span.warn { "▲ " } a href="#nodes" { "Other nodes with problems" } ": " (names(&troubled, 0)) }
+        }
+    };
     let body = html! {
-        (problems(node))
-        @if !handles.is_empty() { h2 { "Rings" } (rings::table(&handles, root)) }
+        (parts::verdict(verdict.health, verdict.starting, &verdict.summary, &findings))
+        div.split {
+            (changes::card(node))
+            div {
+                (next_command(&verdict, troubled.is_empty() && fleet.wrong.is_empty()))
+                (problems(node, root))
+                @for notice in &verdict.notices { p.notice { strong { "Notice: " } (message(&notice.text)) } }
+            }
+        }
+        @if !verdict.rings.is_empty() { (card("rings", "Rings", &rings::table(&node.rings(), root))) }
         @if !partitioned.is_empty() { (partitions::rings(&partitioned, root)) }
-        h2 { "Fleet" }
-        (nodes(&*call.fleet.query_or_cached(node).await))
-        dl {
-            @let members = node.members();
-            @let live = members.list.iter().filter(|member| member.is_live()).count();
-            @if !members.list.is_empty() {
-                dt { a href={ (root) "memberlist" } { "Members" } }
-                dd { (count(live, "live member")) @if live < members.list.len() { ", " (members.list.len() - live) " gone" } }
-            }
-            dt { a href={ (root) "migration" } { "Store" } }
-            dd { (migration::summary_line(node)) }
-            dt { a href={ (root) "actors" } { "Actors" } }
-            @let actors = node.actors();
-            @let restarts = actors.iter().map(crate::node::ActorStatus::total_restarts).sum::<u64>();
-            dd { (actors.len()) ", restarted " (count(usize::try_from(restarts).unwrap_or(usize::MAX), "time")) }
-            dt { "Endpoints" }
-            dd {
-                a href={ (root) "metrics" } { "metrics" } ", " a href={ (root) "ready" } { "readiness" }
-                ", JSON under " code { "/api/v1" }
-            }
+        div.split {
+            (card("nodes", "Nodes", &nodes(node, &fleet)))
+            (card("this-node", "This node", &facts(node, root)))
         }
     };
     Ok(page(&call, "", "Overview", &body))
 }
 
-/// Renders the table of nodes, with a link to each.
-fn nodes(fleet: &Fleet) -> Markup {
-    html! {
-        @for wrong in &fleet.wrong { p { strong.bad { "▲ " } (visible(wrong)) } }
-        @if let Some(unseen) = &fleet.unseen { p { (visible(unseen)) "." } }
-        @if fleet.nodes.len() > 1 {
-            table {
-                thead { tr { @for title in ["Node", "State", "Problems", "Version"] { th scope="col" { (title) } } } }
-                tbody {
-                    @for node in &fleet.nodes {
-                        tr {
-                            th scope="row" {
-                                @match &node.api {
-                                    Some(api) => a href={ (api.trim_end_matches('/')) "/" } rel="noreferrer" { (name(&node.name)) },
-                                    None => { (name(&node.name)) },
-                                }
-                            }
-                            @match &node.summary {
-                                None => td colspan="3" {
-                                    @if node.api.is_some() { "no response" } @else { "no API announced" }
-                                },
-                                Some(said) => {
-                                    td { @if said.state == "ready" { "ready" } @else { strong.bad { "▲ " (said.state) } } }
-                                    td { @if said.problems.is_empty() { "none" } @else { strong.bad { "▲ " (said.problems.len()) } } }
-                                    td { (said.version) }
-                                },
-                            }
-                        }
-                    }
-                }
-            }
-        }
-    }
+fn has_problems(node: &FleetNode) -> bool {
+    node.summary.as_ref().is_some_and(|summary| !summary.problems.is_empty())
 }
 
-/// Renders the current problems, most severe first.
-fn problems(node: &Node) -> Markup {
+/// Returns the nodes that report a problem which this node does not have. The verdict does not cover those problems.
+fn other_nodes_with_problems<'a>(node: &Node, fleet: &'a Fleet) -> Vec<&'a str> {
+    let own = node.problems();
+    let differs = |other: &&FleetNode| {
+        let mut problems = other.summary.iter().flat_map(|summary| &summary.problems);
+        other.name != node.id()
+            && problems.any(|one| !own.iter().any(|own| own.code == one.code && own.subject == one.subject))
+    };
+    fleet.nodes.iter().filter(differs).map(|other| other.name.as_str()).collect()
+}
+
+fn next_command(verdict: &Verdict, fleet_is_fine: bool) -> Markup {
+    let command = verdict.next_command.as_deref().or((!fleet_is_fine).then_some("annulus status"));
+    let body = html! {
+        @match command {
+            Some(command) => {
+                (snippet(command))
+                p.quiet { "Add " code { "--node URL" } " unless this node listens at the default address." }
+            },
+            None => p.quiet { "No action is needed." },
+        }
+    };
+    card("next", "Next command", &body)
+}
+
+/// Renders the current problems, most severe first, or nothing if there are none.
+fn problems(node: &Node, root: &str) -> Markup {
     let mut problems = node.problems();
     problems.sort_by_key(|problem| problem.severity != Severity::NotReady);
     let reasons = node.ready().err().unwrap_or_default();
-    html! {
-        @if problems.is_empty() && reasons.is_empty() { p.fine { "✓ This node reports no problems." } }
-        @else {
-            section.problems aria-labelledby="problems" {
-                h2 id="problems" { "▲ Problems" }
-                ul {
-                    @for reason in &reasons { li { strong { "Not ready: " } (visible(&reason.to_string())) } }
-                    @for problem in &problems {
-                        li {
-                            strong { a href=(problem.url()) rel="noreferrer" { (problem.code.replace('_', " ")) } }
-                            @if !problem.subject.is_empty() { " (" (name(&problem.subject)) ")" }
-                            ", for " (span(problem.for_ms)) ": " (visible(&problem.text))
-                        }
-                    }
+    if problems.is_empty() && reasons.is_empty() {
+        return html! {};
+    }
+    let list = html! {
+        ul.rows {
+            @for reason in &reasons { li { (badge(Tone::Bad, "not ready")) p { (message(&reason.to_string())) } } }
+            @for problem in &problems {
+                li {
+                    strong { a href={ (root) "explain/" (encode(&problem.code)) } { (visible(&problem.code)) } }
+                    @if !problem.subject.is_empty() { " " (name(&problem.subject)) }
+                    span.quiet { " · for " (span(problem.for_ms)) }
+                    p { (message(&problem.text)) }
                 }
+            }
+        }
+    };
+    card("problems", "Problems on this node", &list)
+}
+
+/// Renders the table of nodes. Nodes that need attention come first.
+fn nodes(own: &Node, fleet: &Fleet) -> Markup {
+    let mut nodes: Vec<_> = fleet.nodes.iter().collect();
+    nodes.sort_by_key(|node| (node.error.is_none(), !has_problems(node)));
+    let rows = html! {
+        @for node in nodes {
+            tr {
+                th scope="row" {
+                    @match &node.api { Some(api) => (node_link(&node.name, api)), None => (name(&node.name)) }
+                    @if node.name == own.id() { span.quiet { " (this node)" } }
+                }
+                @match &node.summary {
+                    None => td colspan="3" {
+                        @if node.api.is_some() { (badge(Tone::Bad, "no response")) }
+                        @else { span.quiet { "unknown: no API announced" } }
+                    },
+                    Some(summary) => {
+                        @let tone = if summary.state == "ready" { Tone::Good } else { Tone::Warn };
+                        td { (badge(tone, visible(&summary.state))) }
+                        td { @if has_problems(node) { (badge(Tone::Warn, summary.problems.len())) } @else { "none" } }
+                        td { (visible(&summary.version)) }
+                    },
+                }
+            }
+        }
+    };
+    html! {
+        (table("Nodes", &["Node", "State", "Problems", "Version"], &rows))
+        @if let Some(unseen) = &fleet.unseen { p.quiet { "Note: " (message(unseen)) "." } }
+    }
+}
+
+fn facts(node: &Node, root: &str) -> Markup {
+    let members = node.members();
+    let live = members.list.iter().filter(|member| member.is_live()).count();
+    let actors = node.actors();
+    let restarts = actors.iter().map(ActorStatus::total_restarts).sum::<u64>();
+    html! {
+        dl {
+            dt { "Uptime" }
+            dd { (span(u64::try_from(node.uptime().as_millis()).unwrap_or(u64::MAX))) }
+            @if !members.list.is_empty() {
+                dt { a href={ (root) "memberlist" } { "Members" } }
+                dd { (live) " live" @if live < members.list.len() { ", " (members.list.len() - live) " dead or left" } }
+            }
+            dt { a href={ (root) "migration" } { "Store" } }
+            dd { (migration::summary_line(node)) }
+            dt { a href={ (root) "actors" } { "Actors" } }
+            dd { (count(actors.len(), "actor")) ", " (count(restarts, "restart")) }
+            dt { "Endpoints" }
+            dd {
+                a href={ (root) "metrics" } { "metrics" } ", " a href={ (root) "ready" } { "readiness" }
+                ", JSON under " code { "/api/v1" }
             }
         }
     }

@@ -7,6 +7,7 @@ use maud::{Markup, html};
 
 use super::display::{count, name, percent, span, visible};
 use super::layout::{csrf_field, may_change, page, see_other};
+use super::parts::{self, Tone, badge, card, form_result};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::partitions::{self, ring, wait_until_visible};
@@ -22,19 +23,21 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let ring = ring(call.node(), call.name("name"))?;
     let (status, health) = (ring.status(), ring.owner_health());
     let body = html! {
-        @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
-        p {
+        p.lead {
             "Each key belongs to a partition, and each partition is owned by instances. Writes go to ACTIVE "
             "partitions. Reads also use INACTIVE partitions."
         }
+        (form_result(&call))
         @for (owner, partition) in &status.owners_of_missing {
-            p { strong.bad { "▲ " } (name(owner)) " owns partition " (partition) ", which does not exist." }
-            (forget_form(&call, owner))
+            div.alert {
+                "▲ " (name(owner)) " owns partition " (partition) ", which does not exist. " (forget_form(&call, owner))
+            }
         }
         @if !status.partitions.iter().any(|one| one.state == PartitionState::Active) {
-            p { strong.bad { "▲ No partition is ACTIVE, so no key can be written." } }
+            p.alert { strong { "▲ No partition is ACTIVE, so no key can be written." } }
         }
-        @if status.partitions.is_empty() { p { "There are no partitions yet." } } @else { (table(&call, &status, &health)) }
+        @if status.partitions.is_empty() { p.notice { "There are no partitions yet." } }
+        @else { (card("partitions", "Partitions", &table(&call, &status, &health))) }
     };
     Ok(page(&call, "ring", &format!("Partition ring {}", visible(&status.name)), &body))
 }
@@ -88,36 +91,28 @@ async fn change_state(ring: &PartitionRingHandle, partition: i32, state: Option<
 
 fn table(call: &Call, status: &PartitionRingStatus, health: &BTreeMap<String, OwnerHealth>) -> Markup {
     let (changes, now) = (may_change(call), call.node().env().now().unix_secs());
-    html! {
-        div.wide {
-            table {
-                thead {
-                    tr {
-                        @for title in ["Partition", "State", "Time in state", "Owners", "Tokens", "Keys"] {
-                            th scope="col" { (title) }
-                        }
-                        @if changes { th scope="col" { "Change" } }
-                    }
+    let mut columns = vec!["Partition", "State", "Owners", "Time in state", "Tokens", "Keys"];
+    columns.extend(changes.then_some("Change"));
+    let rows = html! {
+        @for one in &status.partitions {
+            tr {
+                th scope="row" {
+                    (one.partition) @if status.own.contains(&one.partition) { span.quiet { " (this node)" } }
                 }
-                tbody {
-                    @for one in &status.partitions {
-                        tr {
-                            th scope="row" { (one.partition) @if status.own.contains(&one.partition) { " (this node)" } }
-                            td { (one.state) @if one.state_change_locked { ", locked" } }
-                            td { (span(u64::try_from(now.saturating_sub(one.state_timestamp)).unwrap_or(0).saturating_mul(1000))) }
-                            td {
-                                @if one.owners.is_empty() { strong.bad { "▲ no owners" } }
-                                @for id in &one.owners { (owner(call, id, health.get(id).copied())) }
-                            }
-                            td { (count(one.tokens, "token")) }
-                            td { (percent(one.ownership)) }
-                            @if changes { td { (forms(call, one)) } }
-                        }
-                    }
+                @let tone = if one.state == PartitionState::Active { Tone::Good } else { Tone::Neutral };
+                td { (badge(tone, one.state.to_string())) @if one.state_change_locked { " locked" } }
+                td {
+                    @if one.owners.is_empty() { (badge(Tone::Bad, "no owners")) }
+                    @for id in &one.owners { (owner(call, id, health.get(id).copied())) }
                 }
+                td { (span(u64::try_from(now.saturating_sub(one.state_timestamp)).unwrap_or(0).saturating_mul(1000))) }
+                td { (one.tokens) }
+                td { (percent(one.ownership)) }
+                @if changes { td { (forms(call, one)) } }
             }
         }
-    }
+    };
+    parts::table("Partitions", &columns, &rows)
 }
 
 fn owner(call: &Call, id: &str, health: Option<OwnerHealth>) -> Markup {
@@ -126,7 +121,7 @@ fn owner(call: &Call, id: &str, health: Option<OwnerHealth>) -> Markup {
             (name(id))
             @match health.unwrap_or(OwnerHealth::Unknown) {
                 OwnerHealth::Healthy => { ", healthy" }
-                down if down.is_down() => { " " strong.bad { "▲ " (down) } " " (forget_form(call, id)) }
+                down if down.is_down() => { " " (badge(Tone::Bad, down.to_string())) " " (forget_form(call, id)) }
                 _ => { ", health unknown " (forget_form(call, id)) }
             }
         }
@@ -169,27 +164,22 @@ fn unserved(status: &PartitionRingStatus, health: &BTreeMap<String, OwnerHealth>
 
 /// Renders a table with one row per partition ring.
 pub(super) fn rings(handles: &[PartitionRingHandle], root: &str) -> Markup {
-    html! {
-        table {
-            thead {
-                tr { @for title in ["Partition ring", "Partitions", "Without a live owner", "This node"] { th scope="col" { (title) } } }
-            }
-            tbody {
-                @for ring in handles {
-                    @let status = ring.status();
-                    @let alone = unserved(&status, &ring.owner_health());
-                    tr {
-                        th scope="row" { a href={ (root) "partition-ring/" (encode(ring.name())) } { (name(ring.name())) } }
-                        td { (count(status.partitions.len(), "partition")) }
-                        td { @if alone > 0 { strong.bad { "▲ " (alone) } } @else { "none" } }
-                        td {
-                            @if status.own.is_empty() { "not an owner" } @else {
-                                "owns " @for (place, own) in status.own.iter().enumerate() { @if place > 0 { ", " } (own) }
-                            }
-                        }
+    let rows = html! {
+        @for ring in handles {
+            @let status = ring.status();
+            @let alone = unserved(&status, &ring.owner_health());
+            tr {
+                th scope="row" { a href={ (root) "partition-ring/" (encode(ring.name())) } { (name(ring.name())) } }
+                td { (count(status.partitions.len(), "partition")) }
+                td { @if alone > 0 { (badge(Tone::Bad, alone)) } @else { "none" } }
+                td.text {
+                    @if status.own.is_empty() { "not an owner" } @else {
+                        "owns " @for (place, own) in status.own.iter().enumerate() { @if place > 0 { ", " } (own) }
                     }
                 }
             }
         }
-    }
+    };
+    let columns = ["Partition ring", "Partitions", "Without a live owner", "This node"];
+    card("partition-rings", "Partition rings", &parts::table("Partition rings", &columns, &rows))
 }

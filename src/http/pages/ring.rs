@@ -9,16 +9,18 @@ use annulus_core::ring::{Operation, key_hash};
 use maud::{Markup, html};
 use serde::Serialize;
 
-use self::diagram::{Mark, draw};
+use self::diagram::{Diagram, Mark};
 use super::display::{count, name, percent, visible};
 use super::layout;
+use super::parts::{self, card, form_result};
+use super::rings::lost_share;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::handlers::rings;
 use crate::http::handlers::rings::{operation, owners, ring};
 use crate::http::response::{Response, json};
 use crate::http::types::{InstanceStatus, Lookup, RingStatus};
-use crate::node::RingHandle;
+use crate::node::{RingHandle, RingVerdict};
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     if !call.wants_page() {
@@ -34,17 +36,21 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let lookup = lookup(&call, &ring)?;
     let ids: Vec<String> = lookup.iter().flat_map(|found| found.0.instances.iter().map(|one| one.id.clone())).collect();
     let mark = lookup.as_ref().map(|found| Mark { hash: found.0.hash, owners: &ids });
+    let (verdict, diagram) = (ring.verdict(), Diagram::of(&snapshot));
+    let (confirmation, agreement) =
+        (forget::confirmation(&call, &ring, &status).await?, agreement(&call, &status).await);
     let body = html! {
-        @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
-        (forget::confirmation(&call, &ring, &status).await?)
-        div.split {
-            div { (draw(&snapshot, mark.as_ref())) }
+        (form_result(&call))
+        (confirmation)
+        (parts::verdict(verdict.health, verdict.starting, &verdict.summary, &impact(&verdict)))
+        div.ring-layout {
+            (card("ownership", "Key ownership", &diagram.draw(mark.as_ref())))
             div {
-                (summary(&status, &agreement(&call, &status).await))
+                (instances::table(&call, &status, &diagram)?)
                 (lookup_form(&call, lookup.as_ref()))
+                (card("details", "Details", &summary(&status, &agreement)))
             }
         }
-        (instances::table(&call, &status)?)
     };
     Ok(layout::page(&call, "ring", &format!("Ring {}", visible(&status.name)), &body))
 }
@@ -125,6 +131,20 @@ async fn agreement(call: &Call, status: &RingStatus) -> String {
     }
 }
 
+/// Renders the shares of the key space that the verdict is based on.
+fn impact(verdict: &RingVerdict) -> Markup {
+    html! {
+        dl.figures {
+            div {
+                dt { "Live instances" } dd { (verdict.instances - verdict.dead_instances) " of " (verdict.instances) }
+            }
+            div { dt { "Unwritable keys" } dd { (lost_share(verdict.unwritable)) } }
+            div { dt { "Unreadable keys" } dd { (lost_share(verdict.unreadable)) } }
+            div { dt { "At risk from one more failure" } dd { (percent(verdict.at_risk)) } }
+        }
+    }
+}
+
 /// Renders instance counts by state and zone, and the balance of ownership.
 fn summary(status: &RingStatus, agreement: &str) -> Markup {
     let all = &status.instances;
@@ -140,16 +160,18 @@ fn summary(status: &RingStatus, agreement: &str) -> Markup {
         dl {
             dt { "Instances" }
             dd {
-                (all.len()) ": "
-                @for (number, (state, count)) in states.iter().enumerate() { @if number > 0 { ", " } (count) " " (state) }
-                @if unhealthy > 0 { "; " strong.bad { "▲ " (unhealthy) " unhealthy" } }
+                @if all.is_empty() { "none" }
+                @for (number, (state, count)) in states.iter().enumerate() {
+                    @if number > 0 { ", " } (count) " " (state)
+                }
+                @if unhealthy > 0 { ", of which " strong.bad { (unhealthy) " unhealthy" } }
             }
             dt { "Zones" }
             dd {
                 @for (zone, (all, healthy)) in &zones {
                     div {
                         @if zone.is_empty() { "no zone" } @else { (name(zone)) }
-                        ": " (healthy) " of " (all) " healthy"
+                        ": " span.bad[healthy < all] { (healthy) " of " (all) " healthy" }
                     }
                 }
             }
@@ -189,13 +211,7 @@ fn balance(instances: &[InstanceStatus]) -> Markup {
         return html! { "no instance owns any keys" };
     }
     let ideal = shares().sum::<f64>() / owners as f64;
-    let at = |share: f64| format!("{:.1}", 100.0 * share / most.max(f64::MIN_POSITIVE));
     html! {
-        svg.balance viewBox="0 0 100 6" preserveAspectRatio="none" aria-hidden="true" {
-            rect.all width="100" height="6" {}
-            rect.least width=(at(least)) height="6" {}
-            line x1=(at(ideal)) x2=(at(ideal)) y1="0" y2="6" {}
-        }
         "instances own " (percent(least)) " to " (percent(most)) " of their zone's keys; an even share is "
         (percent(ideal))
     }
@@ -218,10 +234,10 @@ fn lookup(call: &Call, ring: &RingHandle) -> Result<Option<(Lookup, Option<Strin
 fn lookup_form(call: &Call, found: Option<&(Lookup, Option<String>)>) -> Markup {
     let wanted = call.parameter("op").unwrap_or("write");
     html! {
-        section aria-labelledby="lookup" {
+        section.card aria-labelledby="lookup" {
             h2 id="lookup" { "Key lookup" }
             form method="get" {
-                label { "Key " input name="key" value=[call.parameter("key")] required; } " "
+                label { "Key " input name="key" size="14" value=[call.parameter("key")] required; } " "
                 label {
                     "for "
                     select name="op" {

@@ -2,8 +2,9 @@
 
 use maud::{Markup, html};
 
-use super::display::{count, name, visible};
+use super::display::{name, percent, visible};
 use super::layout;
+use super::parts::{self, Tone, badge, card};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::rings;
@@ -16,8 +17,9 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     }
     let (handles, partitions) = (call.node().rings(), call.node().partition_rings());
     let body = html! {
-        @if handles.is_empty() { p { "This node has no rings. Add them under " code { "rings" } " in its configuration." } }
-        @else { (table(&handles, &call.root)) }
+        @if handles.is_empty() {
+            p.notice { "This node has no rings. Add them under " code { "rings" } " in its configuration." }
+        } @else { (card("rings", "Instance rings", &table(&handles, &call.root))) }
         @if !partitions.is_empty() { (super::partitions::rings(&partitions, &call.root)) }
     };
     Ok(layout::page(&call, "ring", "Rings", &body))
@@ -25,32 +27,31 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
 
 /// Renders a table with one row per ring.
 pub(super) fn table(handles: &[RingHandle], root: &str) -> Markup {
-    html! {
-        table {
-            thead {
-                tr {
-                    @for title in ["Ring", "Instances", "Unhealthy", "This node"] { th scope="col" { (title) } }
+    let rows = html! {
+        @for ring in handles {
+            @let verdict = ring.verdict();
+            @let (tone, label) = Tone::of_verdict(verdict.health, verdict.starting);
+            tr {
+                th scope="row" { a href={ (root) "ring/" (encode(ring.name())) } { (name(ring.name())) } }
+                td { (badge(tone, label)) }
+                td {
+                    (verdict.instances)
+                    @if verdict.dead_instances > 0 { ", " strong.bad { (verdict.dead_instances) " dead" } }
                 }
-            }
-            tbody {
-                @for ring in handles {
-                    @let snapshot = ring.snapshot();
-                    @let all = snapshot.instances().len();
-                    @let unhealthy = all - snapshot.heartbeats().filter(|(_, heartbeat)| heartbeat.fresh).count();
-                    tr {
-                        th scope="row" { a href={ (root) "ring/" (encode(ring.name())) } { (name(ring.name())) } }
-                        td { (count(all, "instance")) }
-                        td { @if unhealthy > 0 { strong.bad { "▲ " (unhealthy) } } @else { "none" } }
-                        td {
-                            @match (ring.own(), ring.not_ready()) {
-                                (None, _) => "not joined",
-                                (Some(_), Some(reason)) => strong.bad { "▲ " (visible(&reason.to_string())) },
-                                (Some(own), None) => { (own.state) ", ready" }
-                            }
-                        }
-                    }
+                td { (lost_share(verdict.unwritable)) }
+                td { (lost_share(verdict.unreadable)) }
+                @match (ring.own(), ring.not_ready()) {
+                    (None, _) => td { "not joined" },
+                    (Some(_), Some(reason)) => td.text { strong.bad { "▲ " (visible(&reason.to_string())) } },
+                    (Some(own), None) => td { (own.state) ", ready" },
                 }
             }
         }
-    }
+    };
+    parts::table("Rings", &["Ring", "Health", "Instances", "Unwritable keys", "Unreadable keys", "This node"], &rows)
+}
+
+/// Renders a share of the key space that is unavailable.
+pub(super) fn lost_share(share: f64) -> Markup {
+    html! { @if share > 0.0 { strong.bad { (percent(share)) } } @else { (percent(share)) } }
 }

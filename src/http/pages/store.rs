@@ -9,6 +9,7 @@ use maud::{Markup, html};
 
 use super::display::{bytes, count, name, visible};
 use super::layout::{csrf_field, may_change, page, see_other};
+use super::parts::{card, form_result};
 use crate::http::call::{Call, encode, encode_path};
 use crate::http::error::ApiError;
 use crate::http::handlers::json_form::JsonForm;
@@ -31,19 +32,28 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     let (folders, here) = children(&keys, prefix);
     let root = &call.root;
     let body = html! {
-        @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
-        form method="get" {
-            label { "Key prefix " input type="search" name="prefix" value=(prefix); } " " button { "Show" }
-        }
-        p { (count(keys.len(), "key")) @if let Some(up) = parent_prefix(prefix) { " · " a href={ "?prefix=" (encode(up)) } { "up" } } }
-        ul.keys {
-            @for (folder, keys) in folders.iter().take(MAX_KEYS) {
-                li { a href={ "?prefix=" (encode(folder)) } { (name(folder)) } " (" (keys) ")" }
+        (form_result(&call))
+        section.card {
+            form method="get" {
+                label { "Key prefix " input type="search" name="prefix" value=(prefix); } " " button { "Show" } " "
+                span.quiet { (count(keys.len(), "key")) }
             }
-            @for key in here.iter().take(MAX_KEYS) { li { a href={ (root) "store/" (encode_path(key)) } { (name(key)) } } }
-        }
-        @if folders.len().max(here.len()) > MAX_KEYS {
-            p { "Only the first " (MAX_KEYS) " are shown. Enter a longer prefix to see others." }
+            ul.rows {
+                @if let Some(up) = parent_prefix(prefix) {
+                    li { a href={ "?prefix=" (encode(up)) } { "↑ Parent folder" } }
+                }
+                @for (folder, keys) in folders.iter().take(MAX_KEYS) {
+                    li {
+                        a href={ "?prefix=" (encode(folder)) } { (name(folder)) } " " span.quiet { (count(keys, "key")) }
+                    }
+                }
+                @for key in here.iter().take(MAX_KEYS) {
+                    li { a href={ (root) "store/" (encode_path(key)) } { (name(key)) } }
+                }
+            }
+            @if folders.len().max(here.len()) > MAX_KEYS {
+                p { "Only the first " (MAX_KEYS) " are shown. Enter a longer prefix to see others." }
+            }
         }
     };
     Ok(page(&call, "store", "Store", &body))
@@ -79,9 +89,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let stored = call.node().store().get(key).await?;
     let stored = stored.and_then(|stored| call.node().store().size_of(key, &stored.value));
     let cut = text.char_indices().nth(MAX_VALUE_CHARS).map(|(end, _)| end);
-    let body = html! {
-        @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
-        p { a href={ (root) "store?prefix=" (encode(parent_prefix(key).unwrap_or_default())) } { "all keys in this folder" } }
+    let value = html! {
         dl {
             dt { "Version" } dd { (entry.version) }
             dt { "Codec" } dd { (name(&entry.codec)) }
@@ -97,6 +105,15 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         pre tabindex="0" {
             (visible_lines(text.get(..cut.unwrap_or(text.len())).unwrap_or_default())) @if cut.is_some() { "…" }
         }
+    };
+    let body = html! {
+        p.lead {
+            a href={ (root) "store?prefix=" (encode(parent_prefix(key).unwrap_or_default())) } {
+                "All keys in this folder"
+            }
+        }
+        (form_result(&call))
+        (card("value", "Value", &value))
         @if may_change(&call) && entry.codec == LWW_MAP_CODEC { (edit(&call, entry.version)) }
     };
     Ok(page(&call, "store", &visible(key), &body))
@@ -143,7 +160,7 @@ fn visible_lines(text: &str) -> String {
 
 fn edit(call: &Call, version: u64) -> Markup {
     html! {
-        section aria-labelledby="edit" {
+        section.card aria-labelledby="edit" {
             h2 id="edit" { "Change an entry" }
             form method="post" {
                 (csrf_field(call))

@@ -6,6 +6,7 @@ use maud::{Markup, html};
 use crate::http::call::Call;
 use crate::http::handlers::messages;
 use crate::http::pages::display::{ago, bytes, count, name};
+use crate::http::pages::parts;
 use crate::http::types::GossipedMessage;
 
 /// Maximum messages per direction on the page. `/api/v1/messages` returns more.
@@ -16,8 +17,7 @@ pub(crate) fn section(call: &Call) -> Markup {
     let Some(history) = call.node().message_history() else { return html! {} };
     let messages = messages::messages(history, MAX_MESSAGES);
     let now = call.node().env().now().unix_millis();
-    html! {
-        h2 { "Messages" }
+    let body = html! {
         p {
             "The latest " (MAX_MESSAGES) " messages in each direction. The "
             a href={ (call.root) "api/v1/messages" } { "JSON API" } " has more. Follow a message's ID for its content."
@@ -28,43 +28,28 @@ pub(crate) fn section(call: &Call) -> Markup {
                 (table(call, list, now))
             }
         }
-    }
+    };
+    parts::card("messages", "Messages", &body)
 }
 
 fn table(call: &Call, messages: &[GossipedMessage], now: i64) -> Markup {
-    html! {
-        div.wide {
-            table {
-                thead {
-                    tr {
-                        th scope="col" { "ID" } th scope="col" { "Time" } th scope="col" { "Type" }
-                        th scope="col" { "Key" } th scope="col" { "Entries" } th scope="col" { "Size" }
-                        th scope="col" { "Version" }
-                    }
+    let rows = html! {
+        @for message in messages {
+            tr {
+                th scope="row" { a href={ (call.root) "api/v1/messages/" (message.id) } { (message.id) } }
+                td { (ago((now - message.unix_ms) / 1000)) }
+                td { (path_label(message.way)) }
+                td { (name(&message.key)) @if message.deleted { ", deleted" } }
+                td.text {
+                    @for (place, entry) in message.names.iter().enumerate() { @if place > 0 { ", " } (name(entry)) }
+                    @if message.entries > message.names.len() { ", " (message.entries) " in total" }
                 }
-                tbody {
-                    @for message in messages {
-                        tr {
-                            th scope="row" {
-                                a href={ (call.root) "api/v1/messages/" (message.id) } { (message.id) }
-                            }
-                            td { (ago((now - message.unix_ms) / 1000)) }
-                            td { (path_label(message.way)) }
-                            td { (name(&message.key)) @if message.deleted { ", deleted" } }
-                            td {
-                                @for (place, entry) in message.names.iter().enumerate() {
-                                    @if place > 0 { ", " } (name(entry))
-                                }
-                                @if message.entries > message.names.len() { ", " (message.entries) " in total" }
-                            }
-                            td { @if message.bytes > 0 { (bytes(message.bytes)) } }
-                            td { @match message.version { Some(version) => { (version) }, None => "no change" } }
-                        }
-                    }
-                }
+                td { @if message.bytes > 0 { (bytes(message.bytes)) } }
+                td { @match message.version { Some(version) => { (version) }, None => "no change" } }
             }
         }
-    }
+    };
+    parts::table("Messages", &["ID", "Time", "Type", "Key", "Entries", "Size", "Version"], &rows)
 }
 
 const fn path_label(way: MessageWay) -> &'static str {

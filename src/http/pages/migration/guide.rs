@@ -1,17 +1,18 @@
 //! The guided migration panel: each node's stage, and forms for the possible next stages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulus_core::guide::{Countdown, Epoch, Stage, Step, summarize};
 use maud::{Markup, html};
 
-use super::history::date;
+use super::blockers::Blockers;
 use crate::config::parse_duration;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::migration;
-use crate::http::pages::display::{name, span, visible};
+use crate::http::pages::display::{count, date, name, span, visible};
 use crate::http::pages::layout::{csrf_field, may_change, see_other};
+use crate::http::pages::parts::{Tone, badge, form_result, names, snippet, table};
 use crate::http::response::Response;
 use crate::http::types::{GuideLog, GuideOrder, GuideStatus};
 use crate::node::Node;
@@ -45,18 +46,24 @@ pub(crate) fn panel(call: &Call, status: &GuideStatus) -> Markup {
     // Offer cancellation only if a decision is in effect.
     let orders = available_stages(stage).iter().filter(|(goal, _)| is_decided || *goal != Stage::Wired);
     html! {
-        section aria-labelledby="guided" {
+        (form_result(call))
+        section.card aria-labelledby="guided" {
             h2 id="guided" { "Guided migration" }
-            @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } }
             p { (now(status.epoch.as_ref(), stage, is_decided)) }
-            @if !status.waits.is_empty() { ul { @for one in status.waits.iter().take(20) { li { (visible(one)) } } } }
             @if let Some(left) = call.node().guide_countdown() { (countdown(left)) }
             (nodes(status))
+            (blockers(status, call.node().store_names()))
+            @if let Some(step) = status.next_steps.first() { h3 { "Next step" } (next_step(step)) }
             @if !may_change(call) { p { "To change the stage, " a href={ (call.root) "login" } { "log in" } "." } }
             @else { @for (goal, about) in orders { (stage_form(call, *goal, about)) } }
             @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
         }
     }
+}
+
+/// Renders a remaining step, which is a command or an instruction.
+pub(super) fn next_step(step: &str) -> Markup {
+    html! { @if step.starts_with("annulus ") { (snippet(step)) } @else { p { (visible(step)) } } }
 }
 
 fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
@@ -68,6 +75,9 @@ fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
             },
             Some(epoch) => {
                 @match &epoch.step {
+                    Step::Rest if epoch.stage != epoch.goal => {
+                        "The fleet is on its way to " strong { (epoch.goal) } "."
+                    },
                     Step::Rest => {
                         "The fleet is at " strong { (epoch.stage) } ": " (epoch.stage.about()) "."
                     },
@@ -100,45 +110,59 @@ fn countdown(left: Countdown) -> Markup {
     }
 }
 
+/// Renders the nodes, grouped by stage.
 fn nodes(status: &GuideStatus) -> Markup {
+    let fleet = &status.fleet;
+    let mut stages = BTreeMap::<Option<Stage>, Vec<&String>>::new();
+    for (node, ack) in &fleet.nodes {
+        stages.entry(ack.as_ref().map(|ack| ack.stage)).or_default().push(node);
+    }
+    let no_rollback = fleet.nodes.iter().filter(|(_, ack)| ack.as_ref().is_some_and(|ack| ack.no_way_back));
+    let faults = [
+        ("would block a rollback", no_rollback.map(|(node, _)| node).collect::<Vec<_>>(), ""),
+        ("not seen", fleet.gone.iter().collect(), "Dead, or cut off from this node."),
+        ("not guided", fleet.others.iter().collect(), "Change the runtime file of these members by hand."),
+    ];
     html! {
-        div.wide {
-            table {
-                thead { tr { th scope="col" { "Node" } th scope="col" { "Stage" } th scope="col" { "Blocked by" } } }
-                tbody {
-                    @for (node, ack) in &status.fleet.nodes {
-                        tr {
-                            th scope="row" { (name(node)) }
-                            @match ack {
-                                None => td colspan="2" { "no status received" },
-                                Some(ack) => {
-                                    td { (ack.stage) }
-                                    td {
-                                        @if ack.closed.is_empty() { span.fine { "✓ nothing" } }
-                                        @for (gate, reason) in &ack.closed {
-                                            strong.bad { "▲ " (visible(gate)) } ": " (visible(&reason.to_string())) " "
-                                        }
-                                        @if ack.no_way_back { " " strong.bad { "▲ would block a rollback" } }
-                                    }
-                                }
-                            }
-                        }
-                    }
-                    @for node in &status.fleet.gone {
-                        tr {
-                            th scope="row" { (name(node)) }
-                            td colspan="2" { strong.bad { "▲ not seen" } ": dead, or cut off from this node" }
-                        }
+        dl {
+            @for (stage, nodes) in &stages {
+                dt {
+                    @match stage {
+                        Some(stage) => { (badge(Tone::Neutral, stage.as_str())) },
+                        None => { (badge(Tone::Warn, "no status received")) },
                     }
                 }
+                dd { (count(nodes.len(), "node")) ": " (names(nodes.as_slice(), 0)) }
             }
-        }
-        @for other in &status.fleet.others {
-            p {
-                strong.bad { "▲ " (name(other)) } " does not follow guided migrations. Change its runtime file by hand."
+            @for (fault, nodes, advice) in faults.iter().filter(|(_, nodes, _)| !nodes.is_empty()) {
+                dt { (badge(Tone::Bad, *fault)) }
+                dd { (names(nodes.as_slice(), 0)) small { (advice) } }
             }
         }
     }
+}
+
+/// Renders the nodes' closed gates, and anything else that the leader waits for.
+fn blockers(status: &GuideStatus, stores: annulus_core::kv::StoreNames) -> Markup {
+    let (mut blockers, nodes) = (Blockers::default(), &status.fleet.nodes);
+    for (node, ack) in nodes {
+        for (gate, reason) in ack.iter().flat_map(|ack| &ack.closed) {
+            let is_overridden = status.epoch.as_ref().is_some_and(|epoch| epoch.overrides.contains_key(gate));
+            let state = if reason.is_unknown() { "unknown" } else { "closed" };
+            blockers.add(gate, if is_overridden { "overridden" } else { state }, &reason.describe(stores), Some(node));
+        }
+    }
+    for wait in &status.waits {
+        let of_node = wait.split_once(": ").filter(|(node, _)| nodes.contains_key(*node));
+        match (of_node, wait.strip_suffix(" has not answered")) {
+            // The gate is already listed.
+            (Some((_, reason)), _) if reason.split_once(": ").is_some_and(|(gate, _)| blockers.blocks(gate)) => {}
+            (Some((node, reason)), _) => blockers.add("", "waiting", &format!("The node {reason}"), Some(node)),
+            (None, Some(node)) => blockers.add("", "waiting", "The node has not responded", Some(node)),
+            (None, None) => blockers.add("", "waiting", wait, None),
+        }
+    }
+    html! { @if !blockers.is_empty() { h3 { "Blockers of the next stage" } (blockers.list()) } }
 }
 
 fn canaries(nodes: &BTreeSet<String>) -> String {
@@ -159,42 +183,36 @@ fn audit_log(log: &GuideLog) -> Markup {
         Step::Commit { next, only: None } => format!("all nodes move to {next}"),
         Step::Return => format!("all nodes return to {}", epoch.stage),
     };
-    html! {
-        @for one in &log.breaks {
-            p { strong.bad { "▲ The log breaks at decision " (one.at.number) } ": " (visible(&one.reason)) }
-        }
-        details id="audit-log" {
-            summary { "Audit log" }
-            div.wide {
-                table {
-                    thead {
-                        tr { @for head in ["No.", "Time", "Issuer", "Decision", "Reason"] { th scope="col" { (head) } } }
-                    }
-                    tbody {
-                        @for epoch in log.epochs.iter().rev() {
-                            tr {
-                                th scope="row" { (epoch.number) }
-                                td { (decided(epoch)) }
-                                td { (name(&epoch.issuer)) }
-                                td { (what(epoch)) }
-                                td {
-                                    (visible(&epoch.reason))
-                                    @for (gate, why) in &epoch.overrides {
-                                        " " strong { "overrides " (visible(gate)) } ": " (visible(why))
-                                    }
-                                }
-                            }
-                        }
+    let rows = html! {
+        @for epoch in log.epochs.iter().rev() {
+            tr {
+                th scope="row" { (epoch.number) }
+                td { (decided(epoch)) }
+                td { (name(&epoch.issuer)) }
+                td.text { (what(epoch)) }
+                td.text {
+                    (visible(&epoch.reason))
+                    @for (gate, why) in &epoch.overrides {
+                        " " strong { "overrides " (visible(gate)) } ": " (visible(why))
                     }
                 }
             }
+        }
+    };
+    html! {
+        @for one in &log.breaks {
+            p.alert { strong { "▲ The log breaks at decision " (one.at.number) } ": " (visible(&one.reason)) }
+        }
+        details id="audit-log" {
+            summary { "Audit log" }
+            (table("Audit log", &["No.", "Time", "Issuer", "Decision", "Reason"], &rows))
         }
     }
 }
 
 fn stage_form(call: &Call, goal: Stage, about: &str) -> Markup {
     html! {
-        form method="post" action="?" {
+        form.order method="post" action="?" {
             (csrf_field(call))
             input type="hidden" name="goal" value=(goal);
             label { (about) ": type " strong { (goal) } " "

@@ -1,68 +1,106 @@
 //! The migration history: charts of the mirror's backlog and lag, and a list of steps.
 
+use std::collections::VecDeque;
 use std::fmt::Write as _;
-use std::time::{Duration, UNIX_EPOCH};
 
 use maud::{Markup, html};
 
-use crate::http::pages::display::{count, span, visible};
+use crate::http::pages::display::{count, rfc3339};
+use crate::http::pages::parts::{card, message};
 use crate::node::{MigrationHistory, MirrorSample};
 
-/// Size of a chart, which is stretched to the page width.
-const WIDTH: usize = 600;
-const HEIGHT: usize = 60;
+/// Width and height of a chart's coordinate system. The style sheet stretches it.
+const SIZE: f64 = 100.0;
 
 /// Maximum number of steps shown. The API returns the rest.
 const MAX_STEPS: usize = 30;
 
 pub(crate) fn draw(past: &MigrationHistory) -> Markup {
-    let waited = past.samples.iter().map(|sample| sample.outbox_len).max().unwrap_or_default();
-    let lag = past.samples.iter().map(|sample| sample.mirror_lag_ms).max().unwrap_or_default();
+    let steps = html! {
+        @if past.steps.is_empty() { p.quiet { "No migration events since this node started." } }
+        @else {
+            ol.events {
+                @for step in past.steps.iter().rev().take(MAX_STEPS) {
+                    li { span { (message(&step.what)) } (time(step.at_unix_ms, " UTC")) }
+                }
+            }
+        }
+    };
     html! {
-        h2 { "History" }
-        @if past.samples.len() > 1 {
-            (chart(past, &format!("Mirror backlog: peak of {}", count(waited, "key")), |one| one.outbox_len as u64))
-            (chart(past, &format!("Mirror lag: peak of {}", span(lag)), |one| one.mirror_lag_ms))
+        div.split {
+            (chart("Mirror backlog", &past.samples, |one| one.outbox_len as u64, |keys| count(keys, "key")))
+            (chart("Mirror lag", &past.samples, |one| one.mirror_lag_ms, milliseconds))
         }
-        @if past.steps.is_empty() { p { "No migration events since this node started." } }
-        ol.events {
-            @for step in past.steps.iter().rev().take(MAX_STEPS) { li { (time(step.at_unix_ms)) " " (visible(&step.what)) } }
-        }
+        (card("history", "History", &steps))
     }
 }
 
-/// Draws one value over time. The caption gives the essentials as text.
-fn chart(past: &MigrationHistory, caption: &str, figure: impl Fn(&MirrorSample) -> u64) -> Markup {
-    let most = past.samples.iter().map(&figure).max().unwrap_or_default().max(1);
-    let last = past.samples.len().saturating_sub(1).max(1);
+/// Draws one value over time. The axes are HTML, so that their text keeps its size on every screen.
+fn chart(
+    title: &str,
+    samples: &VecDeque<MirrorSample>,
+    value: fn(&MirrorSample) -> u64,
+    unit: fn(u64) -> String,
+) -> Markup {
+    let (Some(first), Some(last)) = (samples.front(), samples.back()) else { return html! {} };
+    let (start, length) = (first.at_unix_ms, last.at_unix_ms.saturating_sub(first.at_unix_ms));
+    if length == 0 {
+        return html! {};
+    }
+    let peak = samples.iter().map(value).max().unwrap_or_default();
+    let top = axis_maximum(peak);
     let mut points = String::new();
-    for (number, sample) in past.samples.iter().enumerate() {
-        let (x, y) = (number * WIDTH / last, HEIGHT as u64 - figure(sample) * HEIGHT as u64 / most);
-        let _ = write!(points, "{x},{y} ");
+    for sample in samples {
+        let x = sample.at_unix_ms.saturating_sub(start) as f64 / length as f64 * SIZE;
+        let y = SIZE - value(sample) as f64 / top as f64 * SIZE;
+        // Writing into a string cannot fail.
+        let _ = write!(points, "{x:.1},{y:.1} ");
     }
     html! {
-        figure {
-            figcaption { (caption) " in the last " (span(last as u64 * 10_000)) }
-            svg.curve viewBox={ "0 -1 " (WIDTH) " " (HEIGHT + 2) } preserveAspectRatio="none" aria-hidden="true" {
-                polyline points=(points.trim_end()) {}
+        figure.card {
+            figcaption { h2 { (title) } span.quiet { "latest " (unit(value(last))) ", peak " (unit(peak)) } }
+            div.chart aria-hidden="true" {
+                div.y-axis { @for tick in [top, top / 2, 0] { span { (unit(tick)) } } }
+                svg viewBox={ "0 0 " (SIZE) " " (SIZE) } preserveAspectRatio="none" {
+                    @for y in [0.0, SIZE / 2.0, SIZE] { line x1="0" x2=(SIZE) y1=(y) y2=(y) {} }
+                    polygon points={ "0," (SIZE) " " (points) (SIZE) "," (SIZE) } {}
+                    polyline points=(points.trim_end()) {}
+                }
+                div.x-axis { (time(start, "")) (time(start + length / 2, "")) (time(start + length, " UTC")) }
             }
         }
     }
 }
 
-fn time(unix_ms: u64) -> Markup {
-    let at = rfc3339(unix_ms);
-    html! { time datetime=(at) { (at.get(11..19).unwrap_or_default()) } }
+/// Returns the smallest of 2, 4, 10, 20, 40, 100 and so on that is at least `peak`. Half of each is a whole number.
+fn axis_maximum(peak: u64) -> u64 {
+    let mut candidates = (0..19).flat_map(|power| [2, 4, 10].map(|factor: u64| factor * 10_u64.pow(power)));
+    candidates.find(|top| *top >= peak).unwrap_or(u64::MAX)
 }
 
-/// Renders a date and time.
-pub(crate) fn date(unix_ms: u64) -> Markup {
-    let at = rfc3339(unix_ms);
-    html! { time datetime=(at) { (at.replace('T', " ").replace('Z', " UTC")) } }
+fn milliseconds(millis: u64) -> String {
+    if millis < 1000 { format!("{millis} ms") } else { format!("{} s", (millis / 100) as f64 / 10.0) }
 }
 
-/// Formats a timestamp. It may come from another node's clock, so it is clamped to the end of year 9999.
-fn rfc3339(unix_ms: u64) -> String {
-    let at = Duration::from_millis(unix_ms).min(Duration::from_secs(253_402_300_799));
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + at).to_string()
+/// Renders the time of day, followed by `zone`.
+fn time(unix_ms: u64, zone: &str) -> Markup {
+    let at = rfc3339(unix_ms);
+    html! { time datetime=(at) { (at.get(11..19).unwrap_or_default()) (zone) } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chart_labels_both_axes_and_places_samples_by_time() {
+        let sample =
+            |seconds: u64, mirror_lag_ms| MirrorSample { at_unix_ms: seconds * 1000, outbox_len: 0, mirror_lag_ms };
+        let samples = VecDeque::from([sample(0, 0), sample(10, 3000), sample(40, 1000)]);
+        let html = chart("Lag", &samples, |one| one.mirror_lag_ms, milliseconds).into_string();
+        for part in ["<span>4 s</span><span>2 s</span><span>0 ms</span>", "00:00:20", "00:00:40 UTC", "25.0,25.0"] {
+            assert!(html.contains(part), "{part}: {html}");
+        }
+        assert_eq!([0, 3, 10, 11, u64::MAX].map(axis_maximum), [2, 4, 10, 20, u64::MAX]);
+    }
 }

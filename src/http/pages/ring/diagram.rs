@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use annulus_core::ring::{Operation, RingInstance, Snapshot};
 use maud::{Markup, html};
@@ -17,65 +18,139 @@ const SEGMENTS: usize = 720;
 const MAX_BANDS: usize = 6;
 
 /// Half the width of the drawing, which is a square centred on the origin.
-const HALF_WIDTH: f64 = 200.0;
+const HALF_WIDTH: f64 = 220.0;
 
-/// Radius of the middle of the outermost band.
-const OUTER_RADIUS: f64 = 178.0;
+/// Radius of the outer edge of the outermost band.
+const OUTER_RADIUS: f64 = 188.0;
+
+/// Radius at which a key's line starts, outside the text in the centre.
+const INNER_RADIUS: f64 = 62.0;
+
+/// Labels of the token axis, a quarter turn apart.
+const TICKS: [&str; 4] = ["0", "1/4", "1/2", "3/4"];
+
+/// The colour of unhealthy instances. It has enough contrast in light and dark mode.
+const UNHEALTHY: &str = "#e0322b";
 
 /// A key highlighted in the drawing.
-pub(crate) struct Mark<'a> {
-    pub(crate) hash: u32,
+pub(super) struct Mark<'a> {
+    pub(super) hash: u32,
     /// IDs of the key's owners.
-    pub(crate) owners: &'a [String],
+    pub(super) owners: &'a [String],
 }
 
-/// Draws the ring. The table and the ARIA label give the same information as text.
-pub(crate) fn draw(ring: &Snapshot, mark: Option<&Mark<'_>>) -> Markup {
-    let zones = zones(ring);
-    let width = (110.0 / zones.len().max(1) as f64).min(34.0);
-    let healthy = ring.healthy_count(Operation::Reporting);
-    let all = ring.instances().len();
-    let about = format!(
-        "{} in {}, {} of them healthy. Each band is a zone, each arc a range of keys of one instance.",
-        count(all, "instance"),
-        count(zones.len(), "zone"),
-        healthy
-    );
-    let radius = |band: usize| OUTER_RADIUS - width * band as f64;
-    html! {
-        svg.circle viewBox={ "-" (HALF_WIDTH) " -" (HALF_WIDTH) " " (2.0 * HALF_WIDTH) " " (2.0 * HALF_WIDTH) } role="img" aria-label=(about) {
-            defs {
-                // State is never shown by colour alone.
-                pattern id="unhealthy" width="4" height="4" patternUnits="userSpaceOnUse" patternTransform="rotate(45)" {
-                    rect.hatch width="2" height="4" {}
-                }
+/// A ring's bands and the colours of its instances.
+pub(super) struct Diagram<'a> {
+    ring: &'a Snapshot,
+    zones: Vec<(&'a str, Vec<&'a RingInstance>)>,
+    colours: BTreeMap<&'a str, String>,
+}
+
+impl<'a> Diagram<'a> {
+    pub(super) fn of(ring: &'a Snapshot) -> Self {
+        let zones = zones(ring);
+        let mut colours = BTreeMap::new();
+        for (band, (_, instances)) in zones.iter().take(MAX_BANDS).enumerate() {
+            for (number, &instance) in instances.iter().enumerate() {
+                let is_healthy = ring.is_healthy(&instance.id, Operation::Reporting);
+                let hue = if zones.len() == 1 { number % MAX_BANDS } else { band };
+                colours.insert(&*instance.id, if is_healthy { colour(hue, number) } else { UNHEALTHY.to_owned() });
             }
-            @for (band, (zone, instances)) in zones.iter().take(MAX_BANDS).enumerate() {
-                g fill="none" stroke-width=(tenths(width - 4.0)) {
-                    @for arcs in arcs(ring, band, instances, radius(band)) {
-                        path d=(arcs.path) stroke=(arcs.colour) {
-                            title {
-                                (visible(&arcs.instance.id)) @if !zone.is_empty() { ", " (visible(zone)) }
-                                ": " (percent(arcs.share))
+        }
+        Self { ring, zones, colours }
+    }
+
+    /// Renders a square in an instance's colour. It is blank if the instance is in no band.
+    pub(super) fn swatch(&self, id: &str) -> Markup {
+        swatch(self.colours.get(id).map_or("none", String::as_str))
+    }
+
+    /// Draws the ring with its legend. The table of instances gives the same information as text.
+    pub(super) fn draw(&self, mark: Option<&Mark<'_>>) -> Markup {
+        let Self { ring, zones, .. } = self;
+        let width = (114.0 / zones.len().clamp(1, MAX_BANDS) as f64).min(56.0);
+        let radius = |band: usize| OUTER_RADIUS - width * (band as f64 + 0.5);
+        let (healthy, all) = (ring.healthy_count(Operation::Reporting), ring.instances().len());
+        let about = format!("A ring of {}, {healthy} healthy", count(all, "instance"));
+        let shares: BTreeMap<_, _> = ring.ownership().into_iter().collect();
+        let view = format!("-{HALF_WIDTH} -{HALF_WIDTH} {0} {0}", 2.0 * HALF_WIDTH);
+        let hint = "Point at an arc, or focus the ring and use the arrow keys.";
+        html! {
+            div.dial tabindex="0" role="application" aria-label="Key ownership. The arrow keys select an instance." {
+                svg.circle viewBox=(view) role="img" aria-label=(about) {
+                    defs {
+                        // State is never shown by colour alone.
+                        pattern id="unhealthy" width="6" height="6" patternUnits="userSpaceOnUse"
+                            patternTransform="rotate(45)" { rect.hatch width="2" height="6" {} }
+                    }
+                    (axis())
+                    @for (band, (_, instances)) in zones.iter().take(MAX_BANDS).enumerate() {
+                        g fill="none" stroke-width=(tenths(width - 4.0)) {
+                            @for (owner, path) in arcs(instances, radius(band)) {
+                                (self.draw_arcs(instances[owner], &path, &shares))
                             }
                         }
-                        @if !arcs.healthy { path d=(arcs.path) stroke="url(#unhealthy)" {} }
                     }
+                    @if let Some(mark) = mark { (draw_marker(mark, zones, OUTER_RADIUS, &radius)) }
+                    text.middle y="-8" { (healthy) "/" (all) }
+                    text y="18" { "healthy" }
                 }
             }
-            @if let Some(mark) = mark { (draw_marker(mark, &zones, radius(0) + width / 2.0, &radius)) }
-            text.middle y="-4" text-anchor="middle" { (healthy) " / " (all) }
-            text.below y="16" text-anchor="middle" { "healthy" }
+            p.readout aria-live="polite" data-hint=(hint) { (hint) }
+            (self.legend(healthy < all, mark.is_some()))
         }
-        @if zones.len() > 1 {
-            p.legend {
-                "From the outside: "
-                @for (band, (zone, _)) in zones.iter().take(MAX_BANDS).enumerate() {
-                    svg viewBox="0 0 1 1" aria-hidden="true" { rect width="1" height="1" fill=(colour(band, 1)) {} }
-                    " " (name(zone)) " "
+    }
+
+    /// Draws one instance's arcs. The script shows their title when the instance is selected.
+    fn draw_arcs(&self, instance: &RingInstance, path: &str, shares: &BTreeMap<Arc<str>, f64>) -> Markup {
+        let is_healthy = self.ring.is_healthy(&instance.id, Operation::Reporting);
+        html! {
+            g data-instance=(visible(&instance.id)) {
+                title {
+                    (visible(&instance.id)) " owns " (percent(shares.get(&instance.id).copied().unwrap_or_default()))
+                    " of the keys" @if !instance.zone.is_empty() { " in " (visible(&instance.zone)) }
+                    " and is " @if is_healthy { (instance.state) } @else { "unhealthy" }
                 }
-                @if zones.len() > MAX_BANDS { "and " (zones.len() - MAX_BANDS) " more, not drawn" }
+                path d=(path) stroke=[self.colours.get(&*instance.id)] {}
+                @if !is_healthy { path d=(path) stroke="url(#unhealthy)" {} }
             }
+        }
+    }
+
+    fn legend(&self, has_unhealthy: bool, has_mark: bool) -> Markup {
+        let zones = &self.zones;
+        html! {
+            p.legend {
+                @if zones.len() > 1 {
+                    @for (band, (zone, _)) in zones.iter().take(MAX_BANDS).enumerate() {
+                        span { (swatch(&colour(band, 0))) (name(zone)) }
+                    }
+                    @if zones.len() > MAX_BANDS { span { (count(zones.len() - MAX_BANDS, "more zone")) ", not drawn" } }
+                }
+                @if has_unhealthy { span { (swatch(UNHEALTHY)) "unhealthy (hatched)" } }
+            }
+            p.legend {
+                "The token space runs clockwise from 0 to 2³². "
+                @if zones.len() > 1 { "Each band is a zone, in the order above from the outside. " }
+                @if has_mark { "The line marks the key that you looked up." }
+            }
+        }
+    }
+}
+
+fn swatch(colour: &str) -> Markup {
+    html! { svg.swatch aria-hidden="true" { rect width="100%" height="100%" fill=(colour) {} } }
+}
+
+/// Draws the ticks and labels of the token axis.
+fn axis() -> Markup {
+    html! {
+        @for (quarter, label) in TICKS.into_iter().enumerate() {
+            @let part = (quarter * SEGMENTS / TICKS.len()) as f64;
+            @let (from, to) = (point(OUTER_RADIUS, part), point(OUTER_RADIUS + 5.0, part));
+            @let (x, y) = point(OUTER_RADIUS + 19.0, part);
+            line.tick x1=(tenths(from.0)) y1=(tenths(from.1)) x2=(tenths(to.0)) y2=(tenths(to.1)) {}
+            text x=(tenths(x)) y=(tenths(y)) { (label) }
         }
     }
 }
@@ -91,38 +166,21 @@ fn zones(ring: &Snapshot) -> Vec<(&str, Vec<&RingInstance>)> {
     zones.into_iter().collect()
 }
 
-/// One instance's arcs in a band.
-struct Arcs<'a> {
-    instance: &'a RingInstance,
-    healthy: bool,
-    colour: String,
-    path: String,
-    share: f64,
-}
-
-fn arcs<'a>(ring: &Snapshot, band: usize, instances: &[&'a RingInstance], radius: f64) -> Vec<Arcs<'a>> {
+/// Returns the SVG path of each instance's arcs in a band, by index into `instances`.
+fn arcs(instances: &[&RingInstance], radius: f64) -> BTreeMap<usize, String> {
     let owners = owners(instances);
-    let mut drawn: BTreeMap<usize, (String, usize)> = BTreeMap::new();
+    let mut paths = BTreeMap::<usize, String>::new();
     let mut from = 0;
     for part in 1..=SEGMENTS {
         if part < SEGMENTS && owners[part] == owners[from] {
             continue;
         }
         if let Some(owner) = owners[from] {
-            let (path, parts) = drawn.entry(owner).or_default();
-            arc(path, radius, from, part);
-            *parts += part - from;
+            arc(paths.entry(owner).or_default(), radius, from, part);
         }
         from = part;
     }
-    let arcs = drawn.into_iter().map(|(owner, (path, parts))| Arcs {
-        instance: instances[owner],
-        healthy: ring.is_healthy(&instances[owner].id, Operation::Reporting),
-        colour: colour(band, owner),
-        path,
-        share: parts as f64 / SEGMENTS as f64,
-    });
-    arcs.collect()
+    paths
 }
 
 /// Returns the owner of each segment's first key, as an index into `instances`. The owner has the next token clockwise.
@@ -171,10 +229,11 @@ fn arc(path: &mut String, radius: f64, from: usize, to: usize) {
     let _ = write!(path, "M{x:.1} {y:.1}A{radius:.1} {radius:.1} 0 {large} 1 {to_x:.1} {to_y:.1}");
 }
 
-/// Returns a shade of the band's hue. Red and green are avoided because they would suggest health.
-fn colour(band: usize, number: usize) -> String {
-    const HUES: [usize; MAX_BANDS] = [212, 264, 36, 188, 310, 236];
-    format!("hsl({} 52% {}%)", HUES[band] + number * 5 % 3 * 6, 34 + number * 3 % 7 * 6)
+/// Returns a shade of one of the hues. Red and green are avoided because they would suggest health.
+fn colour(hue: usize, number: usize) -> String {
+    const HUES: [usize; MAX_BANDS] = [216, 266, 188, 40, 312, 240];
+    const LIGHTNESS: [usize; 5] = [52, 72, 38, 62, 45];
+    format!("hsl({} 58% {}%)", HUES[hue], LIGHTNESS[number % LIGHTNESS.len()])
 }
 
 /// Draws a key as a radial line, with a dot on each band that contains an owner.
@@ -185,7 +244,7 @@ fn draw_marker(
     radius: &dyn Fn(usize) -> f64,
 ) -> Markup {
     let part = f64::from(mark.hash) / 2_f64.powi(32) * SEGMENTS as f64;
-    let ((x, y), from) = (point(outside, part), point(HALF_WIDTH / 4.0, part));
+    let ((x, y), from) = (point(outside, part), point(INNER_RADIUS, part));
     let owns = |instance: &&RingInstance| mark.owners.iter().any(|owner| **owner == *instance.id);
     let dots = zones.iter().take(MAX_BANDS).enumerate().filter(|(_, (_, instances))| instances.iter().any(owns));
     html! {
@@ -241,9 +300,9 @@ mod tests {
 
     #[test]
     fn one_instance_has_a_whole_circle_and_none_an_empty_one() {
-        let alone = draw(&ring(&[("<a>", &[7])]), None).into_string();
-        assert!(alone.contains("&lt;a&gt;: 100 %") && !alone.contains("<a>"), "{alone}");
+        let alone = Diagram::of(&ring(&[("<a>", &[7])])).draw(None).into_string();
+        assert!(alone.contains("&lt;a&gt; owns 100 %") && !alone.contains("<a>"), "{alone}");
         assert_eq!(alone.matches("0 0 1 ").count() + alone.matches("0 1 1 ").count(), 2, "{alone}");
-        assert!(draw(&ring(&[]), None).into_string().contains("0 instances"));
+        assert!(Diagram::of(&ring(&[])).draw(None).into_string().contains("0 instances"));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_core::plural::counted;
 use annulus_core::ring::{Plan, PlannedChange};
 use maud::{Markup, html};
 
@@ -34,12 +35,15 @@ pub(crate) async fn confirmation(call: &Call, ring: &RingHandle, status: &RingSt
         section.question aria-labelledby="forget" {
             h2 id="forget" { "Forget " (count(ids.len(), "instance")) "?" }
             p {
-                @for (number, id) in ids.iter().take(MAX_LISTED).enumerate() { @if number > 0 { ", " } strong { (name(id)) } }
+                @for (number, id) in ids.iter().take(MAX_LISTED).enumerate() {
+                    @if number > 0 { ", " } strong { (name(id)) }
+                }
                 @if ids.len() > MAX_LISTED { " and " (ids.len() - MAX_LISTED) " more" }
             }
             p {
                 strong { (percent(moved.share_of_primaries)) } " of all keys will get a new primary owner, and "
-                strong { (percent(moved.share_to_copy)) } " of the replicas will move, in " (moved.ranges) " ranges."
+                strong { (percent(moved.share_to_copy)) } " of the replicas will move, in "
+                (count(moved.ranges, "range")) "."
             }
             @if unhealthy && ids.len() * 2 > status.instances.len() {
                 p { strong.bad { "▲ " } "Most instances look unhealthy, so this node itself may be cut off." }
@@ -52,7 +56,8 @@ pub(crate) async fn confirmation(call: &Call, ring: &RingHandle, status: &RingSt
                 @else { input type="hidden" name="forget" value=(ids.join("")); }
                 input type="hidden" name="number" value=(number);
                 label { "Type " strong { (number) } " to forget " (if ids.len() == 1 { "it" } else { "them" }) ": "
-                    input name="typed" required pattern=(number) autocomplete="off" inputmode="numeric" size="4" autofocus;
+                    input name="typed" required pattern=(number) autocomplete="off" inputmode="numeric" size="4"
+                    autofocus;
                 } " "
                 button.danger { "Forget" } " " a href="?" { "Cancel" }
             }
@@ -88,8 +93,8 @@ pub(crate) async fn submit(form: &Form, ring: &RingHandle) -> Result<Response, A
             let ids = unhealthy(&ring.status());
             if ids.len().to_string() != number {
                 let message = format!(
-                    "nothing was forgotten: {} instances are unhealthy now, not {number}; reload the page",
-                    ids.len()
+                    "nothing was forgotten: {} unhealthy now, not {number}; reload the page",
+                    counted(ids.len(), "instance is", "instances are")
                 );
                 return Err(ApiError::conflict(message));
             }

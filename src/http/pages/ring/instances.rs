@@ -2,12 +2,15 @@
 
 use std::cmp::Ordering;
 
+use annulus_core::ring::InstanceState;
 use maud::{Markup, html};
 
+use super::diagram::Diagram;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
-use crate::http::pages::display::{ago, count, name, percent};
+use crate::http::pages::display::{ago, count, name, percent, visible};
 use crate::http::pages::layout::may_change;
+use crate::http::pages::parts::{Tone, badge, table_with_head};
 use crate::http::types::{InstanceStatus, RingStatus};
 
 /// A sortable column: its name in the URL, its title and its comparison function.
@@ -15,21 +18,22 @@ type Column = (&'static str, &'static str, fn(&InstanceStatus, &InstanceStatus) 
 
 const COLUMNS: [Column; 6] = [
     ("id", "Instance", |a, b| a.id.cmp(&b.id)),
-    ("zone", "Zone", |a, b| a.zone.cmp(&b.zone)),
     ("state", "State", |a, b| (a.healthy, a.state.to_string()).cmp(&(b.healthy, b.state.to_string()))),
     ("age", "Last heartbeat", |a, b| b.heartbeat_age_s.cmp(&a.heartbeat_age_s)),
+    ("zone", "Zone", |a, b| a.zone.cmp(&b.zone)),
     ("tokens", "Tokens", |a, b| b.tokens.cmp(&a.tokens)),
     ("share", "Keys", |a, b| b.ownership.total_cmp(&a.ownership)),
 ];
 
-pub(crate) fn table(call: &Call, status: &RingStatus) -> Result<Markup, ApiError> {
+pub(super) fn table(call: &Call, status: &RingStatus, diagram: &Diagram<'_>) -> Result<Markup, ApiError> {
     let wanted = call.parameter("q").unwrap_or_default();
     let unhealthy = match call.parameter("only") {
         None | Some("") => false,
         Some("unhealthy") => true,
         Some(other) => return Err(ApiError::bad_request(format!("only={other:?} is invalid; use only=unhealthy"))),
     };
-    let sort = call.parameter("sort").unwrap_or("id");
+    // Unhealthy instances come first by default.
+    let sort = call.parameter("sort").unwrap_or("state");
     let order = COLUMNS.iter().find(|(column, ..)| *column == sort);
     let (.., order) = order.ok_or_else(|| ApiError::bad_request(format!("sort={sort:?}: there is no such column")))?;
     let fits = |one: &&InstanceStatus| {
@@ -40,55 +44,57 @@ pub(crate) fn table(call: &Call, status: &RingStatus) -> Result<Markup, ApiError
     shown.sort_by(|a, b| order(a, b));
     let (mine, may) = (call.node().id(), may_change(call));
     let dead = status.instances.iter().filter(|one| !one.healthy).count();
-    Ok(html! {
-        section aria-labelledby="instances" {
-            h2 id="instances" { "Instances" }
-            form method="get" {
-                label { "Name, zone or address " input type="search" name="q" value=(wanted); } " "
-                label {
-                    input type="checkbox" name="only" value="unhealthy" checked[unhealthy]; " only unhealthy ones"
-                } " "
-                input type="hidden" name="sort" value=(sort);
-                button { "Filter" } " "
-                span role="status" { (shown.len()) " of " (count(status.instances.len(), "instance")) }
-                @if may && dead > 0 { " " a href="?forget_unhealthy" { "forget " (count(dead, "unhealthy instance")) "…" } }
+    let head = html! {
+        @for (column, title, _) in COLUMNS {
+            th scope="col" aria-sort=[(column == sort).then_some("ascending")] {
+                a href={ "?sort=" (column) "&q=" (encode(wanted)) @if unhealthy { "&only=unhealthy" } } { (title) }
             }
-            div.wide {
-                table {
-                    thead {
-                        tr {
-                            @for (column, title, _) in COLUMNS {
-                                th scope="col" aria-sort=[(column == sort).then_some("ascending")] {
-                                    a href={
-                                        "?sort=" (column) "&q=" (encode(wanted)) @if unhealthy { "&only=unhealthy" }
-                                    } { (title) }
-                                }
-                            }
-                            @if may { th { span.unseen { "Actions" } } }
-                        }
-                    }
-                    tbody { @for one in shown { (row(one, one.id == mine, may)) } }
+        }
+        @if may { th { span.unseen { "Actions" } } }
+    };
+    let largest = status.instances.iter().map(|one| one.ownership).fold(f64::MIN_POSITIVE, f64::max);
+    let rows = html! {
+        @for one in &shown {
+            tr data-instance=(visible(&one.id)) {
+                th scope="row" {
+                    (diagram.swatch(&one.id)) (name(&one.id)) @if one.id == mine { span.quiet { " (this node)" } }
+                    small { " " (name(&one.address)) }
                 }
+                td { (state(one)) }
+                td { (ago(one.heartbeat_age_s)) }
+                td { (name(&one.zone)) }
+                td { (one.tokens) }
+                td {
+                    @let width = format!("{:.0}%", 100.0 * one.ownership / largest);
+                    svg.share aria-hidden="true" { rect width=(width) height="100%" {} } (percent(one.ownership))
+                }
+                @if may { td { a href={ "?forget=" (encode(&one.id)) } { "forget…" } } }
             }
+        }
+    };
+    Ok(html! {
+        section.card id="instances" {
+            h2 { "Instances" }
+            form method="get" {
+                input type="search" name="q" value=(wanted) placeholder="Name, zone or address"
+                    aria-label="Name, zone or address";
+                label { input type="checkbox" name="only" value="unhealthy" checked[unhealthy]; " only unhealthy" }
+                input type="hidden" name="sort" value=(sort);
+                button { "Filter" }
+                span.quiet { (shown.len()) " of " (count(status.instances.len(), "instance")) }
+                @if may && dead > 0 { a href="?forget_unhealthy" { "forget " (count(dead, "unhealthy instance")) "…" } }
+            }
+            (table_with_head("Instances", &head, &rows))
         }
     })
 }
 
-fn row(one: &InstanceStatus, mine: bool, may: bool) -> Markup {
+fn state(one: &InstanceStatus) -> Markup {
+    let tone = if one.state == InstanceState::Active { Tone::Good } else { Tone::Neutral };
     html! {
-        tr {
-            th scope="row" { (name(&one.id)) @if mine { " (this node)" } small { " " (name(&one.address)) } }
-            td { (name(&one.zone)) }
-            td {
-                @if one.dated_ahead { strong.bad { "▲ heartbeat in the future" } }
-                @else if one.healthy { (one.state) }
-                @else { strong.bad { "▲ unhealthy" } " (" (one.state) ")" }
-                @if one.read_only { ", read only" }
-            }
-            td { (ago(one.heartbeat_age_s)) }
-            td { (one.tokens) }
-            td { (percent(one.ownership)) }
-            @if may { td { a href={ "?forget=" (encode(&one.id)) } { "forget…" } } }
-        }
+        @if one.dated_ahead { (badge(Tone::Bad, "heartbeat in the future")) }
+        @else if one.healthy { (badge(tone, one.state.to_string())) }
+        @else { (badge(Tone::Bad, "unhealthy")) small { "was " (one.state) } }
+        @if one.read_only { small { "read-only" } }
     }
 }
