@@ -9,6 +9,9 @@
 #![allow(clippy::disallowed_methods, reason = "the only module that reads clocks, generates seeds and starts threads")]
 
 mod blocking_reader;
+#[cfg(all(feature = "routing", feature = "testing"))]
+pub(crate) mod service_network;
+mod worker;
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,11 +21,13 @@ use annulus_core::clock::Now;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use crate::task;
 
 pub(crate) use self::blocking_reader::BlockingReader;
+pub(crate) use self::worker::Worker;
 
 /// A node's source of time, randomness and threads. The default uses the operating system.
 ///
@@ -36,6 +41,10 @@ struct Simulated {
     wall: Box<dyn Fn(Instant) -> Duration + Send + Sync>,
     /// Seeds every generator.
     seeds: Mutex<StdRng>,
+    /// The runtime whose clock is read by calls from outside any runtime.
+    runtime: Option<Handle>,
+    #[cfg(all(feature = "routing", feature = "testing"))]
+    service_network: std::sync::OnceLock<service_network::Dial>,
 }
 
 impl Env {
@@ -44,9 +53,17 @@ impl Env {
     ///
     /// `wall` maps each instant of the runtime's clock to the time since the Unix epoch, so a test can simulate clock
     /// skew and jumps. All generators are seeded from `seed`, and all work stays on the calling thread.
+    ///
+    /// Call this inside the runtime. The environment then reports that runtime's time even when used outside it.
     #[must_use]
     pub fn simulated(seed: u64, wall: impl Fn(Instant) -> Duration + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(Simulated { wall: Box::new(wall), seeds: Mutex::new(StdRng::seed_from_u64(seed)) })))
+        Self(Some(Arc::new(Simulated {
+            wall: Box::new(wall),
+            seeds: Mutex::new(StdRng::seed_from_u64(seed)),
+            runtime: Handle::try_current().ok(),
+            #[cfg(all(feature = "routing", feature = "testing"))]
+            service_network: std::sync::OnceLock::new(),
+        })))
     }
 
     /// Returns the current monotonic and wall-clock time.
@@ -62,6 +79,9 @@ impl Env {
     /// Returns the current time on the monotonic clock that the runtime's timers use.
     #[must_use]
     pub fn instant(&self) -> Instant {
+        // Outside a runtime, tokio would read the real clock.
+        let runtime = self.0.as_ref().and_then(|simulated| simulated.runtime.as_ref());
+        let _entered = runtime.filter(|_| Handle::try_current().is_err()).map(Handle::enter);
         tokio::time::Instant::now().into_std()
     }
 
@@ -85,6 +105,11 @@ impl Env {
 }
 
 impl Env {
+    /// Returns the real monotonic time, for a thread that blocks. Virtual time does not advance while it does.
+    pub(crate) fn real_instant(&self) -> Instant {
+        Instant::now()
+    }
+
     /// Runs an application future on the blocking thread pool, so that it cannot stall the node. In a simulation, the
     /// future runs on the current thread.
     pub(crate) fn spawn_off_thread(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {

@@ -2,9 +2,10 @@
 //!
 //! Requires the feature `routing`.
 //!
-//! [`RouteLayer`] is a [`tower`](https://docs.rs/tower) layer for axum, hyper and other tower-based servers. With the
-//! feature `actix-web` it is also an actix-web middleware. A load balancer can send any request to any instance. The
-//! layer serves the request locally if the instance owns the key, and otherwise forwards it to an owner over HTTP.
+//! A load balancer can send any request to any instance. The layers in this module serve the request locally if the
+//! instance owns the key, and otherwise forward it to an owner. [`RouteLayer`] finds the owners in a ring, and
+//! [`ShardLayer`] in a [shard table](crate::sharding). Both are [`tower`](https://docs.rs/tower) layers for axum, hyper
+//! and tonic. With the feature `actix-web` they are also actix-web middleware.
 //!
 //! ```
 //! use annulus::routing::RouteLayer;
@@ -22,42 +23,62 @@
 //!
 //! # Guarantees and limits
 //!
+//! For [`RouteLayer`]:
+//!
 //! - Two nodes may briefly see different rings, and then two instances serve the same key. [Ownership is not a
 //!   lock](crate::embedding#ownership-is-not-a-lock).
-//! - A request is forwarded at most twice, so it cannot loop. After that it is served locally. A node that only reads
-//!   the ring (`join: false`) responds with 503 instead.
+//! - A request is forwarded at most twice, so it cannot loop. After that it is served locally, which a client can also
+//!   cause by sending the header `x-annulus-hops`. A [strict](RouteLayer::strict) layer, or a node that only reads the
+//!   ring (`join: false`), responds with 503 instead.
 //! - If an owner does not respond, the next owner is tried, provided that the request was never sent, or that its
-//!   method is idempotent (RFC 9110 §9.2.2) and its body is small. Other requests fail with 502. Large bodies are
-//!   streamed.
+//!   method is idempotent (RFC 9110 §9.2.2) and its body is small. Other requests fail with 502.
+//!
+//! For both layers:
+//!
+//! - Large bodies and bodies of unknown length are streamed, in both directions at once.
+//! - gRPC calls are forwarded over HTTP/2, and the layer reports its own errors to them as a gRPC status. Other
+//!   requests are forwarded over HTTP/1.1 unless you call [`http2`](RouteLayer::http2).
+//! - Trailers are forwarded, except by actix-web, which does not support them.
 //! - Protocol upgrades such as WebSocket are not forwarded. Return a key of `None` for them to serve them locally.
 //! - Inside a nested axum router, the full path is forwarded only if the feature `axum` is enabled.
 
 #[cfg(feature = "actix-web")]
 mod actix;
+mod client;
+mod dialer;
 mod forward;
+mod refusal;
+mod retry_body;
+#[cfg(any())]
+mod shards;
+#[cfg(feature = "routing-tls")]
+mod tls;
 
 use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use annulus_core::ring::{Operation, Strategy};
+use annulus_core::ring::{Operation, RingInstance, Snapshot, Strategy};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::request::Parts;
-use http::{HeaderName, Request, Response, StatusCode};
+use http::{Request, Response};
 use http_body_util::Either;
 use hyper::body::Body;
 use tower_layer::Layer;
 use tower_service::Service;
 
 pub use self::forward::ForwardedBody;
-use self::forward::{BoxError, Forwarder, error_response};
+use self::forward::{Forwarder, conclude, erase, hops};
+use self::refusal::{Refusal, is_grpc};
+#[cfg(any())]
+pub use self::shards::{ShardLayer, ShardRouted};
+#[cfg(feature = "routing-tls")]
+pub use self::tls::{ClientTls, TlsError};
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
+use crate::connector::BoxError;
 use crate::node::RingHandle;
-
-/// The header that counts how often a request has been forwarded.
-const HOPS_HEADER: HeaderName = HeaderName::from_static("x-annulus-hops");
 
 /// A request that has been forwarded this often is not forwarded again.
 const MAX_HOPS: u32 = 2;
@@ -75,6 +96,8 @@ pub struct RouteLayer<K> {
 struct Router {
     ring: RingHandle,
     operation: Operation,
+    first_replica: bool,
+    strict: bool,
     forwarder: Forwarder,
 }
 
@@ -86,9 +109,51 @@ enum Destination {
 }
 
 impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
-    /// Creates a layer that routes by `ring`. It reaches other instances over plain HTTP/1.1 at their `node.address`.
+    /// Creates a layer that routes by `ring`. It reaches other instances at their `node.address`.
+    ///
+    /// By default, any healthy replica of a key may serve it. If there is none, the next instance on the ring does.
     pub fn new(ring: RingHandle, key: K) -> Self {
-        Self { router: Arc::new(Router { ring, operation: Operation::Write, forwarder: Forwarder::default() }), key }
+        let forwarder = Forwarder::new(&ring);
+        let router = Router { ring, operation: Operation::Write, first_replica: false, strict: false, forwarder };
+        Self { router: Arc::new(router), key }
+    }
+
+    /// Sends all requests for a key to one instance: its first replica. A failed request is not tried on the others.
+    ///
+    /// Once the first replica is unhealthy, the next healthy instance takes over, unless the layer is also
+    /// [strict](Self::strict).
+    #[must_use]
+    pub fn first_replica(self) -> Self {
+        self.with(|router| router.first_replica = true)
+    }
+
+    /// Responds with 503 instead of letting an instance stand in for a key's owners, when they are unhealthy or the
+    /// request has been forwarded too often.
+    ///
+    /// [`Operation::Write`] still replaces a replica that is joining or leaving. Set the [operation](Self::operation)
+    /// to [`Operation::WriteNoExtend`] to prevent that too.
+    #[must_use]
+    pub fn strict(self) -> Self {
+        self.with(|router| router.strict = true)
+    }
+
+    /// Forwards all requests over HTTP/2, which every instance's server must accept, with or without TLS. By default,
+    /// only gRPC calls use HTTP/2.
+    ///
+    /// All requests to an instance share one connection, so its server's limit of concurrent streams applies.
+    #[must_use]
+    pub fn http2(self) -> Self {
+        self.with(|router| router.forwarder.http2 = true)
+    }
+
+    /// Connects to other instances over TLS. Requires the feature `routing-tls`.
+    ///
+    /// # Errors
+    /// Returns [`TlsError`] if a file or the server name is unusable.
+    #[cfg(feature = "routing-tls")]
+    pub fn tls(self, tls: &ClientTls) -> Result<Self, TlsError> {
+        let client = tls.secure(&self.router.forwarder.client)?;
+        Ok(self.with(|router| router.forwarder.client = client))
     }
 
     /// Sets the operation used for lookups. Default: [`Operation::Write`].
@@ -124,28 +189,24 @@ impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
 impl Router {
     /// Returns the destination of a request, or `None` to serve it locally.
     fn destination(&self, key: Option<u32>, head: &Parts) -> Option<Destination> {
-        let destination = key.and_then(|key| self.owners(key, head));
+        let destination = key.and_then(|key| self.remote_destination(key, head));
         if destination.is_none() {
             self.ring.routed(RouteOutcome::Here);
         }
         destination
     }
 
-    fn owners(&self, key: u32, head: &Parts) -> Option<Destination> {
+    fn remote_destination(&self, key: u32, head: &Parts) -> Option<Destination> {
         let (ring, own) = (self.ring.snapshot(), self.ring.own_id());
-        let owners = ring.replicas_with(key, self.operation, Strategy::IgnoreUnhealthy);
-        let mut owners: Vec<_> =
-            owners.iter().flat_map(|set| set.instances()).map(|one| (&*one.id, &one.addr)).collect();
-        // If no replica is healthy, fall back to the next instance on the ring.
-        owners.extend(ring.owner(key, self.operation).filter(|_| owners.is_empty()).map(|one| (&*one.id, &one.addr)));
-        if own.is_some_and(|own| owners.iter().any(|(id, _)| *id == own)) {
+        let owners = self.owners(&ring, key);
+        if own.is_some_and(|own| owners.iter().any(|owner| *owner.id == *own)) {
             return None;
         }
         if hops(head) >= MAX_HOPS {
             self.ring.routed(RouteOutcome::TooManyHops);
             let disagree =
                 || Destination::Unavailable("request forwarded too often: nodes disagree about the ring".to_owned());
-            return own.is_none().then(disagree);
+            return (own.is_none() || self.strict).then(disagree);
         }
         if owners.is_empty() {
             return Some(Destination::Unavailable(format!(
@@ -153,32 +214,39 @@ impl Router {
                 self.ring.name()
             )));
         }
-        Some(Destination::Owners(owners.into_iter().map(|(_, addr)| addr.clone()).collect()))
+        Some(Destination::Owners(owners.into_iter().map(|owner| owner.addr.clone()).collect()))
+    }
+
+    /// Returns the instances that may serve a key, in the order in which to try them.
+    fn owners<'a>(&self, ring: &'a Snapshot, key: u32) -> Vec<&'a RingInstance> {
+        let operation = self.operation;
+        let mut owners: Vec<_> = if self.first_replica {
+            ring.first_replica(key, operation)
+                .filter(|first| ring.is_healthy(&first.id, operation))
+                .into_iter()
+                .collect()
+        } else {
+            let replicas = ring.replicas_with(key, operation, Strategy::IgnoreUnhealthy);
+            replicas.iter().flat_map(|replicas| replicas.instances()).collect()
+        };
+        if owners.is_empty() && !self.strict {
+            owners.extend(ring.owner(key, operation));
+        }
+        owners
     }
 
     /// Forwards the request, or rejects it if it has no destination.
-    async fn answer<B>(&self, destination: Destination, mut head: Parts, body: B) -> Response<ForwardedBody>
-    where
-        B: Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<BoxError>,
-    {
-        let (answer, outcome) = match destination {
-            Destination::Owners(owners) => {
-                let hops = hops(&head) + 1;
-                head.headers.insert(HOPS_HEADER, hops.into());
-                self.forwarder.forward(&owners, head, body).await
-            }
-            Destination::Unavailable(reason) => {
-                (error_response(StatusCode::SERVICE_UNAVAILABLE, reason), RouteOutcome::Unanswered)
-            }
+    async fn respond(&self, destination: Destination, head: Parts, body: ForwardedBody) -> Response<ForwardedBody> {
+        let is_grpc = is_grpc(&head);
+        let forwarded = match destination {
+            Destination::Owners(owners) => match self.forwarder.prepare(head, body).await {
+                Ok(request) => request.send_to_any(&owners).await,
+                Err(refusal) => Err(refusal),
+            },
+            Destination::Unavailable(reason) => Err(Refusal::unavailable(reason)),
         };
-        self.ring.routed(outcome);
-        answer
+        conclude(&self.ring, forwarded, is_grpc)
     }
-}
-
-fn hops(head: &Parts) -> u32 {
-    head.headers.get(HOPS_HEADER).and_then(|hops| hops.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
 
 impl<S, K: Clone> Layer<S> for RouteLayer<K> {
@@ -233,8 +301,8 @@ where
                 Box::pin(async move { Ok(answer.await?.map(Either::Left)) })
             }
             Some(destination) => {
-                let router = self.router.clone();
-                Box::pin(async move { Ok(router.answer(destination, head, body).await.map(Either::Right)) })
+                let (router, body) = (self.router.clone(), erase(body));
+                Box::pin(async move { Ok(router.respond(destination, head, body).await.map(Either::Right)) })
             }
         }
     }

@@ -27,23 +27,44 @@
 //! assert_eq!(owners(&ring), Ok(3));
 //! ```
 //!
-//! Run your service's asynchronous code in [`Cluster::run`]. It may sleep and spawn local tasks there.
+//! Run the test's asynchronous code in [`Cluster::run`]. It may sleep and spawn local tasks there. Start your service
+//! on each node with [`ClusterBuilder::service`], so that it is paused, killed and restarted with the node. Services
+//! reach each other through their [`Host`], and the routing layers do so automatically.
+//!
+//! Take the time for last-writer-wins values from [`Node::now`]. `Now::read` returns the real time, which has no
+//! relation to the cluster's clock.
+
+mod conformance;
+mod host;
+mod memory_backend;
+mod process;
+mod running;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
-use tokio::task::LocalSet;
+use tokio::task::{JoinHandle, LocalSet};
 use tokio::time::Instant;
 
+use self::host::Directory;
+pub use self::host::{Connection, Host, Listener};
+use self::process::Process;
+use self::running::Running;
 use crate::config::{Config, RingConfig};
 use crate::env::Env;
 use crate::node::{Node, NodeBuilder};
+use crate::stores::backend::{Backend, SharedBackend};
+use crate::task::gate::RunState;
 use crate::transport::MemoryNetwork;
 use annulus_core::ring::Operation;
 use annulus_core::wire::message::MemberState;
+
+pub use self::conformance::{ConformanceError, Violation, check_backend};
+pub use self::memory_backend::MemoryBackend;
 
 /// The name of the ring that every node joins by default.
 pub const RING: &str = "ring";
@@ -64,6 +85,7 @@ pub struct Cluster {
     slots: Vec<Slot>,
     setup: ClusterBuilder,
     network: MemoryNetwork,
+    directory: Directory,
     begun: Instant,
     /// Counts node starts, so that each start gets its own random seed.
     starts: u64,
@@ -72,22 +94,26 @@ pub struct Cluster {
 }
 
 /// A slot for a node. It is empty while the node is stopped.
+#[derive(Default)]
 struct Slot {
-    node: Option<Node>,
+    running: Option<Running>,
     /// How far the node's clock is ahead, in milliseconds.
     skew: Arc<AtomicI64>,
 }
 
 type Configure = Box<dyn Fn(usize, &mut Config)>;
 type Build = Box<dyn Fn(usize, NodeBuilder) -> NodeBuilder>;
+type Service = Box<dyn Fn(Node, Host) -> LocalBoxFuture<'static, ()>>;
 
 /// A builder for a [`Cluster`], created by [`Cluster::builder`].
 #[must_use]
 pub struct ClusterBuilder {
+    backends: Vec<(String, SharedBackend)>,
     nodes: usize,
     seed: u64,
     configure: Configure,
     build: Build,
+    services: Vec<Service>,
 }
 
 impl ClusterBuilder {
@@ -96,15 +122,39 @@ impl ClusterBuilder {
         Self { seed, ..self }
     }
 
-    /// Sets a function that adjusts each node's configuration, given the node's number. The initial configuration uses
-    /// gossip and one ring, [`RING`], with default settings.
+    /// Adds a function that adjusts each node's configuration, given the node's number. The initial configuration uses
+    /// gossip and one ring, [`RING`], with default settings. The functions run in the order in which they were added.
     pub fn configure(self, configure: impl Fn(usize, &mut Config) + 'static) -> Self {
-        Self { configure: Box::new(configure), ..self }
+        let earlier = self.configure;
+        let both = move |number: usize, config: &mut Config| {
+            earlier(number, config);
+            configure(number, config);
+        };
+        Self { configure: Box::new(both), ..self }
     }
 
-    /// Sets a function that adjusts each node's builder, for example to register values, codecs or hand-overs.
+    /// Adds a function that adjusts each node's builder, for example to register values, codecs or hand-overs. The
+    /// functions run in the order in which they were added.
     pub fn build_with(self, build: impl Fn(usize, NodeBuilder) -> NodeBuilder + 'static) -> Self {
-        Self { build: Box::new(build), ..self }
+        let earlier = self.build;
+        Self { build: Box::new(move |number, builder| build(number, earlier(number, builder))), ..self }
+    }
+
+    /// Adds a service that starts whenever a node starts, as a task like those of [`Cluster::spawn`].
+    ///
+    /// If the service panics, the panic is raised in the test when its node is stopped or the cluster is dropped.
+    pub fn service<F: Future<Output = ()> + 'static>(mut self, service: impl Fn(Node, Host) -> F + 'static) -> Self {
+        self.services.push(Box::new(move |node, host| Box::pin(service(node, host))));
+        self
+    }
+
+    /// Registers a custom store on every node, like [`NodeBuilder::backend`].
+    ///
+    /// The first store that is registered holds the rings, unless [`ClusterBuilder::configure`] selects other stores.
+    /// The backend runs in virtual time, so it must not wait for real I/O.
+    pub fn backend(mut self, name: impl Into<String>, backend: impl Backend) -> Self {
+        self.backends.push((name.into(), Arc::new(backend)));
+        self
     }
 
     /// Starts all nodes and waits until the cluster has [converged](Cluster::complete).
@@ -116,9 +166,10 @@ impl ClusterBuilder {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
         let runtime = runtime.expect("a runtime for this thread");
         let begun = runtime.block_on(async { Instant::now() });
-        let slots = (0..self.nodes).map(|_| Slot { node: None, skew: Arc::default() }).collect();
+        let slots = (0..self.nodes).map(|_| Slot::default()).collect();
         let (network, local) = (MemoryNetwork::new(), Some(LocalSet::new()));
-        let mut cluster = Cluster { slots, setup: self, network, begun, starts: 0, local, runtime };
+        let mut cluster =
+            Cluster { slots, setup: self, network, directory: Directory::default(), begun, starts: 0, local, runtime };
         for number in 0..cluster.slots.len() {
             cluster.restart(number);
         }
@@ -141,7 +192,7 @@ impl Cluster {
     /// Returns a builder for a cluster with custom settings.
     pub fn builder(nodes: usize) -> ClusterBuilder {
         let (configure, build): (Configure, Build) = (Box::new(|_, _| ()), Box::new(|_, builder| builder));
-        ClusterBuilder { nodes, seed: 1, configure, build }
+        ClusterBuilder { backends: Vec::new(), nodes, seed: 1, configure, build, services: Vec::new() }
     }
 
     /// Returns the node with this number.
@@ -150,12 +201,12 @@ impl Cluster {
     /// Panics if the node is not running.
     #[must_use]
     pub fn node(&self, number: usize) -> &Node {
-        self.slots[number].node.as_ref().expect("the node should be running")
+        &self.running(number).node
     }
 
-    /// Returns all running nodes.
+    /// Returns all running nodes, including paused ones.
     pub fn nodes(&self) -> impl Iterator<Item = &Node> {
-        self.slots.iter().filter_map(|slot| slot.node.as_ref())
+        self.slots.iter().filter_map(|slot| Some(&slot.running.as_ref()?.node))
     }
 
     /// Runs a future to completion on the nodes' thread. Virtual time advances whenever all tasks are idle, so sleeping
@@ -164,7 +215,7 @@ impl Cluster {
     /// # Panics
     /// Panics if called from asynchronous code.
     pub fn run<T>(&self, work: impl Future<Output = T>) -> T {
-        self.local.as_ref().expect("it is there until the end").block_on(&self.runtime, work)
+        self.local().block_on(&self.runtime, work)
     }
 
     /// Advances virtual time, running the nodes meanwhile.
@@ -191,7 +242,7 @@ impl Cluster {
     }
 
     /// Waits until the cluster has converged: every running node sees all others as live members, and its rings contain
-    /// exactly the running instances, ACTIVE and healthy.
+    /// exactly the running instances, ACTIVE and healthy. Resume paused nodes first.
     ///
     /// # Panics
     /// Panics after ten virtual minutes.
@@ -213,22 +264,57 @@ impl Cluster {
         self.until("all nodes know each other", || self.nodes().all(knows_all));
     }
 
-    /// Stops a node as if its process had crashed, without notifying other nodes.
+    /// Stops a node and its service as if their process had crashed, without notifying other nodes.
     ///
     /// # Panics
     /// Panics if the node is not running.
     pub fn kill(&mut self, number: usize) {
-        let node = self.slots[number].node.take().expect("the node should be running");
-        self.run(node.stop());
+        let running = self.slots[number].running.take().expect("the node should be running");
+        self.run(running.kill());
     }
 
     /// Shuts a node down gracefully, and returns the steps that it could not finish.
     ///
+    /// The [service](ClusterBuilder::service) keeps running while the node leaves. It then has 30 virtual seconds to
+    /// return before it is killed.
+    ///
+    /// # Panics
+    /// Panics if the node is not running or is paused.
+    pub fn leave(&mut self, number: usize) -> Vec<String> {
+        assert!(!self.running(number).is_paused(), "node {number} is paused; resume it before it leaves");
+        let running = self.slots[number].running.take().expect("the node should be running");
+        self.run(running.leave())
+    }
+
+    /// Suspends a node and its service, like SIGSTOP. Their clocks keep running, and incoming packets and connections
+    /// queue up until [`resume`](Self::resume) is called.
+    ///
+    /// Tasks that the service started with `tokio::spawn` keep running, but their [connections](Connection) stall. Use
+    /// `tokio::task::spawn_local` for tasks that must stop too.
+    ///
     /// # Panics
     /// Panics if the node is not running.
-    pub fn leave(&mut self, number: usize) -> Vec<String> {
-        let node = self.slots[number].node.take().expect("the node should be running");
-        self.run(node.leave()).unfinished
+    pub fn pause(&self, number: usize) {
+        self.running(number).set_state(RunState::Paused);
+    }
+
+    /// Resumes a paused node and its service, like SIGCONT.
+    ///
+    /// # Panics
+    /// Panics if the node is not running.
+    pub fn resume(&self, number: usize) {
+        self.running(number).set_state(RunState::Running);
+    }
+
+    /// Starts an additional node and returns its number. Call [`complete`](Self::complete) to wait until it has joined.
+    ///
+    /// # Panics
+    /// Panics if the node fails to start.
+    pub fn add(&mut self) -> usize {
+        let number = self.slots.len();
+        self.slots.push(Slot::default());
+        self.restart(number);
+        number
     }
 
     /// Starts a stopped node again with the same settings.
@@ -236,12 +322,17 @@ impl Cluster {
     /// # Panics
     /// Panics if the node is already running or fails to start.
     pub fn restart(&mut self, number: usize) {
-        assert!(self.slots[number].node.is_none(), "node {number} is already running");
+        assert!(self.slots[number].running.is_none(), "node {number} is already running");
+        let _inside = self.runtime.enter();
         let mut config = Config::default();
         config.node.id = format!("node-{number}");
         config.node.address = address(number, 80).to_string();
         config.memberlist.join_members = (0..3.min(self.slots.len())).map(|seed| gossip(seed).to_string()).collect();
         config.rings = vec![RingConfig::named(RING)];
+        // An invalid name is reported when the node starts.
+        if let Some(Ok(name)) = self.setup.backends.first().map(|(name, _)| name.parse::<crate::config::StoreName>()) {
+            config.kv.set_store(name);
+        }
         (self.setup.configure)(number, &mut config);
         self.starts += 1;
         let (begun, skew) = (self.begun.into_std(), self.slots[number].skew.clone());
@@ -251,10 +342,48 @@ impl Cluster {
             let by = Duration::from_millis(ahead.unsigned_abs());
             if ahead < 0 { right.saturating_sub(by) } else { right + by }
         });
+        let (process, service) = (Process::start(self.local()), Process::start(self.local()));
+        let (network, directory) = (self.network.clone(), self.directory.clone());
+        let host =
+            Host::new(number, config.node.address.clone(), gossip(number), network, directory, service.gate.clone());
+        #[cfg(feature = "routing")]
+        env.set_service_network(dial_from(host.clone()));
         let transport = Arc::new(self.network.endpoint(gossip(number)));
-        let builder = (self.setup.build)(number, Node::builder(config).env(env).transport(transport));
-        let node = self.run(async { builder.start_local() });
-        self.slots[number].node = Some(node.unwrap_or_else(|error| panic!("node {number} failed to start: {error}")));
+        let builder = Node::builder(config).env(env).transport(transport.clone());
+        let backends = self.setup.backends.iter().cloned();
+        let builder = backends.fold(builder, |builder, (name, backend)| builder.backend(name, backend));
+        let builder = (self.setup.build)(number, builder);
+        let node = process.enter(|| builder.start_local());
+        let node = node.unwrap_or_else(|error| panic!("node {number} failed to start: {error}"));
+        let start = |start: &Service| service.spawn(service.enter(|| start(node.clone(), host.clone())));
+        let mains = self.setup.services.iter().map(start).collect();
+        self.slots[number].running = Some(Running { node, transport, host, process, service, mains });
+    }
+
+    /// Returns a node's access to the simulated network, for the calls of your service.
+    ///
+    /// # Panics
+    /// Panics if the node is not running.
+    #[must_use]
+    pub fn host(&self, number: usize) -> Host {
+        self.running(number).host.clone()
+    }
+
+    /// Starts a task of a node's service. The task is paused and killed with the node, and so are the actix actors and
+    /// the `spawn_local` tasks that it starts. Pass the handle to [`run`](Self::run) to wait for the result.
+    ///
+    /// # Panics
+    /// Panics if the node is not running.
+    pub fn spawn<T: 'static>(&self, number: usize, work: impl Future<Output = T> + 'static) -> JoinHandle<T> {
+        self.running(number).service.spawn(work)
+    }
+
+    fn running(&self, number: usize) -> &Running {
+        self.slots[number].running.as_ref().expect("the node should be running")
+    }
+
+    fn local(&self) -> &LocalSet {
+        self.local.as_ref().expect("it exists until the cluster is dropped")
     }
 
     /// Blocks traffic between two groups of nodes, in both directions. Existing network partitions stay in place.
@@ -266,6 +395,13 @@ impl Cluster {
     /// Removes all network partitions.
     pub fn heal(&self) {
         self.network.heal();
+    }
+
+    /// Delays gossip and service traffic between two groups of nodes by `one_way` in each direction. A delay of zero
+    /// restores the links.
+    pub fn delay(&self, some: &[usize], others: &[usize], one_way: Duration) {
+        let [some, others] = [some, others].map(|side| side.iter().copied().map(gossip).collect::<Vec<_>>());
+        self.network.set_delay(&some, &others, one_way);
     }
 
     /// Sets the fraction of packets that the network drops, from 0 (none) to 1 (all).
@@ -282,14 +418,15 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         // Skip the orderly stop if the test is already panicking.
-        let nodes: Vec<Node> = self.slots.iter_mut().filter_map(|slot| slot.node.take()).collect();
         if !std::thread::panicking() {
-            for node in &nodes {
-                self.run(node.stop());
+            for number in 0..self.slots.len() {
+                if self.slots[number].running.is_some() {
+                    self.kill(number);
+                }
             }
         }
         let _inside = self.runtime.enter();
-        drop(nodes);
+        self.slots.clear();
         drop(self.local.take());
     }
 }
@@ -298,6 +435,17 @@ impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.nodes().map(Node::id)).finish()
     }
+}
+
+#[cfg(feature = "routing")]
+fn dial_from(host: Host) -> crate::env::service_network::Dial {
+    Arc::new(move |address| {
+        let host = host.clone();
+        Box::pin(async move {
+            let connection = host.connect(&address).await?;
+            Ok(Box::new(connection) as Box<dyn crate::env::service_network::Socket>)
+        })
+    })
 }
 
 fn address(number: usize, port: u16) -> SocketAddr {

@@ -57,6 +57,8 @@ pub use error::{BindError, BindErrorKind, Protocol};
 pub use framing::{Carries, Framing, FramingError, Unframed};
 pub use limits::budget::{ByteBudget, BytePermit};
 pub use limits::rate::{MemberAddresses, Rates};
+#[cfg(feature = "testing")]
+pub(crate) use memory::MemoryStream;
 pub use memory::{MemoryNetwork, MemoryTransport};
 pub use net::NetTransport;
 pub use queue::PacketQueue;

@@ -5,4 +5,5 @@ mod chaos;
 mod large_workloads;
 mod lifecycle;
 mod problem_codes;
+mod test_cluster;
 mod virtual_time;

@@ -36,10 +36,10 @@ pub use gossip::{GossipConfig, GossipStore};
 pub use local_cas::cas_here;
 pub use panic_guard::Panicked;
 pub use store::{
-    BoxFuture, CasAction, CasFn, CasOutcome, Decide, Entry, FailedServer, KeyChange, SharedStore, Store, StoreError,
-    StoreKind, ValueSize, Watch,
+    BoxFuture, CasAction, CasFn, CasOutcome, Decide, Entry, FailedServer, InvalidStoreName, KeyChange, SharedStore,
+    Store, StoreError, StoreKind, StoreName, StoreNames, ValueSize, Watch,
 };
-pub use types::counter::Counter;
+pub use types::counter::{Counter, Writer};
 pub use types::digest_map::DigestMap;
 pub use types::lww_map::{LwwMap, LwwValue};
 pub use types::lww_register::LwwRegister;

@@ -1,6 +1,7 @@
 //! A running node: its actors and their shared state.
 
 pub(crate) mod advertised_address;
+pub(crate) mod backends;
 pub(crate) mod check;
 pub(crate) mod error;
 pub(crate) mod file_locks;
@@ -106,7 +107,7 @@ pub(crate) struct System {
     pub(crate) left: OnceLock<LeaveReport>,
     pub(crate) joined: Option<watch::Receiver<JoinState>>,
     hub: Option<Arc<WatchHub>>,
-    file_locks: FileLocks,
+    pub(crate) file_locks: FileLocks,
 }
 
 /// Options from the node builder that are not part of the configuration.
@@ -114,6 +115,7 @@ pub(crate) struct StartOptions {
     pub(crate) env: Env,
     pub(crate) codecs: Arc<Codecs>,
     pub(crate) memory: Option<Memory>,
+    pub(crate) backends: backends::Backends,
     pub(crate) transport: Option<Arc<dyn Transport>>,
     pub(crate) meta: Bytes,
     pub(crate) delegate_versions: [u8; 3],

@@ -22,13 +22,13 @@ impl Wake for ThreadWaker {
 pub(super) fn wait<T>(env: &Env, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
     let waker = Waker::from(Arc::new(ThreadWaker(std::thread::current())));
     let (mut context, mut work) = (Context::from_waker(&waker), pin!(work));
-    let begun: Instant = env.instant();
+    let begun: Instant = env.real_instant();
     loop {
         if let Poll::Ready(done) = work.as_mut().poll(&mut context) {
             return Some(done);
         }
         let left =
-            timeout.checked_sub(env.instant().saturating_duration_since(begun)).filter(|left| !left.is_zero())?;
+            timeout.checked_sub(env.real_instant().saturating_duration_since(begun)).filter(|left| !left.is_zero())?;
         std::thread::park_timeout(left);
     }
 }

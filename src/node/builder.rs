@@ -16,10 +16,12 @@ use crate::actors::ring::heartbeat::hand_over::InstanceOptions;
 use crate::actors::ring::heartbeat::range_change::RangeChange;
 use crate::actors::supervision::supervisor::ExitGuard;
 use crate::actors::system::advertised_address::resolve_advertise_addr;
+use crate::actors::system::backends::Backends;
 use crate::actors::system::error::StartError;
 use crate::actors::system::{StartOptions, System};
 use crate::config::Config;
 use crate::env::Env;
+use crate::stores::backend::{Backend, SharedBackend};
 use crate::stores::memory::Memory;
 use crate::task;
 use crate::transport::Transport;
@@ -31,6 +33,7 @@ pub struct NodeBuilder {
     env: Env,
     codecs: Arc<Codecs>,
     memory: Option<Memory>,
+    backends: Vec<(String, SharedBackend)>,
     transport: Option<Arc<dyn Transport>>,
     meta: Bytes,
     delegate_versions: [u8; 3],
@@ -47,6 +50,7 @@ impl NodeBuilder {
             env: Env::default(),
             codecs: Arc::default(),
             memory: None,
+            backends: Vec::new(),
             transport: None,
             meta: Bytes::new(),
             delegate_versions: [0; 3],
@@ -73,6 +77,20 @@ impl NodeBuilder {
     /// own.
     pub fn memory_store(mut self, memory: Memory) -> Self {
         self.memory = Some(memory);
+        self
+    }
+
+    /// Registers a custom store under a [name](crate::config::StoreName).
+    ///
+    /// The name then works like that of a built-in store in `kv.store`, `kv.multi` and the runtime file. Select it with
+    /// [`ConfigBuilder::store_named`](crate::config::ConfigBuilder::store_named), or load it from a file with
+    /// [`Loader::custom_stores`](crate::config::Loader::custom_stores). Use the same name for the same store on every
+    /// node. A backend that the configuration does not select is never called.
+    ///
+    /// The node fails to start if the name is invalid, built in or registered twice, or if the configuration selects a
+    /// custom store that is not registered.
+    pub fn backend(mut self, name: impl Into<String>, backend: impl Backend) -> Self {
+        self.backends.push((name.into(), Arc::new(backend)));
         self
     }
 
@@ -282,6 +300,7 @@ impl NodeBuilder {
             env: self.env,
             codecs: self.codecs,
             memory: self.memory,
+            backends: Backends::new(self.backends, &self.config.kv)?,
             transport: self.transport,
             meta: self.meta,
             delegate_versions: self.delegate_versions,
@@ -326,7 +345,7 @@ fn launch(config: Config, extras: StartOptions) -> Result<(Node, impl Future<Out
     let system = System::start(config, extras)?;
     let store = NodeBoundStore::wrap(system.store.clone(), system.handle.clone(), system.tree.exit());
     let exit_guard = ExitGuard::new(system.tree.clone());
-    let node = Node { system: system.clone(), commands, store };
+    let node = Node { system: system.clone(), commands, store, writer: Arc::default() };
     let running = async move {
         let _spoken_when_this_is_gone = exit_guard;
         system.run(received).await;

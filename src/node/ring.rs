@@ -18,6 +18,7 @@ pub use self::view::RingView;
 use super::blocking;
 use super::error::{NotReady, ReadOnlyError, WaitError};
 use super::status::RingStatus;
+use super::verdict::RingVerdict;
 use super::wait;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::SetReadOnly;
@@ -197,6 +198,12 @@ impl RingHandle {
         self.shared.own.as_deref()
     }
 
+    /// Returns the simulated network if the node runs in a test cluster.
+    #[cfg(all(feature = "routing", feature = "testing"))]
+    pub(crate) fn service_network(&self) -> Option<crate::env::service_network::Dial> {
+        self.shared.env.service_network()
+    }
+
     /// Counts a request that was routed by this ring.
     #[cfg(feature = "routing")]
     pub(crate) fn routed(&self, to: RouteOutcome) {
@@ -251,6 +258,13 @@ impl RingHandle {
     pub fn not_ready(&self) -> Option<NotReady> {
         let reason = self.own()?.not_ready.clone()?;
         Some(NotReady::Ring { ring: self.name.to_string(), reason })
+    }
+
+    /// Returns whether the ring is healthy, degraded or failing, with its dead instances and the shares of the key space
+    /// that cannot be written or read. [`Node::verdict`](super::Node::verdict) covers all rings and the node itself.
+    #[must_use]
+    pub fn verdict(&self) -> RingVerdict {
+        self.shared.verdict()
     }
 
     /// Returns a serializable summary of the ring and its instances.

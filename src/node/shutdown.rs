@@ -40,17 +40,28 @@ impl Node {
         blocking::wait(&self.system.env, longest, self.leave())
     }
 
-    /// Waits for `signal`, such as `tokio::signal::ctrl_c()`, and then [leaves](Node::leave).
+    /// Waits for `signal`, and then [leaves](Node::leave).
+    ///
+    /// Kubernetes, systemd and Docker stop a process with SIGTERM, so wait for that signal as well as Ctrl-C. Keep your
+    /// server running until this returns: other nodes send requests to it until they see that it has left.
     ///
     /// ```no_run
-    /// # async fn example(node: annulus::Node) {
-    /// let shutdown = async { drop(tokio::signal::ctrl_c().await) };
+    /// use tokio::signal::unix::{SignalKind, signal};
+    ///
+    /// # async fn example(node: annulus::Node) -> std::io::Result<()> {
+    /// let mut sigterm = signal(SignalKind::terminate())?;
+    /// let shutdown = async {
+    ///     tokio::select! {
+    ///         _ = sigterm.recv() => {}
+    ///         _ = tokio::signal::ctrl_c() => {}
+    ///     }
+    /// };
     /// match node.run_until(shutdown).await {
     ///     Ok(report) if report.unfinished.is_empty() => {}
     ///     Ok(report) => eprintln!("not finished: {}", report.unfinished.join("; ")),
     ///     Err(exit) => eprintln!("{exit}"),
     /// }
-    /// # }
+    /// # Ok(()) }
     /// ```
     ///
     /// # Errors
@@ -68,6 +79,12 @@ impl Node {
         let (done, stopped) = oneshot::channel();
         let _ = self.commands.send(Command::Stop(done));
         let _ = stopped.await;
+    }
+
+    /// Releases the node's file locks after a test cluster has dropped its tasks.
+    #[cfg(feature = "testing")]
+    pub(crate) fn release_file_locks(&self) {
+        self.system.file_locks.release();
     }
 
     /// Checks that the node's thread is responsive, by running an empty task on it.

@@ -1,4 +1,4 @@
-//! Implements actix-web's middleware traits for [`RouteLayer`].
+//! Implements actix-web's middleware traits for [`RouteLayer`] and [`ShardLayer`].
 
 use std::future::{Ready, ready};
 use std::io;
@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use ::http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
+use ::http::header::{CONTENT_LENGTH, TRAILER, TRANSFER_ENCODING};
 use ::http::request::Parts;
 use ::http::{HeaderMap, Request, Response, Version};
 use actix_web::body::{BodyStream, BoxBody, EitherBody, MessageBody, SizedStream};
@@ -21,7 +21,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::sync::mpsc;
 
-use super::forward::ForwardedBody;
+use super::forward::{ForwardedBody, erase};
 use super::{RouteLayer, Routed, Router};
 
 /// The number of body chunks buffered between the server and the client, which may run on different threads.
@@ -73,9 +73,9 @@ where
                 Box::pin(async move { Ok(answer.await?.map_into_left_body()) })
             }
             Some(away) => {
-                let (router, body) = (self.router.clone(), PipedBody::from(request.take_payload(), &head));
+                let (router, body) = (self.router.clone(), erase(PipedBody::from(request.take_payload(), &head)));
                 Box::pin(async move {
-                    let answer = convert_response(router.answer(away, head, body).await);
+                    let answer = convert_response(router.respond(away, head, body).await);
                     Ok(request.into_response(answer).map_into_right_body())
                 })
             }
@@ -99,7 +99,8 @@ fn convert_response(answer: Response<ForwardedBody>) -> HttpResponse<BoxBody> {
     let (head, body) = answer.into_parts();
     let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::BAD_GATEWAY);
     let mut response = HttpResponse::build(status);
-    for (name, value) in &head.headers {
+    // actix-web cannot send trailers, so it must not announce them.
+    for (name, value) in head.headers.iter().filter(|(name, _)| **name != TRAILER) {
         response.append_header((name.as_str(), value.as_bytes()));
     }
     // Prefer the header: a HEAD response has no body but reports the length that a GET would return.

@@ -1,83 +1,73 @@
 //! Forwards a request to another instance.
 
-use std::fmt;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{
-    CONNECTION, CONTENT_LENGTH, HOST, HeaderName, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, RETRY_AFTER,
-};
-use http::header::{TE, TRAILER, TRANSFER_ENCODING, UPGRADE};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use http::header::{CONNECTION, HeaderName, PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
-use http::uri::{PathAndQuery, Scheme, Uri};
-use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::{Client, Error};
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::{Body, Incoming};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
+use super::client::{Client, SendError, SendErrorKind};
+use super::dialer::Dialer;
+use super::refusal::{Refusal, is_grpc};
+use super::retry_body::RetryBody;
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
-
-/// A type-erased error.
-pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
+use crate::connector::BoxError;
+use crate::node::RingHandle;
 
 /// The body of a response from another instance, or of an error response from the routing layer.
 pub type ForwardedBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// The connect timeout. It is short so that a dead instance uses little of the deadline.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The response of another instance with the outcome to count, or the reason why there is none.
+pub(super) type Forwarded = Result<(Response<ForwardedBody>, RouteOutcome), Refusal>;
+
+/// The header that counts how often a request has been forwarded.
+const HOPS_HEADER: HeaderName = HeaderName::from_static("x-annulus-hops");
 
 /// Hop-by-hop headers, which must not be forwarded (RFC 9110 §7.6.1).
-const HOP_BY_HOP: [HeaderName; 8] = [
+const HOP_BY_HOP: [HeaderName; 7] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
     PROXY_AUTHENTICATE,
     PROXY_AUTHORIZATION,
     TE,
-    TRAILER,
     TRANSFER_ENCODING,
     UPGRADE,
 ];
 
-/// The TCP keepalive time and user timeout. They detect pooled connections to a node that has vanished.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// Forwards requests, with a limit on the number in flight.
 #[derive(Clone)]
 pub(super) struct Forwarder {
-    client: Client<HttpConnector, ForwardedBody>,
+    pub(super) client: Client,
     slots: Arc<Semaphore>,
     pub(super) deadline: Duration,
     pub(super) most_buffered: u64,
-}
-
-impl Default for Forwarder {
-    fn default() -> Self {
-        let (slots, deadline) = (Arc::new(Semaphore::new(1024)), Duration::from_secs(30));
-        Self { client: client(), slots, deadline, most_buffered: 64 << 10 }
-    }
-}
-
-fn client() -> Client<HttpConnector, ForwardedBody> {
-    let mut connector = HttpConnector::new();
-    connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    connector.set_keepalive(Some(KEEPALIVE_TIMEOUT));
-    connector.set_nodelay(true);
-    #[cfg(target_os = "linux")]
-    connector.set_tcp_user_timeout(Some(KEEPALIVE_TIMEOUT));
-    Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector)
+    /// Whether all requests use HTTP/2. gRPC calls always do.
+    pub(super) http2: bool,
 }
 
 impl Forwarder {
+    pub(super) fn new(ring: &RingHandle) -> Self {
+        Self {
+            client: Client::new(Dialer::new(ring), Dialer::new(ring)),
+            slots: Arc::new(Semaphore::new(1024)),
+            deadline: Duration::from_secs(30),
+            most_buffered: 64 << 10,
+            http2: false,
+        }
+    }
+
     pub(super) fn set_max_in_flight(&mut self, most: usize) {
         self.slots = Arc::new(Semaphore::new(most.min(Semaphore::MAX_PERMITS)));
     }
@@ -85,200 +75,173 @@ impl Forwarder {
     /// Returns a clone with its own connection pool, for a thread that other threads must not stall.
     #[cfg(feature = "actix-web")]
     pub(super) fn with_own_pool(&self) -> Self {
-        Self { client: client(), ..self.clone() }
+        let client = Client::new(self.client.http1_dialer.clone(), self.client.http2_dialer.clone());
+        Self { client, ..self.clone() }
+    }
+
+    /// Prepares a request for forwarding, and starts its deadline. Reads the body if it is small.
+    pub(super) async fn prepare(&self, mut head: Parts, body: ForwardedBody) -> Result<Outgoing<'_>, Refusal> {
+        let until = after(self.deadline);
+        let (hops, accepts_trailers) = (hops(&head).saturating_add(1), lists(&head.headers, TE, "trailers"));
+        remove_hop_by_hop(&mut head.headers);
+        head.headers.insert(HOPS_HEADER, hops.into());
+        if accepts_trailers {
+            head.headers.insert(TE, HeaderValue::from_static("trailers"));
+        }
+        let (moved, moves) = watch::channel(());
+        let is_small = body.size_hint().upper().is_some_and(|upper| upper <= self.most_buffered);
+        let body = match is_small {
+            false => RetryBody::Unread(Arc::new(Mutex::new(Some(body))), moved),
+            true => {
+                let read = read(body, usize::try_from(self.most_buffered).unwrap_or(usize::MAX));
+                tokio::time::timeout_at(until, read).await.map_err(|_| Refusal::timeout())??
+            }
+        };
+        Ok(Outgoing { forwarder: self, head, body, moves, until })
+    }
+}
+
+/// Buffers a body. Enforces the limit, because a body can be larger than its size hint.
+fn read(body: ForwardedBody, limit: usize) -> BoxFuture<'static, Result<RetryBody, Refusal>> {
+    let buffered = Limited::new(body, limit).collect().map(|body| match body {
+        Ok(body) => {
+            let trailers = body.trailers().cloned();
+            Ok(RetryBody::Buffered(body.to_bytes(), trailers))
+        }
+        Err(error) => Err(Refusal::new(StatusCode::BAD_REQUEST, format!("failed to read the request body: {error}"))),
+    });
+    Box::pin(buffered)
+}
+
+/// A request that is being forwarded.
+pub(super) struct Outgoing<'a> {
+    forwarder: &'a Forwarder,
+    head: Parts,
+    body: RetryBody,
+    /// Signals progress in sending a streamed body.
+    moves: watch::Receiver<()>,
+    /// The deadline over all attempts.
+    pub(super) until: Instant,
+}
+
+/// The result of sending a request to one instance.
+pub(super) enum Attempt {
+    Response(Response<ForwardedBody>),
+    Failed(SendError),
+    TimedOut,
+}
+
+impl Outgoing<'_> {
+    /// Returns whether the request may be sent again after an instance has received it (RFC 9110 §9.2.2).
+    pub(super) fn is_idempotent(&self) -> bool {
+        self.head.method.is_idempotent()
+    }
+
+    /// Returns whether the body is still available for another attempt.
+    pub(super) fn has_body(&self) -> bool {
+        self.body.is_available()
     }
 
     /// Tries the owners in order and returns the first usable response.
-    pub(super) async fn forward<B>(
-        &self,
-        owners: &[Arc<str>],
-        mut head: Parts,
-        body: B,
-    ) -> (Response<ForwardedBody>, RouteOutcome)
-    where
-        B: Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<BoxError>,
-    {
-        let mut until = after(self.deadline);
-        remove_hop_by_hop(&mut head.headers);
-        let (moved, mut moves) = watch::channel(());
-        let is_small = body.size_hint().upper().is_some_and(|upper| upper <= self.most_buffered);
-        let bodies = match is_small {
-            false => RetryBody::Unread(Arc::new(Mutex::new(Some(body.map_err(Into::into).boxed_unsync()))), moved),
-            // Enforce the limit, because a body can be larger than its size hint.
-            true => {
-                let most = usize::try_from(self.most_buffered).unwrap_or(usize::MAX);
-                match tokio::time::timeout_at(until, Limited::new(body, most).collect()).await {
-                    Ok(Ok(body)) => RetryBody::Buffered(body.to_bytes()),
-                    Ok(Err(error)) => {
-                        let reason = format!("failed to read the request body: {error}");
-                        return (error_response(StatusCode::BAD_REQUEST, reason), RouteOutcome::Unanswered);
-                    }
-                    Err(_) => return (timeout_response(), RouteOutcome::Unanswered),
-                }
-            }
-        };
-        let Ok(slot) = self.slots.clone().try_acquire_owned() else {
-            let mut answer = error_response(
-                StatusCode::SERVICE_UNAVAILABLE,
-                "too many forwarded requests are in flight; retry later",
-            );
-            answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
-            return (answer, RouteOutcome::Overloaded);
-        };
-        let (may_repeat, mut reasons) = (head.method.is_idempotent(), Vec::new());
+    pub(super) async fn send_to_any(mut self, owners: &[Arc<str>]) -> Forwarded {
+        let (may_repeat, mut reasons) = (self.is_idempotent(), Vec::new());
         for (attempt, owner) in owners.iter().enumerate() {
-            let Some(body) = bodies.next() else { break };
-            let Some(request) = request(&head, owner, body) else {
-                reasons.push(format!("{owner} is not a valid HTTP address"));
-                continue;
-            };
-            let sent = self.client.request(request).instrument(tracing::debug_span!("forward", to = %owner));
             let left = u32::try_from(owners.len() - attempt).unwrap_or(u32::MAX);
             // If a retry is possible, split the remaining time so that a hanging owner cannot use all of it.
-            let leaves_time = left > 1 && may_repeat && matches!(bodies, RetryBody::Buffered(_));
+            let leaves_time = left > 1 && may_repeat && matches!(self.body, RetryBody::Buffered(..));
             let end = match leaves_time {
-                true => Instant::now() + until.saturating_duration_since(Instant::now()) / left,
-                false => until,
+                true => Instant::now() + self.until.saturating_duration_since(Instant::now()) / left,
+                false => self.until,
             };
-            match self.await_response(sent, end, &mut moves, &mut until).await {
-                None if leaves_time => reasons.push(format!("{owner} did not respond in time")),
-                None => return (timeout_response(), RouteOutcome::Unanswered),
-                Some(Ok(answer)) => {
+            match self.send(owner, end).await? {
+                Attempt::TimedOut if leaves_time => reasons.push(format!("{owner} did not respond in time")),
+                Attempt::TimedOut => return Err(Refusal::timeout()),
+                Attempt::Response(response) => {
                     // 502 or 503 means that the owner is leaving or its proxy cannot reach it. Retry if possible.
-                    let is_last = left == 1 || !may_repeat || !bodies.is_available();
-                    if is_last || !is_not_serving(answer.status()) {
+                    let is_last = left == 1 || !may_repeat || !self.has_body();
+                    if is_last || !is_not_serving(response.status()) {
                         let outcome = if attempt == 0 { RouteOutcome::Forwarded } else { RouteOutcome::Retried };
-                        return (boxed(answer, slot), outcome);
+                        return Ok((response, outcome));
                     }
-                    reasons.push(format!("{owner}: {}", answer.status()));
+                    reasons.push(format!("{owner}: {}", response.status()));
                 }
-                Some(Err(error)) => {
-                    reasons.push(format!("{owner}: {}", RootCause(&error)));
-                    // A request that failed to connect was never processed, so it is always safe to retry.
-                    if !may_repeat && !error.is_connect() {
+                Attempt::Failed(error) => {
+                    reasons.push(format!("{owner}: {}", error.reason));
+                    if !self.has_body() || (error.kind == SendErrorKind::Broken && !may_repeat) {
                         break;
                     }
                 }
             }
         }
-        let reason = format!("no owner of this request's key answered: {}", reasons.join("; "));
-        (error_response(StatusCode::BAD_GATEWAY, reason), RouteOutcome::Unanswered)
+        Err(Refusal::unanswered(&reasons.join("; ")))
     }
 
-    /// Waits for the response until `end`. Progress in sending a streamed body restarts the deadline.
-    async fn await_response<T>(
-        &self,
-        sent: impl Future<Output = T>,
-        mut end: Instant,
-        moves: &mut watch::Receiver<()>,
-        until: &mut Instant,
-    ) -> Option<T> {
-        let mut sent = pin!(sent);
+    /// Sends the request to one instance and waits for the response until `end`.
+    pub(super) async fn send(&mut self, address: &str, end: Instant) -> Result<Attempt, Refusal> {
+        match self.send_once(address, end).await? {
+            // The server is closing the pooled connection, so open a new one.
+            Attempt::Failed(error) if error.kind == SendErrorKind::Unprocessed && self.has_body() => {
+                self.send_once(address, end).await
+            }
+            attempt => Ok(attempt),
+        }
+    }
+
+    async fn send_once(&mut self, address: &str, mut end: Instant) -> Result<Attempt, Refusal> {
+        let Self { forwarder, head, body, moves, until } = self;
+        let Ok(slot) = forwarder.slots.clone().try_acquire_owned() else {
+            return Err(Refusal::overloaded("too many forwarded requests are in flight; retry later"));
+        };
+        let body = body.next().ok_or_else(|| Refusal::unanswered("the request body cannot be sent again"))?;
+        let sent = match forwarder.http2 || is_grpc(head) {
+            true => forwarder.client.send_http2(address, head, body).boxed(),
+            false => forwarder.client.send_http1(address, head, body).boxed(),
+        };
+        let mut sent = pin!(sent.instrument(tracing::debug_span!("forward", to = %address)));
         loop {
             tokio::select! {
                 biased;
-                answer = &mut sent => return Some(answer),
+                result = &mut sent => {
+                    return Ok(result.map_or_else(Attempt::Failed, |response| Attempt::Response(boxed(response, slot))));
+                }
+                // Progress in sending a streamed body restarts the deadline.
                 Ok(()) = moves.changed() => {
-                    *until = after(self.deadline);
+                    *until = after(forwarder.deadline);
                     end = *until;
                 }
-                () = tokio::time::sleep_until(end) => return None,
+                () = tokio::time::sleep_until(end) => return Ok(Attempt::TimedOut),
             }
         }
     }
+}
+
+/// Returns how often a request claims to have been forwarded. Clients can set the header too.
+pub(super) fn hops(head: &Parts) -> u32 {
+    head.headers.get(HOPS_HEADER).and_then(|hops| hops.to_str().ok()?.parse().ok()).unwrap_or(0)
+}
+
+/// Counts the outcome of a request that was not served locally, and returns its response.
+pub(super) fn conclude(ring: &RingHandle, forwarded: Forwarded, is_grpc: bool) -> Response<ForwardedBody> {
+    let (response, outcome) = forwarded.unwrap_or_else(|refusal| {
+        let outcome = refusal.outcome;
+        (refusal.into_response(is_grpc), outcome)
+    });
+    ring.routed(outcome);
+    response
+}
+
+/// Erases the type of a request body.
+pub(super) fn erase<B>(body: B) -> ForwardedBody
+where
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
+{
+    body.map_err(Into::into).boxed_unsync()
 }
 
 fn after(time: Duration) -> Instant {
     const FAR_FUTURE: Duration = Duration::from_secs(1 << 30);
     Instant::now() + time.min(FAR_FUTURE)
-}
-
-/// A request body that may be reusable for another attempt.
-enum RetryBody {
-    Buffered(Bytes),
-    /// A streamed body, reusable until it is first read. Each read is signalled on the channel.
-    Unread(Arc<Mutex<Option<ForwardedBody>>>, watch::Sender<()>),
-}
-
-impl RetryBody {
-    fn is_available(&self) -> bool {
-        match self {
-            Self::Buffered(_) => true,
-            Self::Unread(body, _) => body.lock().is_some(),
-        }
-    }
-
-    fn next(&self) -> Option<ForwardedBody> {
-        match self {
-            Self::Buffered(bytes) => Some(Full::new(bytes.clone()).map_err(Into::into).boxed_unsync()),
-            Self::Unread(place, moved) => {
-                let body = place.lock().take()?;
-                Some(BorrowedBody { body: Some(body), place: place.clone(), moved: moved.clone() }.boxed_unsync())
-            }
-        }
-    }
-}
-
-/// A borrowed streamed body. If it is dropped unread, it returns to its slot for the next attempt.
-struct BorrowedBody {
-    body: Option<ForwardedBody>,
-    place: Arc<Mutex<Option<ForwardedBody>>>,
-    moved: watch::Sender<()>,
-}
-
-impl Body for BorrowedBody {
-    type Data = Bytes;
-    type Error = BoxError;
-
-    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        self.place = Arc::default();
-        self.moved.send_replace(());
-        match &mut self.body {
-            Some(body) => Pin::new(body).poll_frame(context),
-            None => Poll::Ready(None),
-        }
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map_or_else(SizeHint::default, Body::size_hint)
-    }
-}
-
-impl Drop for BorrowedBody {
-    fn drop(&mut self) {
-        // After the first read, `place` is a detached slot, so the body is discarded.
-        *self.place.lock() = self.body.take();
-    }
-}
-
-/// Builds the request to send to `owner`.
-fn request(head: &Parts, owner: &str, body: ForwardedBody) -> Option<Request<ForwardedBody>> {
-    let uri = original_uri(head);
-    let path = uri.path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
-    let to = Uri::builder().scheme(Scheme::HTTP).authority(owner).path_and_query(path).build().ok()?;
-    let has_length = head.headers.contains_key(CONTENT_LENGTH) || body.size_hint().exact().is_some();
-    let mut request = Request::new(body);
-    (*request.method_mut(), *request.uri_mut(), *request.version_mut()) = (head.method.clone(), to, Version::HTTP_11);
-    *request.headers_mut() = head.headers.clone();
-    // RFC 9112 §3.2.2: the authority in the request target overrides the Host header.
-    if let Some(host) = uri.authority().and_then(|authority| authority.as_str().rsplit('@').next()) {
-        request.headers_mut().insert(HOST, HeaderValue::from_str(host).ok()?);
-    }
-    if !has_length {
-        // Without this header, the body of a GET would be dropped.
-        request.headers_mut().insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-    }
-    Some(request)
-}
-
-/// Returns the URI that the client requested. Nested axum routers see only the rest of the path.
-fn original_uri(head: &Parts) -> &Uri {
-    #[cfg(feature = "axum")]
-    if let Some(axum::extract::OriginalUri(uri)) = head.extensions.get() {
-        return uri;
-    }
-    &head.uri
 }
 
 /// Boxes a response. Its body holds the in-flight permit until it is dropped.
@@ -297,45 +260,19 @@ fn is_not_serving(status: StatusCode) -> bool {
     matches!(status, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE)
 }
 
+/// Returns the elements of a comma-separated header.
+fn elements(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
+}
+
+fn lists(headers: &HeaderMap, name: HeaderName, wanted: &str) -> bool {
+    elements(headers, name).any(|element| element.eq_ignore_ascii_case(wanted))
+}
+
 fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let named: Vec<HeaderName> = headers
-        .get_all(CONNECTION)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
-        .flat_map(|value| value.split(','))
-        .filter_map(|name| name.trim().parse().ok())
-        .collect();
+    let named: Vec<HeaderName> = elements(headers, CONNECTION).filter_map(|name| name.parse().ok()).collect();
     for name in named.iter().chain(&HOP_BY_HOP) {
         headers.remove(name);
-    }
-}
-
-fn timeout_response() -> Response<ForwardedBody> {
-    error_response(StatusCode::GATEWAY_TIMEOUT, "no owner of this request's key answered in time")
-}
-
-/// Builds an error response.
-pub(super) fn error_response(status: StatusCode, reason: impl Into<String>) -> Response<ForwardedBody> {
-    let body = Full::new(Bytes::from(reason.into() + "\n")).map_err(Into::into).boxed_unsync();
-    let mut answer = Response::new(body);
-    *answer.status_mut() = status;
-    answer
-}
-
-/// Displays an error's root cause. hyper's own message is only "client error".
-struct RootCause<'a>(&'a Error);
-
-impl fmt::Display for RootCause<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut cause = std::error::Error::source(self.0);
-        let deepest = std::iter::from_fn(|| {
-            let this = cause?;
-            cause = this.source();
-            Some(this)
-        });
-        match deepest.last() {
-            Some(deepest) => fmt::Display::fmt(deepest, f),
-            None => self.0.fmt(f),
-        }
     }
 }

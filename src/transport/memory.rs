@@ -15,20 +15,23 @@
 //! network.heal();
 //! ```
 
+mod stream;
+
 use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+pub(crate) use self::stream::MemoryStream;
 use super::close::CloseSignal;
 use super::counters::{Counters, add};
 use super::io::connect_by;
@@ -38,8 +41,6 @@ use super::limits::rate::{MemberAddresses, Sources};
 use super::queue::PacketQueue;
 use super::{BoxFuture, InboundPacket, Limits, Stream, Transport, canonical, check_packet_size, closed_error};
 
-/// Bytes that a stream buffers in each direction before writes wait.
-const STREAM_BUFFER: usize = 64 * 1024;
 /// Maximum number of streams waiting to be accepted, like a listener's backlog.
 const BACKLOG: usize = 1024;
 /// The start of IANA's dynamic port range, used for automatically assigned ports.
@@ -57,6 +58,8 @@ struct Hub {
     down: HashSet<SocketAddr>,
     /// Pairs that cannot reach each other, in both orders.
     cut: HashSet<(SocketAddr, SocketAddr)>,
+    /// One-way delays by pair, in both orders.
+    delays: HashMap<(SocketAddr, SocketAddr), Duration>,
     loss: Option<Loss>,
     ports_given: u16,
     /// Tasks blocked on a stalled stream, woken when the faults change.
@@ -140,7 +143,7 @@ impl MemoryNetwork {
         });
     }
 
-    /// Removes all partitions. Addresses that are down and packet loss are not affected.
+    /// Removes all partitions. Addresses that are down, delays and packet loss are not affected.
     pub fn heal(&self) {
         self.change_faults(|hub| hub.cut.clear());
     }
@@ -149,6 +152,33 @@ impl MemoryNetwork {
     /// not affected.
     pub fn set_loss(&self, part: f64, seed: u64) {
         self.change_faults(|hub| hub.loss = (part > 0.0).then_some(Loss { part, state: seed }));
+    }
+
+    /// Delays packets and stream data in each direction between the addresses in `one` and those in `other`. Opening a
+    /// stream takes a round trip. A `delay` of zero restores the link.
+    pub fn set_delay(&self, one: &[SocketAddr], other: &[SocketAddr], delay: Duration) {
+        let mut hub = self.hub.lock();
+        for a in one.iter().copied().map(canonical) {
+            for b in other.iter().copied().map(canonical).filter(|b| *b != a) {
+                hub.delays.extend([((a, b), delay), ((b, a), delay)]);
+            }
+        }
+    }
+
+    /// Waits until `from` can reach `to`. Returns the local and the remote end of a new stream, and its source address.
+    pub(crate) async fn open_link(&self, from: SocketAddr, to: SocketAddr) -> (MemoryStream, MemoryStream, SocketAddr) {
+        // Retried whenever the faults change, just as TCP retransmits its SYN.
+        let (port, delay) = poll_fn(|cx| {
+            let mut hub = self.hub.lock();
+            ready!(hub.poll_link(from, to, cx));
+            Poll::Ready((hub.next_port(), hub.delay(from, to)))
+        })
+        .await;
+        if !delay.is_zero() {
+            tokio::time::sleep(2 * delay).await;
+        }
+        let (local, remote) = MemoryStream::pair(&self.hub, from, to);
+        (local, remote, SocketAddr::new(from.ip(), port))
     }
 
     fn change_faults(&self, change: impl FnOnce(&mut Hub)) {
@@ -162,6 +192,14 @@ impl MemoryNetwork {
 }
 
 impl Endpoint {
+    fn deliver(&self, packet: InboundPacket) {
+        if !self.sources.allows(Instant::now().into_std(), packet.from.ip()) {
+            add(&self.counters.packets_over_rate, 1);
+        } else if self.packets.push(packet).is_some() {
+            add(&self.counters.packets_dropped, 1);
+        }
+    }
+
     /// Ends pending calls and closes the streams that are waiting to be accepted.
     fn shut(&self) {
         self.closed.close();
@@ -176,6 +214,10 @@ impl Endpoint {
 impl Hub {
     fn reaches(&self, from: SocketAddr, to: SocketAddr) -> bool {
         !self.down.contains(&from) && !self.down.contains(&to) && !self.cut.contains(&(from, to))
+    }
+
+    fn delay(&self, from: SocketAddr, to: SocketAddr) -> Duration {
+        self.delays.get(&(from, to)).copied().unwrap_or_default()
     }
 
     /// Returns `Ready` if `from` can reach `to`. Otherwise the task is woken when the faults change.
@@ -224,42 +266,35 @@ impl MemoryTransport {
             return Err(closed_error());
         }
         let to = canonical(to);
-        let receiver = {
+        let (receiver, delay) = {
             let mut hub = self.network.hub.lock();
             let lost = hub.loss.as_mut().is_some_and(Loss::next);
-            if lost || !hub.reaches(*from, to) { None } else { hub.endpoints.get(&to).cloned() }
+            let arrives = !lost && hub.reaches(*from, to);
+            (hub.endpoints.get(&to).filter(|_| arrives).cloned(), hub.delay(*from, to))
         };
         // As with UDP, the sender gets no error if there is no receiver.
-        if let Some(receiver) = receiver {
-            if !receiver.sources.allows(Instant::now().into_std(), from.ip()) {
-                add(&receiver.counters.packets_over_rate, 1);
-                return Ok(());
-            }
-            let packet = InboundPacket { from: *from, bytes: Bytes::copy_from_slice(bytes) };
-            if receiver.packets.push(packet).is_some() {
-                add(&receiver.counters.packets_dropped, 1);
-            }
+        let Some(receiver) = receiver else { return Ok(()) };
+        let packet = InboundPacket { from: *from, bytes: Bytes::copy_from_slice(bytes) };
+        if delay.is_zero() {
+            receiver.deliver(packet);
+        } else {
+            let arrival = Instant::now() + delay;
+            // Not `task::spawn`: a packet in flight arrives even if its sender is paused or killed.
+            Handle::try_current().map_err(io::Error::other)?.spawn(async move {
+                tokio::time::sleep_until(arrival).await;
+                receiver.deliver(packet);
+            });
         }
         Ok(())
     }
 
     async fn open_stream(&self, to: SocketAddr) -> io::Result<MemoryStream> {
-        let from = self.endpoint.addr;
         let to = canonical(to);
-        // Retried whenever the faults change, just as TCP retransmits its SYN.
-        let (listener, port) = poll_fn(|cx| {
-            let mut hub = self.network.hub.lock();
-            ready!(hub.poll_link(from, to, cx));
-            Poll::Ready((hub.endpoints.get(&to).cloned(), hub.next_port()))
-        })
-        .await;
+        let (local, remote, source) = self.network.open_link(self.endpoint.addr, to).await;
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-        let listener = listener.ok_or_else(refused)?;
-        let (ours, theirs) = tokio::io::duplex(STREAM_BUFFER);
-        let end = |pipe, local, remote| MemoryStream { pipe, hub: Arc::clone(&self.network.hub), local, remote };
-        let sender = SocketAddr::new(from.ip(), port);
-        listener.backlog.try_send((end(theirs, to, from), sender)).map_err(|_| refused())?;
-        Ok(end(ours, from, to))
+        let listener = self.network.hub.lock().endpoints.get(&to).cloned().ok_or_else(refused)?;
+        listener.backlog.try_send((remote, source)).map_err(|_| refused())?;
+        Ok(local)
     }
 }
 
@@ -330,43 +365,6 @@ impl Transport for MemoryTransport {
 impl Drop for MemoryTransport {
     fn drop(&mut self) {
         self.close();
-    }
-}
-
-/// One end of a stream. While the two addresses cannot reach each other, neither data nor EOF is delivered.
-#[derive(Debug)]
-struct MemoryStream {
-    pipe: DuplexStream,
-    hub: Arc<Mutex<Hub>>,
-    local: SocketAddr,
-    remote: SocketAddr,
-}
-
-impl MemoryStream {
-    fn poll_link(&self, cx: &Context<'_>) -> Poll<()> {
-        self.hub.lock().poll_link(self.local, self.remote, cx)
-    }
-}
-
-impl AsyncRead for MemoryStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_link(cx));
-        Pin::new(&mut self.pipe).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for MemoryStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        ready!(self.poll_link(cx));
-        Pin::new(&mut self.pipe).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.pipe).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.pipe).poll_shutdown(cx)
     }
 }
 

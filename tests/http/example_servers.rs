@@ -94,6 +94,43 @@ async fn embedding_examples_share_a_ring_and_serve_its_page() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn embedding_examples_leave_on_sigterm_without_failing_forwarded_requests() {
+    let programs = ["embed_axum", "embed_actix_web", "embed_hyper"].map(example);
+    let [Some(axum), Some(actix), Some(hyper)] = programs else { return };
+    let ports: Vec<String> = PortLease::new(8).release().iter().map(u16::to_string).collect();
+    let _entry = start(&axum, &["entry", &ports[0], &ports[1]]);
+    let seed = format!("127.0.0.1:{}", ports[1]);
+    let client = annulus_testkit::http_client().timeout(DEADLINE).build().unwrap();
+    let get = async |key: u32| {
+        let response = client.get(format!("http://127.0.0.1:{}/items/{key}", ports[0])).send().await.ok()?;
+        response.text().await.ok()
+    };
+    let owns_a_key = async |id: &str| {
+        let responses = futures_util::future::join_all((0..20).map(&get)).await;
+        responses.into_iter().flatten().any(|text| text.ends_with(&format!(" lives on {id}\n")))
+    };
+    assert!(wait_until(DEADLINE, async || owns_a_key("entry").await).await);
+
+    for ((id, program), ports) in
+        [("axum", &axum), ("actix", &actix), ("hyper", &hyper)].into_iter().zip(ports[2..].chunks(2))
+    {
+        let mut server = start(program, &[id, &ports[0], &ports[1], &seed]);
+        assert!(wait_until(DEADLINE, async || owns_a_key(id).await).await, "{id}");
+        server.signal("TERM");
+        let end = std::time::Instant::now() + DEADLINE;
+        for key in 0.. {
+            let text = get(key).await.unwrap();
+            assert!(text.contains(" lives on "), "{id}: {text}");
+            if !server.is_running() || std::time::Instant::now() > end {
+                break;
+            }
+        }
+        assert_eq!(server.wait_for_exit(DEADLINE), Some(0), "{id}");
+        assert!(!owns_a_key(id).await, "{id}");
+    }
+}
+
 /// Returns the expected output that follows the command in an example's header comment.
 fn promised(name: &str) -> String {
     let text = std::fs::read_to_string(annulus_testkit::root().join(format!("examples/{name}.rs"))).unwrap();

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::config::{Config, RingConfig, StoreKind};
-use annulus::kv::{Counter, LwwMap, UpdateError};
+use annulus::kv::{Counter, LwwMap, UpdateError, Writer};
 use annulus::node::{JoinError, MetaError};
 use annulus::ring::InstanceState;
 use annulus::swim::MemberState;
@@ -605,7 +605,7 @@ async fn value_types_under_nested_prefixes_stay_separate() {
     limits.update("a", raise).await.unwrap();
     for who in ["x", "y"] {
         let count = |counter: &mut Counter| {
-            counter.add(who, 2);
+            counter.increment(&Writer::new(who), 2);
             Ok::<_, Infallible>(())
         };
         counts.update("a", count).await.unwrap();

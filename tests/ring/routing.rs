@@ -1,5 +1,10 @@
 //! Checks that requests are routed to their key's owner from any node, including after a node dies.
 
+mod modes;
+mod protocols;
+#[cfg(any())]
+mod shards;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -13,6 +18,7 @@ use axum::Router;
 use axum::extract::Path;
 use axum::http::request::Parts;
 use axum::routing::{get, post};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 
@@ -41,6 +47,17 @@ impl Drop for Host {
 
 fn key(request: &Parts) -> Option<u32> {
     request.uri.path().strip_prefix("/users/").map(key_hash)
+}
+
+/// Sends a request over a test cluster's network, and returns the response's status and body.
+async fn call(from: &annulus::testing::Host, address: &str, method: &str, path: &str, hops: u32) -> (u16, String) {
+    let mut connection = from.connect(address).await.unwrap();
+    let headers = format!("host: shop\r\nconnection: close\r\ncontent-length: 0\r\nx-annulus-hops: {hops}\r\n");
+    connection.write_all(format!("{method} {path} HTTP/1.1\r\n{headers}\r\n").as_bytes()).await.unwrap();
+    let mut response = String::new();
+    connection.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").expect("the server responds");
+    (head.split(' ').nth(1).unwrap().parse().unwrap(), body.to_owned())
 }
 
 async fn host(id: &'static str, memory: &Memory, joins: bool, replication_factor: u32) -> Host {

@@ -19,12 +19,12 @@ use super::value::{Mergeable, TypeMismatch, Value};
 /// ```
 /// # use annulus_core::clock::Now;
 /// # use annulus_core::kv::{Kv, LwwMap, SharedStore, StoreError};
-/// # async fn example(store: SharedStore) -> Result<(), StoreError> {
+/// # async fn example(store: SharedStore, now: Now) -> Result<(), StoreError> {
 /// let limits: Kv<LwwMap<u32>> = Kv::new(store, "limits/");
 /// limits
 ///     .cas("tenant-1", |old| {
 ///         let mut map = old.unwrap_or_default();
-///         map.insert(Now::read(), "burst", 100);
+///         map.insert(now, "burst", 100); // `now` is from `Node::now`
 ///         Ok(Some(map))
 ///     })
 ///     .await?;
@@ -115,13 +115,13 @@ impl<T: Mergeable> Kv<T> {
     /// #[error("{0} exceeds the maximum burst")]
     /// struct TooMuch(u32);
     ///
-    /// # async fn example(limits: Kv<LwwMap<u32>>, burst: u32) -> Result<(), UpdateError<TooMuch>> {
+    /// # async fn example(limits: Kv<LwwMap<u32>>, burst: u32, now: Now) -> Result<(), UpdateError<TooMuch>> {
     /// limits
     ///     .update("tenant-1", |map| {
     ///         if burst > 1000 {
     ///             return Err(TooMuch(burst));
     ///         }
-    ///         map.insert(Now::read(), "burst", burst);
+    ///         map.insert(now, "burst", burst); // `now` is from `Node::now`
     ///         Ok(())
     ///     })
     ///     .await?;
@@ -295,6 +295,6 @@ impl<T> Clone for Kv<T> {
 
 impl<T> std::fmt::Debug for Kv<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Kv").field("store", &self.store.kind()).field("prefix", &self.prefix).finish()
+        f.debug_struct("Kv").field("store", &self.store.name()).field("prefix", &self.prefix).finish()
     }
 }

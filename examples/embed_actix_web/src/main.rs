@@ -10,7 +10,7 @@
 use actix_web::{App, HttpServer, get, web};
 use annulus::config::{Config, RingConfig};
 use annulus::routing::RouteLayer;
-use annulus::{Node, key_hash};
+use annulus::{Exit, Node, key_hash};
 use http::request::Parts;
 
 /// Runs on the instance that owns the key.
@@ -41,7 +41,27 @@ async fn main() -> anyhow::Result<()> {
     let key = |request: &Parts| request.uri.path().strip_prefix("/items/").map(key_hash);
     let route = RouteLayer::new(node.ring("items").expect("the ring is configured"), key);
     let app = move || App::new().app_data(data.clone()).service((item, pages())).wrap(route.clone());
-    HttpServer::new(app).workers(2).bind(&address)?.run().await?;
-    node.leave().await; // Ctrl-C stopped the server, so leave the ring.
+
+    // Leave the ring before the server stops, because peers forward requests here until they see the change.
+    let (signal, running) = (stop_signal()?, node.clone());
+    let left = async move { drop(running.run_until(signal).await) };
+    HttpServer::new(app).workers(2).shutdown_signal(left).bind(&address)?.run().await?;
+    if let exit @ Exit::Failed { .. } = node.closed().await {
+        anyhow::bail!("{exit}");
+    }
     Ok(())
+}
+
+/// Returns a future that completes on SIGTERM or Ctrl-C.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    #[cfg(unix)]
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = tokio::signal::windows::ctrl_close()?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    })
 }

@@ -9,7 +9,7 @@
 
 use annulus::config::{Config, RingConfig};
 use annulus::routing::RouteLayer;
-use annulus::{Node, key_hash};
+use annulus::{Exit, Node, key_hash};
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::request::Parts;
@@ -41,8 +41,27 @@ async fn main() -> anyhow::Result<()> {
     let app = Router::new().route("/items/{key}", get(item)).layer(route).with_state(node.clone());
     let app = app.nest_service("/annulus", annulus::http::axum::router(&node));
     let listener = tokio::net::TcpListener::bind(&address).await?;
-    let stopped = async { drop(tokio::signal::ctrl_c().await) };
-    axum::serve(listener, app).with_graceful_shutdown(stopped).await?;
-    node.leave().await; // Ctrl-C stopped the server, so leave the ring.
+
+    // Leave the ring before the server stops, because peers forward requests here until they see the change.
+    let (signal, running) = (stop_signal()?, node.clone());
+    let left = async move { drop(running.run_until(signal).await) };
+    axum::serve(listener, app).with_graceful_shutdown(left).await?;
+    if let exit @ Exit::Failed { .. } = node.closed().await {
+        anyhow::bail!("{exit}");
+    }
     Ok(())
+}
+
+/// Returns a future that completes on SIGTERM or Ctrl-C.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    #[cfg(unix)]
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = tokio::signal::windows::ctrl_close()?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    })
 }

@@ -11,11 +11,12 @@ use std::pin::pin;
 
 use annulus::config::{Config, RingConfig};
 use annulus::routing::RouteLayer;
-use annulus::{Node, key_hash};
+use annulus::{Exit, Node, key_hash};
 use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use hyper::{Request, Response, server::conn::http1};
 use hyper_util::rt::TokioIo;
+use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
 use tower::{Layer, service_fn};
 
@@ -43,14 +44,35 @@ async fn main() -> anyhow::Result<()> {
     });
     let service = TowerToHyperService::new(route.layer(item));
     let listener = tokio::net::TcpListener::bind(&address).await?;
-    let mut stopped = pin!(tokio::signal::ctrl_c());
+
+    // Leave the ring before the server stops, because peers forward requests here until they see the change.
+    let mut left = pin!(node.run_until(stop_signal()?));
+    let connections = GracefulShutdown::new();
     loop {
         let (stream, _) = tokio::select! {
             accepted = listener.accept() => accepted?,
-            _ = &mut stopped => break,
+            _ = &mut left => break,
         };
-        tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
+        tokio::spawn(connections.watch(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone())));
     }
-    node.leave().await; // Ctrl-C stopped the server, so leave the ring.
+    drop(listener);
+    connections.shutdown().await;
+    if let exit @ Exit::Failed { .. } = node.closed().await {
+        anyhow::bail!("{exit}");
+    }
     Ok(())
+}
+
+/// Returns a future that completes on SIGTERM or Ctrl-C.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    #[cfg(unix)]
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = tokio::signal::windows::ctrl_close()?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    })
 }

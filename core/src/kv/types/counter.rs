@@ -9,19 +9,23 @@ use crate::shared_map::Change;
 
 /// A counter that many nodes can increment and decrement concurrently without losing updates.
 ///
-/// The counter keeps one part per writer, and its value is the sum of the parts. A join keeps the more advanced copy of
-/// each part, so a part must have only one writer at a time. Pass the node's id to [`Counter::add`] and call it inside
-/// a compare-and-swap. Parts are never removed, so writer names that change with every restart accumulate.
+/// The counter keeps one part per [`Writer`], and its value is the sum of the parts. Change it inside a
+/// compare-and-swap, with the writer that `Node::writer` returns. Parts are never removed, so a counter grows by about
+/// 50 bytes for each process that has ever changed it.
+///
+/// **Changes are not idempotent.** Repeating an update whose outcome is unknown may count it twice, and so does
+/// performing it on two nodes that both consider themselves responsible.
 ///
 /// ```
 /// # use annulus_core as annulus;
 /// use annulus::clock::Now;
-/// use annulus::kv::{Counter, Mergeable};
+/// use annulus::kv::{Counter, Mergeable, Writer};
 ///
+/// let (one, two) = (Writer::new("node-1/first-start"), Writer::new("node-2/first-start"));
 /// let (mut here, mut there) = (Counter::default(), Counter::default());
-/// here.add("node-1", 5);
-/// there.add("node-2", 3);
-/// there.subtract("node-2", 1);
+/// here.increment(&one, 5);
+/// there.increment(&two, 3);
+/// there.decrement(&two, 1);
 /// here.join(&there, Now::read());
 /// assert_eq!(here.value(), 7);
 /// ```
@@ -29,6 +33,20 @@ use crate::shared_map::Change;
 #[serde(transparent)]
 pub struct Counter {
     parts: DigestMap<WriterTotals>,
+}
+
+/// The identity under which one process changes a [`Counter`]. `Node::writer` returns one.
+///
+/// A join keeps the larger totals of each writer. A writer must therefore see all its earlier changes, or its next
+/// changes are lost. A restarted process starts with an empty copy of the counter, so it needs a new identity.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Writer(Box<str>);
+
+impl Writer {
+    /// Creates a writer. No other process, past or future, may use the same `name`.
+    pub fn new(name: impl Into<Box<str>>) -> Self {
+        Self(name.into())
+    }
 }
 
 /// One writer's totals. Both only grow.
@@ -66,14 +84,26 @@ impl Counter {
         self.parts.values().map(|part| i128::from(part.added) - i128::from(part.subtracted)).sum()
     }
 
-    /// Adds `amount` on behalf of the writer `who`.
-    pub fn add(&mut self, who: &str, amount: u64) {
-        self.change(who, |part| part.added = part.added.saturating_add(amount));
+    /// Adds `amount`.
+    pub fn increment(&mut self, writer: &Writer, amount: u64) {
+        self.change(&writer.0, |part| part.added = part.added.saturating_add(amount));
     }
 
-    /// Subtracts `amount` on behalf of the writer `who`.
+    /// Subtracts `amount`.
+    pub fn decrement(&mut self, writer: &Writer, amount: u64) {
+        self.change(&writer.0, |part| part.subtracted = part.subtracted.saturating_add(amount));
+    }
+
+    /// Adds `amount` on behalf of the writer named `who`.
+    #[deprecated(note = "loses changes if `who` is reused after a restart; use `increment` with `Node::writer`")]
+    pub fn add(&mut self, who: &str, amount: u64) {
+        self.increment(&Writer::new(who), amount);
+    }
+
+    /// Subtracts `amount` on behalf of the writer named `who`.
+    #[deprecated(note = "loses changes if `who` is reused after a restart; use `decrement` with `Node::writer`")]
     pub fn subtract(&mut self, who: &str, amount: u64) {
-        self.change(who, |part| part.subtracted = part.subtracted.saturating_add(amount));
+        self.decrement(&Writer::new(who), amount);
     }
 
     fn change(&mut self, who: &str, change: impl FnOnce(&mut WriterTotals)) {

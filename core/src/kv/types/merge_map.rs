@@ -20,14 +20,14 @@ use crate::shared_map::Change;
 /// ```
 /// # use annulus_core as annulus;
 /// use annulus::clock::Now;
-/// use annulus::kv::{Counter, MergeMap, Mergeable};
+/// use annulus::kv::{Counter, MergeMap, Mergeable, Writer};
 ///
 /// let now = Now::read();
 /// let mut here = MergeMap::<Counter>::new();
-/// here.update("tenant-7", |requests| requests.add("node-1", 1));
+/// here.update("tenant-7", |requests| requests.increment(&Writer::new("node-1"), 1));
 /// let mut there = here.clone();
-/// here.update("tenant-7", |requests| requests.add("node-1", 1));
-/// there.update("tenant-7", |requests| requests.add("node-2", 5));
+/// here.update("tenant-7", |requests| requests.increment(&Writer::new("node-1"), 1));
+/// there.update("tenant-7", |requests| requests.increment(&Writer::new("node-2"), 5));
 /// here.join(&there, now);
 /// assert_eq!(here.get("tenant-7").map(Counter::value), Some(7));
 /// ```
@@ -250,7 +250,7 @@ proptest::proptest! {
     fn digests_are_equal_exactly_when_all_fields_are(lives in [("[ab]", 0..2_i64, 0..3_u64), ("[ab]", 0..2, 0..3)]) {
         let [one, other] = lives.clone().map(|(key, since, count)| {
             let mut counter = crate::kv::Counter::default();
-            counter.add("n", count);
+            counter.increment(&crate::kv::Writer::new("n"), count);
             Generation { value: (count > 0).then_some(counter), since }.digest(&key)
         });
         assert_eq!(one == other, lives[0] == lives[1]);

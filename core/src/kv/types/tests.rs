@@ -7,7 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use crate::clock::Now;
-use crate::kv::{CborCodec, Codec, Counter, LwwRegister, LwwSet, MergeMap, Mergeable, Value, laws};
+use crate::kv::{CborCodec, Codec, Counter, LwwRegister, LwwSet, MergeMap, Mergeable, Value, Writer, laws};
 
 fn at(second: u64) -> Now {
     Now { unix: Duration::from_secs(second), ..Now::read() }
@@ -41,7 +41,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 fn count(counter: &mut Counter, who: &str, how: u8) {
-    if how < 3 { counter.add(who, how.into()) } else { counter.subtract(who, 1) }
+    if how < 3 { counter.increment(&Writer::new(who), how.into()) } else { counter.decrement(&Writer::new(who), 1) }
 }
 
 proptest! {
@@ -105,18 +105,18 @@ fn recreated_entry_starts_empty_and_nested_tombstones_are_purged() {
 #[test]
 fn writer_that_cannot_see_the_tombstone_can_recreate_the_entry() {
     let mut stored = MergeMap::<Counter>::new();
-    stored.update("a", |counter| counter.add("n", 5));
+    stored.update("a", |counter| counter.increment(&Writer::new("n"), 5));
     stored.remove(at(2), "a");
     let mut read = stored.clone();
     read.remove_tombstones(None);
-    read.update("a", |counter| counter.add("n", 1));
+    read.update("a", |counter| counter.increment(&Writer::new("n"), 1));
     let delta = read.delta(Some(&stored), at(2)).unwrap();
     stored.join(&delta, at(2));
     assert_eq!(stored.get("a").map(Counter::value), Some(1));
     // Two writers recreate the entry concurrently, and neither write is lost.
     let (mut here, mut there) = (MergeMap::<Counter>::new(), MergeMap::<Counter>::new());
-    here.update("b", |counter| counter.add("n", 1));
-    there.update("b", |counter| counter.add("m", 2));
+    here.update("b", |counter| counter.increment(&Writer::new("n"), 1));
+    there.update("b", |counter| counter.increment(&Writer::new("m"), 2));
     here.join(&there, at(5));
     assert_eq!(here.get("b").map(Counter::value), Some(3));
 }
@@ -129,7 +129,7 @@ fn built_in_types_round_trip_through_cbor() {
         assert_eq!(read.downcast_ref::<T>(), Some(value));
     }
     let mut map = MergeMap::<Counter>::new();
-    map.update("a", |counter| counter.add("n", 1));
+    map.update("a", |counter| counter.increment(&Writer::new("n"), 1));
     map.update("b", |_| ());
     map.remove(at(2), "b");
     travel(&map);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+mod availability;
 mod build;
 mod counts;
 mod health;
@@ -19,6 +20,7 @@ mod shard;
 #[cfg(test)]
 mod tests;
 
+pub use self::availability::Availability;
 pub use self::counts::InstanceCounts;
 pub use self::health::Heartbeat;
 use self::health::{Health, NextChange, Times};
@@ -189,6 +191,14 @@ impl Snapshot {
     #[must_use]
     pub fn owner(&self, key: u32, op: Operation) -> Option<&RingInstance> {
         self.owner_number(key, op).map(|number| self.at(number))
+    }
+
+    /// Returns the first replica of a key, even if it is unhealthy. Replicas that `op` replaces with another instance,
+    /// because they are joining or leaving, are skipped. Returns `None` if no replica is left.
+    #[must_use]
+    pub fn first_replica(&self, key: u32, op: Operation) -> Option<&RingInstance> {
+        let replicas = self.layout.topology.replicas(key, op);
+        replicas.into_iter().map(|number| self.at(number)).find(|instance| !op.extends(instance.state))
     }
 
     /// Like [`Snapshot::owner`], but consumes the `Arc` and returns an owned handle.

@@ -1,0 +1,228 @@
+//! Pooled HTTP/1.1 and HTTP/2 connections to other instances.
+
+use std::collections::HashMap;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
+use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRANSFER_ENCODING};
+use http::request::Parts;
+use http::uri::{Authority, PathAndQuery, Scheme, Uri};
+use http::{HeaderValue, Request, Response, Version};
+use hyper::body::{Body as _, Incoming};
+use hyper::client::conn::http2;
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::Mutex;
+
+use super::ForwardedBody;
+use super::dialer::Dialer;
+use crate::connector::causes;
+use crate::task;
+
+/// How long an idle HTTP/1.1 connection is reused. actix-web closes it after 5 s, which would race with a new request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The HTTP/2 flow-control window of one response.
+const STREAM_WINDOW: u32 = 256 << 10;
+
+/// The HTTP/2 flow-control window of a connection. It is large so that slow readers cannot stall other responses.
+const CONNECTION_WINDOW: u32 = 1 << 30;
+
+/// An HTTP/2 connection, or the attempt to open it, that all requests to one address share.
+type Http2Connection = Shared<BoxFuture<'static, Result<http2::SendRequest<ForwardedBody>, SendError>>>;
+
+/// A request that got no response.
+#[derive(Clone, Debug)]
+pub(super) struct SendError {
+    pub(super) kind: SendErrorKind,
+    pub(super) reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SendErrorKind {
+    /// The connection could not be opened.
+    Unreachable,
+    /// The connection is closing, and the server has not processed the request.
+    Unprocessed,
+    /// The address or the TLS settings are wrong. The request was not sent, and waiting will not help.
+    Misconfigured,
+    /// The server may have processed the request.
+    Broken,
+}
+
+/// Sends requests to other instances. Clones share their connections.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) http1_dialer: Dialer,
+    pub(super) http2_dialer: Dialer,
+    http1: legacy::Client<Dialer, ForwardedBody>,
+    /// hyper-util's pool is not used for HTTP/2, because it would replace the request's authority with the address.
+    http2: Arc<Mutex<HashMap<Authority, Http2Connection>>>,
+}
+
+impl Client {
+    pub(super) fn new(http1_dialer: Dialer, http2_dialer: Dialer) -> Self {
+        let http1 = legacy::Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .build(http1_dialer.clone());
+        Self { http1_dialer, http2_dialer, http1, http2: Arc::default() }
+    }
+
+    /// Sends a request to `address` over HTTP/1.1.
+    pub(super) async fn send_http1(
+        &self,
+        address: &str,
+        head: &Parts,
+        body: ForwardedBody,
+    ) -> Result<Response<Incoming>, SendError> {
+        let address = parse(address)?;
+        let has_length = head.headers.contains_key(CONTENT_LENGTH) || body.size_hint().exact().is_some();
+        let mut request = request(head, Version::HTTP_11, Scheme::HTTP, address.clone(), body)?;
+        let headers = request.headers_mut();
+        if let Some(host) = original_authority(head).and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
+            headers.insert(HOST, host);
+        }
+        if headers.contains_key(TE) {
+            headers.insert(CONNECTION, HeaderValue::from_static("te"));
+        }
+        if !has_length {
+            // Without this header, the body of a GET would be dropped.
+            headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        self.http1.request(request).await.map_err(|error| match error.is_connect() {
+            true => connect_error(&self.http1_dialer, &address, &error),
+            false => SendError::new(SendErrorKind::Broken, &error),
+        })
+    }
+
+    /// Sends a request to `address` over HTTP/2.
+    pub(super) async fn send_http2(
+        &self,
+        address: &str,
+        head: &Parts,
+        body: ForwardedBody,
+    ) -> Result<Response<Incoming>, SendError> {
+        let address = parse(address)?;
+        let scheme = if self.http2_dialer.uses_tls() { Scheme::HTTPS } else { Scheme::HTTP };
+        let authority = original_authority(head).unwrap_or_else(|| address.clone());
+        let mut request = request(head, Version::HTTP_2, scheme, authority, body)?;
+        request.headers_mut().remove(HOST);
+        let connection = self.http2_connection(&address);
+        let mut sender = connection.clone().await?;
+        sender.try_send_request(request).boxed().await.map_err(|mut error| {
+            let was_returned = error.take_message().is_some();
+            let error = error.into_error();
+            if !was_returned && !was_rejected(&error) {
+                return SendError::new(SendErrorKind::Broken, &error);
+            }
+            let mut pool = self.http2.lock();
+            if pool.get(&address).is_some_and(|pooled| pooled.ptr_eq(&connection)) {
+                pool.remove(&address);
+            }
+            SendError::new(SendErrorKind::Unprocessed, &error)
+        })
+    }
+
+    fn http2_connection(&self, address: &Authority) -> Http2Connection {
+        let is_usable = |connection: &Http2Connection| {
+            connection.peek().is_none_or(|opened| opened.as_ref().is_ok_and(|sender| !sender.is_closed()))
+        };
+        let mut pool = self.http2.lock();
+        if let Some(connection) = pool.get(address).filter(|connection| is_usable(connection)) {
+            return connection.clone();
+        }
+        pool.retain(|_, connection| is_usable(connection));
+        let connection = open_http2(self.http2_dialer.clone(), address.clone()).boxed().shared();
+        // Finish the attempt even if the waiting requests are cancelled, so that later ones do not inherit its timeout.
+        task::spawn(connection.clone().map(drop));
+        pool.insert(address.clone(), connection.clone());
+        connection
+    }
+}
+
+async fn open_http2(dialer: Dialer, address: Authority) -> Result<http2::SendRequest<ForwardedBody>, SendError> {
+    let uri = uri(Scheme::HTTP, address.clone(), PathAndQuery::from_static("/"))?;
+    let stream = dialer.connect(uri).await.map_err(|error| connect_error(&dialer, &address, &*error))?;
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder.initial_stream_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
+    let opened = builder.handshake(stream).boxed().await;
+    let (sender, connection) = opened.map_err(|error| connect_error(&dialer, &address, &error))?;
+    // Errors of the connection also fail its requests, which report them.
+    task::spawn(connection.map(drop));
+    Ok(sender)
+}
+
+/// Returns whether the server stated that it has not processed the request (RFC 9113 §8.7).
+fn was_rejected(error: &hyper::Error) -> bool {
+    let mut remote = causes(error).filter_map(|cause| cause.downcast_ref::<h2::Error>()).filter(|h2| h2.is_remote());
+    remote.any(|error| match error.reason() {
+        Some(h2::Reason::REFUSED_STREAM) => true,
+        Some(h2::Reason::NO_ERROR) => error.is_go_away(),
+        _ => false,
+    })
+}
+
+impl SendError {
+    /// Reports the error's root cause. hyper's own message is only "client error".
+    fn new(kind: SendErrorKind, error: &(dyn Error + 'static)) -> Self {
+        Self { kind, reason: causes(error).last().unwrap_or(error).to_string() }
+    }
+}
+
+fn connect_error(dialer: &Dialer, address: &Authority, error: &(dyn Error + 'static)) -> SendError {
+    match dialer.connector.tls_failure(error, address.host()) {
+        Some(reason) => SendError { kind: SendErrorKind::Misconfigured, reason },
+        None => SendError::new(SendErrorKind::Unreachable, error),
+    }
+}
+
+fn invalid_address() -> SendError {
+    SendError { kind: SendErrorKind::Misconfigured, reason: "not a valid HTTP address".to_owned() }
+}
+
+fn parse(address: &str) -> Result<Authority, SendError> {
+    address.parse().map_err(|_| invalid_address())
+}
+
+fn uri(scheme: Scheme, authority: Authority, path: PathAndQuery) -> Result<Uri, SendError> {
+    Uri::builder().scheme(scheme).authority(authority).path_and_query(path).build().map_err(|_| invalid_address())
+}
+
+/// Copies the client's request.
+fn request(
+    head: &Parts,
+    version: Version,
+    scheme: Scheme,
+    authority: Authority,
+    body: ForwardedBody,
+) -> Result<Request<ForwardedBody>, SendError> {
+    let path = original_uri(head).path_and_query().cloned().unwrap_or_else(|| PathAndQuery::from_static("/"));
+    let mut request = Request::new(body);
+    *request.uri_mut() = uri(scheme, authority, path)?;
+    *request.method_mut() = head.method.clone();
+    *request.version_mut() = version;
+    *request.headers_mut() = head.headers.clone();
+    Ok(request)
+}
+
+/// Returns the host that the client requested. The request target overrides the Host header (RFC 9112 §3.2.2).
+fn original_authority(head: &Parts) -> Option<Authority> {
+    let host = match original_uri(head).authority() {
+        Some(authority) => authority.as_str(),
+        None => head.headers.get(HOST)?.to_str().ok()?,
+    };
+    host.rsplit('@').next()?.parse().ok()
+}
+
+/// Returns the URI that the client requested. Nested axum routers see only the rest of the path.
+fn original_uri(head: &Parts) -> &Uri {
+    #[cfg(feature = "axum")]
+    if let Some(axum::extract::OriginalUri(uri)) = head.extensions.get() {
+        return uri;
+    }
+    &head.uri
+}

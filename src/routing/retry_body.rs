@@ -1,0 +1,81 @@
+//! Request bodies that can be sent again after a failed attempt.
+
+use std::future::ready;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http::HeaderMap;
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::ForwardedBody;
+use crate::connector::BoxError;
+
+/// A request body that may be reusable for another attempt.
+pub(super) enum RetryBody {
+    /// The data and the trailers.
+    Buffered(Bytes, Option<HeaderMap>),
+    /// A streamed body, reusable until it is first read. Each read is signalled on the channel.
+    Unread(Arc<Mutex<Option<ForwardedBody>>>, watch::Sender<()>),
+}
+
+impl RetryBody {
+    pub(super) fn is_available(&self) -> bool {
+        match self {
+            Self::Buffered(..) => true,
+            Self::Unread(body, _) => body.lock().is_some(),
+        }
+    }
+
+    pub(super) fn next(&self) -> Option<ForwardedBody> {
+        match self {
+            Self::Buffered(bytes, trailers) => {
+                let data = Full::new(bytes.clone()).map_err(BoxError::from);
+                Some(match trailers.clone() {
+                    None => data.boxed_unsync(),
+                    Some(trailers) => data.with_trailers(ready(Some(Ok(trailers)))).boxed_unsync(),
+                })
+            }
+            Self::Unread(place, moved) => {
+                let body = place.lock().take()?;
+                Some(BorrowedBody { body: Some(body), place: place.clone(), moved: moved.clone() }.boxed_unsync())
+            }
+        }
+    }
+}
+
+/// A borrowed streamed body. If it is dropped unread, it returns to its slot for the next attempt.
+struct BorrowedBody {
+    body: Option<ForwardedBody>,
+    place: Arc<Mutex<Option<ForwardedBody>>>,
+    moved: watch::Sender<()>,
+}
+
+impl Body for BorrowedBody {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        self.place = Arc::default();
+        self.moved.send_replace(());
+        match &mut self.body {
+            Some(body) => Pin::new(body).poll_frame(context),
+            None => Poll::Ready(None),
+        }
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map_or_else(SizeHint::default, Body::size_hint)
+    }
+}
+
+impl Drop for BorrowedBody {
+    fn drop(&mut self) {
+        // After the first read, `place` is a detached slot, so the body is discarded.
+        *self.place.lock() = self.body.take();
+    }
+}

@@ -1,0 +1,74 @@
+//! One process lifetime of a node and its service.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+
+use super::host::Host;
+use super::process::Process;
+use crate::node::Node;
+use crate::task::gate::RunState;
+use crate::transport::{MemoryTransport, Transport as _};
+
+/// The time that a service has to return after its node has left.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
+
+pub(super) struct Running {
+    pub(super) node: Node,
+    pub(super) transport: Arc<MemoryTransport>,
+    pub(super) host: Host,
+    /// The node's tasks.
+    pub(super) process: Process,
+    /// The application's tasks. They are separate so that they cannot react when the node is killed.
+    pub(super) service: Process,
+    /// The tasks started by `ClusterBuilder::service`.
+    pub(super) mains: Vec<JoinHandle<()>>,
+}
+
+impl Running {
+    pub(super) fn is_paused(&self) -> bool {
+        self.process.gate.state() == RunState::Paused
+    }
+
+    pub(super) fn set_state(&self, state: RunState) {
+        self.process.gate.set(state);
+        self.host.set_state(state);
+    }
+
+    pub(super) async fn leave(mut self) -> Vec<String> {
+        let unfinished = self.node.leave().await.unfinished;
+        let end = Instant::now() + GRACE_PERIOD;
+        while let Some(main) = self.mains.last_mut() {
+            let Ok(result) = timeout_at(end, main).await else { break };
+            self.mains.pop();
+            raise_panic(result);
+        }
+        self.kill().await;
+        unfinished
+    }
+
+    pub(super) async fn kill(self) {
+        let was_paused = self.is_paused();
+        self.host.set_state(RunState::Killed);
+        self.service.kill().await;
+        // A paused node must not run again: it would first process everything that has queued up.
+        if !was_paused {
+            self.node.stop().await;
+            self.node.closed().await;
+        }
+        self.process.kill().await;
+        self.transport.close();
+        self.node.release_file_locks();
+        for main in self.mains {
+            raise_panic(main.await);
+        }
+    }
+}
+
+fn raise_panic(result: Result<(), tokio::task::JoinError>) {
+    if let Some(panic) = result.err().and_then(|error| error.try_into_panic().ok()) {
+        std::panic::resume_unwind(panic);
+    }
+}

@@ -1,0 +1,124 @@
+//! The streams of the in-memory network.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::time::{Instant, Sleep};
+
+use super::Hub;
+
+/// Bytes that a stream buffers in each direction before writes wait.
+const STREAM_BUFFER: usize = 64 * 1024;
+
+/// One end of a stream. While the two addresses cannot reach each other, neither data nor EOF is delivered.
+#[derive(Debug)]
+pub(crate) struct MemoryStream {
+    pipe: DuplexStream,
+    hub: Arc<Mutex<Hub>>,
+    local: SocketAddr,
+    remote: SocketAddr,
+    /// The link's delay at the last read or write. `drop` needs it, and may run while the hub is locked.
+    delay: Duration,
+    incoming: Arc<Mutex<Transit>>,
+    outgoing: Arc<Mutex<Transit>>,
+    arrival: Option<Pin<Box<Sleep>>>,
+}
+
+/// The progress of one direction of a stream.
+#[derive(Debug, Default)]
+struct Transit {
+    written: u64,
+    read: u64,
+    /// Stream offsets, each with the time before which the reader may not pass it.
+    holds: VecDeque<(u64, Instant)>,
+}
+
+impl Transit {
+    /// Delays everything that follows the bytes written so far, including EOF.
+    fn hold(&mut self, delay: Duration) {
+        if !delay.is_zero() {
+            self.holds.push_back((self.written, Instant::now() + delay));
+        }
+    }
+}
+
+impl MemoryStream {
+    /// Returns the ends at `from` and at `to` of a new stream.
+    pub(super) fn pair(hub: &Arc<Mutex<Hub>>, from: SocketAddr, to: SocketAddr) -> (Self, Self) {
+        let delay = hub.lock().delay(from, to);
+        let (near, far) = tokio::io::duplex(STREAM_BUFFER);
+        let (there, back) = <(Arc<Mutex<Transit>>, Arc<Mutex<Transit>>)>::default();
+        let end = |pipe, local, remote, incoming, outgoing| {
+            let hub = hub.clone();
+            Self { pipe, hub, local, remote, delay, incoming, outgoing, arrival: None }
+        };
+        (end(near, from, to, back.clone(), there.clone()), end(far, to, from, there, back))
+    }
+
+    fn poll_link(&mut self, cx: &Context<'_>) -> Poll<()> {
+        let mut hub = self.hub.lock();
+        self.delay = hub.delay(self.local, self.remote);
+        hub.poll_link(self.local, self.remote, cx)
+    }
+}
+
+impl AsyncRead for MemoryStream {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        ready!(this.poll_link(cx));
+        let mut transit = this.incoming.lock();
+        while let Some((_, due)) = transit.holds.front().copied().filter(|(offset, _)| *offset <= transit.read) {
+            if due > Instant::now() {
+                ready!(this.arrival.insert(Box::pin(tokio::time::sleep_until(due))).as_mut().poll(cx));
+            }
+            transit.holds.pop_front();
+        }
+        let before = buf.filled().len();
+        match transit.holds.front() {
+            None => ready!(Pin::new(&mut this.pipe).poll_read(cx, buf))?,
+            Some((offset, _)) => {
+                let limit = usize::try_from(offset - transit.read).unwrap_or(usize::MAX).min(buf.remaining());
+                let mut part = ReadBuf::new(buf.initialize_unfilled_to(limit));
+                ready!(Pin::new(&mut this.pipe).poll_read(cx, &mut part))?;
+                let count = part.filled().len();
+                buf.advance(count);
+            }
+        }
+        transit.read += (buf.filled().len() - before) as u64;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for MemoryStream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let this = self.get_mut();
+        ready!(this.poll_link(cx));
+        let mut transit = this.outgoing.lock();
+        let count = ready!(Pin::new(&mut this.pipe).poll_write(cx, bytes))?;
+        transit.hold(this.delay);
+        transit.written += count as u64;
+        Poll::Ready(Ok(count))
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.pipe).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.outgoing.lock().hold(self.delay);
+        Pin::new(&mut self.pipe).poll_shutdown(cx)
+    }
+}
+
+impl Drop for MemoryStream {
+    fn drop(&mut self) {
+        self.outgoing.lock().hold(self.delay);
+    }
+}
