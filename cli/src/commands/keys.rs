@@ -5,7 +5,6 @@
 //! member is missing from `--node`.
 
 use std::collections::BTreeSet;
-use std::process::ExitCode;
 
 use annulus::http::types::{self, InstallKey, KeyStatus};
 use annulus::wire::Key;

@@ -5,7 +5,7 @@ use annulus::http::types::{Deleted, StoreChange, StoreEntry, StoreKeys, Written}
 use annulus_core::kv::json;
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
-use hyper::Method;
+use reqwest::Method;
 
 use crate::client::{ApiResponse, NodeArgs, encode, segment};
 use crate::input;

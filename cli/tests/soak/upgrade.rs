@@ -5,7 +5,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::cluster::fleet::{MIRROR, RING_KEY, RuntimeFile};
 use annulus_testkit::servers::consul::Consul;
 use serde_json::Value;
