@@ -121,6 +121,7 @@ pub mod http;
 pub mod node;
 #[cfg(feature = "routing")]
 pub mod routing;
+pub mod sharding;
 pub mod stores;
 mod task;
 #[cfg(feature = "testing")]

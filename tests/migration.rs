@@ -1,6 +1,8 @@
 //! Tests of live migration between stores.
 
+mod backend_servers;
 mod consul_to_gossip;
+mod custom_stores;
 mod guided_crashes;
 mod guided_gates;
 mod hazards;

@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use actix::{
     Actor, ActorFutureExt, AsyncContext, Context, Handler, Recipient, ResponseActFuture, Supervised, WrapFuture,
 };
-use annulus_core::kv::StoreKind;
+use annulus_core::kv::{StoreKind, StoreName, StoreNames};
 use annulus_core::migration::RuntimeMulti;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -21,8 +21,8 @@ use super::diagnostics::problem_code::ProblemCode;
 use super::diagnostics::problems::Severity;
 use super::protocol::{ReloadConfig, Runtime, drillable};
 use crate::config::runtime::{
-    CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, last_named_primary, load_last_good,
-    save_last_good,
+    CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, last_named_primary_with,
+    load_last_good_with, save_last_good_with,
 };
 use crate::env::Env;
 
@@ -56,7 +56,9 @@ pub(crate) struct ConfigShared {
     /// Receives the runtime configuration, if the node has two stores.
     pub(crate) mirror: Option<Recipient<Runtime>>,
     /// The primary in the static configuration, if the node has two stores.
-    pub(crate) static_primary: Option<StoreKind>,
+    pub(crate) static_primary: Option<StoreName>,
+    /// Translates the placeholders of custom stores.
+    pub(crate) names: StoreNames,
     /// Directory in which the last good configuration is saved for the next start.
     pub(crate) cache: Option<PathBuf>,
     /// Whether the last good configuration still has to be saved. Every poll retries the save.
@@ -153,7 +155,7 @@ impl ConfigWatcher {
     /// Called when the first configuration of this run names no primary. Raises a problem and returns its text if an
     /// earlier configuration named a store other than the static primary.
     fn primary_gone(&self, named: Option<StoreKind>) -> Option<String> {
-        let (last, primary) = (named?, self.shared.static_primary?);
+        let (last, primary) = (self.shared.names.of(named?), self.shared.static_primary?);
         if last == primary {
             return None;
         }
@@ -186,7 +188,8 @@ impl ConfigWatcher {
                 let age = written.and_then(|at| self.shared.env.now().unix.checked_sub(at));
                 let age = age.map(|age| Duration::from_secs(age.as_secs()));
                 let age = age.map_or(String::new(), |age| format!(", {} old", humantime::format_duration(age)));
-                let primary = config.multi_kv_config.primary.map_or("no primary", StoreKind::as_str);
+                let primary = config.multi_kv_config.primary.map(|kind| self.shared.names.of(kind));
+                let primary = primary.as_ref().map_or("no primary", StoreName::as_str);
                 let text = format!(
                     "this node started without a usable runtime config and is using its cached copy{age}, which names \
                      {primary}. Changes made since then are not applied. Fix the runtime file"
@@ -239,8 +242,8 @@ struct CachedConfig {
 }
 
 impl CachedConfig {
-    fn load(directory: &Path) -> Option<Result<Self, CacheError>> {
-        let config = load_last_good(directory).transpose()?;
+    fn load(directory: &Path, names: StoreNames) -> Option<Result<Self, CacheError>> {
+        let config = load_last_good_with(directory, names).transpose()?;
         Some(config.map(|config| {
             let written = std::fs::metadata(directory.join(CACHE_FILE)).and_then(|file| file.modified());
             Self { config, written: written.ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok()) }
@@ -256,10 +259,12 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
         let mut loader = shared.loader.lock();
         let poll = loader.poll();
         let cache = shared.cache.as_deref().filter(|_| shared.view.load().hash.is_empty());
-        let cached_config = cache.filter(|_| matches!(poll, Poll::Failed(_))).and_then(CachedConfig::load);
+        let cached_config = cache
+            .filter(|_| matches!(poll, Poll::Failed(_)))
+            .and_then(|directory| CachedConfig::load(directory, shared.names));
         // Read this after the cached copy, or it could miss the primary that the copy names. A corrupt copy is ignored
         // here and reported by the code that needs it.
-        let named = cache.and_then(|directory| last_named_primary(directory).ok().flatten());
+        let named = cache.and_then(|directory| last_named_primary_with(directory, shared.names).ok().flatten());
         // Save before the configuration takes effect, so that a copy that cannot be replaced is moved aside first.
         if matches!(poll, Poll::Changed(_)) || shared.unsaved.load(Ordering::Relaxed) {
             save(&shared, loader.last_good());
@@ -275,7 +280,7 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
 fn save(shared: &ConfigShared, good: Option<&RuntimeConfig>) {
     let (Some(directory), Some(config)) = (&shared.cache, good) else { return };
     let file = directory.join(CACHE_FILE).display().to_string();
-    let saved = save_last_good(directory, config);
+    let saved = save_last_good_with(directory, config, shared.names);
     shared.unsaved.store(saved.is_err(), Ordering::Relaxed);
     match saved {
         Ok(()) => shared.events.clear(ProblemCode::NotSaved, &file),

@@ -10,6 +10,7 @@ pub(super) mod host_name_check;
 mod migration_setup;
 pub(crate) mod partition_rings;
 pub(crate) mod rings;
+mod sharding_setup;
 pub(super) mod shutdown;
 mod spawner;
 mod start;
@@ -92,6 +93,8 @@ pub(crate) struct System {
     pub(crate) read_runtime_config: Option<Recipient<ReloadConfig>>,
     pub(crate) rings: Vec<RingEntry>,
     pub(crate) partition_rings: Vec<PartitionRingEntry>,
+    /// The shard tables that the application has started.
+    pub(crate) sharding: Arc<super::sharding::registry::Registry>,
     /// The application's callback for tenants' shard sizes, if any.
     pub(crate) shard_sizes: Option<ShardSizes>,
     pub(crate) handle: tokio::runtime::Handle,

@@ -5,7 +5,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::{Config, ConfigError, PartitionRingConfig, Profile, RingConfig, StoreKind, TwoStores};
+use super::{Config, ConfigError, PartitionRingConfig, Profile, RingConfig, StoreKind, StoreName};
 
 /// A builder for [`Config`], created by [`Config::builder`].
 #[derive(Clone, Debug)]
@@ -72,15 +72,23 @@ impl ConfigBuilder {
 
     /// Sets the store that holds the rings.
     pub fn store(self, store: StoreKind) -> Self {
-        self.with(|c| c.kv.store = store)
+        self.store_named(store)
+    }
+
+    /// Like [`ConfigBuilder::store`], but also accepts the name of a custom store. Register that store with
+    /// [`NodeBuilder::backend`](crate::NodeBuilder::backend).
+    pub fn store_named(self, store: impl Into<StoreName>) -> Self {
+        self.with(|c| c.kv.set_store(store))
     }
 
     /// Configures two stores for a migration. The node reads `primary` until the runtime configuration switches it.
     pub fn multi(self, primary: StoreKind, secondary: StoreKind) -> Self {
-        self.with(|c| {
-            c.kv.store = StoreKind::Multi;
-            c.kv.multi = TwoStores { primary, secondary, ..c.kv.multi.clone() };
-        })
+        self.multi_named(primary, secondary)
+    }
+
+    /// Like [`ConfigBuilder::multi`], but also accepts the names of custom stores.
+    pub fn multi_named(self, primary: impl Into<StoreName>, secondary: impl Into<StoreName>) -> Self {
+        self.with(|c| c.kv.set_multi(primary, secondary))
     }
 
     /// Sets Consul's `host:port`.

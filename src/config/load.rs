@@ -13,12 +13,12 @@ use serde::de::Error as _;
 use serde::{Deserialize as _, Deserializer, Serialize};
 
 use self::expand_env::Variables;
-use self::layer::ConfigLayer;
+use self::layer::{ConfigLayer, CustomStores};
 use super::error::{ConfigError, ConfigProblem, Origin};
 use super::text::{self, FileError};
 use super::validate::duplicates;
 use super::yaml_writer::{self, Line};
-use super::{Config, schema};
+use super::{Config, StoreName, schema};
 
 /// Prefix of the environment variables. `__` also separates sections from keys.
 const PREFIX: &str = "ANNULUS__";
@@ -38,6 +38,7 @@ pub struct Loader {
     environment: Vec<(OsString, OsString)>,
     sets: Vec<String>,
     expand: Option<Variables>,
+    custom_stores: Vec<String>,
 }
 
 /// Omits variables and assignments, which may contain secrets.
@@ -118,6 +119,13 @@ impl Loader {
         self
     }
 
+    /// Accepts these names of custom stores in `kv.store` and `kv.multi`, besides the built-in ones. Register the stores
+    /// with [`NodeBuilder::backend`](crate::NodeBuilder::backend).
+    pub fn custom_stores<I: IntoIterator<Item: Into<String>>>(mut self, names: I) -> Self {
+        self.custom_stores.extend(names.into_iter().map(Into::into));
+        self
+    }
+
     /// Adds an override in the form `section.key=value`, like `--set`.
     pub fn set(mut self, assignment: impl Into<String>) -> Self {
         self.sets.push(assignment.into());
@@ -131,19 +139,25 @@ impl Loader {
     /// Returns the first invalid file, key or value. If all are well formed, returns every validation problem.
     pub fn load(self) -> Result<Loaded, ConfigError> {
         let (mut sources, mut warnings) = (Sources::default(), Vec::new());
+        let custom: Result<Vec<StoreName>, _> = self.custom_stores.iter().map(|name| name.parse()).collect();
+        let custom = custom.map_err(|error| invalid("Loader::custom_stores", format!("has an {error}")))?;
+        let custom = Some(&custom[..]);
         for assignment in &self.presets {
-            sources.assign(Origin::Default, assignment)?;
+            sources.assign(Origin::Default, assignment, custom)?;
         }
         for path in &self.files {
             let table = parse_file(path, self.expand.as_ref(), &mut warnings)?;
-            sources.add(Origin::File(path.clone()), |origin, mark| ConfigLayer::from_table(&table, origin, mark))?;
+            sources.add(Origin::File(path.clone()), |origin, mark| {
+                ConfigLayer::from_table(&table, origin, mark, custom)
+            })?;
         }
         for (name, key, value) in variables(&self.environment)? {
-            sources
-                .add(Origin::Environment(name), |origin, mark| ConfigLayer::from_text(&key, &value, origin, mark))?;
+            sources.add(Origin::Environment(name), |origin, mark| {
+                ConfigLayer::from_text(&key, &value, origin, mark, custom)
+            })?;
         }
         for assignment in &self.sets {
-            sources.assign(Origin::Set, assignment)?;
+            sources.assign(Origin::Set, assignment, custom)?;
         }
         let mut loaded = sources.merge()?;
         loaded.config.source_warnings = warnings;
@@ -176,9 +190,10 @@ impl Loader {
 ///
 /// # Errors
 /// Returns the first invalid key or value. Combinations are checked by [`Config::validate`] and when the node starts.
+/// Any valid name is accepted as a custom store; the node fails to start if that store is not registered.
 pub fn nested<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Config, D::Error> {
     let (table, mut sources) = (text::TopLevel::deserialize(deserializer)?, Sources::default());
-    let added = sources.add(Origin::Host, |origin, mark| ConfigLayer::from_table(&table, origin, mark));
+    let added = sources.add(Origin::Host, |origin, mark| ConfigLayer::from_table(&table, origin, mark, None));
     added.and_then(|()| sources.merge()).map(|loaded| loaded.config).map_err(D::Error::custom)
 }
 
@@ -202,10 +217,10 @@ impl Sources {
     }
 
     /// Adds one `section.key=value`.
-    fn assign(&mut self, origin: Origin, assignment: &str) -> Result<(), ConfigError> {
+    fn assign(&mut self, origin: Origin, assignment: &str, custom: CustomStores<'_>) -> Result<(), ConfigError> {
         let bad = || ConfigError::BadSet { argument: assignment.split('=').next().unwrap_or("").to_owned() };
         let (key, value) = assignment.split_once('=').filter(|(key, _)| !key.trim().is_empty()).ok_or_else(bad)?;
-        self.add(origin, |origin, mark| ConfigLayer::from_text(key.trim(), value, origin, mark))
+        self.add(origin, |origin, mark| ConfigLayer::from_text(key.trim(), value, origin, mark, custom))
     }
 
     fn merge(self) -> Result<Loaded, ConfigError> {
@@ -250,7 +265,8 @@ impl Loaded {
 pub(super) fn check_text(text: &str, file: &Path, expand: Option<&Variables>) -> Result<Loaded, ConfigError> {
     let table = parse_text(text.as_bytes(), FileFormat::Yaml, file, expand, &mut Vec::new())?;
     let mut sources = Sources::default();
-    sources.add(Origin::File(file.to_owned()), |origin, mark| ConfigLayer::from_table(&table, origin, mark))?;
+    sources
+        .add(Origin::File(file.to_owned()), |origin, mark| ConfigLayer::from_table(&table, origin, mark, Some(&[])))?;
     let loaded = sources.merge()?;
     loaded.config.validate()?;
     Ok(loaded)

@@ -57,6 +57,13 @@ include the HTTP server's files.
 
 To check every file, run the command on the node's host, as the node's user.
 
+## Custom stores
+
+`kv.store`, `kv.multi.primary` and `kv.multi.secondary` also accept the name of a [custom store](../backends.md): 1 to 31
+lowercase letters, digits, `_` or `-`, starting with a letter. The application declares the name with
+`Loader::custom_stores` and registers the store with `NodeBuilder::backend`. Any other name is an error. The `annulus`
+command has no custom stores, so `annulus agent` and `annulus config check` reject them.
+
 ## The runtime file
 
 The node reloads the files in `runtime_config.file` every `runtime_config.period` and applies changes without a restart.
@@ -68,7 +75,7 @@ decompression.
 | key | type | if omitted | description |
 |---|---|---|---|
 | `multi_kv_config.mirror_enabled` | true or false | no change | Write to both stores. |
-| `multi_kv_config.primary` | one of {stores} | no change | Store that the node reads. |
+| `multi_kv_config.primary` | one of {stores}, or a custom store | no change | Store that the node reads. |
 
 If a file is missing or cannot be parsed, or the section has an unknown key or store, the node keeps the last good
 configuration. It logs and counts the failure until the file is fixed. A misspelled section, or one of its keys outside
@@ -109,7 +116,7 @@ pub fn markdown() -> String {
         out.push_str(&format!("| `{path}` | {takes} | {default} | {theirs} | {} |\n", key.meaning));
     }
     profiles(&mut out);
-    out.push_str(&TAIL.replace("{stores}", &primaries()));
+    out.push_str(&TAIL.replace("{stores}", &primaries(annulus_core::kv::StoreNames::default())));
     out.push_str(WITHOUT_KEY);
     out.push_str(&dskit::without_key());
     out

@@ -3,10 +3,10 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use super::Config;
 use super::error::ConfigProblem;
 use super::runtime::{Poll, RuntimeLoader};
 use super::validate::{self, lengths};
-use super::{Config, StoreKind};
 
 /// The result of [`Node::check`](crate::Node::check).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -36,12 +36,15 @@ impl ConfigReport {
         let files = config.runtime_config.file.iter().enumerate();
         let files = files.filter(|(index, file)| self.can_read(&[(&format!("{key}[{index}]"), file)]));
         let files: Vec<PathBuf> = files.map(|(_, file)| file.into()).collect();
-        // An absent file may override the primary that the others name.
-        let stores = if files.len() == config.runtime_config.file.len() { config.runtime_stores() } else { Vec::new() };
-        let mut loader = RuntimeLoader::new(files).with_stores(stores);
+        let is_complete = files.len() == config.runtime_config.file.len();
+        let mut loader = RuntimeLoader::new(files).for_node(&config.kv);
+        if !is_complete {
+            // An absent file may override the primary that the others name.
+            loader = loader.with_stores(Vec::new());
+        }
         if let Poll::Failed(error) = loader.poll() {
             // Only a node with two stores waits for a valid file.
-            let list = if config.kv.store == StoreKind::Multi { &mut self.problems } else { &mut self.warnings };
+            let list = if config.kv.is_multi() { &mut self.problems } else { &mut self.warnings };
             list.push(ConfigProblem { key: key.to_owned(), reason: error.to_string() });
         }
         if let Some(reason) = loader.misnamed_warning() {

@@ -34,8 +34,8 @@ macro_rules! section {
         }
         $(not_settings { $(#[$extra_meta:meta])* $extra:ident: $extra_type:ty, })?
     ) => {
-        $(#[$meta])*
         #[derive(Clone, Debug, PartialEq, ::serde::Serialize, ::serde::Deserialize)]
+        $(#[$meta])*
         #[serde(default, deny_unknown_fields)]
         #[non_exhaustive]
         pub struct $name {
@@ -111,6 +111,8 @@ pub(crate) enum Kind {
     Secret,
     /// One of these words.
     Choice(&'static [&'static str]),
+    /// The name of a built-in or custom store.
+    Store,
     /// A list of strings, or a comma-separated string.
     TextList,
     /// A list of integers up to this maximum, or a comma-separated string.
@@ -135,6 +137,7 @@ impl Kind {
             Self::Text => "a string".to_owned(),
             Self::Secret => "a string (secret)".to_owned(),
             Self::Choice(words) => format!("one of {}", words.join(", ")),
+            Self::Store => format!("one of {}, or a custom store", StoreKind::VARIANTS.join(", ")),
             Self::TextList => "a list of strings, or a comma-separated string".to_owned(),
             Self::IntegerList(most) => format!("a list of whole numbers up to {most}, or a comma-separated string"),
             Self::AddressList => "a list of IP addresses, or a comma-separated string".to_owned(),
@@ -218,7 +221,7 @@ settings! {
     NodeRole: Kind::Choice(NodeRole::VARIANTS),
     Profile: Kind::Choice(Profile::VARIANTS),
     ReadyWithoutSeeds: Kind::Choice(ReadyWithoutSeeds::VARIANTS),
-    StoreKind: Kind::Choice(StoreKind::VARIANTS),
+    StoreKind: Kind::Store,
     TlsMode: Kind::Choice(TlsMode::VARIANTS),
     TokenStrategy: Kind::Choice(TokenStrategy::VARIANTS),
     TransportKind: Kind::Choice(TransportKind::VARIANTS),

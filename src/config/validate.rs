@@ -18,7 +18,7 @@ use std::time::Duration;
 use annulus_core::escape::hide_password;
 
 use super::error::ConfigProblem;
-use super::{Config, HttpConfig, PropagationTrackerConfig, RuntimeConfigFiles, StoreKind};
+use super::{Config, HttpConfig, PropagationTrackerConfig, RuntimeConfigFiles};
 
 /// Maximum length of a name or label in the wire format.
 const MAX_NAME_BYTES: usize = 255;
@@ -134,9 +134,9 @@ fn runtime_config(files: &RuntimeConfigFiles, found: &mut Problems) {
 fn migration(config: &Config, found: &mut Problems) {
     let migration = &config.migration;
     found.check(
-        !migration.enabled || (config.kv.store == StoreKind::Multi && config.kv.uses_gossip()),
+        !migration.enabled || config.kv.is_multi(),
         "migration.enabled",
-        "needs two stores, one of them gossip; set kv.store to multi, and kv.multi.primary or secondary to memberlist",
+        "needs two stores; set kv.store to multi",
     );
     found.check(
         !migration.enabled || config.memberlist.compact_gossip || !config.memberlist.own_types_to_all,

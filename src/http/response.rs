@@ -1,5 +1,6 @@
 //! Response types and the headers common to all responses.
 
+use annulus_core::kv::StoreNames;
 use std::convert::Infallible;
 
 use ::http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
@@ -42,6 +43,30 @@ pub(super) fn json(value: &impl Serialize) -> Response {
         Ok(bytes) => buffered(JSON, bytes),
         Err(error) => ApiError::internal(format!("the response cannot be serialised as JSON: {error}")).into(),
     }
+}
+
+/// Like [`json`], for an object that reports stores. See [`add_store_names`].
+pub(super) fn json_with_names(value: &impl Serialize, names: StoreNames) -> Response {
+    if names.is_empty() {
+        return json(value);
+    }
+    let Ok(mut object) = serde_json::to_value(value) else { return json(value) };
+    add_store_names(&mut object, names);
+    json(&object)
+}
+
+/// If a node has custom stores, adds `store_names` to an object that it reports. That field translates all placeholders
+/// in the object. Also adds the translation of each top-level store field, such as `primary_name` for `primary`.
+pub(super) fn add_store_names(value: &mut serde_json::Value, names: StoreNames) {
+    let Some(object) = value.as_object_mut().filter(|_| !names.is_empty()) else { return };
+    // Next to `secondary`, the `multi` in `store` is not a placeholder.
+    let store = (!object.contains_key("secondary")).then_some("store");
+    for field in ["primary", "secondary", "to"].into_iter().chain(store) {
+        if let Some(kind) = object.get(field).and_then(|kind| kind.as_str()?.parse().ok()) {
+            object.insert(format!("{field}_name"), names.of(kind).to_string().into());
+        }
+    }
+    object.insert("store_names".to_owned(), serde_json::json!(names));
 }
 
 pub(super) fn buffered(content_type: &'static str, body: impl Into<Bytes>) -> Response {

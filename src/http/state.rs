@@ -26,6 +26,10 @@ pub(super) struct ApiShared {
 pub(super) struct FleetCache {
     pub(super) client: PeerClient,
     pub(super) cached: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
+    /// The name and verdict of the other node with the worst verdict in that query.
+    pub(super) worst_peer: Arc<ArcSwapOption<(String, crate::node::Verdict)>>,
+    /// The names of the custom stores of the other nodes in that query, by node.
+    pub(super) store_names: Arc<arc_swap::ArcSwap<std::collections::BTreeMap<String, annulus_core::kv::StoreNames>>>,
     /// Held while a query is running.
     pub(super) query_lock: Arc<Mutex<()>>,
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, SharedStore, Store, StoreError, StoreKind, Value,
-    ValueSize, Watch, cas_here,
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, SharedStore, Store, StoreError, StoreKind, StoreName,
+    Value, ValueSize, Watch, cas_here,
 };
 use futures_util::StreamExt as _;
 use tokio::runtime::Handle;
@@ -61,6 +61,10 @@ impl NodeBoundStore {
 impl Store for NodeBoundStore {
     fn kind(&self) -> StoreKind {
         self.inner.kind()
+    }
+
+    fn name(&self) -> StoreName {
+        self.inner.name()
     }
 
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {

@@ -1,7 +1,7 @@
 //! The public API of guided migrations, in which one node (the leader) moves all nodes through the stages.
 
 use annulus_core::guide::{Break, Countdown, Epoch, Fleet, Stage, reached};
-use annulus_core::kv::StoreKind;
+use annulus_core::kv::{StoreKind, StoreNames};
 use serde::{Deserialize, Serialize};
 
 use super::Node;
@@ -27,6 +27,8 @@ pub struct GuideStatus {
 }
 
 /// A summary of the guided migration that a node takes part in.
+///
+/// A custom store appears as a placeholder, which [`Node::store_names`] translates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuidedMove {
     /// The old store.
@@ -75,7 +77,7 @@ impl Node {
         let fleet = shared.fleet().await;
         let next_steps = match self.guided_move() {
             Some(guided) => guided.next_steps,
-            None => next_steps(self.stage().unwrap_or(Stage::Wired), None, false),
+            None => next_steps(self.stage().unwrap_or(Stage::Wired), None, false, self.store_names()),
         };
         let state = shared.state.lock();
         let epoch = state.chain().latest().map(|(_, epoch)| epoch.clone());
@@ -95,9 +97,9 @@ impl Node {
     /// In a guided migration this is the decided stage. Otherwise it is derived from how the node uses its stores.
     #[must_use]
     pub fn stage(&self) -> Option<Stage> {
-        let (status, multi) = (self.migration()?, &self.system.config.kv.multi);
+        let status = self.migration()?;
         let guided = self.system.guide.as_ref().and_then(|(shared, _)| shared.stage());
-        Some(guided.unwrap_or_else(|| reached(&status, Stage::Wired, (multi.primary, multi.secondary))))
+        Some(guided.unwrap_or_else(|| reached(&status, Stage::Wired, self.system.config.kv.reported_pair())))
     }
 
     /// Returns a summary of the guided migration that this node takes part in. Returns `None` if guided migration is
@@ -114,7 +116,7 @@ impl Node {
             stage: latest.stage,
             since_unix_ms: state.chain().since().unwrap_or(latest.unix_ms),
             over: own.min(latest.stage) >= Stage::Sealed,
-            next_steps: next_steps(latest.stage, Some(latest), state.leads()),
+            next_steps: next_steps(latest.stage, Some(latest), state.leads(), self.store_names()),
         })
     }
 
@@ -160,7 +162,7 @@ impl Node {
 
 /// Returns the suggested commands for a stage. `decided` is the latest decision. It is `None` if no decision is in
 /// effect: each node then follows its runtime file, and there is nothing to abort.
-fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool) -> Vec<String> {
+fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool, names: StoreNames) -> Vec<String> {
     if leads && decided.is_some_and(|epoch| epoch.stage != epoch.goal) {
         return vec!["annulus migrate watch".to_owned(), "annulus migrate abort".to_owned()];
     }
@@ -173,7 +175,7 @@ fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool) -> Vec<String>
         Stage::Sealed => &["finish"],
         Stage::Clean => {
             let last = |epoch: &Epoch| {
-                let (old, new) = (epoch.from, epoch.to);
+                let (old, new) = (names.of(epoch.from), names.of(epoch.to));
                 format!("set kv.store: {new} and remove the migration section on every node; then {old} can be retired")
             };
             return decided.map(last).into_iter().collect();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use annulus_core::guide::Stage;
-use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::kv::{StoreError, StoreKind, StoreName, StoreNames};
 use annulus_core::migration::{
     Blocker, FlipVerdict, Gate, GateState, MigrationStatus, ParityReport, PendingFlip, Phase, Rollback,
 };
@@ -19,6 +19,9 @@ use crate::actors::supervision::ask::{AskError, ask_once};
 /// One node's readiness to flip, that is, to switch its reads to the other store.
 ///
 /// Pass one from every node to [`Preflight::verdict`] to see whether the whole fleet is ready.
+///
+/// A custom store appears as a placeholder, which [`Node::store_names`] translates. A node with a custom store also
+/// reports the gate `stores`. It is always open, and its reason names both stores, so that the verdict can compare them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Preflight {
     /// The node's member name.
@@ -56,13 +59,21 @@ pub struct Preflight {
 type Figure = fn(&Preflight) -> String;
 
 /// Values that must be equal on all nodes, each with its gate and the message for a mismatch.
-const MUST_MATCH: [(Figure, &str, &str); 5] = [
+const MUST_MATCH: [(Figure, &str, &str); 6] = [
+    (stores_reason, AGREEMENT_GATE, "the nodes have different stores"),
     (|node| node.primary.to_string(), AGREEMENT_GATE, "the nodes read different stores"),
     (|node| node.to.to_string(), AGREEMENT_GATE, "the nodes would flip to different stores"),
     (|node| node.runtime_config_hash.clone(), AGREEMENT_GATE, "the nodes have different runtime configurations"),
     (|node| node.version.clone(), "versions", "the nodes run different versions"),
     (|node| format!("{:?}", node.rings), AGREEMENT_GATE, "the nodes see different rings"),
 ];
+
+/// The gate that names the stores of a node with a custom store.
+const STORES_GATE: &str = "stores";
+
+fn stores_reason(node: &Preflight) -> String {
+    node.gates.iter().find(|gate| gate.name == STORES_GATE).map(|gate| gate.reason.clone()).unwrap_or_default()
+}
 
 /// The gate that closes when the nodes would not flip alike.
 const AGREEMENT_GATE: &str = "agreement";
@@ -105,6 +116,20 @@ impl Preflight {
 }
 
 impl Node {
+    /// Returns the name of the store that this node reads: its only store, or the current primary.
+    #[must_use]
+    pub fn primary_store(&self) -> StoreName {
+        let kv = &self.system.config.kv;
+        self.migration().map_or_else(|| kv.store_name(), |status| kv.store_names().of(status.primary))
+    }
+
+    /// Returns the table that translates each [`StoreKind`] that this node reports to the store's name. It matters only
+    /// with custom stores, for which status types and events hold placeholders.
+    #[must_use]
+    pub fn store_names(&self) -> StoreNames {
+        self.system.config.kv.store_names()
+    }
+
     /// Returns this node's migration status, or `None` if `kv.store` is not `multi`.
     #[must_use]
     pub fn migration(&self) -> Option<Arc<MigrationStatus>> {
@@ -173,11 +198,17 @@ impl Node {
     pub fn preflight(&self) -> Option<Preflight> {
         let status = self.migration()?;
         let runtime = self.runtime_config();
-        let members = if [status.primary, status.secondary].contains(&StoreKind::Memberlist) {
+        let members = if self.system.config.kv.uses_gossip() {
             self.members().list.iter().filter(|one| one.is_live()).map(|one| one.name.to_string()).collect()
         } else {
             self.live_instances()
         };
+        let mut gates = status.gates.clone();
+        if !self.store_names().is_empty() {
+            let [one, other] = self.system.config.kv.multi.names();
+            let reason = format!("{} and {}", one.min(other), one.max(other));
+            gates.push(Gate { name: STORES_GATE.into(), open: true, reason, objection: None, warning: None });
+        }
         Some(Preflight {
             // The member name, because callers compare it with `members`.
             node: self.gossip_name().to_owned(),
@@ -187,7 +218,7 @@ impl Node {
             primary: status.primary,
             to: status.secondary,
             safe: status.gates.iter().all(|gate| gate.open),
-            gates: status.gates.clone(),
+            gates,
             pending_flip: status.pending_flip.clone(),
             rollback: status.rollback,
             runtime_config_hash: runtime.as_ref().map(|view| view.hash.clone()).unwrap_or_default(),

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, SharedStore, Store, StoreError, StoreKind, Value,
-    ValueSize, Watch,
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, SharedStore, Store, StoreError, StoreKind, StoreName,
+    Value, ValueSize, Watch,
 };
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
@@ -117,8 +117,8 @@ pub(crate) struct Client {
     pub(crate) name: String,
     /// [`PRIMARY`] or [`SECONDARY`], as configured. As in dskit, a flip does not change it.
     pub(crate) role: &'static str,
-    /// The kind of the store.
-    pub(crate) kind: &'static str,
+    /// The name of the store.
+    pub(crate) kind: StoreName,
 }
 
 /// The latency metrics of all of a node's store requests.
@@ -138,7 +138,7 @@ impl Requests {
         name: impl Into<String>,
         role: &'static str,
     ) -> SharedStore {
-        let client = Client { name: name.into(), role, kind: store.kind().as_str() };
+        let client = Client { name: name.into(), role, kind: store.name() };
         let times = self.clients.lock().entry(client).or_default().clone();
         Arc::new(TimedStore { env: env.clone(), store: store.clone(), times })
     }
@@ -204,6 +204,10 @@ impl TimedStore {
 impl Store for TimedStore {
     fn kind(&self) -> StoreKind {
         self.store.kind()
+    }
+
+    fn name(&self) -> StoreName {
+        self.store.name()
     }
 
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {

@@ -4,8 +4,9 @@ use std::process::ExitCode;
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-use annulus::config::{StoreKind, parse_duration};
+use annulus::config::{StoreKind, StoreName, parse_duration};
 use annulus::http::types::{MemberState, MembershipStatus, Summary};
+use annulus::kv::StoreNames;
 use clap::Args;
 use serde::Serialize;
 
@@ -38,7 +39,7 @@ enum Condition {
     Members(usize),
     Instances(String, usize),
     FlipSafe,
-    Primary(StoreKind),
+    Primary(StoreName),
 }
 
 impl FromStr for Condition {
@@ -63,7 +64,7 @@ impl FromStr for Condition {
 
 impl Condition {
     /// Returns the reason that the condition does not hold, or `None` if it holds.
-    fn missing(&self, node: &Summary, members: &MembershipStatus) -> Option<String> {
+    fn missing(&self, node: &Summary, members: &MembershipStatus, names: StoreNames) -> Option<String> {
         let count =
             |have: usize, wanted: usize, what: &str| (have < wanted).then(|| format!("{have} of {wanted} {what}"));
         match self {
@@ -82,7 +83,7 @@ impl Condition {
                 Some(preflight) => preflight.gates.iter().find(|gate| !gate.open).map(|gate| gate.reason.clone()),
             },
             Self::Primary(wanted) => {
-                let primary = node.preflight.as_ref().map_or(node.store, |preflight| preflight.primary);
+                let primary = names.of(node.preflight.as_ref().map_or(node.store, |preflight| preflight.primary));
                 (primary != *wanted).then(|| format!("it reads {primary}"))
             }
         }
@@ -105,7 +106,10 @@ impl Wait {
         let (began, mut told) = (Instant::now(), Vec::new());
         loop {
             let missing = match target.read_clients().await {
-                Ok(clients) => self.missing(&clients).await,
+                Ok(clients) => {
+                    self.check_custom_stores(&clients).await?;
+                    self.missing(&clients).await
+                }
                 Err(error) => vec![format!("{error:#}")],
             };
             let (met, waited) = (missing.is_empty(), began.elapsed());
@@ -120,6 +124,21 @@ impl Wait {
             }
             tokio::time::sleep(POLL_INTERVAL.min(self.timeout - waited)).await;
         }
+    }
+
+    /// Fails if a condition names a store that is neither built in nor a custom store of every node that responds.
+    async fn check_custom_stores(&self, clients: &[Client]) -> anyhow::Result<()> {
+        for condition in &self.conditions {
+            let Condition::Primary(wanted) = condition else { continue };
+            let Err(unknown) = wanted.as_str().parse::<StoreKind>() else { continue };
+            for client in clients {
+                let Ok(node) = client.get::<Summary>("/api/v1/summary").await else { continue };
+                let custom: String = node.store_names().custom().map(|name| format!(", {name}")).collect();
+                let is_known = node.store_names().reported_as(*wanted).is_some();
+                anyhow::ensure!(is_known, "{}: {unknown}{custom}", escape(&node.node));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the unmet conditions of all nodes, as one message each.
@@ -137,7 +156,8 @@ impl Wait {
     async fn missing_at(&self, client: &Client) -> anyhow::Result<Vec<String>> {
         let node = client.get::<Summary>("/api/v1/summary").await?;
         let members = client.get::<MembershipStatus>("/api/v1/members").await?;
-        let missing = self.conditions.iter().filter_map(|condition| condition.missing(&node, &members));
+        let missing =
+            self.conditions.iter().filter_map(|condition| condition.missing(&node, &members, node.store_names()));
         Ok(missing.map(|missing| format!("{}: {missing}", node.node)).collect())
     }
 }
@@ -157,8 +177,8 @@ mod tests {
     fn wait_conditions_parse_in_the_documented_syntax() {
         assert_eq!("members=3".parse(), Ok(Condition::Members(3)));
         assert_eq!("instances=a:b:3".parse(), Ok(Condition::Instances("a:b".to_owned(), 3)));
-        assert_eq!("primary=memberlist".parse(), Ok(Condition::Primary(StoreKind::Memberlist)));
-        for wrong in ["", "redy", "members=x", "members", "instances=3", "primary=redis", "ready=1"] {
+        assert_eq!("primary=memberlist".parse(), Ok(Condition::Primary(StoreKind::Memberlist.into())));
+        for wrong in ["", "redy", "members=x", "members", "instances=3", "primary=Redis", "ready=1"] {
             assert!(wrong.parse::<Condition>().is_err(), "{wrong}");
         }
     }

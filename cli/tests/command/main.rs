@@ -5,6 +5,7 @@
 
 mod agent;
 mod alerts;
+mod custom_stores;
 mod demonstration;
 mod dev;
 mod dev_cluster;

@@ -6,6 +6,7 @@ use super::ack::{Ack, Fleet};
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::gates::OTHERS;
 use super::summary::summarize;
+use crate::kv::StoreNames;
 use crate::migration::RuntimeMulti;
 
 /// The leader's next action.
@@ -26,7 +27,13 @@ pub enum Next {
 /// `timed_out` means that the current step has timed out. `soaked` means that the canaries have been healthy for the soak
 /// time.
 #[must_use]
-pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, timed_out: bool, soaked: bool) -> Next {
+pub fn advance(
+    (id, latest): (&EpochId, &Epoch),
+    fleet: &Fleet,
+    timed_out: bool,
+    soaked: bool,
+    names: StoreNames,
+) -> Next {
     let (stage, goal) = (latest.stage, latest.goal);
     if fleet.nodes.is_empty() {
         // With no nodes, every check would pass vacuously.
@@ -46,9 +53,10 @@ pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, timed_out: bool,
             (None, waits) => Next::Wait(waits),
         },
         Step::Prepare { next } => {
-            let objection = |_: &str, ack: &Ack| stage_mismatch(ack, stage).or_else(|| ack.describe_blockers(latest));
+            let objection =
+                |_: &str, ack: &Ack| stage_mismatch(ack, stage).or_else(|| ack.describe_blockers(latest, names));
             let mut waits = fleet.blockers(id, objection);
-            waits.extend(manual_step(latest, *next, &fleet.others));
+            waits.extend(manual_step(latest, *next, &fleet.others, names));
             match waits {
                 waits if waits.is_empty() => {
                     let only = latest.canary.clone().filter(|_| (stage, *next) == (Stage::Shadow, Stage::Flipped));
@@ -64,7 +72,7 @@ pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, timed_out: bool,
             let gone = only.iter().flatten().filter(|node| !fleet.nodes.contains_key(*node));
             let gone: Vec<String> = gone.map(|node| format!("canary {node} is not alive")).collect();
             // Canaries must stay healthy.
-            let unhealthy = |ack: &Ack| only.as_ref().and_then(|_| ack.describe_blockers(latest));
+            let unhealthy = |ack: &Ack| only.as_ref().and_then(|_| ack.describe_blockers(latest, names));
             let missing = |node: &str, ack: &Ack| match is_included(node) {
                 true => stage_mismatch(ack, *next).or_else(|| unhealthy(ack)),
                 false => stage_mismatch(ack, stage),
@@ -79,7 +87,7 @@ pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, timed_out: bool,
                 (true, None) => issue(*next, Step::Rest, goal),
                 (true, Some(_)) => {
                     // Check the remaining nodes again: their prepare acknowledgements are old by now.
-                    let held = fleet.blockers(id, |_, ack| ack.describe_blockers(latest));
+                    let held = fleet.blockers(id, |_, ack| ack.describe_blockers(latest, names));
                     match soaked {
                         true if held.is_empty() => issue(stage, Step::Commit { next: *next, only: None }, goal),
                         _ if timed_out => issue(stage, Step::Return, stage),
@@ -103,7 +111,7 @@ pub fn advance((id, latest): (&EpochId, &Epoch), fleet: &Fleet, timed_out: bool,
 
 /// Returns the manual step required for members that do not follow decisions. Without it they would be two stages
 /// behind after this step, and one group would write only to a store that the other does not read.
-fn manual_step(latest: &Epoch, next: Stage, others: &BTreeSet<String>) -> Option<String> {
+fn manual_step(latest: &Epoch, next: Stage, others: &BTreeSet<String>, names: StoreNames) -> Option<String> {
     let leaves_behind = matches!(
         (latest.stage, next),
         (Stage::Shadow, Stage::Flipped) | (Stage::Flipped, Stage::Sealed) | (Stage::Dual, Stage::Wired)
@@ -112,7 +120,7 @@ fn manual_step(latest: &Epoch, next: Stage, others: &BTreeSet<String>) -> Option
         return None;
     }
     let RuntimeMulti { primary, mirror_enabled } = latest.stage.runtime(latest.from, latest.to);
-    let (primary, mirror) = (primary.unwrap_or(latest.from), mirror_enabled.unwrap_or_default());
+    let (primary, mirror) = (names.of(primary.unwrap_or(latest.from)), mirror_enabled.unwrap_or_default());
     let others = summarize(&others.iter().cloned().collect::<Vec<_>>());
     Some(format!(
         "{OTHERS}: some members do not follow guided migrations. Set multi_kv_config: {{ mirror_enabled: {mirror}, \
@@ -134,7 +142,7 @@ fn stage_mismatch(ack: &Ack, stage: Stage) -> Option<String> {
 ///
 /// # Errors
 /// Returns a message if `goal` is an earlier stage and the fleet is sealed or is committing the seal.
-pub fn retarget((id, latest): (&EpochId, &Epoch), goal: Stage) -> Result<Epoch, String> {
+pub fn retarget((id, latest): (&EpochId, &Epoch), goal: Stage, names: StoreNames) -> Result<Epoch, String> {
     let Epoch { stage, step, .. } = latest;
     // A commit in progress counts as done: some nodes may already have stopped writing the old store.
     let furthest = match step {
@@ -142,7 +150,10 @@ pub fn retarget((id, latest): (&EpochId, &Epoch), goal: Stage) -> Result<Epoch, 
         _ => *stage,
     };
     if goal < furthest && furthest >= Stage::Sealed {
-        return Err(format!("cannot roll back: the fleet is at {furthest} and no longer writes to {}", latest.from));
+        return Err(format!(
+            "cannot roll back: the fleet is at {furthest} and no longer writes to {}",
+            names.of(latest.from)
+        ));
     }
     let step = match step {
         // The current commit already moves toward the new goal.

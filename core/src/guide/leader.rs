@@ -8,6 +8,7 @@ use super::ack::{Ack, Fleet};
 use super::advance::{Next, advance};
 use super::epoch::{Epoch, EpochId, Step};
 use super::summary::summarize;
+use crate::kv::StoreNames;
 use crate::migration::{Objection, millis};
 
 /// How long a canary may be unhealthy before the flip is rolled back.
@@ -75,6 +76,7 @@ impl Leader {
         fleet: &Fleet,
         patience: Patience,
         now: Instant,
+        names: StoreNames,
     ) -> Next {
         let before = self.0.take();
         if let Some(reason) = fleet.minority(&latest.overrides) {
@@ -85,7 +87,7 @@ impl Leader {
         timers.update_canaries((id, latest), fleet, patience, now);
         let soak = Duration::from_millis(latest.soak_ms);
         let soaked = now.saturating_duration_since(timers.changed) > soak;
-        let waits = match advance((id, latest), fleet, false, soaked) {
+        let waits = match advance((id, latest), fleet, false, soaked, names) {
             Next::Wait(waits) => Some(waits),
             Next::Soak => None,
             next => return next,
@@ -94,7 +96,7 @@ impl Leader {
         if now.saturating_duration_since(timers.since) <= timers.timeout(soak, patience) {
             return waits.map_or(Next::Soak, Next::Wait);
         }
-        match advance((id, latest), fleet, true, soaked) {
+        match advance((id, latest), fleet, true, soaked, names) {
             Next::Issue(epoch) if epoch.goal != latest.goal => {
                 let waited = waits.map_or_else(|| "the canaries to stay healthy".to_owned(), |waits| summarize(&waits));
                 Next::Issue(Box::new(Epoch { reason: format!("timed out waiting for: {waited}"), ..*epoch }))

@@ -7,6 +7,7 @@
 use super::epoch::{Epoch, Stage, Step};
 use super::gates::LEFTOVERS;
 use super::summary::summarize;
+use crate::kv::StoreNames;
 use crate::migration::ParityReport;
 
 /// Returns whether the stores must be compared before `next` is issued. The check must precede the first commit of the
@@ -20,7 +21,7 @@ pub fn begins_seal(latest: &Epoch, next: &Epoch) -> bool {
 /// Returns `seal` if the comparison shows that sealing loses no data. Otherwise returns a decision to stay in the
 /// current stage, with the reason.
 #[must_use]
-pub fn seal_or_stay(seal: Epoch, compared: Result<&ParityReport, &str>) -> Epoch {
+pub fn seal_or_stay(seal: Epoch, compared: Result<&ParityReport, &str>, names: StoreNames) -> Epoch {
     let found = match compared {
         Ok(report) => {
             let values = report.values.iter().filter(|(_, value)| value.missing_in_primary > 0);
@@ -28,7 +29,7 @@ pub fn seal_or_stay(seal: Epoch, compared: Result<&ParityReport, &str>) -> Epoch
             if keys.is_empty() {
                 return seal;
             }
-            let (old, keys) = (seal.from, summarize(&keys));
+            let (old, keys) = (names.of(seal.from), summarize(&keys));
             format!("some writes to {keys} exist only in {old}. Run `annulus migrate restore` to copy them")
         }
         Err(error) => format!("the stores could not be compared: {error}"),

@@ -20,6 +20,7 @@ const STORES: (StoreKind, StoreKind) = (StoreKind::Consul, StoreKind::Memberlist
 /// Returns the settings of a coordinator without a runtime file.
 fn config(own: &str) -> CoordinatorConfig {
     CoordinatorConfig {
+        names: crate::kv::StoreNames::default(),
         own: own.to_owned(),
         stores: STORES,
         version: "",

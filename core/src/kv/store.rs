@@ -5,6 +5,7 @@
 
 mod error;
 mod kind;
+mod name;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ pub use futures_core::future::BoxFuture;
 
 pub use self::error::StoreError;
 pub use self::kind::StoreKind;
+pub use self::name::{InvalidStoreName, StoreName, StoreNames};
 use super::value::Value;
 use crate::clock::Now;
 
@@ -110,8 +112,14 @@ impl ValueSize {
 ///
 /// Every operation may be cancelled by dropping its future; a dropped write may or may not have happened.
 pub trait Store: Send + Sync + 'static {
-    /// Returns the kind of store: `memberlist`, `consul`, `etcd`, `inmemory` or `multi`.
+    /// Returns the kind of store: `memberlist`, `consul`, `etcd`, `inmemory` or `multi`. A custom store returns the
+    /// placeholder `multi`, so prefer [`Store::name`].
     fn kind(&self) -> StoreKind;
+
+    /// Returns the store's name. The default is the name of its [kind](Store::kind).
+    fn name(&self) -> StoreName {
+        self.kind().into()
+    }
 
     /// Returns the current entry, or `None` if the key does not exist.
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;

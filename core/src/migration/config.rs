@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use self::limits::{KeyCheck, Sizer};
 use self::side::Side;
-use crate::kv::StoreKind;
+use crate::kv::{StoreKind, StoreName, StoreNames};
 use crate::ring::RingOptions;
 
 /// Static settings of a multi store.
@@ -18,6 +18,8 @@ pub struct MultiConfig {
     pub primary: StoreKind,
     /// The store on side B. Must differ from `primary`. Default: memberlist.
     pub secondary: StoreKind,
+    /// The names of the custom stores for which `primary` and `secondary` hold placeholders. Default: none.
+    pub names: StoreNames,
     /// Whether writes are mirrored from startup. Default: false; the runtime configuration usually turns it on.
     pub mirror_enabled: bool,
     /// The timeout for three waits. Default: 2 s, which also applies if this is zero.
@@ -80,6 +82,7 @@ impl Default for MultiConfig {
         Self {
             primary: StoreKind::Consul,
             secondary: StoreKind::Memberlist,
+            names: StoreNames::default(),
             mirror_enabled: false,
             mirror_timeout: DEFAULT_MIRROR_TIMEOUT,
             prefixes: vec![String::new()],
@@ -108,7 +111,13 @@ impl Default for MultiConfig {
 const DEFAULT_MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl MultiConfig {
-    /// Returns the kind of store on `side`.
+    /// Returns the name of the store on `side`.
+    #[must_use]
+    pub fn name(&self, side: Side) -> StoreName {
+        self.names.of(self.kind(side))
+    }
+
+    /// Returns the kind under which status types report the store on `side`. It may be a placeholder.
     #[must_use]
     pub const fn kind(&self, side: Side) -> StoreKind {
         match side {

@@ -88,7 +88,7 @@ impl Flip {
         }
         self.0 = Some(Pending::new(side, now.mono));
         shared.durable.pending = Some(side);
-        shared.event(MigrationEvent::FlipBegun { from: shared.primary_kind(), to: shared.config.kind(side) });
+        shared.event(MigrationEvent::FlipBegun { from: shared.primary_name(), to: shared.config.name(side) });
     }
 
     /// Cancels the pending flip, if any.
@@ -100,7 +100,7 @@ impl Flip {
             // With mirroring on, the secondary needs this data anyway.
             shared.durable.outbox[pending.to.index()].drop_carry_over(None);
         }
-        shared.event(MigrationEvent::FlipCancelled { stays: shared.primary_kind() });
+        shared.event(MigrationEvent::FlipCancelled { stays: shared.primary_name() });
         shared.publish();
     }
 
@@ -203,7 +203,7 @@ impl Pending {
         self.reason = Some(reason.clone());
         if self.closed != names {
             self.closed = names;
-            shared.event(MigrationEvent::FlipHeld { to: shared.config.kind(self.to), reason });
+            shared.event(MigrationEvent::FlipHeld { to: shared.config.name(self.to), reason });
             shared.publish();
         }
         false
@@ -268,7 +268,7 @@ impl Pending {
     fn delay(&mut self, shared: &mut Shared, reason: String) {
         self.reason = Some(reason.clone());
         if !std::mem::replace(&mut self.delay_reported, true) {
-            shared.event(MigrationEvent::FlipHeld { to: shared.config.kind(self.to), reason });
+            shared.event(MigrationEvent::FlipHeld { to: shared.config.name(self.to), reason });
         }
     }
 }

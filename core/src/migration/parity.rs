@@ -179,7 +179,7 @@ impl Parity {
         self.record_secondary_only(shared, &run, now);
         let had_all = self.last.as_ref().map(|(_, last)| last.secondary_has_all);
         if had_all != Some(report.secondary_has_all) && shared.durable.mirror {
-            let store = report.secondary;
+            let store = shared.config.names.of(report.secondary);
             shared.event(if report.secondary_has_all {
                 MigrationEvent::ParityRegained { store }
             } else {

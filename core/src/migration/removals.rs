@@ -88,7 +88,7 @@ impl Removals {
             return;
         }
         match value.map(Ring::of) {
-            Some(Some(ring)) if shared.primary_kind().is_remote() => {
+            Some(Some(ring)) if shared.primary_name().is_remote() => {
                 self.checks.entry(key.clone()).or_default().delivered = Some(ring);
             }
             Some(_) => {}

@@ -41,6 +41,7 @@ use super::status::event::MigrationEvent;
 use super::status::{MAX_LISTED_KEYS, RestoreStatus, millis};
 use super::write_path::outbox::is_outage;
 use crate::clock::Now;
+use crate::kv::StoreName;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::ring::Desc;
 
@@ -185,10 +186,10 @@ impl Restore {
 
     /// Checks whether a restore is needed. Called when the node starts or first learns which store is primary.
     pub(super) fn check_at_startup(&mut self, shared: &mut Shared, now: Now) {
-        let volatile = |kind| kind == StoreKind::Memberlist;
+        let volatile = |store: StoreName| store == StoreKind::Memberlist;
         if !shared.durable.mirror
-            || !volatile(shared.primary_kind())
-            || volatile(shared.other_kind())
+            || !volatile(shared.primary_name())
+            || volatile(shared.other_name())
             || self.is_running()
         {
             return;
@@ -214,7 +215,7 @@ impl Restore {
     pub(super) fn start_on_request(&mut self, shared: &mut Shared, now: Now) {
         if !self.is_running() {
             self.start_in_background(shared, true, now);
-            shared.event(MigrationEvent::RestoreStarted { from: shared.other_kind() });
+            shared.event(MigrationEvent::RestoreStarted { from: shared.other_name() });
         }
     }
 
@@ -242,7 +243,7 @@ impl Restore {
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         let Some(run) = self.0.as_mut() else { return };
         if shared.restoring && run.until.is_some_and(|until| until <= now.mono) {
-            shared.event(MigrationEvent::RestoreDelayed { from: shared.other_kind(), reason: run.error_text() });
+            shared.event(MigrationEvent::RestoreDelayed { from: shared.other_name(), reason: run.error_text() });
             release(shared);
         }
         if run.stage != Stage::Copying && shared.requests.is_idle(Requester::Restore) {
@@ -258,7 +259,7 @@ impl Restore {
                     start_copying(shared, now);
                 }
             }
-            shared.event(MigrationEvent::RestoreStarted { from: shared.other_kind() });
+            shared.event(MigrationEvent::RestoreStarted { from: shared.other_name() });
         }
         if shared.requests.is_idle(Requester::Restore) || run.rings_due(shared).is_some_and(|due| due <= now.mono) {
             run.write_rings(shared);
@@ -358,7 +359,7 @@ impl Restore {
         shared.durable.restore_stage = RestoreStage::None;
         let left_out = run.left_out.iter().take(MAX_LISTED_KEYS).map(|(key, why)| format!("{key:?} ({why})"));
         let left_out = left_out.collect::<Vec<_>>().join(", ");
-        shared.event(MigrationEvent::Restored { from: shared.other_kind(), keys: run.joined, left_out });
+        shared.event(MigrationEvent::Restored { from: shared.other_name(), keys: run.joined, left_out });
         release(shared);
         shared.signal(Signal::CompareNow);
     }

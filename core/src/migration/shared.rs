@@ -18,14 +18,16 @@ use self::policy::{DefaultPolicy, Policy};
 use self::view::{Phase, View};
 use super::config::MultiConfig;
 use super::config::side::Side;
+use super::gates::objection::Objection;
 use super::message::{Output, TaskId};
 use super::requests::Requests;
 use super::requests::backoff::JitteredBackoff;
 use super::requests::job::Requester;
+use super::status::Gate;
 use super::status::event::MigrationEvent;
 use super::write_path::outbox::{Reason, Stamp};
 use crate::clock::Now;
-use crate::kv::{StoreKind, Value};
+use crate::kv::{StoreKind, StoreName, Value};
 
 /// Multiplier for the comparison interval when the secondary is a remote server, where each comparison costs reads.
 pub(super) const REMOTE_FACTOR: u32 = 6;
@@ -96,7 +98,22 @@ impl Shared {
         }
     }
 
-    /// Returns the primary's store kind.
+    /// Returns the primary's name.
+    pub(super) fn primary_name(&self) -> StoreName {
+        self.config.name(self.durable.primary)
+    }
+
+    /// Returns the secondary's name.
+    pub(super) fn other_name(&self) -> StoreName {
+        self.config.name(self.other())
+    }
+
+    /// Creates a gate whose reason names this node's stores.
+    pub(super) fn gate(&self, name: &'static str, state: Result<String, Objection>) -> Gate {
+        Gate::new(name, state, self.config.names)
+    }
+
+    /// Returns the kind under which status types report the primary.
     pub(super) fn primary_kind(&self) -> StoreKind {
         self.config.kind(self.durable.primary)
     }
@@ -106,7 +123,7 @@ impl Shared {
         self.durable.primary.other()
     }
 
-    /// Returns the secondary's store kind.
+    /// Returns the kind under which status types report the secondary.
     pub(super) fn other_kind(&self) -> StoreKind {
         self.config.kind(self.other())
     }
@@ -214,6 +231,6 @@ impl Shared {
 
     /// Returns the interval between continuous comparisons.
     pub(super) fn parity_period(&self) -> Duration {
-        self.config.parity_period * if self.other_kind().is_remote() { REMOTE_FACTOR } else { 1 }
+        self.config.parity_period * if self.other_name().is_remote() { REMOTE_FACTOR } else { 1 }
     }
 }

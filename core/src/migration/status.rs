@@ -14,9 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use super::gates::objection::Objection;
 use super::shared::view::Phase;
-use crate::kv::StoreKind;
+use crate::kv::{StoreKind, StoreNames};
 
 /// A snapshot of a multi store's state. Durations are in milliseconds.
+///
+/// A custom store appears as a placeholder, which the node's [`StoreNames`] translate.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MigrationStatus {
     /// The current phase.
@@ -246,10 +248,10 @@ impl Gate {
     }
 
     /// Creates an open gate from `Ok(description)` or a closed one from `Err(objection)`.
-    pub(crate) fn new(name: &'static str, state: Result<String, Objection>) -> Self {
+    pub(crate) fn new(name: &'static str, state: Result<String, Objection>, names: StoreNames) -> Self {
         let (reason, objection) = match state {
             Ok(reason) => (reason, None),
-            Err(objection) => (objection.to_string(), Some(objection)),
+            Err(objection) => (objection.describe(names), Some(objection)),
         };
         Self { name: name.into(), open: objection.is_none(), reason, objection, warning: None }
     }

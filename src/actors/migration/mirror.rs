@@ -262,7 +262,9 @@ impl Mirror {
     fn report(&mut self, event: MigrationEvent) {
         self.log.write(&event);
         if let MigrationEvent::Flipped { from, to, took, .. } = &event {
-            self.shared.events.publish_unlogged(NodeEvent::Flipped { from: *from, to: *to, took: *took });
+            let [from, to] =
+                [from, to].map(|name| self.shared.config.names.reported_as(*name).unwrap_or_else(|| name.kind()));
+            self.shared.events.publish_unlogged(NodeEvent::Flipped { from, to, took: *took });
         }
         let (step, what) = (event.name(), event.to_string());
         self.shared.history.record_step(self.shared.env.now(), step, what.clone());

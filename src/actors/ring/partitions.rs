@@ -147,7 +147,7 @@ impl StreamHandler<KeyChange> for PartitionRing {
             let text = format!(
                 "{} is unreachable, or its value for {:?} cannot be read. Lookups use the last known partition ring, \
                  and partition states do not change. Check that the store is running and reachable from this node",
-                shared.store.kind(),
+                shared.store.name(),
                 shared.key
             );
             return shared.events.raise(ProblemCode::StoreLost, &shared.name, Severity::Warning, text);

@@ -19,7 +19,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// setting is not a name or the node does not gossip.
 pub(crate) async fn resolve_advertise_addr(config: &mut Config) -> Result<Option<String>, StartError> {
     let named = config.memberlist.advertise_addr.clone();
-    if named.is_empty() || named.parse::<IpAddr>().is_ok() || !config.kv.uses_gossip() {
+    if named.is_empty() || named.parse::<IpAddr>().is_ok() || !config.runs_gossip() {
         return Ok(None);
     }
     let v6 = config.memberlist.bind_addresses().first().is_some_and(IpAddr::is_ipv6);

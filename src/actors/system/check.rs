@@ -16,14 +16,17 @@ pub(crate) fn check(config: &Config) -> ConfigReport {
     let mut report = ConfigReport::of(config);
     // The loading code expects valid settings.
     if config.validate().is_ok() {
-        for store in config.kv.stores() {
-            match store {
-                StoreKind::Consul => consul(config.clone(), &mut report),
-                StoreKind::Etcd => etcd(config.clone(), &mut report),
-                #[cfg(feature = "tls")]
-                StoreKind::Memberlist => gossip(config.clone(), &mut report),
-                _ => {}
+        for (key, store) in config.kv.selections() {
+            match store.built_in() {
+                Some(StoreKind::Consul) => consul(config.clone(), &mut report),
+                Some(StoreKind::Etcd) => etcd(config.clone(), &mut report),
+                Some(_) => {}
+                None => report.skip(key, format!("is the custom store {store}, which the application must register")),
             }
+        }
+        #[cfg(feature = "tls")]
+        if config.runs_gossip() {
+            gossip(config.clone(), &mut report);
         }
     }
     report

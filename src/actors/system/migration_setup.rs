@@ -1,6 +1,5 @@
 //! Starts the mirror and guide actors of a node with two stores.
 
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -48,9 +47,11 @@ pub(super) fn start_mirror(
     let defaults = MultiConfig::default();
     let timeouts = config.rings.iter().map(|ring| ring.heartbeat_timeout);
     let heartbeat_timeout = timeouts.min().unwrap_or(defaults.heartbeat_timeout);
+    let (primary, secondary) = config.kv.reported_pair();
     let settings = MultiConfig {
-        primary: multi.primary,
-        secondary: multi.secondary,
+        primary,
+        secondary,
+        names: config.kv.store_names(),
         mirror_enabled: multi.mirror_enabled,
         mirror_timeout: multi.mirror_timeout,
         prefixes: codecs.prefixes(),
@@ -86,18 +87,20 @@ pub(super) fn start_guide(
     gossip: &GossipStack,
     members: &Arc<ArcSwap<Members>>,
 ) -> (Arc<GuideShared>, Addr<Guide>) {
-    let (key, ack_prefix) =
-        (config.kv.full_key("annulus-migration/decisions"), config.kv.full_key("annulus-migration/answers/"));
+    let scope = config.kv.migration_scope().map(|scope| scope + "/").unwrap_or_default();
+    let [key, ack_prefix] =
+        ["decisions", "answers/"].map(|name| config.kv.full_key(&format!("annulus-migration/{scope}{name}")));
     // The guide manages these keys itself, so they are neither mirrored nor compared.
     codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::new("annulus.migration.decisions")));
     codecs.register_prefix_apart(&ack_prefix, Arc::new(CborCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
-    let (mirror, multi) = (&two_stores.shared, &config.kv.multi);
-    let server = mirror.sides.iter().find(|side| side.kind() != StoreKind::Memberlist).unwrap_or(&mirror.sides[0]);
-    let data_dir = (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir));
-    let follower = GuideShared::load_follower(data_dir.as_deref(), &mirror.events);
+    let mirror = &two_stores.shared;
+    let server = mirror.sides.iter().find(|side| side.name() != StoreKind::Memberlist).unwrap_or(&mirror.sides[0]);
+    let state_file = GuideShared::state_file(config);
+    let follower = GuideShared::load_follower(state_file.as_deref(), &mirror.events);
     let settings = CoordinatorConfig {
         own: config.node.id.clone(),
-        stores: (multi.primary, multi.secondary),
+        stores: config.kv.reported_pair(),
+        names: config.kv.store_names(),
         version: env!("CARGO_PKG_VERSION"),
         has_file: !config.runtime_config.file.is_empty(),
         patience: Patience::default(),
@@ -120,7 +123,7 @@ pub(super) fn start_guide(
         mirror_actor: two_stores.mirror.clone(),
         compare: two_stores.mirror.clone().recipient(),
         events: mirror.events.clone(),
-        data_dir,
+        state_file,
         turn: tokio::sync::Mutex::default(),
         state: Mutex::new(Coordinator::new(settings, follower)),
     });
@@ -142,7 +145,7 @@ fn key_check(sides: &[SharedStore; 2]) -> KeyCheck {
 
 /// Returns a function that computes a value's size in each store.
 fn sizer(sides: &[SharedStore; 2]) -> Sizer {
-    let limited = [sides[0].kind().limits_values(), sides[1].kind().limits_values()];
+    let limited = [sides[0].name().limits_values(), sides[1].name().limits_values()];
     let sides = sides.clone();
     Sizer::new(limited, move |side, key, value| sides[side.index()].size_of(key, value))
 }

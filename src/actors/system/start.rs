@@ -21,6 +21,7 @@ use super::gossip_stack::{GossipStack, bind, start_gossip, swim_config};
 use super::migration_setup::{gated_ring, start_guide, start_mirror};
 use super::partition_rings::{register_partition_rings, start_partition_ring};
 use super::rings::{joined_rings, register_rings, start_ring};
+use super::sharding_setup;
 use super::spawner::Spawner;
 use super::stores::{open_custom_store, open_non_gossip_store};
 use super::tls_setup::GossipTlsSetup;
@@ -37,6 +38,7 @@ use crate::actors::membership::members::Members;
 use crate::actors::migration::coordinator::shared::GuideShared;
 use crate::actors::migration::mirror::shared::MirrorLinks;
 use crate::actors::protocol::{ReloadConfig, Runtime};
+use crate::actors::sharding::registry::{Registry, board_codec};
 use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
 use crate::actors::system::host_name_check;
@@ -54,6 +56,7 @@ impl System {
         let clock = ClockOffset::default();
         register_rings(&config, &codecs, &clock);
         register_partition_rings(&config, &codecs);
+        codecs.register_guest(board_codec());
         if codecs.for_key(JSON_PREFIX).is_none() {
             codecs.register(JSON_PREFIX, Arc::new(LwwMap::<serde_json::Value>::codec()));
         }
@@ -174,10 +177,27 @@ impl System {
         let runtime_config = start_config_watcher(&spawner, &config, &events, runtime_recipient);
         let read_runtime_config =
             runtime_config.as_ref().map(|(_, watcher)| Recipient::<ReloadConfig>::from(watcher.clone()));
+        let store = store.used_by("application");
+        let sharding = Arc::new(Registry {
+            env: env.clone(),
+            config: config.clone(),
+            codecs: codecs.clone(),
+            events: events.clone(),
+            store: store.clone(),
+            backend: extras.backends.get(config.kv.store_name()),
+            gossip: gossip.as_ref().map(|gossip| (gossip.store.clone(), gossip.shared.clone())),
+            mirror: two_stores.as_ref().map(|two_stores| two_stores.shared.clone()),
+            members: members.clone(),
+            exit: spawner.tree.exit(),
+            wake: Arc::default(),
+            state: Mutex::default(),
+        });
+        sharding_setup::start_on_demand(spawner.clone(), sharding.clone());
         Ok(Arc::new(Self {
             codecs,
             events,
-            store: store.used_by("application"),
+            store,
+            sharding,
             requests,
             members,
             membership: gossip.as_ref().map(|gossip| gossip.membership.clone()),

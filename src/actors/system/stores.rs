@@ -1,21 +1,19 @@
-//! Creates the Consul, etcd and in-memory stores.
+//! Creates the Consul, etcd, in-memory and custom stores.
 
 use std::sync::Arc;
-#[cfg(any(feature = "consul", feature = "etcd"))]
 use std::time::Duration;
 
 use annulus_core::kv::{Codecs, SharedStore};
 
 use super::error::StartError;
 use crate::actors::transport::tls::certificates::Monitor;
-#[cfg(any(feature = "consul", feature = "etcd"))]
-use crate::config::RingConfig;
-use crate::config::{Config, StoreKind};
+use crate::config::{Config, RingConfig, StoreKind, StoreName};
 use crate::env::Env;
+use crate::stores::backend::{self, SharedBackend, StoreOptions};
 use crate::stores::memory::Memory;
 use crate::stores::timed::Requests;
 
-/// Creates a store other than gossip. If it uses TLS, adds the monitor of its certificates to `monitors`.
+/// Creates a built-in store other than gossip. If it uses TLS, adds the monitor of its certificates to `monitors`.
 pub(super) fn open_non_gossip_store(
     kind: StoreKind,
     config: &Config,
@@ -25,7 +23,7 @@ pub(super) fn open_non_gossip_store(
     requests: &Requests,
     monitors: &mut Vec<Monitor>,
 ) -> Result<SharedStore, StartError> {
-    let keep_tombstones = config.kv.store == StoreKind::Multi && config.kv.multi.keep_tombstones;
+    let keep_tombstones = config.kv.is_multi() && config.kv.multi.keep_tombstones;
     match kind {
         StoreKind::InMemory => Ok(memory.store_in(env.clone(), codecs.clone())),
         StoreKind::Consul => consul_store(config, env, codecs, keep_tombstones, requests, monitors),
@@ -36,16 +34,34 @@ pub(super) fn open_non_gossip_store(
     }
 }
 
+/// Upper limit on a custom store's request timeout, and on the idle timeout of its watches.
+const MAX_CUSTOM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Creates the store on an application's backend.
+pub(super) fn open_custom_store(
+    name: StoreName,
+    backend: SharedBackend,
+    config: &Config,
+    env: &Env,
+    codecs: &Arc<Codecs>,
+) -> Result<SharedStore, StartError> {
+    let options = StoreOptions {
+        request_timeout: request_timeout(config, MAX_CUSTOM_TIMEOUT),
+        watch_patience: watch_idle_timeout(config, MAX_CUSTOM_TIMEOUT, Duration::ZERO),
+        // Two stores converge only when a removal is visible in both.
+        keep_tombstones: config.kv.is_multi() && config.kv.multi.keep_tombstones,
+        left_timeout: config.memberlist.left_ingesters_timeout,
+    };
+    Ok(backend::open(env, name, backend, codecs.clone(), options)?)
+}
+
 /// Minimum request timeout. A healthy server may need this long.
-#[cfg(any(feature = "consul", feature = "etcd"))]
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Minimum idle timeout of a watch, however short the heartbeat timeout is. `config check` verifies that this suffices.
-#[cfg(any(feature = "consul", feature = "etcd"))]
 const MIN_WATCH_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the request timeout. A hanging server must be detected before missing heartbeats make instances look dead.
-#[cfg(any(feature = "consul", feature = "etcd"))]
 fn request_timeout(config: &Config, longest: Duration) -> Duration {
     let shortest = config.rings.iter().map(|ring| ring.heartbeat_timeout / 3).min().unwrap_or(Duration::MAX);
     longest.min(shortest.max(MIN_REQUEST_TIMEOUT))
@@ -54,18 +70,12 @@ fn request_timeout(config: &Config, longest: Duration) -> Duration {
 /// Returns how long a watch may be idle before it probes the server, which is also the probe's timeout. Twice this time
 /// plus a margin must elapse before the first blocked heartbeat times out, so that the health clock is suspended in
 /// time. `pause` is the watch's delay between requests.
-#[cfg(any(feature = "consul", feature = "etcd"))]
 fn watch_idle_timeout(config: &Config, longest: Duration, pause: Duration) -> Duration {
     // Heartbeats can be a tenth of their period late, and their timestamps have a resolution of one second.
     let beat = |ring: &RingConfig| ring.heartbeat_period.saturating_add(ring.heartbeat_period / 10);
     let late = |ring: &RingConfig| beat(ring).saturating_add(Duration::from_secs(1)).saturating_add(pause);
     let left = config.rings.iter().map(|ring| ring.heartbeat_timeout.saturating_sub(late(ring))).min();
     left.map_or(longest, |left| (left / 5 * 2).clamp(MIN_WATCH_IDLE_TIMEOUT, longest))
-}
-
-#[cfg(any(feature = "consul", feature = "etcd"))]
-fn non_empty(text: &str) -> Option<String> {
-    (!text.is_empty()).then(|| text.to_owned())
 }
 
 #[cfg(feature = "consul")]
@@ -77,27 +87,10 @@ fn consul_store(
     requests: &Requests,
     monitors: &mut Vec<Monitor>,
 ) -> Result<SharedStore, StartError> {
-    use crate::stores::consul::{ConsulOptions, ConsulStore, ConsulTls};
+    use crate::stores::consul::{ConsulOptions, ConsulStore};
     let consul = &config.kv.consul;
-    let defaults = ConsulOptions::default();
-    let tls = consul.uses_tls().then(|| ConsulTls {
-        ca_path: non_empty(&consul.tls_ca_path).map(Into::into),
-        cert_path: non_empty(&consul.tls_cert_path).map(Into::into),
-        key_path: non_empty(&consul.tls_key_path).map(Into::into),
-        server_name: non_empty(&consul.tls_server_name),
-        insecure_skip_verify: consul.tls_insecure_skip_verify,
-    });
+    let defaults = ConsulOptions::from(consul);
     let settings = ConsulOptions {
-        host: consul.host.clone(),
-        datacenter: consul.datacenter.clone(),
-        namespace: consul.namespace.clone(),
-        partition: consul.partition.clone(),
-        tls,
-        acl_token: consul.acl_token.clone(),
-        acl_token_file: non_empty(&consul.acl_token_file).map(Into::into),
-        consistent_reads: consul.consistent_reads,
-        watch_rate_limit: consul.watch_rate_limit,
-        watch_burst_size: consul.watch_burst_size,
         // Two stores converge only when a removal is visible in both.
         keep_tombstones: multi,
         left_timeout: config.memberlist.left_ingesters_timeout,
@@ -131,24 +124,9 @@ fn etcd_store(
     multi: bool,
     monitors: &mut Vec<Monitor>,
 ) -> Result<SharedStore, StartError> {
-    use crate::stores::etcd::{EtcdOptions, EtcdStore, EtcdTls};
-    let etcd = &config.kv.etcd;
-    let defaults = EtcdOptions::default();
-    let tls = etcd.uses_tls().then(|| EtcdTls {
-        ca_path: non_empty(&etcd.tls_ca_path).map(Into::into),
-        cert_path: non_empty(&etcd.tls_cert_path).map(Into::into),
-        key_path: non_empty(&etcd.tls_key_path).map(Into::into),
-        server_name: non_empty(&etcd.tls_server_name),
-    });
+    use crate::stores::etcd::{EtcdOptions, EtcdStore};
+    let defaults = EtcdOptions::from(&config.kv.etcd);
     let settings = EtcdOptions {
-        endpoints: etcd.endpoints.clone(),
-        username: etcd.username.clone(),
-        password: etcd.password.clone(),
-        password_file: non_empty(&etcd.password_file).map(Into::into),
-        tls,
-        dial_timeout: etcd.dial_timeout,
-        max_retries: etcd.max_retries,
-        max_request_bytes: usize::try_from(etcd.max_request_bytes.0).unwrap_or(usize::MAX),
         // Two stores converge only when a removal is visible in both.
         keep_tombstones: multi,
         left_timeout: config.memberlist.left_ingesters_timeout,

@@ -13,7 +13,9 @@ use crate::config::units::{format_duration, split_list};
 /// # Errors
 /// Returns a message if the key does not accept the value.
 pub(super) fn to_yaml(kind: Kind, value: &Value) -> Result<String, String> {
-    let refused = || Err(format!("the value must be {}", kind.describe()));
+    // dskit has no custom stores.
+    let expected = || if kind == Kind::Store { crate::config::store_names::expected("", &[]) } else { kind.describe() };
+    let refused = || Err(format!("the value must be {}", expected()));
     if let Kind::TextList | Kind::SecretList | Kind::AddressList | Kind::IntegerList(_) = kind {
         return match items(value) {
             Some(items) => Ok(format!("[{}]", items.iter().map(|item| quoted(item)).collect::<Vec<_>>().join(", "))),
@@ -35,6 +37,7 @@ pub(super) fn to_yaml(kind: Kind, value: &Value) -> Result<String, String> {
         Kind::Number => text.parse().ok().filter(|number: &f64| number.is_finite()).map(|number| number.to_string()),
         Kind::Size => text.parse::<u64>().ok().map(|bytes| bytes.to_string()),
         Kind::Duration => duration(text).map(format_duration),
+        Kind::Store => text.parse::<crate::config::StoreKind>().ok().map(|_| text.to_owned()),
         Kind::Choice(words) => words.contains(&text).then(|| text.to_owned()),
         _ => Some(quoted(text)),
     };

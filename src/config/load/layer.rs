@@ -13,10 +13,13 @@ use crate::config::text::TopLevel;
 use crate::config::text::yaml::boolean_word;
 use crate::config::units::{ByteSize, parse_duration, split_list, unit_hint};
 use crate::config::validate::placeholders;
-use crate::config::{dskit, interfaces};
+use crate::config::{StoreName, dskit, interfaces, store_names};
 
 /// Upper bound on ring indexes in environment variables and `--set`.
 const MAX_RINGS: usize = 64;
+
+/// The custom stores that a source may name. `None` allows any, and leaves the check to the start of the node.
+pub(crate) type CustomStores<'a> = Option<&'a [StoreName]>;
 
 /// Checked values by dotted key. Later layers override earlier ones.
 #[derive(Clone, Debug)]
@@ -36,19 +39,30 @@ impl Source for ConfigLayer {
 
 impl ConfigLayer {
     /// Creates a layer from a parsed file. Each value records `mark` as its origin.
-    pub(crate) fn from_table(table: &TopLevel, origin: &Origin, mark: &str) -> Result<Self, ConfigError> {
+    pub(crate) fn from_table(
+        table: &TopLevel,
+        origin: &Origin,
+        mark: &str,
+        custom: CustomStores<'_>,
+    ) -> Result<Self, ConfigError> {
         let mut values = Map::new();
-        Walk { origin, mark, written: ValueSyntax::Typed }.section("", "", table, &mut |key, value| {
+        Walk { origin, mark, written: ValueSyntax::Typed, custom }.section("", "", table, &mut |key, value| {
             values.insert(key, value);
         })?;
         Ok(Self { values })
     }
 
     /// Creates a layer from one string value, given by the environment or `--set`.
-    pub(crate) fn from_text(key: &str, text: &str, origin: &Origin, mark: &str) -> Result<Self, ConfigError> {
+    pub(crate) fn from_text(
+        key: &str,
+        text: &str,
+        origin: &Origin,
+        mark: &str,
+        custom: CustomStores<'_>,
+    ) -> Result<Self, ConfigError> {
         let key = with_brackets(key, origin)?;
         let schema_key = without_index(&key);
-        let walk = Walk { origin, mark, written: ValueSyntax::Text };
+        let walk = Walk { origin, mark, written: ValueSyntax::Text, custom };
         let Some(found) = schema::find(&schema_key) else {
             if schema::LISTS.contains(&schema_key.as_str()) || schema::is_section(&schema_key) {
                 let expected = "a section (set one of its keys instead)".to_owned();
@@ -106,6 +120,7 @@ struct Walk<'a> {
     origin: &'a Origin,
     mark: &'a str,
     written: ValueSyntax,
+    custom: CustomStores<'a>,
 }
 
 impl Walk<'_> {
@@ -212,6 +227,7 @@ impl Walk<'_> {
                 | Kind::AddressList
                 | Kind::SecretList
                 | Kind::Choice(_)
+                | Kind::Store
         );
         if self.written == ValueSyntax::Text && text == Some("") && !may_be_empty {
             return Ok(None);
@@ -247,6 +263,14 @@ impl Walk<'_> {
             }
             Kind::Choice(words) => {
                 ValueKind::String(text.filter(|text| words.contains(text)).ok_or_else(wrong)?.to_owned())
+            }
+            Kind::Store => {
+                let is_known = |name: &StoreName| !name.is_custom() || self.custom.is_none_or(|all| all.contains(name));
+                let Some(name) = text.and_then(|text| text.parse().ok()).filter(is_known) else {
+                    let expected = store_names::expected(text.unwrap_or_default(), self.custom.unwrap_or_default());
+                    return Err(self.wrong_type(key, &expected, value, false));
+                };
+                ValueKind::String(name.to_string())
             }
             Kind::IntegerList(most) => {
                 let number = |item: &Value| {

@@ -11,6 +11,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use annulus_core::kv::StoreNames;
 use sha2::{Digest, Sha256};
 
 use super::loader::hex;
@@ -78,13 +79,18 @@ pub enum CacheError {
 ///
 /// Returns [`CacheError::Io`] if writing fails, or [`CacheError::Stays`] if the stale file also remains in place.
 pub fn save_last_good(dir: &Path, config: &RuntimeConfig) -> Result<(), CacheError> {
+    save_last_good_with(dir, config, StoreNames::default())
+}
+
+/// Like [`save_last_good`], for a node that may have custom stores. The file holds their names.
+pub(crate) fn save_last_good_with(dir: &Path, config: &RuntimeConfig, names: StoreNames) -> Result<(), CacheError> {
     let file = dir.join(CACHE_FILE);
-    let mut body = config.to_yaml();
+    let mut body = config.to_yaml_with(names);
     if config.multi_kv_config.primary.is_none()
         // Ignore an earlier file that is unreadable or damaged.
-        && let Ok(Some(primary)) = last_named_primary(dir)
+        && let Ok(Some(primary)) = last_named_primary_with(dir, names)
     {
-        body.push_str(&format!("{LAST_PRIMARY_PREFIX}{primary}\n"));
+        body.push_str(&format!("{LAST_PRIMARY_PREFIX}{}\n", names.of(primary)));
     }
     // Skip the write if the file is current, so that a full disk does not invalidate a correct copy.
     if load(&file).is_ok_and(|saved| saved.as_deref() == Some(body.as_bytes())) {
@@ -103,9 +109,14 @@ pub fn save_last_good(dir: &Path, config: &RuntimeConfig) -> Result<(), CacheErr
 ///
 /// Returns a [`CacheError`] if the cache is unreadable, damaged or stale.
 pub fn load_last_good(dir: &Path) -> Result<Option<RuntimeConfig>, CacheError> {
+    load_last_good_with(dir, StoreNames::default())
+}
+
+/// Like [`load_last_good`], for a node that may have custom stores.
+pub(crate) fn load_last_good_with(dir: &Path, names: StoreNames) -> Result<Option<RuntimeConfig>, CacheError> {
     let file = dir.join(CACHE_FILE);
     match load(&file)? {
-        Some(body) => Ok(Some(RuntimeConfig::parse(&body, &file)?)),
+        Some(body) => Ok(Some(RuntimeConfig::parse_with(&body, &file, names)?)),
         None => Ok(None),
     }
 }
@@ -117,13 +128,18 @@ pub fn load_last_good(dir: &Path) -> Result<Option<RuntimeConfig>, CacheError> {
 ///
 /// Returns a [`CacheError`] if the cache is unreadable, damaged or stale.
 pub fn last_named_primary(dir: &Path) -> Result<Option<StoreKind>, CacheError> {
+    last_named_primary_with(dir, StoreNames::default())
+}
+
+/// Like [`last_named_primary`], for a node that may have custom stores.
+pub(crate) fn last_named_primary_with(dir: &Path, names: StoreNames) -> Result<Option<StoreKind>, CacheError> {
     let file = dir.join(CACHE_FILE);
     let Some(body) = load(&file)? else { return Ok(None) };
-    if let Some(primary) = RuntimeConfig::parse(&body, &file)?.multi_kv_config.primary {
+    if let Some(primary) = RuntimeConfig::parse_with(&body, &file, names)?.multi_kv_config.primary {
         return Ok(Some(primary));
     }
     let text = String::from_utf8_lossy(&body);
-    Ok(text.lines().find_map(|line| line.strip_prefix(LAST_PRIMARY_PREFIX)?.parse().ok()))
+    Ok(text.lines().find_map(|line| names.reported_as(line.strip_prefix(LAST_PRIMARY_PREFIX)?.parse().ok()?)))
 }
 
 /// Reads the file, verifies its checksum and returns the content before the checksum line.

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use annulus_core::kv::{StoreName, StoreNames};
 use sha2::{Digest, Sha256};
 
 use super::document::{self, Document};
 use super::misnamed;
 use super::{MAX_RUNTIME_FILE_BYTES, RuntimeConfig, RuntimeError};
-use crate::config::StoreKind;
 use crate::config::text::{self, FileError};
+use crate::config::{KvConfig, StoreKind};
 
 /// The result of [`RuntimeLoader::poll`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +30,9 @@ pub enum Poll {
 #[derive(Clone, Debug)]
 pub struct RuntimeLoader {
     files: Vec<PathBuf>,
-    stores: Vec<StoreKind>,
+    /// The stores that `primary` may name. Empty allows any.
+    stores: Vec<StoreName>,
+    names: StoreNames,
     /// The digest of each file at the last successful load, and the resulting configuration.
     good: Option<(Vec<[u8; 32]>, RuntimeConfig)>,
     error: Option<RuntimeError>,
@@ -42,14 +45,23 @@ impl RuntimeLoader {
     /// healthy and never returns a configuration.
     #[must_use]
     pub fn new(files: Vec<PathBuf>) -> Self {
-        Self { files, stores: Vec::new(), good: None, error: None, misnamed: Vec::new() }
+        Self { files, stores: Vec::new(), names: StoreNames::default(), good: None, error: None, misnamed: Vec::new() }
     }
 
     /// Restricts `primary` to the given stores, usually [`KvConfig::stores`](crate::config::KvConfig::stores). An empty
     /// list, the default, accepts any store.
     #[must_use]
     pub fn with_stores(mut self, stores: Vec<StoreKind>) -> Self {
-        self.stores = stores;
+        self.stores = stores.into_iter().map(StoreName::from).collect();
+        self
+    }
+
+    /// Accepts the files of a node with this `kv` section: `primary` may name its custom stores and, if it has two
+    /// stores, must name one of them.
+    #[must_use]
+    pub fn for_node(mut self, kv: &KvConfig) -> Self {
+        self.stores = if kv.is_multi() { kv.names() } else { Vec::new() };
+        self.names = kv.store_names();
         self
     }
 
@@ -90,15 +102,15 @@ impl RuntimeLoader {
         let (mut merged, mut misnamed) = (Document::default(), Vec::new());
         for (file, bytes) in self.files.iter().zip(sources) {
             let text = document::decode(bytes, file)?;
-            merged.merge(Document::parse(&text, file)?);
+            merged.merge(Document::parse(&text, file, self.names)?);
             misnamed.extend(misnamed::places(&text).iter().map(|place| format!("`{place}` in {}", file.display())));
         }
         let config = merged.into_config();
-        if let Some(store) = config.multi_kv_config.primary
+        if let Some(store) = config.multi_kv_config.primary.map(|kind| self.names.of(kind))
             && !self.stores.is_empty()
             && !self.stores.contains(&store)
         {
-            let known = self.stores.iter().map(|store| store.as_str()).collect::<Vec<_>>().join(", ");
+            let known = self.stores.iter().map(StoreName::as_str).collect::<Vec<_>>().join(", ");
             let file = self.files.last().cloned().unwrap_or_default();
             return Err(RuntimeError::UnknownStore { file, name: store.to_string(), known });
         }

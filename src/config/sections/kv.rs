@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use annulus_core::kv::StoreKind;
+use annulus_core::kv::{StoreKind, StoreName, StoreNames};
+use serde::{Deserialize, Serialize};
 
 use crate::config::schema::section;
 use crate::config::store_address::is_https;
@@ -12,6 +13,11 @@ use crate::config::units::{self, ByteSize, Secret};
 
 section! {
     /// The `kv` section: the key-value store that holds the rings.
+    ///
+    /// Select a custom store with [`KvConfig::set_store`] or [`KvConfig::set_multi`]. The field that selects it then
+    /// holds the placeholder [`StoreKind::Multi`], so read the selection with [`KvConfig::names`] and
+    /// [`KvConfig::is_multi`]. Assigning any other kind to that field deselects the custom store.
+    #[serde(from = "KvSettings", into = "KvSettings")]
     pub struct KvConfig {
         /// Store that holds the rings. multi uses two stores, for a migration. etcd needs the etcd feature.
         pub store: StoreKind = StoreKind::Memberlist,
@@ -23,6 +29,10 @@ section! {
         pub etcd: EtcdConfig,
         /// The two stores used when store is multi.
         pub multi: TwoStores,
+    }
+    not_settings {
+        /// The custom store for which `store` holds the placeholder.
+        custom: Option<StoreName>,
     }
 }
 
@@ -37,16 +47,73 @@ impl KvConfig {
         [("kv.consul.acl_token", &self.consul.acl_token), ("kv.etcd.password", &self.etcd.password)]
     }
 
-    /// Returns the configured stores: either one store, or the primary followed by the secondary.
+    /// Selects a built-in or custom store as `kv.store`.
+    pub fn set_store(&mut self, store: impl Into<StoreName>) {
+        (self.store, self.custom) = split(store.into());
+    }
+
+    /// Selects two built-in or custom stores for a migration, and sets `kv.store` to `multi`.
+    pub fn set_multi(&mut self, primary: impl Into<StoreName>, secondary: impl Into<StoreName>) {
+        self.set_store(StoreKind::Multi);
+        (self.multi.primary, self.multi.custom[0]) = split(primary.into());
+        (self.multi.secondary, self.multi.custom[1]) = split(secondary.into());
+    }
+
+    /// Returns the value of `kv.store`: the name of the only store, or `multi`.
+    #[must_use]
+    pub fn store_name(&self) -> StoreName {
+        joined(self.store, self.custom)
+    }
+
+    /// Returns `true` if the node has two stores.
+    #[must_use]
+    pub fn is_multi(&self) -> bool {
+        self.store_name() == StoreKind::Multi
+    }
+
+    /// Returns the names of the configured stores: either one store, or the primary followed by the secondary.
+    #[must_use]
+    pub fn names(&self) -> Vec<StoreName> {
+        self.selections().into_iter().map(|(_, name)| name).collect()
+    }
+
+    /// Like [`KvConfig::names`], but with the placeholder [`StoreKind::Multi`] for a custom store.
     #[must_use]
     pub fn stores(&self) -> Vec<StoreKind> {
-        match self.store {
-            StoreKind::Multi => vec![self.multi.primary, self.multi.secondary],
-            single => vec![single],
+        self.names().into_iter().map(StoreName::kind).collect()
+    }
+
+    /// Returns each store in use with the configuration key that selects it.
+    pub(crate) fn selections(&self) -> Vec<(&'static str, StoreName)> {
+        if self.is_multi() {
+            ["kv.multi.primary", "kv.multi.secondary"].into_iter().zip(self.multi.names()).collect()
+        } else {
+            vec![("kv.store", self.store_name())]
         }
     }
 
-    /// Returns `true` if one of the stores is gossip, in which case the `memberlist` section applies.
+    /// Returns the table that translates the placeholders in this node's status.
+    pub(crate) fn store_names(&self) -> StoreNames {
+        StoreNames::new(&self.names())
+    }
+
+    /// Returns the kinds under which status types report the configured primary and secondary.
+    pub(crate) fn reported_pair(&self) -> (StoreKind, StoreKind) {
+        let names = self.store_names();
+        self.multi.names().map(|name| names.reported_as(name).unwrap_or_else(|| name.kind())).into()
+    }
+
+    /// Returns the name that sets the records of a guided migration with a custom store apart from all others, such as
+    /// `memberlist.redis`. Returns `None` if both stores are built in.
+    ///
+    /// Such records hold placeholders. Only nodes with the same two stores read and answer them, so all other nodes,
+    /// including those of earlier releases, block the migration.
+    pub(crate) fn migration_scope(&self) -> Option<String> {
+        let [one, other] = self.multi.names();
+        (one.is_custom() || other.is_custom()).then(|| format!("{}.{}", one.min(other), one.max(other)))
+    }
+
+    /// Returns `true` if one of the stores is gossip.
     #[must_use]
     pub fn uses_gossip(&self) -> bool {
         self.stores().contains(&StoreKind::Memberlist)
@@ -159,6 +226,9 @@ impl EtcdConfig {
 
 section! {
     /// The `kv.multi` section: the two stores of a migration.
+    ///
+    /// For a custom store, `primary` or `secondary` holds the placeholder [`StoreKind::Multi`]; see [`KvConfig`].
+    #[serde(from = "TwoStoresSettings", into = "TwoStoresSettings")]
     pub struct TwoStores {
         /// Store that the node reads, unless the runtime config selects the other one.
         pub primary: StoreKind = StoreKind::Consul,
@@ -173,5 +243,91 @@ section! {
         /// Keep removed instances in Consul or etcd as LEFT entries for left_ingesters_timeout, so that a lagging node
         /// cannot restore them. Disable it if Mimir, Loki or Tempo read that store.
         pub keep_tombstones: bool = true,
+    }
+    not_settings {
+        /// The custom stores for which `primary` and `secondary` hold the placeholder.
+        custom: [Option<StoreName>; 2],
+    }
+}
+
+impl TwoStores {
+    /// Returns the names of the primary and the secondary.
+    #[must_use]
+    pub fn names(&self) -> [StoreName; 2] {
+        [joined(self.primary, self.custom[0]), joined(self.secondary, self.custom[1])]
+    }
+}
+
+/// Splits a name into the value of a public field and the custom name that goes with it.
+fn split(name: StoreName) -> (StoreKind, Option<StoreName>) {
+    (name.kind(), name.is_custom().then_some(name))
+}
+
+/// Reverses [`split`]. The custom name is ignored if the public field has since been given another kind.
+fn joined(kind: StoreKind, custom: Option<StoreName>) -> StoreName {
+    custom.filter(|_| kind == StoreKind::Multi).unwrap_or_else(|| kind.into())
+}
+
+/// The serialized form of [`KvConfig`].
+#[derive(Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct KvSettings {
+    store: StoreName,
+    prefix: String,
+    consul: ConsulConfig,
+    etcd: EtcdConfig,
+    multi: TwoStores,
+}
+
+impl Default for KvSettings {
+    fn default() -> Self {
+        KvConfig::default().into()
+    }
+}
+
+impl From<KvConfig> for KvSettings {
+    fn from(KvConfig { store, prefix, consul, etcd, multi, custom }: KvConfig) -> Self {
+        Self { store: joined(store, custom), prefix, consul, etcd, multi }
+    }
+}
+
+impl From<KvSettings> for KvConfig {
+    fn from(KvSettings { store, prefix, consul, etcd, multi }: KvSettings) -> Self {
+        let (store, custom) = split(store);
+        Self { store, prefix, consul, etcd, multi, custom }
+    }
+}
+
+/// The serialized form of [`TwoStores`].
+#[derive(Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct TwoStoresSettings {
+    primary: StoreName,
+    secondary: StoreName,
+    mirror_enabled: bool,
+    #[serde(with = "units::duration")]
+    mirror_timeout: Duration,
+    keep_tombstones: bool,
+}
+
+impl Default for TwoStoresSettings {
+    fn default() -> Self {
+        TwoStores::default().into()
+    }
+}
+
+impl From<TwoStores> for TwoStoresSettings {
+    fn from(stores: TwoStores) -> Self {
+        let ([primary, secondary], TwoStores { mirror_enabled, mirror_timeout, keep_tombstones, .. }) =
+            (stores.names(), stores);
+        Self { primary, secondary, mirror_enabled, mirror_timeout, keep_tombstones }
+    }
+}
+
+impl From<TwoStoresSettings> for TwoStores {
+    fn from(settings: TwoStoresSettings) -> Self {
+        let TwoStoresSettings { primary, secondary, mirror_enabled, mirror_timeout, keep_tombstones } = settings;
+        let ((primary, first), (secondary, second)) = (split(primary), split(secondary));
+        Self { primary, secondary, mirror_enabled, mirror_timeout, keep_tombstones, custom: [first, second] }
     }
 }

@@ -136,7 +136,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     let mut warn = |key: String, reason: String| found.push(ConfigProblem { key, reason });
     let m = &config.memberlist;
-    let gossip = config.kv.uses_gossip();
+    let gossip = config.runs_gossip();
     let bound_to_loopback = !m.bind_addr.is_empty() && m.bind_addr.iter().all(|ip| ip.to_canonical().is_loopback());
     let seeds_elsewhere = m.join_members.iter().filter_map(|seed| seed_host(seed)).any(|host| !is_loopback(host));
     let alone = if gossip { bound_to_loopback && !seeds_elsewhere } else { config.kv.store == StoreKind::InMemory };

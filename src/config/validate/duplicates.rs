@@ -180,7 +180,7 @@ fn normalize(path: &Path) -> PathBuf {
 fn listeners(config: &Config, found: &mut Vec<ConfigProblem>) {
     let Some(listen) = config.http.listen_address().filter(|listen| listen.port() != 0) else { return };
     let (memberlist, consul) = (&config.memberlist, &config.kv.consul);
-    if config.kv.uses_gossip()
+    if config.runs_gossip()
         && listen.port() == memberlist.bind_port
         && memberlist.bind_addresses().iter().any(|ip| listens_on(listen, *ip))
     {

@@ -6,7 +6,7 @@ use annulus_core::ring::MergeStrategy;
 
 use super::Problems;
 use super::rings::name_and_key;
-use crate::config::{Config, StoreKind};
+use crate::config::Config;
 
 pub(super) fn problems(config: &Config, found: &mut Problems) {
     let mut names = HashSet::new();
@@ -29,7 +29,7 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
             found.add(at("instance_ring"), format!("there is no ring named `{}` among rings", ring.instance_ring));
         }
         found.check(
-            ring.merge_strategy == MergeStrategy::Lattice || config.kv.store != StoreKind::Multi,
+            ring.merge_strategy == MergeStrategy::Lattice || !config.kv.is_multi(),
             &at("merge_strategy"),
             "dskit cannot be used with kv.store multi, because its result depends on the order of updates; use lattice",
         );

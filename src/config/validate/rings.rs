@@ -103,7 +103,7 @@ fn ring(config: &Config, ring: &RingConfig, at: &dyn Fn(&str) -> String, found: 
         );
     }
     found.check(
-        ring.merge_strategy == MergeStrategy::Lattice || config.kv.store != StoreKind::Multi,
+        ring.merge_strategy == MergeStrategy::Lattice || !config.kv.is_multi(),
         &at("merge_strategy"),
         "dskit cannot be used with kv.store multi, because its result depends on the order of updates; use lattice, \
          which gives the same owners",

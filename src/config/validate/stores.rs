@@ -8,13 +8,14 @@ use crate::config::{Config, ConsulConfig, EtcdConfig, StoreKind};
 
 pub(super) fn problems(config: &Config, found: &mut Problems) {
     let kv = &config.kv;
-    if kv.store == StoreKind::Multi {
+    if kv.is_multi() {
+        let [primary, secondary] = kv.multi.names();
         found.check(
-            kv.multi.primary != kv.multi.secondary,
+            primary != secondary,
             "kv.multi.secondary",
             "is the same store as kv.multi.primary; choose a different store",
         );
-        for (key, store) in [("kv.multi.primary", kv.multi.primary), ("kv.multi.secondary", kv.multi.secondary)] {
+        for (key, store) in kv.selections() {
             found.check(
                 store != StoreKind::Multi,
                 key,
@@ -22,7 +23,7 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
             );
         }
     }
-    for (key, store) in store_keys(config) {
+    for (key, store) in kv.selections() {
         if store == StoreKind::Etcd {
             etcd(key, &kv.etcd, found);
         }
@@ -124,22 +125,12 @@ fn etcd(key: &str, etcd: &EtcdConfig, found: &mut Problems) {
     );
 }
 
-/// Returns each store in use with the configuration key that selects it.
-fn store_keys(config: &Config) -> Vec<(&'static str, StoreKind)> {
-    match config.kv.store {
-        StoreKind::Multi => {
-            vec![("kv.multi.primary", config.kv.multi.primary), ("kv.multi.secondary", config.kv.multi.secondary)]
-        }
-        single => vec![("kv.store", single)],
-    }
-}
-
-/// Returns the minimum time needed to detect a hung Consul or etcd server, or zero if neither is used.
+/// Returns the minimum time needed to detect a hung server, or zero if no store is remote.
 pub(super) fn failure_detection_time(config: &Config) -> Duration {
     let stores = config.kv.stores();
     let least = Duration::from_secs(3);
     let pause = config.kv.consul.pause().saturating_add(Duration::from_secs(2));
-    match (stores.contains(&StoreKind::Consul), stores.contains(&StoreKind::Etcd)) {
+    match (stores.contains(&StoreKind::Consul), config.kv.names().iter().any(|store| store.is_remote())) {
         (true, _) => pause.max(least),
         (false, true) => least,
         (false, false) => Duration::ZERO,

@@ -12,7 +12,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     let m = &config.memberlist;
     let port = config.node.address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     let is_gossip = |port: &u16| *port != 0 && [m.bind_port, m.advertise_port].contains(port);
-    if config.kv.uses_gossip()
+    if config.runs_gossip()
         && let Some(port) = port.filter(is_gossip)
     {
         warn(
@@ -34,7 +34,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
             ),
         );
     }
-    if config.kv.uses_gossip() {
+    if config.runs_gossip() {
         tls(m, &mut warn);
     }
     if config.kv.store == StoreKind::InMemory && !m.join_members.is_empty() {
@@ -56,7 +56,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
                 ),
             );
         }
-        if !config.kv.uses_gossip() {
+        if !config.runs_gossip() {
             let reason = "is not used: this node does not gossip, because none of its stores is memberlist".to_owned();
             warn("memberlist.zone_aware_routing.enabled", reason);
         }

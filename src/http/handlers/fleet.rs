@@ -1,18 +1,20 @@
 //! Collects a summary from every node, using the API addresses that members announce.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::kv::StoreNames;
 use futures_util::{StreamExt, stream};
 
-use super::health::state;
+use super::health::{WithVerdict, state};
 use super::members::membership;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::response::{Response, json};
+use crate::http::response::{Response, add_store_names, json, json_with_names};
 use crate::http::state::FleetCache;
-use crate::http::types::{Fleet, FleetNode, MemberState, RingSummary, Summary};
+use crate::http::types::{Fleet, FleetNode, Health, MemberState, RingSummary, Summary, Verdict};
 use crate::node::{Node, RingHandle};
 use crate::task;
 
@@ -31,14 +33,36 @@ const CACHE_TTL: Duration = Duration::from_secs(2);
 /// The path requested from each node.
 const PATH: &str = "/api/v1/summary";
 
+/// Another node's response to [`PATH`].
+#[derive(serde::Deserialize)]
+struct SummaryResponse {
+    #[serde(flatten)]
+    summary: WithVerdict<Summary>,
+    #[serde(default)]
+    store_names: StoreNames,
+}
+
 /// Returns this node's summary.
 pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&summary_of(call.node())))
+    Ok(json_with_names(
+        &WithVerdict { body: summary_of(call.node()), verdict: Some(call.node().verdict()) },
+        call.node().store_names(),
+    ))
 }
 
 /// Returns the summaries of all nodes.
 pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&*call.fleet.query(call.node()).await))
+    let fleet = call.fleet.query(call.node()).await;
+    let response = WithVerdict { body: &*fleet, verdict: Some(call.fleet.verdict(call.node(), &fleet)) };
+    let names: Vec<_> = fleet.nodes.iter().map(|one| call.fleet.names_of(call.node(), &one.name)).collect();
+    if names.iter().all(StoreNames::is_empty) {
+        return Ok(json(&response));
+    }
+    let mut response = serde_json::json!(response);
+    for (index, names) in names.into_iter().enumerate() {
+        add_store_names(&mut response["nodes"][index]["summary"], names);
+    }
+    Ok(json(&response))
 }
 
 impl FleetCache {
@@ -54,24 +78,32 @@ impl FleetCache {
         let live = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
         let others = members.into_iter().filter(|member| member.name != node.gossip_name() && live(member.state));
         let asked = stream::iter(others).map(async |member| {
-            let (summary, error) = match &member.api {
+            let (response, error) = match &member.api {
                 None => (None, None),
                 Some(url) => {
-                    let answer = self.client.get_json::<Summary>(&node.config().http, url, PATH);
+                    let answer = self.client.get_json::<SummaryResponse>(&node.config().http, url, PATH);
                     match tokio::time::timeout_at(deadline, answer).await {
-                        Ok(Ok(summary)) => (Some(summary), None),
+                        Ok(Ok(response)) => (Some(response), None),
                         Ok(Err(error)) => (None, Some(error)),
                         Err(_) => (None, Some("did not respond in time".to_owned())),
                     }
                 }
             };
-            FleetNode { name: member.name, api: member.api, summary, error }
+            let names = response.as_ref().map(|response| response.store_names).unwrap_or_default();
+            let (summary, verdict) = response.map(|response| (response.summary.body, response.summary.verdict)).unzip();
+            let verdict = verdict.flatten().map(|verdict| (member.name.clone(), verdict));
+            (FleetNode { name: member.name, api: member.api, summary, error }, verdict, names)
         });
-        let mut nodes: Vec<FleetNode> = asked.buffer_unordered(MAX_CONCURRENT).collect().await;
+        let responses: Vec<_> = asked.buffer_unordered(MAX_CONCURRENT).collect().await;
+        self.store_names.store(Arc::new(responses.iter().map(|(one, _, names)| (one.name.clone(), *names)).collect()));
+        let (mut nodes, verdicts): (Vec<FleetNode>, Vec<Option<(String, Verdict)>>) =
+            responses.into_iter().map(|(one, verdict, _)| (one, verdict)).unzip();
+        let worst = verdicts.into_iter().flatten().max_by_key(|(name, verdict)| (rank(verdict), Reverse(name.clone())));
+        self.worst_peer.store(worst.map(Arc::new));
         let own = summary_of(node);
         nodes.push(FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None });
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
-        let wrong = describe_problems(&nodes);
+        let wrong = describe_problems(&nodes, |name| self.names_of(node, name));
         let fleet = Arc::new(Fleet { nodes, wrong, unseen });
         self.cached.store(Some(Arc::new((node.env().instant(), fleet.clone()))));
         fleet
@@ -100,11 +132,47 @@ impl FleetCache {
         })
     }
 
+    /// Returns the verdict of the whole fleet: this node's verdict, unless the query that produced `fleet` found worse.
+    pub(crate) fn verdict(&self, node: &Node, fleet: &Fleet) -> Verdict {
+        let mut verdict = node.verdict();
+        if let Some((name, worse)) = self.worst_peer.load().as_deref().filter(|(_, peer)| rank(peer) > rank(&verdict)) {
+            (verdict.health, verdict.starting) = (worse.health, worse.starting);
+            verdict.summary = format!("On {name}: {}", worse.summary);
+            verdict.next_command = Some("annulus status".to_owned());
+        }
+        // Older nodes report no verdict.
+        let unwell = fleet.nodes.iter().find_map(|peer| match peer.summary.as_ref()? {
+            own if own.node == node.id() => None,
+            summary if summary.state != "ready" => Some(format!("{} is {}", peer.name, summary.state)),
+            summary => Some(format!("{} reports the problem {}", peer.name, summary.problems.first()?.code)),
+        });
+        if let Some(cause) = fleet.wrong.first().cloned().or(unwell).filter(|_| verdict.health == Health::Healthy) {
+            verdict.health = Health::Degraded;
+            verdict.summary = format!("This node is healthy, but {cause}.");
+            verdict.next_command = Some("annulus status".to_owned());
+        }
+        verdict
+    }
+
+    /// Returns the table that translates the stores in the summary of the fleet's node `name`.
+    pub(crate) fn names_of(&self, own: &Node, name: &str) -> StoreNames {
+        if name == own.id() {
+            own.store_names()
+        } else {
+            self.store_names.load().get(name).copied().unwrap_or_default()
+        }
+    }
+
     fn fresh(&self, node: &Node) -> Option<Arc<Fleet>> {
         let said = self.cached.load();
         let (at, fleet) = &**said.as_ref()?;
         (node.env().instant().saturating_duration_since(*at) < CACHE_TTL).then(|| fleet.clone())
     }
+}
+
+/// Orders verdicts from best to worst.
+const fn rank(verdict: &Verdict) -> (Health, bool) {
+    (verdict.health, !verdict.starting)
 }
 
 fn summary_of(node: &Node) -> Summary {
@@ -129,7 +197,7 @@ fn summary_of(node: &Node) -> Summary {
 }
 
 /// Describes the nodes that did not respond, and any disagreement about rings or stores.
-fn describe_problems(nodes: &[FleetNode]) -> Vec<String> {
+fn describe_problems(nodes: &[FleetNode], names_of: impl Fn(&str) -> StoreNames) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     found.extend(nodes.iter().filter_map(|node| Some(format!("{} {}", node.name, node.error.as_ref()?))));
     let said: Vec<&Summary> = nodes.iter().filter_map(|node| node.summary.as_ref()).collect();
@@ -143,7 +211,10 @@ fn describe_problems(nodes: &[FleetNode]) -> Vec<String> {
         let groups: Vec<String> = views.values().map(|names| names.join(", ")).collect();
         found.push(format!("the ring {ring} is not the same everywhere: {}", groups.join(" / ")));
     }
-    let stores: BTreeSet<String> = said.iter().map(|node| node.store.to_string()).collect();
+    let stores: BTreeSet<String> = nodes
+        .iter()
+        .filter_map(|node| Some(names_of(&node.name).of(node.summary.as_ref()?.store).to_string()))
+        .collect();
     if stores.len() > 1 {
         found.push(format!("the nodes read different stores: {}", stores.into_iter().collect::<Vec<_>>().join(", ")));
     }
@@ -173,10 +244,15 @@ mod tests {
     #[test]
     fn fleet_differences_are_reported_with_the_nodes_on_each_side() {
         use StoreKind::{Consul, Memberlist};
-        assert!(describe_problems(&[node("a", "1", Memberlist), node("b", "1", Memberlist)]).is_empty());
+        assert!(
+            describe_problems(&[node("a", "1", Memberlist), node("b", "1", Memberlist)], |_| StoreNames::default())
+                .is_empty()
+        );
         let silent = FleetNode { summary: None, error: Some("does not answer".to_owned()), ..node("d", "", Consul) };
-        let found =
-            describe_problems(&[node("a", "1", Consul), node("b", "2", Consul), node("c", "1", Memberlist), silent]);
+        let found = describe_problems(
+            &[node("a", "1", Consul), node("b", "2", Consul), node("c", "1", Memberlist), silent],
+            |_| StoreNames::default(),
+        );
         let expected = [
             "d does not answer",
             "the ring r is not the same everywhere: a, c / b",

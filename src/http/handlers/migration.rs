@@ -5,7 +5,7 @@ use annulus_core::guide::Countdown;
 
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::response::{Response, json};
+use crate::http::response::{Response, json, json_with_names};
 use crate::http::types::{GuideOrder, GuideStatus, Migration, Progress, RestoreBegun, Solo, StoreKind};
 use crate::node::{GuideError, Node};
 
@@ -24,7 +24,8 @@ pub(crate) async fn status(call: Call) -> Result<Response, ApiError> {
     };
     let runtime_config = node.runtime_config().map(|view| (*view).clone());
     let (stage, guided) = (node.stage(), node.guided_move());
-    Ok(json(&Migration { store, stage, guided, progress, shadow_lookups: node.shadow_lookups(), runtime_config }))
+    let migration = Migration { store, stage, guided, progress, shadow_lookups: node.shadow_lookups(), runtime_config };
+    Ok(json_with_names(&migration, node.store_names()))
 }
 
 pub(crate) async fn history(call: Call) -> Result<Response, ApiError> {
@@ -49,7 +50,7 @@ pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
         value["secondary_lacks"] = value["missing_in_secondary"].clone();
         value["primary_lacks"] = value["missing_in_primary"].clone();
     }
-    Ok(json(&report))
+    Ok(json_with_names(&report, call.node().store_names()))
 }
 
 pub(crate) async fn restore(call: Call) -> Result<Response, ApiError> {
@@ -60,7 +61,7 @@ pub(crate) async fn restore(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn preflight(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&call.node().preflight().ok_or_else(single_store_error)?))
+    Ok(json_with_names(&call.node().preflight().ok_or_else(single_store_error)?, call.node().store_names()))
 }
 
 /// The response of `/api/v1/migration/guide`.
@@ -80,7 +81,10 @@ pub(crate) async fn guide(call: Call) -> Result<Response, ApiError> {
 
 async fn guide_response(node: &Node) -> Result<Response, ApiError> {
     let status = node.guide_status().await.ok_or_else(|| guide_disabled_error(node))?;
-    Ok(json(&GuideResponse { status, countdown: node.guide_countdown(), accepts_strict: true }))
+    Ok(json_with_names(
+        &GuideResponse { status, countdown: node.guide_countdown(), accepts_strict: true },
+        node.store_names(),
+    ))
 }
 
 pub(crate) async fn lead(call: Call) -> Result<Response, ApiError> {
@@ -105,7 +109,10 @@ pub(crate) async fn guided(node: &Node, order: GuideOrder, strict: bool) -> Resu
 
 pub(crate) async fn log(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    Ok(json(&call.node().guide_log().ok_or_else(|| guide_disabled_error(call.node()))?))
+    Ok(json_with_names(
+        &call.node().guide_log().ok_or_else(|| guide_disabled_error(call.node()))?,
+        call.node().store_names(),
+    ))
 }
 
 /// Returns the error for a node without guided migration. It may have only one store, for example after migrating.

@@ -56,7 +56,8 @@ pub(in crate::http) async fn config(call: Call) -> Result<Response, ApiError> {
     let body = html! {
         p.lead {
             "The effective configuration. Secrets are hidden. " code { "annulus config print" }
-            " shows the source of each value."
+            " shows the source of each value. Gossip settings that are not set come from "
+            code { "memberlist.profile" } "."
         }
         (card("changed", &format!("Different from the defaults ({})", changed.len()), &list(changed)))
         (card("all", "All settings", &sections))

@@ -150,7 +150,7 @@ impl Node {
         concern: Concern,
         within: Duration,
     ) -> Result<Vec<Witness>, Unconfirmed> {
-        let in_gossip = self.migration().map_or_else(|| self.store.kind(), |status| status.primary);
+        let in_gossip = self.primary_store();
         let (Some(gossip), CasOutcome::Written { delta, .. }) = (&self.system.gossip, written) else {
             return Ok(Vec::new());
         };

@@ -19,6 +19,7 @@ use crate::actors::system::System;
 use crate::actors::transport::TransportShared;
 use crate::actors::transport::tls::handshakes::Handshakes;
 use crate::histogram::HistogramSnapshot;
+use crate::node::{Health, Verdict, verdict};
 use crate::stores::timed::{BOTH_STORES, Client};
 use crate::transport::{CounterValues, TcpCounterValues};
 
@@ -39,6 +40,7 @@ pub(super) struct NodeView<'a> {
     pub(super) store: GossipStats,
     migration: Option<Arc<MigrationStatus>>,
     rings: Vec<(&'a str, Arc<Snapshot>)>,
+    pub(super) verdict: Verdict,
 }
 
 /// The state of a node's gossip components.
@@ -62,6 +64,7 @@ impl<'a> NodeView<'a> {
             store: system.contents.as_ref().map(|contents| contents.stats()).unwrap_or_default(),
             migration: system.mirror.as_ref().map(|mirror| mirror.status.load_full()),
             rings: rings.collect(),
+            verdict: verdict::of(system),
         }
     }
 
@@ -125,16 +128,23 @@ impl<'a> NodeView<'a> {
     }
 
     /// Returns the seconds since each store last responded to its longest-waiting watch.
-    pub(super) fn watch_ages(&self) -> impl Iterator<Item = (&'static str, f64)> {
+    pub(super) fn watch_ages(&self) -> impl Iterator<Item = (crate::config::StoreName, f64)> {
         let both = self.system.mirror.as_ref().map(|mirror| &mirror.sides[..]);
         let stores = both.unwrap_or(std::slice::from_ref(&self.system.store));
         let now = self.system.env.now();
-        stores.iter().filter_map(move |store| Some((store.kind().as_str(), store.watch_age(now)?.as_secs_f64())))
+        stores.iter().filter_map(move |store| Some((store.name(), store.watch_age(now)?.as_secs_f64())))
     }
 
     /// Computes one value per ring.
     pub(super) fn by_ring<V>(&self, figure: impl Fn(&Snapshot) -> V) -> impl Iterator<Item = (&str, V)> {
         self.rings.iter().map(move |(name, snapshot)| (*name, figure(snapshot)))
+    }
+
+    /// Returns 1 for each ring's health and 0 for the other values.
+    pub(super) fn ring_health(&self) -> impl Iterator<Item = ([String; 2], bool)> {
+        let rings = self.verdict.rings.iter();
+        rings
+            .flat_map(|ring| Health::ALL.map(|health| ([ring.ring.clone(), health.to_string()], health == ring.health)))
     }
 
     /// Returns the number of instances by ring and state, including zero counts.
@@ -208,7 +218,7 @@ impl<'a> NodeView<'a> {
         let mut all = Vec::new();
         for (Client { name, role, kind }, times) in self.system.requests.all() {
             all.extend(times.all().map(|(operation, status, took)| {
-                ([name.clone(), role.to_owned(), kind.to_owned(), operation.to_owned(), status.to_owned()], took)
+                ([name.clone(), role.to_owned(), kind.to_string(), operation.to_owned(), status.to_owned()], took)
             }));
         }
         all

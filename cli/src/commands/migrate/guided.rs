@@ -9,11 +9,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{GuideOrder, GuideStatus, Rings};
+use annulus::kv::StoreNames;
 use annulus::migration::{Countdown, Epoch, Stage, Step};
 use annulus_core::guide::check_sequence;
 use anyhow::Context as _;
-use hyper::Method;
 use indicatif::{ProgressBar, ProgressStyle};
+use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
 use super::canary::{CanarySelector, select};
@@ -181,7 +182,7 @@ impl LeadArgs {
         }
         let status = send_order(&client, &order, strict).await?;
         if self.no_wait {
-            output.print(&status, || text(&status))?;
+            output.print(&status, || text(&status, status.store_names()))?;
             return Ok(ExitCode::SUCCESS);
         }
         follow(&client, Some(goal), check, output).await
@@ -304,7 +305,7 @@ async fn follow(
         show_progress(&bar, &status, &checking.unwrap_or(left));
         if is_over && checked.is_none() {
             bar.finish_and_clear();
-            output.print(&status, || text(&status))?;
+            output.print(&status, || text(&status, status.store_names()))?;
             return Ok(if is_there && !called_back { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -383,7 +384,7 @@ fn progress(status: &GuideStatus) -> String {
     if waits.is_empty() { what } else { format!("{what}; waiting for {waits}") }
 }
 
-fn text(status: &GuideStatus) -> String {
+fn text(status: &GuideStatus, names: StoreNames) -> String {
     let mut table = Table::new(&["NODE", "STAGE", "GATES CLOSED"]);
     for (node, ack) in &status.fleet.nodes {
         let closed = ack.as_ref().map(|ack| ack.closed.keys().cloned().collect::<Vec<_>>().join(", "));
@@ -395,7 +396,7 @@ fn text(status: &GuideStatus) -> String {
     }
     let mut text = table.into_text();
     if let Some(epoch) = &status.epoch {
-        text += &manual_steps(status, (epoch.from, epoch.to), epoch.stage);
+        text += &manual_steps(status, (epoch.from, epoch.to), epoch.stage, names);
         if epoch.stage != epoch.goal || !epoch.reason.is_empty() {
             text += &format!("{}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use annulus::config::{StoreKind, TokenStrategy, format_duration, parse_duration};
 use annulus::http::types::{GuideOrder, GuideStatus, Migration, Progress, Rings, StoreKeys};
+use annulus::kv::StoreNames;
 use annulus::migration::{Ack, Objection, Stage};
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +65,9 @@ pub(crate) struct MigrationPlan {
     cas_warning: Option<String>,
     /// Suggested next commands.
     next_steps: Vec<String>,
+    /// Translates the placeholders of custom stores in `objections`.
+    #[serde(skip_serializing_if = "StoreNames::is_empty")]
+    store_names: StoreNames,
 }
 
 /// Returns the fleet's current stage. Before the first decision and after an abort, the runtime file determines it.
@@ -83,7 +87,12 @@ pub(crate) fn current_stage(status: &GuideStatus) -> Stage {
 }
 
 /// Returns instructions for updating the members that do not follow decisions.
-pub(crate) fn manual_steps(status: &GuideStatus, (from, to): (StoreKind, StoreKind), stage: Stage) -> String {
+pub(crate) fn manual_steps(
+    status: &GuideStatus,
+    (from, to): (StoreKind, StoreKind),
+    stage: Stage,
+    names: StoreNames,
+) -> String {
     if status.fleet.others.is_empty() {
         return String::new();
     }
@@ -93,7 +102,7 @@ pub(crate) fn manual_steps(status: &GuideStatus, (from, to): (StoreKind, StoreKi
         "edit the runtime file of {} by hand to contain multi_kv_config: {{ mirror_enabled: {}, primary: {} }}\n",
         escape(&others),
         runtime.mirror_enabled.unwrap_or_default(),
-        runtime.primary.unwrap_or(from),
+        names.of(runtime.primary.unwrap_or(from)),
     )
 }
 
@@ -204,10 +213,12 @@ impl MigrationPlan {
             Stage::Wired | Stage::Dual | Stage::Shadow => (status.primary, status.secondary),
             _ => (status.secondary, status.primary),
         }));
-        let by_hand = stores.map(|stores| manual_steps(&guide, stores, at)).filter(|text| !text.is_empty());
+        let store_names = guide.store_names();
+        let by_hand =
+            stores.map(|stores| manual_steps(&guide, stores, at, store_names)).filter(|text| !text.is_empty());
         let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key("steady");
         let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.regenerates_tokens());
-        let to_gossip = !order.back && stores.is_some_and(|(_, to)| to == StoreKind::Memberlist);
+        let to_gossip = !order.back && stores.is_some_and(|(_, to)| store_names.of(to) == StoreKind::Memberlist);
         Ok(Self {
             cas_warning: if to_gossip { cas_warning(client).await } else { None },
             steady_for: flips.then(|| settings.migration.steady_for.clone()),
@@ -233,6 +244,7 @@ impl MigrationPlan {
             way,
             canary: order.canary,
             by_hand,
+            store_names,
         })
     }
 
@@ -261,11 +273,12 @@ impl MigrationPlan {
             .iter()
             .flat_map(|(node, closed)| closed.iter().map(move |(gate, reason)| (node, gate, reason)))
         {
+            let reason = reason.describe(self.store_names);
             text += &format!("{} is blocked by gate {}\n", escape(node), escape(&format!("{gate}: {reason}")));
         }
         for node in &self.silent {
             text += &format!(
-                "{} has not answered and would block the migration; check that it has migration.enabled\n",
+                "{} has not answered and would block the migration; check that it has migration.enabled and the same stores\n",
                 escape(node)
             );
         }

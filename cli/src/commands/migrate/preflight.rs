@@ -96,8 +96,8 @@ fn text(fleet: &FleetReport) -> String {
         table.row([
             cell(&node.node),
             cell(stage(node)),
-            cell(node.primary),
-            cell(node.to),
+            cell(node.store_names().of(node.primary)),
+            cell(node.store_names().of(node.to)),
             format!("{open} of {} open{unknown}", node.gates.len()),
             rollback(node.rollback),
         ]);

@@ -11,6 +11,7 @@ use super::Coordinator;
 use crate::clock::Now;
 use crate::guide::{Chain, Countdown, Epoch, EpochId, Fleet, Leader, Next, Step, begins_seal, seal_or_stay};
 use crate::kv::Mergeable as _;
+use crate::kv::StoreNames;
 use crate::migration::ParityReport;
 
 /// Interval at which clocks are measured again during the prepare and canary steps, in case they have been adjusted.
@@ -38,8 +39,8 @@ impl Proposal {
 
     /// Returns this proposal if the comparison shows that sealing loses no data, or else one to stay unsealed.
     #[must_use]
-    pub fn compared(self, result: Result<&ParityReport, &str>) -> Self {
-        Self { epoch: seal_or_stay(self.epoch, result), seals: false, ..self }
+    pub fn compared(self, result: Result<&ParityReport, &str>, names: StoreNames) -> Self {
+        Self { epoch: seal_or_stay(self.epoch, result, names), seals: false, ..self }
     }
 }
 
@@ -118,7 +119,7 @@ impl Coordinator {
             self.waits = vec!["this node to appear in its own member list".to_owned()];
             return None;
         }
-        match self.leader.decide((id, latest), fleet, self.config.patience, now) {
+        match self.leader.decide((id, latest), fleet, self.config.patience, now, self.config.names) {
             Next::Done => self.resign(),
             Next::Wait(waits) => self.waits = waits,
             Next::Soak => {

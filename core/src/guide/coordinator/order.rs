@@ -71,7 +71,7 @@ impl Coordinator {
         let follows = self.chain.latest().map(|(id, _)| id.clone()).unwrap_or_default();
         let running = self.running(goal)?;
         let epoch = match running {
-            Some(latest) => retarget((&follows, latest), goal)?,
+            Some(latest) => retarget((&follows, latest), goal, self.config.names)?,
             None => self.first(&follows, goal, status),
         };
         let stage = epoch.stage;

@@ -3,16 +3,20 @@
 use std::time::Duration;
 
 use super::kind::StoreKind;
+use super::name::StoreName;
 use crate::kv::codec::CodecError;
 use crate::kv::panic_guard::Panicked;
 use crate::kv::value::{TypeMismatch, ValueError};
 
 /// An error from a store operation. The stored value is unchanged unless a variant states otherwise.
+///
+/// For a custom store, the field `store` holds the placeholder [`StoreKind::Multi`], `reason` holds the whole message
+/// with the store's name, and a timeout is reported as [`StoreError::Unavailable`].
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
     /// The store is unreachable or returned a server error. A write may still have been applied. Retry later.
-    #[error("{store} is not available: {reason}")]
+    #[error("{}", with_subject(*.store, "is not available", .reason))]
     Unavailable {
         /// The store.
         store: StoreKind,
@@ -21,7 +25,7 @@ pub enum StoreError {
     },
     /// The store refused the operation, for example because of an ACL or a limit. For a permission error, check the
     /// token or account.
-    #[error("{store} refused {operation} of key {key:?}: {reason}")]
+    #[error("{}", with_subject(*.store, &refusal(.operation, .key), .reason))]
     Refused {
         /// The store.
         store: StoreKind,
@@ -33,7 +37,7 @@ pub enum StoreError {
         reason: String,
     },
     /// The value exceeds the store's size limit.
-    #[error("the value of key {key:?} has {size} bytes, but {store} accepts at most {limit}")]
+    #[error("the value of key {key:?} has {size} bytes, but {} accepts at most {limit}", subject(*.store))]
     TooLarge {
         /// The store.
         store: StoreKind,
@@ -93,7 +97,7 @@ pub enum StoreError {
     #[error("{0}")]
     Aborted(String),
     /// The store did not respond in time. A write may still have been applied.
-    #[error("{store} did not answer within {}", rounded(*.after))]
+    #[error("{} did not answer within {}", subject(*.store), rounded(*.after))]
     Timeout {
         /// The store.
         store: StoreKind,
@@ -101,8 +105,26 @@ pub enum StoreError {
         after: Duration,
     },
     /// The node is shutting down, or the actor behind this store died while it handled the operation.
-    #[error("the {0} store is closed")]
+    #[error("the {}store is closed", if *.0 == StoreKind::Multi { String::new() } else { format!("{} ", .0) })]
     Closed(StoreKind),
+}
+
+fn subject(store: StoreKind) -> &'static str {
+    if store == StoreKind::Multi { "the store" } else { store.as_str() }
+}
+
+fn refusal(operation: &str, key: &str) -> String {
+    format!("refused {operation} of key {key:?}")
+}
+
+/// Formats the message of an error with a `reason`, which is complete already if the store is a custom one.
+fn with_subject(store: StoreKind, failure: &str, reason: &str) -> String {
+    if store == StoreKind::Multi { reason.to_owned() } else { format!("{store} {failure}: {reason}") }
+}
+
+/// Returns the field `reason` for a store's error.
+fn reason_field(store: StoreName, failure: &str, reason: String) -> String {
+    if store.kind() == StoreKind::Multi { format!("{store} {failure}: {reason}") } else { reason }
 }
 
 /// Formats a timeout in milliseconds or tenths of a second, such as `500ms` or `6.7s`.
@@ -115,6 +137,41 @@ fn rounded(timeout: Duration) -> String {
 }
 
 impl StoreError {
+    /// Creates a [`StoreError::Unavailable`] for a built-in or custom store.
+    pub fn unavailable(store: impl Into<StoreName>, reason: impl Into<String>) -> Self {
+        let store = store.into();
+        Self::Unavailable { store: store.kind(), reason: reason_field(store, "is not available", reason.into()) }
+    }
+
+    /// Creates a [`StoreError::Refused`] for a built-in or custom store.
+    pub fn refused(
+        store: impl Into<StoreName>,
+        operation: &'static str,
+        key: impl Into<String>,
+        reason: impl Into<String>,
+    ) -> Self {
+        let (store, key) = (store.into(), key.into());
+        let reason = reason_field(store, &refusal(operation, &key), reason.into());
+        Self::Refused { store: store.kind(), operation, key, reason }
+    }
+
+    /// Creates a [`StoreError::TooLarge`] for a built-in or custom store.
+    pub fn too_large(store: impl Into<StoreName>, key: impl Into<String>, size: usize, limit: usize) -> Self {
+        Self::TooLarge { store: store.into().kind(), key: key.into(), size, limit }
+    }
+
+    /// Creates a [`StoreError::Timeout`] for a built-in store, or a [`StoreError::Unavailable`] for a custom one.
+    pub fn timeout(store: impl Into<StoreName>, after: Duration) -> Self {
+        let name = store.into();
+        match name.built_in() {
+            Some(store) => Self::Timeout { store, after },
+            None => Self::Unavailable {
+                store: name.kind(),
+                reason: format!("{name} did not answer within {}", rounded(after)),
+            },
+        }
+    }
+
     /// Converts an error from joining or comparing two values of `key`.
     pub fn of_value(key: &str, error: ValueError) -> Self {
         let key = key.to_owned();

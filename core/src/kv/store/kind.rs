@@ -5,6 +5,9 @@ use strum::VariantNames as _;
 use crate::names::UnknownName;
 
 /// A kind of store, named as in configuration files, metrics and messages.
+///
+/// It covers only the built-in stores. For a custom store, fields of this type hold a placeholder, which
+/// [`StoreNames`](super::StoreNames) translates to a [`StoreName`](super::StoreName).
 #[derive(
     Clone,
     Copy,

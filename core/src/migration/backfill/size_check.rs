@@ -141,7 +141,7 @@ impl Sizes {
         self.checked = true;
         shared.rebuild_unstorable(run.keys.iter());
         self.error = None;
-        let period = match shared.primary_kind().is_remote() {
+        let period = match shared.primary_name().is_remote() {
             _ if run.large.values().any(ValueSize::is_over) => TOO_LARGE_CHECK_INTERVAL,
             // Check often, so that the deletion of an unstorable key is noticed soon.
             _ if !shared.unstorable[shared.other().index()].is_empty() => TOO_LARGE_CHECK_INTERVAL,
@@ -231,20 +231,20 @@ impl Sizes {
         if !shared.config.sizer.limited[other.index()] && over.is_none() {
             return None;
         }
-        let store = shared.config.kind(other);
-        let warning = (!near.is_empty()).then(|| format!("near the limit of {store}: {}", format_large_values(&near)));
+        let (store, name) = (shared.other_kind(), shared.other_name());
+        let warning = (!near.is_empty()).then(|| format!("near the limit of {name}: {}", format_large_values(&near)));
         let state = match (over, &self.error, self.checked) {
             (Some(over), ..) => Err(over),
             (None, error, false) => Err(Objection::SizesUnknown { store, error: error.clone() }),
-            (None, _, true) => Ok(format!("every value fits {store}")),
+            (None, _, true) => Ok(format!("every value fits {name}")),
         };
-        Some(Gate { warning, ..Gate::new("size", state) })
+        Some(Gate { warning, ..shared.gate("size", state) })
     }
 }
 
 /// Retries the queued writes and the backfill of a formerly oversized value that has shrunk or been deleted.
 fn on_value_fits(shared: &mut Shared, key: &Arc<str>) {
-    let (other, store) = (shared.other(), shared.other_kind());
+    let (other, store) = (shared.other(), shared.other_name());
     shared.event(MigrationEvent::ValueFits { store, key: key.to_string() });
     shared.durable.outbox[other.index()].retry_key_now(key);
     shared.signal(Signal::RetrySkipped);
@@ -255,7 +255,7 @@ fn report(shared: &mut Shared, before: Option<&ValueSize>, key: &Arc<str>, size:
     if before.is_some_and(|before| before.is_over() == size.is_over()) {
         return;
     }
-    let (store, key) = (shared.other_kind(), key.to_string());
+    let (store, key) = (shared.other_name(), key.to_string());
     let ValueSize { size, limit } = size;
     shared.event(if size > limit {
         MigrationEvent::ValueTooLarge { store, key, size, limit }

@@ -17,7 +17,7 @@ impl MultiCore {
             None => None,
             Some((_, Some(side))) => Some(side),
             Some((kind, None)) => {
-                let (a, b) = (config.primary, config.secondary);
+                let [kind, a, b] = [kind, config.primary, config.secondary].map(|kind| config.names.of(kind));
                 let reason = format!("primary store {kind} is neither {a} nor {b}: nothing was changed");
                 return self.shared.event(MigrationEvent::RuntimeRefused { reason });
             }
@@ -98,7 +98,7 @@ impl MultiCore {
     /// it.
     fn swap(&mut self, now: Now, swap: Swap) {
         let shared = &mut self.shared;
-        let from = shared.primary_kind();
+        let from = shared.primary_name();
         let durable = &mut shared.durable;
         durable.primary = swap.to;
         durable.generation += 1;
@@ -119,7 +119,7 @@ impl MultiCore {
         self.restore.cancel(shared);
         self.after_crash.cancel(shared);
         shared.publish();
-        shared.event(MigrationEvent::Flipped { from, to: shared.primary_kind(), took: swap.took, generation });
+        shared.event(MigrationEvent::Flipped { from, to: shared.primary_name(), took: swap.took, generation });
         deletions::flipped(shared, now);
         self.ops.flipped(shared, now);
         self.removals.flipped(shared);

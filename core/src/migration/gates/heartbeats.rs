@@ -104,7 +104,7 @@ impl Heartbeats {
             return;
         }
         let longest =
-            if shared.other_kind() == StoreKind::Memberlist { MAX_GOSSIP_INTERVAL } else { MAX_REMOTE_INTERVAL };
+            if shared.other_name() == StoreKind::Memberlist { MAX_GOSSIP_INTERVAL } else { MAX_REMOTE_INTERVAL };
         self.due = Some(now.mono + (shared.config.heartbeat_timeout / SAMPLES).clamp(MIN_INTERVAL, longest));
         let keys: Vec<_> = self.live(shared, now).into_iter().map(|(key, _)| key.clone()).collect();
         self.rings.retain(|key, _| keys.contains(key));

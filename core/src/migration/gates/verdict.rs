@@ -47,7 +47,11 @@ impl FlipVerdict {
             // An earlier version has no `heartbeats` gate. Without gossip, nothing else identifies it.
             let is_outdated = gate(MIRROR).is_some_and(|gate| gate.open) && gate(HEARTBEATS).is_none();
             let outdated = is_outdated.then(|| {
-                Gate::new(VERSIONS, Err(Objection::OutdatedMembers { members: 1, such_as: (*node).to_owned() }))
+                Gate::new(
+                    VERSIONS,
+                    Err(Objection::OutdatedMembers { members: 1, such_as: (*node).to_owned() }),
+                    crate::kv::StoreNames::default(),
+                )
             });
             let blocking = gates.iter().chain(&outdated).filter(|gate| !gate.open);
             found.extend(blocking.map(|gate| Blocker {

@@ -15,7 +15,7 @@ const STALE_PERIODS: u32 = 4;
 impl Parity {
     /// Evaluates the gate from the latest comparison.
     pub(in super::super) fn gate(&self, shared: &Shared, now: Now) -> Gate {
-        Gate { warning: self.ownership_warning(shared, now), ..Gate::new("parity", self.state(shared, now)) }
+        Gate { warning: self.ownership_warning(shared, now), ..shared.gate("parity", self.state(shared, now)) }
     }
 
     fn state(&self, shared: &Shared, now: Now) -> Result<String, Objection> {
@@ -66,7 +66,11 @@ impl Parity {
             Some(since) if since >= shared.grace() => {
                 Err(Objection::OwnersDiffer { store, primary, since_ms: millis(since), moved_ppm })
             }
-            _ => Ok(format!("{store} has all the data, {}", would_move(moved_ppm))),
+            _ => Ok(format!(
+                "{store} has all the data, {}",
+                would_move(moved_ppm),
+                store = shared.config.names.of(store)
+            )),
         }
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::clock::Now;
+use crate::kv::StoreName;
 use crate::kv::{StoreError, StoreKind};
 use crate::migration::config::side::Side;
 use crate::migration::message::{Task, TaskResult};
@@ -61,8 +62,8 @@ impl AfterCrash {
     /// Starts the search when the node starts or first learns which store is primary. The stores are listed before the
     /// node's first write.
     pub(crate) fn check_at_startup(&mut self, shared: &mut Shared, now: Now) {
-        let volatile = |kind| kind == StoreKind::Memberlist;
-        if !shared.durable.mirror && volatile(shared.primary_kind()) && !volatile(shared.other_kind()) {
+        let volatile = |store: StoreName| store == StoreKind::Memberlist;
+        if !shared.durable.mirror && volatile(shared.primary_name()) && !volatile(shared.other_name()) {
             shared.durable.after_crash = Some(0);
             self.resume(shared, now);
             self.begin_check(shared, now);

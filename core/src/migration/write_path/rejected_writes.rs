@@ -48,7 +48,7 @@ impl Shared {
     pub(crate) fn primary_gate(&self, now: Now) -> Result<String, Objection> {
         let store = self.config.kind(self.durable.primary);
         match self.refused(now) {
-            None => Ok(format!("{store} accepts writes")),
+            None => Ok(format!("{store} accepts writes", store = self.primary_name())),
             Some(refused) => {
                 let since_ms = millis(now.mono.saturating_duration_since(refused.since));
                 Err(Objection::WritesRefused { store, since_ms, error: refused.answer.clone() })

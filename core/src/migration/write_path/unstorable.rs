@@ -22,7 +22,7 @@ impl Shared {
         let Some(reason) = self.config.keys.refusal(side, key) else { return false };
         let found = &mut self.unstorable[side.index()];
         if found.len() < MAX_UNSTORABLE_KEYS && found.insert(key.clone(), reason.clone()).is_none() {
-            let store = self.config.kind(side);
+            let store = self.config.name(side);
             let reason = format!("{store} cannot store this key: {reason}; delete or rename it");
             self.event(MigrationEvent::KeyNotCopied { key: key.to_string(), reason });
         }
@@ -33,10 +33,9 @@ impl Shared {
     pub(crate) fn unstorable_error(&self, key: &str) -> Option<StoreError> {
         [Side::A, Side::B].into_iter().find_map(|side| {
             let reason = self.config.keys.refusal(side, key)?;
-            let (store, operation) = (self.config.kind(side), "write");
             let reason =
                 format!("the key is not valid in that store ({reason}); during a migration both stores must accept it");
-            Some(StoreError::Refused { store, operation, key: key.to_owned(), reason })
+            Some(StoreError::refused(self.config.name(side), "write", key, reason))
         })
     }
 
@@ -67,14 +66,14 @@ impl Shared {
     /// Describes the keys that this node has returned to callers and that `side` cannot hold.
     pub(crate) fn describe_unstorable(&self, side: Side) -> Option<String> {
         let found = self.unstorable[side.index()].iter().filter(|(key, _)| self.durable.known.contains_key(*key));
-        self.unstorable_objection(side, found.collect()).map(|objection| objection.to_string())
+        self.unstorable_objection(side, found.collect()).map(|objection| objection.describe(self.config.names))
     }
 
     /// Returns the `keys` gate, which exists only while it is closed.
     pub(crate) fn keys_gate(&self) -> Option<Gate> {
         let other = self.durable.primary.other();
         self.unstorable_objection(other, self.unstorable[other.index()].iter().collect())
-            .map(|reason| Gate::new("keys", Err(reason)))
+            .map(|reason| self.gate("keys", Err(reason)))
     }
 
     fn unstorable_objection(&self, side: Side, found: Vec<(&Arc<str>, &String)>) -> Option<Objection> {

@@ -54,7 +54,7 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
     let mut proposal = shared.state.lock().step((&id, &latest), &fleet, shared.env.instant())?;
     if proposal.needs_comparison() {
         let compared = ask_once(shared.compare.clone(), CompareStores).await.ok()?;
-        proposal = proposal.compared(compared.as_deref().map_err(String::as_str));
+        proposal = proposal.compared(compared.as_deref().map_err(String::as_str), shared.mirror.config.names);
     }
     match issue(&shared, proposal).await {
         Ok(chain) => Some(chain),
@@ -82,15 +82,15 @@ async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String
         }
     };
     let server = &shared.sides[0];
-    let late = StoreError::Timeout { store: server.kind(), after: STORE_TIMEOUT };
+    let late = StoreError::timeout(server.name(), STORE_TIMEOUT);
     match tokio::time::timeout(STORE_TIMEOUT, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
         Ok(_) => {}
         Err(error @ (StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))) => {
             tracing::warn!(target: "annulus::migration", %error,
-                "Consul or etcd is unavailable; writing the migration decision to gossip only");
+                "the store is unavailable; writing the migration decision to gossip only");
         }
         Err(StoreError::Aborted(reason)) => return Err(reason),
-        Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.kind())),
+        Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.name())),
     }
     shared.state.lock().recorded(&decision, now);
     if let Err(error) = shared.sides[1].join(&shared.key, Value::new(decision.chain().clone())).await {

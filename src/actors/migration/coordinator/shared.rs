@@ -19,11 +19,8 @@ use crate::actors::membership::members::Members;
 use crate::actors::migration::mirror::Mirror;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::CompareStores;
-use crate::config::state_file;
+use crate::config::{Config, state_file};
 use crate::env::Env;
-
-/// The file in `node.data_dir` that holds the decision that this node follows.
-const FILE: &str = "migration.json";
 
 /// Timeout for reading or writing the decisions in one store.
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,7 +28,7 @@ pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct GuideShared {
     pub(crate) env: Env,
     pub(crate) own: String,
-    /// The store whose compare-and-swap prevents conflicting decisions (Consul or etcd), then gossip.
+    /// The store whose compare-and-swap prevents conflicting decisions (the first one that is not gossip), then gossip.
     pub(crate) sides: [SharedStore; 2],
     pub(crate) gossip: Arc<GossipShared>,
     /// The node's rings, which start after the guide.
@@ -47,8 +44,8 @@ pub(crate) struct GuideShared {
     pub(crate) mirror_actor: Addr<Mirror>,
     pub(crate) compare: Recipient<CompareStores>,
     pub(crate) events: EventHub,
-    /// The directory for state that survives a process restart, if configured.
-    pub(crate) data_dir: Option<PathBuf>,
+    /// The file that holds the decision that this node follows, if `node.data_dir` is set.
+    pub(crate) state_file: Option<PathBuf>,
     /// Held while this node makes a decision.
     pub(crate) turn: tokio::sync::Mutex<()>,
     pub(crate) state: Mutex<Coordinator>,
@@ -60,10 +57,17 @@ impl GuideShared {
         self.rings.get().expect("the rings are set before any actor runs")
     }
 
+    /// Returns the path at which a node with this configuration saves its decision.
+    pub(crate) fn state_file(config: &Config) -> Option<PathBuf> {
+        let scope = config.kv.migration_scope().map(|scope| scope + ".").unwrap_or_default();
+        let directory = &config.node.data_dir;
+        (!directory.is_empty()).then(|| Path::new(directory).join(format!("migration.{scope}json")))
+    }
+
     /// Loads the decision saved by an earlier run.
-    pub(crate) fn load_follower(data_dir: Option<&Path>, events: &EventHub) -> Follower {
-        let Some(file) = data_dir.map(|directory| directory.join(FILE)) else { return Follower::default() };
-        let read = match crate::text_file::read(&file, annulus_core::kv::pair::MAX_VALUE_LEN as u64) {
+    pub(crate) fn load_follower(file: Option<&Path>, events: &EventHub) -> Follower {
+        let Some(file) = file else { return Follower::default() };
+        let read = match crate::text_file::read(file, annulus_core::kv::pair::MAX_VALUE_LEN as u64) {
             Ok(text) => serde_json::from_str::<FollowerState>(&text).map_err(|error| error.to_string()),
             Err(error) if error.is_not_found() => return Follower::default(),
             Err(error) => Err(error.to_string()),
@@ -83,14 +87,14 @@ impl GuideShared {
 
     /// Saves the decision that this node follows for the next start.
     pub(super) fn save(&self, memory: &FollowerState) {
-        let Some(directory) = &self.data_dir else { return };
-        let (file, text) = (directory.join(FILE), serde_json::to_vec(memory).unwrap_or_default());
+        let Some(file) = &self.state_file else { return };
+        let text = serde_json::to_vec(memory).unwrap_or_default();
         let subject = file.display().to_string();
-        match state_file::replace(&file, &text) {
+        match state_file::replace(file, &text) {
             Ok(()) => self.events.clear(ProblemCode::NotSaved, &subject),
             Err(error) => {
                 // The existing file holds an outdated decision.
-                let _ = state_file::set_aside(&file);
+                let _ = state_file::set_aside(file);
                 let text = format!(
                     "cannot save the current migration decision: {error}. Check the permissions and free space of \
                      node.data_dir"

@@ -57,7 +57,7 @@ impl MirrorShared {
         let Some(prefix) = &self.config.shared_prefix else { return Ok(Vec::new()) };
         let (store, after) = (self.side(side), self.config.request_timeout());
         let listed = tokio::time::timeout(after, store.list_latest(prefix)).await;
-        let mut keys = listed.map_err(|_| StoreError::Timeout { store: store.kind(), after })??;
+        let mut keys = listed.map_err(|_| StoreError::timeout(store.name(), after))??;
         let guide = format!("{prefix}{GUIDE_KEYS}");
         // A key that ends with a slash is a folder in Consul.
         let holds_data = |key: &str| key != BEACONS_KEY && !key.starts_with(&guide) && !key.ends_with('/');

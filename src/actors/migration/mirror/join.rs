@@ -27,7 +27,7 @@ pub(super) async fn join(
     }
     let ask = async || {
         let asked = tokio::time::timeout(patience, key_exists(source, key)).await;
-        asked.unwrap_or(Err(StoreError::Timeout { store: source.kind(), after: patience }))
+        asked.unwrap_or(Err(StoreError::timeout(source.name(), patience)))
     };
     match ask().await {
         Ok(true) => {

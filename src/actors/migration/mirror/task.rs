@@ -15,7 +15,7 @@ pub(super) async fn run(
     codecs: &Codecs,
     patience: Duration,
 ) -> Result<TaskResult, StoreError> {
-    let late = StoreError::Timeout { store: store.kind(), after: patience };
+    let late = StoreError::timeout(store.name(), patience);
     // A join's two existence checks must leave time for its write.
     let work = execute(task, store, source, codecs, patience / 3);
     tokio::time::timeout(patience, work).await.unwrap_or(Err(late))

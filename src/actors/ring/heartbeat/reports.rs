@@ -187,11 +187,13 @@ pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
     if status.restore.is_some() || !shared.has_runtime_file {
         return shared.events.clear(ProblemCode::RuntimeFileAwaited, &shared.ring);
     }
+    let names = shared.mirror.as_ref().map(|mirror| mirror.config.names).unwrap_or_default();
     let text = format!(
         "this node is waiting for its runtime file, which selects {} or {} as the primary store. Until the file \
          loads, the node writes nothing and its instance is not in the ring. The stores are not at fault. Copy the \
          other nodes' runtime file to the path in runtime_config.file; the node then continues automatically",
-        status.primary, status.secondary
+        names.of(status.primary),
+        names.of(status.secondary)
     );
     shared.events.raise(ProblemCode::RuntimeFileAwaited, &shared.ring, Severity::NotReady, text);
 }

@@ -46,7 +46,7 @@ pub(super) async fn write(
     };
     // Leave time for another attempt before the heartbeat timeout.
     let patience = (shared.config.heartbeat_timeout / 3).clamp(MIN_WRITE_TIMEOUT, MAX_WRITE_TIMEOUT);
-    let late = StoreError::Timeout { store: shared.store.kind(), after: patience };
+    let late = StoreError::timeout(shared.store.name(), patience);
     let written = tokio::time::timeout(patience, shared.store.cas(&shared.key, callback)).await.unwrap_or(Err(late));
     let CasResult { own, findings } = std::mem::take(&mut *seen.lock());
     (written.map(|_| own), findings)

@@ -92,7 +92,7 @@ impl PartitionRingShared {
                 }
             }
         };
-        let late = StoreError::Timeout { store: store.kind(), after: EDIT_TIMEOUT };
+        let late = StoreError::timeout(store.name(), EDIT_TIMEOUT);
         let written = annulus_core::kv::cas_here(&**store, &self.key, callback);
         let written = tokio::time::timeout(EDIT_TIMEOUT, written).await.unwrap_or(Err(late));
         match refused.lock().take() {

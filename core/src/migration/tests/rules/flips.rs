@@ -197,7 +197,7 @@ fn reverting_a_pending_flip_cancels_it() {
     let id = bench.join().0;
     bench.task_done(id, Err(down(StoreKind::Memberlist)));
     bench.runtime(to(StoreKind::Consul));
-    assert!(bench.emitted(|event| *event == MigrationEvent::FlipCancelled { stays: StoreKind::Consul }));
+    assert!(bench.emitted(|event| *event == MigrationEvent::FlipCancelled { stays: StoreKind::Consul.into() }));
     let view = bench.view();
     assert_eq!((view.primary, view.generation, view.phase), (Side::A, 0, Phase::Wired));
     assert_eq!(bench.core.outbox_len(), 0, "a cancelled carry-over is not sent");

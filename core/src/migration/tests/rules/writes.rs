@@ -38,7 +38,7 @@ fn outbox_keeps_one_entry_per_key_and_merges_later_writes() {
     let (id, _, sent) = bench.join();
     assert_eq!(sent.0.len(), 3, "joined");
     bench.task_done(id, Ok(TaskResult::Done));
-    assert!(bench.emitted(|event| matches!(event, MigrationEvent::OutboxDrained { store: StoreKind::Memberlist })));
+    assert!(bench.emitted(|event| *event == MigrationEvent::OutboxDrained { store: StoreKind::Memberlist.into() }));
     assert_eq!(bench.core.outbox_len(), 0);
 }
 

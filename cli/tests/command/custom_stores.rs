@@ -1,0 +1,50 @@
+//! The command shows the names of a node's custom stores, and has none of its own.
+
+use annulus::config::StoreName;
+use annulus::http::Server;
+use annulus::testing::MemoryBackend;
+use annulus::{Config, Node};
+use annulus_testkit::child_process::clean_command;
+
+/// Runs the command, and returns whether it succeeded and all that it printed.
+fn annulus(arguments: &[&str]) -> (bool, String) {
+    let output = clean_command(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
+    (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[test]
+fn the_agent_and_the_check_reject_an_unregistered_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("annulus.yaml");
+    for command in [&["agent"][..], &["config", "check"]] {
+        for (store, expected) in [("redis", "one of memberlist, consul"), ("consol", "did you mean `consul`?")] {
+            std::fs::write(&file, format!("node: {{ id: a }}\nkv: {{ store: {store} }}\n")).unwrap();
+            let (succeeded, text) = annulus(&[command, &["--config", file.to_str().unwrap()]].concat());
+            assert!(!succeeded && text.contains("kv.store") && text.contains(expected), "{command:?}: {text}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_name_both_custom_stores() {
+    let [redis, postgres] = ["redis", "postgres"].map(|name| name.parse::<StoreName>().unwrap());
+    let config = Config::builder("a").multi_named(redis, postgres).http_listen("127.0.0.1:0").build().unwrap();
+    let server = Server::from_config(&config.http).await.unwrap().unwrap();
+    let builder = Node::builder(config).http_by_host().backend("redis", MemoryBackend::default());
+    let node = builder.backend("postgres", MemoryBackend::default()).start().await.unwrap();
+    let url = format!("http://{}", server.local_addr());
+    tokio::spawn(server.run(node.clone(), std::future::pending()));
+    let run = |arguments: &[&str]| annulus(&[arguments, &["--node", &url]].concat());
+    for command in ["status", "preflight", "parity"] {
+        let (_, text) = run(&["migrate", command]);
+        assert!(text.contains("redis") && text.contains("postgres") && !text.contains("inmemory"), "{text}");
+    }
+    let (_, text) = run(&["status"]);
+    assert!(text.contains("redis (wired)"), "{text}");
+    assert!(run(&["wait", "--for", "primary=redis"]).0);
+    let (succeeded, text) = run(&["wait", "--for", "primary=postgres", "--timeout", "0s"]);
+    assert!(!succeeded && text.contains("it reads redis"), "{text}");
+    let (succeeded, text) = run(&["wait", "--for", "primary=mysql"]);
+    assert!(!succeeded && text.contains("unknown store") && text.contains("postgres, redis"), "{text}");
+    node.stop().await;
+}
