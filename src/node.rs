@@ -351,6 +351,11 @@ impl Node {
         task::spawn_on(&self.system.handle, task);
     }
 
+    /// Returns the node's shard tables.
+    pub(crate) fn sharding(&self) -> &crate::actors::sharding::registry::Registry {
+        &self.system.sharding
+    }
+
     /// Returns the state and restart counts of each supervised actor.
     #[must_use]
     pub fn actors(&self) -> Vec<ActorStatus> {

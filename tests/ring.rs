@@ -8,3 +8,4 @@ mod partition_vectors;
 mod range_changes;
 mod routing;
 mod vectors;
+mod verdict;

@@ -7,7 +7,7 @@
 //! - [`lookup`]: immutable snapshots, replication, shuffle sharding and key ranges.
 //! - [`fan_out`]: calling replicas until a quorum responds.
 //! - [`plan`]: the effect of a planned change.
-//! - [`health`]: instance health during store outages and clock errors.
+//! - [`health`]: instance health during store outages and clock errors, the ring's verdict, and merged clusters.
 //! - `heartbeat_tracker`: compact heartbeats.
 //! - [`partition`]: partitions of a data set that instances own jointly.
 //! - [`lifecycle`]: an instance's states from PENDING to LEFT.

@@ -28,6 +28,7 @@ use crate::actors::ring::heartbeat::shared::{HeartbeatShared, OwnInstance};
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
 use crate::actors::ring::watcher::shadow::ShadowRing;
 use crate::actors::ring::watcher::shared::RingShared;
+use crate::actors::sharding::registry::Registry;
 use crate::actors::supervision::ask::ask;
 use crate::actors::supervision::exit::Exit;
 use crate::actors::system::System;
@@ -51,6 +52,7 @@ pub struct RingHandle {
     /// Both stores, during a migration.
     mirror: Option<Arc<MirrorShared>>,
     shard_sizes: Option<ShardSizes>,
+    sharding: Arc<Registry>,
     /// How the node ended, once it has.
     exit: watch::Receiver<Option<Exit>>,
 }
@@ -67,6 +69,7 @@ impl RingHandle {
             store,
             mirror: system.mirror.clone(),
             shard_sizes: system.shard_sizes.clone(),
+            sharding: system.sharding.clone(),
             exit: system.tree.exit(),
         }
     }
@@ -208,6 +211,11 @@ impl RingHandle {
     #[cfg(feature = "routing")]
     pub(crate) fn routed(&self, to: RouteOutcome) {
         self.shared.routed.count(to);
+    }
+
+    /// Returns the node's shard tables, and the state of this ring that a table follows.
+    pub(crate) const fn sharding(&self) -> (&Arc<Registry>, &Arc<RingShared>) {
+        (&self.sharding, &self.shared)
     }
 
     /// Returns the ring value last received from the store, including tombstones.

@@ -171,7 +171,7 @@ fn truncate_cell(cell: String) -> String {
     }
 }
 
-fn paint((line, mark): (&str, Highlight)) -> String {
+pub(super) fn paint((line, mark): (&str, Highlight)) -> String {
     let style = mark.style();
     if style.is_plain() { line.to_owned() } else { format!("{style}{line}{style:#}") }
 }

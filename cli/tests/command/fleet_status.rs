@@ -2,6 +2,7 @@
 //! the nodes on each side.
 
 use std::process::Output;
+use std::time::Duration;
 
 use annulus::http::types::{Fleet as Seen, MembershipStatus, StoreKind};
 use annulus::kv::{CborCodec, Codec as _, Value as Stored};
@@ -92,6 +93,62 @@ async fn forget_unhealthy_supports_dry_run_and_refuses_when_most_instances_look_
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--force"), "{refused:?}");
     assert!(forget(&["--force"]).await.status.success());
     until("both are gone", async || ring_ids(&first).len() == 1).await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_lists_a_dead_instance_first_and_exits_with_1() {
+    let mut fleet = Fleet::empty(|_, _| {});
+    serve(&mut fleet, 1, |_| {}).await;
+    let second = serve(&mut fleet, 2, |_| {}).await;
+    fleet.add(3).await;
+    fleet.complete().await;
+    let url = api(&second, &id(1)).await;
+    let run = async |command: &str| {
+        let output = annulus(&[command, "--node", &url]).await;
+        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+    };
+    until("the fleet is healthy", async || run("status").await.0 == 0).await;
+    let (_, text) = run("status").await;
+    assert!(text.starts_with("healthy: All 3 instances are alive.") && text.contains("no_cluster_label"), "{text}");
+    assert_eq!(run("problems").await, (0, "no known problems\n".to_owned()), "a notice is not a problem");
+
+    fleet.take(&id(3)).stop().await;
+    until("the death is a problem", async || run("problems").await.1.contains("ring_degraded")).await;
+    let [status, problems] = [run("status").await, run("problems").await];
+    for (code, text) in [&status, &problems] {
+        assert!(*code == 1 && text.starts_with("degraded: node-3 has been dead for "), "{text}");
+    }
+    let first_row: Vec<&str> = status.1.lines().nth(3).unwrap().split_whitespace().take(3).collect();
+    assert_eq!(first_row, ["node-3", "dead", RING], "{}", status.1);
+    assert!(
+        !status.1.contains("ring_degraded (") && status.1.ends_with("Next: annulus ring ingester\n"),
+        "{}",
+        status.1
+    );
+    let verdict: Value = serde_json::from_str(&page(&second, "/api/v1/verdict").await.1).unwrap();
+    assert_eq!((&verdict["rings"][0]["ring"], &verdict["rings"][0]["instances"]), (&json!(RING), &json!(3)));
+    let status = annulus(&["status", "--node", &url, "--output", "json"]).await;
+    let ring = serde_json::from_slice::<Value>(&status.stdout).unwrap()["verdict"]["rings"][0].take();
+    assert_eq!((&ring["dead"][0]["id"], &ring["at_risk"]), (&json!(id(3)), &json!(1.0)));
+    assert_eq!(page(&fleet.nodes[0], "/ready").await.0, 200);
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_states_what_another_node_waits_for() {
+    let mut fleet = Fleet::empty(|_, config| config.rings[0].replication_factor = 1);
+    serve(&mut fleet, 1, |_| {}).await;
+    let second = serve(&mut fleet, 2, |config| config.rings[0].min_ready_duration = Duration::from_secs(3600)).await;
+    let url = api(&second, &id(1)).await;
+    until("the status names the wait", async || {
+        let status = annulus(&["status", "--node", &url]).await;
+        let text = String::from_utf8(status.stdout).unwrap();
+        status.status.code() == Some(1)
+            && text.starts_with("degraded: On node-2: Starting for ")
+            && text.contains("1h (min_ready_duration)")
+    })
+    .await;
     fleet.stop().await;
 }
 

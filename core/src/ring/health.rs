@@ -1,6 +1,8 @@
-//! Timekeeping for instance health: store outages, clock skew and future heartbeats.
+//! The health of instances and rings: store outages, clock skew, future heartbeats, the verdict and merged clusters.
 
 pub mod clock;
 pub mod clock_offset;
+pub mod merge_detector;
 pub(super) mod sightings;
+pub mod verdict;
 pub(super) mod write_stall;

@@ -447,6 +447,18 @@ problem_codes! {
             expires.",
         remedy: "Start the server, or fix the address.",
     }
+    ShardingDegraded = "sharding_degraded" {
+        explanation: "This node cannot take part normally in a [shard table](sharding.md). It cannot reach the lease \
+            store or publish its claim, has not joined, is in a minority, or runs a shard that blocks its thread.",
+        remedy: "The text names the cause. Restore the store or the network, or find the blocking code. Shards resume \
+            by themselves.",
+    }
+    ShardingRefused = "sharding_refused" {
+        explanation: "This node runs no shards of a [shard table](sharding.md). Its number of shards or its use of \
+            leases differs from the other instances, or the lease table is older than one already in use.",
+        remedy: "Configure all instances alike. If the lease store lost data, see [the lease store lost its \
+            data](sharding.md#the-lease-store-lost-its-data).",
+    }
     StoreLost = "store_lost" {
         explanation: "A ring's store is unreachable or has no leader, or its data cannot be read. Lookups use the last \
             known ring.",

@@ -1,17 +1,26 @@
-//! Handlers for liveness, readiness, problems and metrics.
+//! Handlers for liveness, readiness, the verdict, problems and metrics.
 
 use std::time::Duration;
 
 use ::http::StatusCode;
 use ::http::header::ACCEPT;
 use futures_util::FutureExt;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, buffered, json, text};
-use crate::http::types::Problems;
+use crate::http::types::{Problems, Verdict};
 use crate::node::{Exit, MetricsFormat, Node, Severity};
+
+/// A response with an additional field `verdict`, which older nodes omit.
+#[derive(Serialize, Deserialize)]
+pub(super) struct WithVerdict<T> {
+    #[serde(flatten)]
+    pub(super) body: T,
+    pub(super) verdict: Option<Verdict>,
+}
 
 /// Returns the node's state as one word.
 pub(crate) fn state(node: &Node) -> &'static str {
@@ -53,7 +62,12 @@ pub(crate) async fn ready(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn problems(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&Problems { problems: call.node().problems() }))
+    let body = Problems { problems: call.node().problems() };
+    Ok(json(&WithVerdict { body, verdict: Some(call.node().verdict()) }))
+}
+
+pub(crate) async fn verdict(call: Call) -> Result<Response, ApiError> {
+    Ok(json(&call.node().verdict()))
 }
 
 pub(crate) async fn metrics(call: Call) -> Result<Response, ApiError> {

@@ -6,6 +6,7 @@
 mod claims;
 mod index;
 mod stable_ring;
+mod sweep;
 
 use smallvec::SmallVec;
 

@@ -1,7 +1,6 @@
-//! Reports healthy instances that own no keys, and rings with too few zones.
+//! Reports healthy instances that own no keys.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use annulus_core::ring::{Operation, Snapshot};
 
@@ -19,8 +18,6 @@ pub(super) struct RingReports {
     digest: Option<u128>,
     /// Instances that own no keys.
     idle: Vec<Arc<str>>,
-    /// Since when the ring has had too few zones.
-    few_zones: Option<Instant>,
 }
 
 impl RingReports {
@@ -32,7 +29,6 @@ impl RingReports {
             self.idle = owned.filter(|(_, share)| *share <= 0.0).map(|(id, _)| id).collect();
         }
         self.check_idle(ring, snapshot, events);
-        self.check_zones(ring, snapshot, events);
     }
 
     fn check_idle(&self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
@@ -52,33 +48,5 @@ impl RingReports {
             names.join(", ")
         );
         events.raise(ProblemCode::OwnsNothing, ring, Severity::Warning, text);
-    }
-
-    fn check_zones(&mut self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
-        let options = snapshot.options();
-        let (zones, replicas) = (snapshot.zones(), options.replication_factor.max(1));
-        let quorum = replicas / 2 + 1;
-        // Instances without a zone each count as a separate zone.
-        let all_have = snapshot.instances().iter().all(|instance| !instance.zone.is_empty());
-        let few = options.zone_awareness && all_have && zones > 0 && zones < replicas && zones <= quorum;
-        if !few {
-            self.few_zones = None;
-            return events.clear(ProblemCode::TooFewZones, ring);
-        }
-        // Allow one heartbeat timeout for a ring to come up zone by zone.
-        let now = events.env().instant();
-        if now.saturating_duration_since(*self.few_zones.get_or_insert(now)) < options.heartbeat_timeout {
-            return;
-        }
-        let means = if zones < quorum {
-            "every lookup fails"
-        } else {
-            "a single instance failure makes lookups of its keys fail"
-        };
-        let text = format!(
-            "the ring has only {zones} zones for {replicas} replicas. Each replica needs its own zone and {quorum} \
-             must be healthy, so {means}. Add instances in more zones, or lower replication_factor"
-        );
-        events.raise(ProblemCode::TooFewZones, ring, Severity::Warning, text);
     }
 }

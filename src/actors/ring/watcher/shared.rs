@@ -90,7 +90,7 @@ impl RingShared {
         let snapshot = Snapshot::build(&empty, options, env.now().unix);
         let is_in_gossip = matches!(&source, RingSource::Store(store) if store.kind() == StoreKind::Memberlist);
         let heeds_deaths = is_in_gossip && options.lookup_strategy == LookupStrategy::Annulus;
-        let monitor = HealthMonitor::new(name.clone(), key.clone(), own.clone(), env.instant());
+        let monitor = HealthMonitor::new(name.clone(), key.clone(), own.clone(), env.now());
         Arc::new(Self {
             env,
             name,

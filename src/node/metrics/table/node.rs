@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::super::Metric;
 use super::super::view::{each, labelled, one};
 use super::{counter, gauge, histogram};
-use crate::node::readiness;
+use crate::node::{Health, readiness};
 
 /// The value of the `config` label. dskit programs use their own name.
 const CONFIG: &str = "annulus";
@@ -73,6 +73,12 @@ pub(super) static METRICS: &[Metric] = &[
             actor.restarts().into_iter().map(|(reason, count)| ([actor.name.clone(), reason.to_owned()], count))
         }))
     }),
+    gauge(
+        "annulus_health",
+        "1 for the node's verdict (healthy, degraded or failing), and 0 for the other two; see /api/v1/verdict",
+        &["health"],
+        |node| each(Health::ALL.map(|health| (health, health == node.verdict.health))),
+    ),
     gauge("annulus_ready", "Whether the node is ready to receive work, as reported by /ready", &[], |node| {
         one(readiness::missing(node.system).is_empty())
     }),

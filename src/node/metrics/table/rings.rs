@@ -23,6 +23,24 @@ pub(super) static METRICS: &[Metric] = &[
     gauge("ring_tokens_total", "Tokens in the ring", &["name"], |node| {
         each(node.by_ring(|ring| ring.instances().iter().map(|instance| instance.tokens.len()).sum::<usize>()))
     }),
+    gauge(
+        "annulus_ring_health",
+        "1 for the ring's verdict (healthy, degraded or failing), and 0 for the other two",
+        &["name", "health"],
+        |node| labelled(node.ring_health()),
+    ),
+    gauge("annulus_ring_unwritable_ratio", "Share of the key space that cannot be written", &["name"], |node| {
+        each(node.verdict.rings.iter().map(|ring| (&ring.ring, ring.unwritable)))
+    }),
+    gauge("annulus_ring_unreadable_ratio", "Share of the key space that cannot be read", &["name"], |node| {
+        each(node.verdict.rings.iter().map(|ring| (&ring.ring, ring.unreadable)))
+    }),
+    gauge(
+        "annulus_ring_at_risk_ratio",
+        "Largest share of the key space that the failure of one more instance would make unwritable",
+        &["name"],
+        |node| each(node.verdict.rings.iter().map(|ring| (&ring.ring, ring.at_risk))),
+    ),
     // This node's instance.
     counter("ring_member_heartbeats", "Heartbeats that the store acknowledged", &["name"], |node| {
         each(node.joined().map(|(name, heartbeat)| (name, heartbeat.own.load().heartbeats)))

@@ -74,8 +74,11 @@ impl Snapshot {
                 }
             }
         }
-        self.beat(&beats, ring, times, sightings)
-            .unwrap_or_else(|| Self::evaluate(self.layout.clone(), ring, times, sightings))
+        self.beat(&beats, ring, times, sightings).unwrap_or_else(|| {
+            let next = Self::evaluate(self.layout.clone(), ring, times, sightings);
+            next.health.inherit_availability(&self.health);
+            next
+        })
     }
 
     /// Estimates the work to build a snapshot of `ring` from this one, in tokens to sort. Returns 0 if only heartbeats

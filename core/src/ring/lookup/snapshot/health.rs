@@ -6,6 +6,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use super::Availability;
 use crate::ring::health::sightings::Sightings;
 use crate::ring::lookup::operation::Operation;
 use crate::ring::lookup::replication::{RingError, SelectedReplicas};
@@ -55,6 +56,8 @@ pub(super) struct Health {
     pub(super) own_clock: bool,
     /// By operation: the whole-ring replication set, computed on first use.
     whole: [OnceLock<Result<SelectedReplicas, RingError>>; Operation::ALL.len()],
+    /// The shares of the key space without a quorum, computed on first use.
+    pub(super) availability: OnceLock<Availability>,
 }
 
 /// The health-clock time of the next health change if no heartbeat arrives.
@@ -79,6 +82,7 @@ impl Health {
             ahead: Vec::new(),
             own_clock: horizon.own_clock(),
             whole: Default::default(),
+            availability: OnceLock::new(),
         };
         // How far the health clock lags the wall clock.
         let lag = times.clock.saturating_sub(times.health);
@@ -115,10 +119,18 @@ impl Health {
         self.whole[op as usize].get_or_init(choose)
     }
 
-    /// Updates an instance's freshness and clears the cached whole-ring sets.
+    /// Updates an instance's freshness and clears the cached results.
     pub(super) fn change(&mut self, number: u32, instance: &RingInstance, fresh: bool) {
         self.set(number, instance, fresh);
         self.whole = Default::default();
+        self.availability = OnceLock::new();
+    }
+
+    /// Reuses the availability of `before`, which must have the same layout, if the same instances are fresh.
+    pub(super) fn inherit_availability(&self, before: &Self) {
+        if let Some(known) = before.availability.get().filter(|_| self.fresh.0 == before.fresh.0) {
+            self.availability.get_or_init(|| *known);
+        }
     }
 
     /// Records whether an instance's heartbeat is recent.

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+mod availability;
 mod random;
 
 use super::*;

@@ -1,0 +1,241 @@
+//! A ring's health verdict: healthy, degraded or failing, with the cause and its effect on lookups.
+
+mod summary;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+pub use self::summary::{list_names, rounded_duration};
+use crate::clock::Now;
+use crate::ring::{Heartbeat, InstanceState, Operation, RingInstance, Snapshot};
+
+/// Maximum entries in [`RingVerdict::dead`].
+const MAX_LISTED_DEAD: usize = 100;
+
+/// The health of a ring or a node, ordered from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Health {
+    /// Every key can be written and read, and no instance is dead.
+    Healthy,
+    /// An instance is dead, redundancy is lower than configured, health cannot be checked, or the fleet is starting.
+    Degraded,
+    /// Some keys cannot be written or read.
+    Failing,
+}
+
+impl Health {
+    /// All values, from best to worst.
+    pub const ALL: [Self; 3] = [Self::Healthy, Self::Degraded, Self::Failing];
+
+    /// Returns the name used in JSON and metrics.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Failing => "failing",
+        }
+    }
+}
+
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// The health of one ring, as one node sees it. Shares of the key space range from 0 to 1.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RingVerdict {
+    /// The ring's name.
+    pub ring: String,
+    /// The ring's health.
+    pub health: Health,
+    /// Whether the ring is only waiting for its instances to start. `health` is then [`Health::Degraded`].
+    pub starting: bool,
+    /// The cause and its effect, for people.
+    pub summary: String,
+    /// The number of instances.
+    pub instances: usize,
+    /// The number of instances without a recent heartbeat.
+    pub dead_instances: usize,
+    /// Up to 100 of the dead instances, most recent death first.
+    pub dead: Vec<DeadInstance>,
+    /// The share of the key space that cannot be written.
+    pub unwritable: f64,
+    /// The share of the key space that cannot be read.
+    pub unreadable: f64,
+    /// The largest share that the failure of one more instance would add to `unwritable`.
+    pub at_risk: f64,
+}
+
+/// An instance without a recent heartbeat.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct DeadInstance {
+    /// The instance's id.
+    pub id: String,
+    /// The instance's zone, or empty for none.
+    pub zone: String,
+    /// The instance's address.
+    pub address: String,
+    /// Seconds since the last heartbeat. `None` if its timestamp is missing or in the future.
+    pub dead_for_s: Option<u64>,
+}
+
+/// A fault of a ring that a node reports as a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RingFault {
+    /// Instances are dead, but every key has a quorum.
+    Degraded,
+    /// Some keys have no quorum.
+    Failing,
+    /// No key can be written, because fewer instances are healthy than a quorum needs.
+    TooFewInstances,
+    /// The ring has too few zones to tolerate a failure.
+    TooFewZones,
+}
+
+impl RingFault {
+    /// All faults.
+    pub const ALL: [Self; 4] = [Self::Degraded, Self::Failing, Self::TooFewInstances, Self::TooFewZones];
+}
+
+/// Derives a ring's verdict from its snapshots. It remembers whether the ring is still starting.
+#[derive(Debug)]
+pub struct HealthMonitor {
+    ring: String,
+    key: String,
+    /// The id of this node's instance, if it has one.
+    own: Option<String>,
+    started: Instant,
+    /// The latest time that any caller has passed. A caller on another thread may have read its clock earlier.
+    latest: Now,
+    /// Whether the ring has been healthy. Such a ring never counts as starting again.
+    was_healthy: bool,
+    few_zones_since: Option<Instant>,
+}
+
+impl HealthMonitor {
+    /// Creates a monitor for the ring with this name and store key. `own` is the id of this node's instance.
+    #[must_use]
+    pub fn new(ring: String, key: String, own: Option<String>, now: Now) -> Self {
+        Self { ring, key, own, started: now.mono, latest: now, was_healthy: false, few_zones_since: None }
+    }
+
+    /// Returns the verdict. `outage` is whether the store delivers no heartbeats, so that deaths go unnoticed.
+    pub fn verdict(&mut self, snapshot: &Snapshot, outage: bool, now: Now) -> RingVerdict {
+        let now = if now.mono < self.latest.mono { self.latest } else { now };
+        self.latest = now;
+        let (shares, options) = (snapshot.availability(), snapshot.options());
+        let mut dead: Vec<_> = snapshot.heartbeats().filter(|(_, heartbeat)| !heartbeat.fresh).collect();
+        dead.sort_by_key(|(_, heartbeat)| Reverse(heartbeat.timestamp));
+        // With one or two replicas, every failure stops some writes by design.
+        let lacks_redundancy = shares.at_risk > 0.0 && options.replication_factor > 2;
+        let blocks_shards = options.replication_factor > 1 && shards_lack_quorum(snapshot);
+        let health = if shares.unwritable > 0.0 || shares.unreadable > 0.0 {
+            Health::Failing
+        } else if outage || !dead.is_empty() || lacks_redundancy || blocks_shards {
+            Health::Degraded
+        } else {
+            Health::Healthy
+        };
+        self.was_healthy |= health == Health::Healthy;
+
+        // After a restart, the ring still has this node's old entry, and those of instances that stopped gracefully.
+        let is_expected =
+            |one: &RingInstance| one.state == InstanceState::Leaving || self.own.as_deref() == Some(&*one.id);
+        let waited = now.mono.saturating_duration_since(self.started);
+        let starting = !self.was_healthy
+            && !outage
+            && !blocks_shards
+            && waited <= options.heartbeat_timeout
+            && dead.iter().all(|(one, _)| is_expected(one));
+        let mut verdict = RingVerdict {
+            ring: self.ring.clone(),
+            health: if starting { Health::Degraded } else { health },
+            starting,
+            summary: String::new(),
+            instances: snapshot.instances().len(),
+            dead_instances: dead.len(),
+            dead: dead.iter().take(MAX_LISTED_DEAD).map(|(one, last)| dead_instance(one, *last, now)).collect(),
+            unwritable: shares.unwritable,
+            unreadable: shares.unreadable,
+            at_risk: shares.at_risk,
+        };
+        verdict.summary = match starting {
+            true => summary::starting(&verdict, snapshot, waited),
+            false => summary::running(&verdict, snapshot, outage),
+        };
+        verdict
+    }
+
+    /// Returns the faults to report, each with its effect and remedy. A starting ring has none.
+    pub fn faults(&mut self, snapshot: &Snapshot, outage: bool, now: Now) -> Vec<(RingFault, String)> {
+        let verdict = self.verdict(snapshot, outage, now);
+        let has_dead = verdict.dead_instances > 0;
+        let fault = match verdict.health {
+            // A store outage has its own problem, and explains why instances are missing.
+            _ if verdict.starting || (outage && !has_dead) => None,
+            Health::Failing if snapshot.healthy_count(Operation::Write) < majority(snapshot) => {
+                Some(RingFault::TooFewInstances)
+            }
+            Health::Failing => Some(RingFault::Failing),
+            Health::Degraded if has_dead => Some(RingFault::Degraded),
+            Health::Degraded | Health::Healthy => None,
+        };
+        // Allow one heartbeat timeout for zones that start or restart one by one.
+        let few_zones = self.few_zones_for(snapshot, now.mono);
+        let few_zones = few_zones.is_some_and(|time| time >= snapshot.options().heartbeat_timeout);
+        let faults = fault.into_iter().chain(few_zones.then_some(RingFault::TooFewZones));
+        faults.map(|fault| (fault, summary::problem(fault, &verdict, snapshot, &self.key))).collect()
+    }
+
+    /// Returns for how long the ring has had too few zones, or `None` if it has enough.
+    fn few_zones_for(&mut self, snapshot: &Snapshot, now: Instant) -> Option<Duration> {
+        self.few_zones_since = has_too_few_zones(snapshot).then(|| self.few_zones_since.unwrap_or(now));
+        self.few_zones_since.map(|since| now.saturating_duration_since(since))
+    }
+}
+
+fn dead_instance(one: &RingInstance, last: Heartbeat, now: Now) -> DeadInstance {
+    let age = u64::try_from(now.unix_secs().saturating_sub(last.timestamp)).ok();
+    DeadInstance {
+        id: one.id.to_string(),
+        zone: one.zone.to_string(),
+        address: one.addr.to_string(),
+        dead_for_s: age.filter(|_| last.timestamp > 0),
+    }
+}
+
+fn replicas(snapshot: &Snapshot) -> usize {
+    snapshot.options().replication_factor.max(1)
+}
+
+/// Returns the smallest quorum of any key.
+fn majority(snapshot: &Snapshot) -> usize {
+    replicas(snapshot) / 2 + 1
+}
+
+/// Returns whether a zone-aware ring has fewer zones than replicas, and none to spare for a quorum.
+fn has_too_few_zones(snapshot: &Snapshot) -> bool {
+    let zones = snapshot.zones();
+    snapshot.options().zone_awareness
+        && (1..replicas(snapshot)).contains(&zones)
+        && zones <= majority(snapshot)
+        // Instances without a zone each count as a separate zone.
+        && snapshot.instances().iter().all(|one| !one.zone.is_empty())
+}
+
+/// Returns whether so many instances are read-only that no tenant's shard has a write quorum.
+fn shards_lack_quorum(snapshot: &Snapshot) -> bool {
+    let counts = snapshot.counts();
+    counts.writable < majority(snapshot) && counts.with_tokens >= majority(snapshot)
+}

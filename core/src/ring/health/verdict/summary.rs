@@ -1,0 +1,159 @@
+//! The wording of a ring's verdict and problems.
+
+use std::time::Duration;
+
+use super::{Health, RingFault, RingVerdict, has_too_few_zones, majority, replicas, shards_lack_quorum};
+use crate::escape::shell_command;
+use crate::plural::count;
+use crate::ring::{InstanceState, Operation, Snapshot};
+
+/// Maximum instances named in a verdict.
+const MAX_NAMED: usize = 3;
+
+/// Describes what a starting ring waits for, and for how long.
+pub(super) fn starting(verdict: &RingVerdict, snapshot: &Snapshot, waited: Duration) -> String {
+    let serves = |id: &str| snapshot.is_healthy(id, Operation::Write);
+    let awaited: Vec<&str> = snapshot.instances().iter().map(|one| &*one.id).filter(|id| !serves(id)).collect();
+    let (active, wanted) = (snapshot.healthy_count(Operation::Write), replicas(snapshot));
+    let goal = if !awaited.is_empty() {
+        format!("{} to become ACTIVE", list_names(awaited.iter().copied(), awaited.len(), MAX_NAMED))
+    } else if has_too_few_zones(snapshot) && active >= wanted {
+        format!("instances in {}", count(wanted - snapshot.zones(), "more zone"))
+    } else if active < wanted {
+        format!("{} ({active} of {wanted} ACTIVE)", count(wanted - active, "more instance"))
+    } else {
+        "more instances to own tokens".to_owned()
+    };
+    let left = snapshot.options().heartbeat_timeout.saturating_sub(waited);
+    let (waited, left) = (rounded_duration(waited), rounded_duration(left));
+    format!("Starting: waiting for {goal}, for {waited} so far and up to {left} more. {}", impact(verdict))
+}
+
+/// Describes the state of a ring that is not starting, and its effect on lookups.
+pub(super) fn running(verdict: &RingVerdict, snapshot: &Snapshot, outage: bool) -> String {
+    let mut sentences = Vec::new();
+    if outage {
+        sentences.push("The store is unreachable or rejects heartbeats, so failures go unnoticed.".to_owned());
+    }
+    sentences.extend(deaths(verdict).or_else(|| shortage(verdict, snapshot, outage)));
+    sentences.push(match outage {
+        true if verdict.health != Health::Failing => "Lookups use the last known ring.".to_owned(),
+        _ => impact(verdict),
+    });
+    if shards_lack_quorum(snapshot) {
+        sentences.push("Writes to tenants' shards fail, because too many instances are read-only.".to_owned());
+    }
+    sentences.join(" ")
+}
+
+fn deaths(verdict: &RingVerdict) -> Option<String> {
+    let latest = verdict.dead.first()?.dead_for_s.map(|seconds| rounded_duration(Duration::from_secs(seconds)));
+    let names = list_names(verdict.dead.iter().map(|one| &*one.id), verdict.dead_instances, MAX_NAMED);
+    Some(match (verdict.dead_instances, latest) {
+        (1, Some(time)) => format!("{names} has been dead for {time}."),
+        (1, None) => format!("{names} counts as dead, because its heartbeat has an invalid time."),
+        (_, Some(time)) => format!("{names} have been dead for at least {time}."),
+        (_, None) => format!("{names} count as dead."),
+    })
+}
+
+/// Describes a ring without dead instances.
+fn shortage(verdict: &RingVerdict, snapshot: &Snapshot, outage: bool) -> Option<String> {
+    let changing = || snapshot.instances().iter().filter(|one| one.state != InstanceState::Active);
+    let (owners, replicas) = (snapshot.counts().with_tokens, replicas(snapshot));
+    let is_short = verdict.health == Health::Failing || (verdict.at_risk > 0.0 && replicas > 2);
+    Some(match (changing().next(), changing().count()) {
+        _ if verdict.instances == 0 => "The ring is empty.".to_owned(),
+        _ if outage => return None,
+        (Some(one), 1) => format!("{} is {}.", one.id, one.state),
+        (Some(_), all) => format!("{} are not ACTIVE.", list_names(changing().map(|one| &*one.id), all, MAX_NAMED)),
+        _ if is_short && has_too_few_zones(snapshot) => {
+            format!("The ring has only {} for {replicas} replicas.", count(snapshot.zones(), "zone"))
+        }
+        _ if is_short && owners < replicas => {
+            format!("The ring has only {} with tokens for {}.", count(owners, "instance"), count(replicas, "replica"))
+        }
+        _ if is_short => format!("Too few instances or zones own tokens for {}.", count(replicas, "replica")),
+        _ if verdict.instances == 1 => "The only instance is alive.".to_owned(),
+        _ => format!("All {} instances are alive.", verdict.instances),
+    })
+}
+
+fn impact(verdict: &RingVerdict) -> String {
+    let RingVerdict { unwritable, unreadable, at_risk, .. } = *verdict;
+    let failure = if verdict.dead_instances > 0 { "one more failure" } else { "one failure" };
+    match (unwritable > 0.0, unreadable > 0.0) {
+        _ if unwritable.min(unreadable) >= 1.0 => "All writes and reads fail.".to_owned(),
+        (true, true) => format!("{} of writes and {} of reads fail.", percent(unwritable), percent(unreadable)),
+        (true, false) => format!("Reads work, but {} of writes fail.", percent(unwritable)),
+        (false, true) => format!("Writes work, but {} of reads fail.", percent(unreadable)),
+        _ if at_risk >= 1.0 => format!("Writes work; {failure} stops 100 % of them."),
+        _ if at_risk > 0.0 => format!("Writes work; {failure} stops up to {} of them.", percent(at_risk)),
+        _ => format!("Writes work, and would survive {failure}."),
+    }
+}
+
+/// Returns the text of a problem: the fault, its effect and the remedy. `key` is the ring's key in the store.
+pub(super) fn problem(fault: RingFault, verdict: &RingVerdict, snapshot: &Snapshot, key: &str) -> String {
+    let (summary, replicas, needed) = (&verdict.summary, replicas(snapshot), majority(snapshot));
+    let forget = |arguments: &[&str]| shell_command("annulus ring forget", arguments);
+    match (fault, verdict.dead.as_slice()) {
+        (RingFault::TooFewInstances, _) => format!(
+            "{} of {} instances are healthy, and a lookup needs {needed} (replication_factor {replicas}). {summary} \
+             Start more instances, or lower replication_factor. If the instances are running, check that they use the \
+             ring key {key:?} (kv.prefix and rings[].key)",
+            snapshot.healthy_count(Operation::Write),
+            verdict.instances
+        ),
+        (RingFault::TooFewZones, _) => {
+            let effect = match snapshot.zones() < needed {
+                true => "every lookup fails",
+                false => "a single instance failure makes lookups of its keys fail",
+            };
+            format!(
+                "the ring has only {} for {replicas} replicas. Each replica needs its own zone and {needed} must be \
+                 healthy, so {effect}. Add instances in more zones, or lower replication_factor",
+                count(snapshot.zones(), "zone")
+            )
+        }
+        (_, []) => format!("{summary} Add ACTIVE instances or zones, and let fewer instances join or leave at a time"),
+        (_, [one]) => {
+            format!("{summary} Restart it. If it will not return, run `{}`", forget(&[&verdict.ring, &one.id]))
+        }
+        _ => format!(
+            "{summary} Restart them. If they will not return, run `{}`",
+            shell_command("annulus ring forget --unhealthy", &[&verdict.ring])
+        ),
+    }
+}
+
+/// Lists up to `limit` of `total` names, as in `a, b and c` or `a, b and 7 more`.
+#[must_use]
+pub fn list_names<'a>(names: impl Iterator<Item = &'a str>, total: usize, limit: usize) -> String {
+    let named: Vec<&str> = names.take(limit).collect();
+    match named.as_slice() {
+        _ if total > named.len() => format!("{} and {} more", named.join(", "), total - named.len()),
+        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
+        _ => named.concat(),
+    }
+}
+
+/// Formats a duration in one unit, rounded down, as in `4 min`.
+#[must_use]
+pub fn rounded_duration(duration: Duration) -> String {
+    match duration.as_secs() {
+        seconds @ 0..120 => format!("{seconds} s"),
+        seconds @ 120..7200 => format!("{} min", seconds / 60),
+        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
+        seconds => format!("{} days", seconds / 86_400),
+    }
+}
+
+/// Formats a share above 0. It is never rounded to 0 %, and to 100 % only if it is the whole.
+fn percent(share: f64) -> String {
+    match share * 100.0 {
+        whole if whole >= 100.0 => "100 %".to_owned(),
+        small if small < 1.0 => format!("{:.2} %", small.max(0.01)),
+        percent => format!("{:.0} %", percent.min(99.0)),
+    }
+}

@@ -1,0 +1,169 @@
+use super::*;
+use crate::ring::{Desc, Instance, RingOptions};
+
+const START: i64 = 1_000_000;
+
+/// A ring of the instances `n1`, `n2` and so on, which have one token each, evenly spaced.
+struct Scenario {
+    instances: Vec<Instance>,
+    options: RingOptions,
+    monitor: HealthMonitor,
+    start: Now,
+    elapsed: u64,
+    outage: bool,
+}
+
+impl Scenario {
+    fn new(count: u64, replication_factor: usize) -> Self {
+        let start = Now { unix: Duration::from_secs(START as u64), ..Now::read() };
+        let instance = |index: u64| Instance { tokens: [((index << 32) / count) as u32].into(), ..Instance::default() };
+        Self {
+            instances: (0..count).map(instance).collect(),
+            options: RingOptions { replication_factor, ..RingOptions::default() },
+            monitor: HealthMonitor::new("r".into(), "rings/r".into(), Some("n1".into()), start),
+            start,
+            elapsed: 0,
+            outage: false,
+        }
+    }
+
+    /// Gives an instance its last heartbeat this long before the start. All other instances have a current one.
+    fn kill(&mut self, number: usize, seconds: i64) {
+        self.instances[number - 1].timestamp = START - seconds;
+    }
+
+    fn check(&mut self) -> (RingVerdict, Vec<(RingFault, String)>) {
+        let now = self.start + Duration::from_secs(self.elapsed);
+        let mut desc = Desc::default();
+        for (index, one) in self.instances.iter().enumerate() {
+            let timestamp = if one.timestamp == 0 { now.unix_secs() } else { one.timestamp };
+            desc.instances.insert(format!("n{}", index + 1).into(), Instance { timestamp, ..one.clone() });
+        }
+        let snapshot = Snapshot::build(&desc, &self.options, now.unix);
+        (self.monitor.verdict(&snapshot, self.outage, now), self.monitor.faults(&snapshot, self.outage, now))
+    }
+
+    #[track_caller]
+    fn expect(&mut self, health: Health, faults: &[RingFault], summary: &str) {
+        let (verdict, found) = self.check();
+        let found: Vec<RingFault> = found.into_iter().map(|(fault, _)| fault).collect();
+        assert_eq!((verdict.health, &*found, &*verdict.summary), (health, faults, summary));
+        assert_eq!(verdict.starting, summary.starts_with("Starting"));
+    }
+}
+
+#[test]
+fn each_death_worsens_the_verdict() {
+    let mut ring = Scenario::new(3, 3);
+    ring.expect(Health::Healthy, &[], "All 3 instances are alive. Writes work, and would survive one failure.");
+    ring.kill(3, 250);
+    let summary = "n3 has been dead for 4 min. Writes work; one more failure stops 100 % of them.";
+    ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
+    assert!(ring.check().1[0].1.ends_with("`annulus ring forget r n3`"));
+    ring.kill(2, 70);
+    let summary = "n2 and n3 have been dead for at least 70 s. All writes and reads fail.";
+    ring.expect(Health::Failing, &[RingFault::TooFewInstances], summary);
+    let (_, text) = &ring.check().1[0];
+    assert!(text.starts_with("1 of 3 instances are healthy, and a lookup needs 2") && text.contains("\"rings/r\""));
+}
+
+#[test]
+fn partial_failures_state_their_share() {
+    let mut ring = Scenario::new(8, 3);
+    ring.kill(3, 100);
+    let summary = "n3 has been dead for 100 s. Writes work; one more failure stops up to 25 % of them.";
+    ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
+    ring.kill(4, 100);
+    let summary = "n3 and n4 have been dead for at least 100 s. 25 % of writes and 25 % of reads fail.";
+    ring.expect(Health::Failing, &[RingFault::Failing], summary);
+}
+
+#[test]
+fn many_dead_instances_are_counted_and_listed_in_part() {
+    let mut ring = Scenario::new(1000, 3);
+    (4..=1000).for_each(|number| ring.kill(number, 86_400));
+    let (verdict, faults) = ring.check();
+    assert_eq!((verdict.health, verdict.dead_instances, verdict.dead.len()), (Health::Failing, 997, 100));
+    assert!(
+        verdict.summary.ends_with("994 more have been dead for at least 24 h. 99 % of writes and 99 % of reads fail.")
+    );
+    assert!(faults[0].1.ends_with("`annulus ring forget --unhealthy r`"), "{faults:?}");
+}
+
+#[test]
+fn one_replica_is_healthy_until_an_instance_dies() {
+    let mut ring = Scenario::new(4, 1);
+    ring.expect(Health::Healthy, &[], "All 4 instances are alive. Writes work; one failure stops up to 25 % of them.");
+    ring.kill(2, -7200);
+    let summary =
+        "n2 counts as dead, because its heartbeat has an invalid time. 25 % of writes and 25 % of reads fail.";
+    ring.expect(Health::Failing, &[RingFault::Failing], summary);
+}
+
+#[test]
+fn starting_ring_waits_for_one_heartbeat_timeout() {
+    let mut ring = Scenario::new(1, 3);
+    ring.elapsed = 12;
+    let summary = "Starting: waiting for 2 more instances (1 of 3 ACTIVE), for 12 s so far and up to 48 s more. All \
+                   writes and reads fail.";
+    ring.expect(Health::Degraded, &[], summary);
+    ring.elapsed = 61;
+    let summary = "The ring has only 1 instance with tokens for 3 replicas. All writes and reads fail.";
+    ring.expect(Health::Failing, &[RingFault::TooFewInstances], summary);
+}
+
+#[test]
+fn restarted_fleet_waits_only_for_instances_that_stopped_gracefully() {
+    let mut ring = Scenario::new(3, 3);
+    ring.kill(1, 300);
+    ring.kill(2, 300);
+    assert_eq!(ring.check().0.health, Health::Failing);
+    ring.instances[1].state = InstanceState::Leaving;
+    let summary = "Starting: waiting for n1 and n2 to become ACTIVE, for 0 s so far and up to 60 s more. All writes \
+                   and reads fail.";
+    ring.expect(Health::Degraded, &[], summary);
+}
+
+#[test]
+fn lost_redundancy_is_degraded_without_a_fault() {
+    let mut ring = Scenario::new(3, 3);
+    ring.check();
+    ring.instances[2].state = InstanceState::Leaving;
+    ring.expect(Health::Degraded, &[], "n3 is LEAVING. Writes work; one failure stops 100 % of them.");
+    ring.instances.pop();
+    let summary =
+        "The ring has only 2 instances with tokens for 3 replicas. Writes work; one failure stops 100 % of them.";
+    ring.expect(Health::Degraded, &[], summary);
+}
+
+#[test]
+fn too_few_zones_become_a_fault_after_one_heartbeat_timeout() {
+    let mut ring = Scenario::new(4, 3);
+    ring.options.zone_awareness = true;
+    ring.instances.iter_mut().zip(["a", "b", "a", "b"]).for_each(|(one, zone)| one.zone = zone.into());
+    let (verdict, faults) = ring.check();
+    assert!(verdict.summary.starts_with("Starting: waiting for instances in 1 more zone,") && faults.is_empty());
+    ring.elapsed = 61;
+    let summary = "The ring has only 2 zones for 3 replicas. Writes work; one failure stops up to 50 % of them.";
+    ring.expect(Health::Degraded, &[RingFault::TooFewZones], summary);
+}
+
+#[test]
+fn read_only_instances_degrade_the_ring_once_shards_lack_a_quorum() {
+    let mut ring = Scenario::new(3, 3);
+    ring.instances[0].read_only = true;
+    assert_eq!(ring.check().0.health, Health::Healthy);
+    ring.instances[1].read_only = true;
+    let (verdict, _) = ring.check();
+    assert!(verdict.health == Health::Degraded && verdict.summary.ends_with("are read-only."), "{verdict:?}");
+}
+
+#[test]
+fn store_outage_is_never_healthy_and_raises_no_fault_of_its_own() {
+    let outage = "The store is unreachable or rejects heartbeats, so failures go unnoticed.";
+    let mut ring = Scenario::new(3, 3);
+    ring.outage = true;
+    ring.expect(Health::Degraded, &[], &format!("{outage} Lookups use the last known ring."));
+    ring.instances.clear();
+    ring.expect(Health::Failing, &[], &format!("{outage} The ring is empty. All writes and reads fail."));
+}

@@ -1,0 +1,62 @@
+//! The shares of the key space for which lookups fail, or would fail after one more failure.
+
+use super::{Snapshot, quorum};
+use crate::ring::lookup::operation::Operation;
+
+/// The size of the key space.
+const KEYS: u64 = 1 << u32::BITS;
+
+/// The shares of a ring's key space, from 0 to 1, that lack a quorum. See [`Snapshot::availability`].
+#[derive(Clone, Copy, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct Availability {
+    /// The share for which [`Snapshot::get`] fails with [`Operation::Write`].
+    pub unwritable: f64,
+    /// The share for which [`Snapshot::get`] fails with [`Operation::Read`].
+    pub unreadable: f64,
+    /// The largest share that the failure of one more instance would add to `unwritable`.
+    pub at_risk: f64,
+}
+
+impl Snapshot {
+    /// Returns the exact shares of the key space that cannot be written or read, and the effect of one more failure.
+    ///
+    /// The shares describe [`Snapshot::get`]. That lookup includes read-only instances, whereas a tenant's shard does
+    /// not. The first call visits every token. The result is cached until health or topology changes.
+    #[must_use]
+    pub fn availability(&self) -> Availability {
+        *self.health.availability.get_or_init(|| self.compute_availability())
+    }
+
+    fn compute_availability(&self) -> Availability {
+        let (topology, options) = (&self.layout.topology, &self.layout.options);
+        if topology.tokens() == 0 {
+            return Availability { unwritable: 1.0, unreadable: 1.0, at_risk: 0.0 };
+        }
+        // If every instance serves and none extends a set, all keys have the same number of spare replicas.
+        let spare = |op| self.layout.spare.filter(|_| self.health.is_stable(op));
+        if spare(Operation::Write).is_some_and(|spare| spare > 0) {
+            return Availability { unwritable: 0.0, unreadable: 0.0, at_risk: 0.0 };
+        }
+        let ranges = topology.key_ranges();
+        let (mut unwritable, mut unreadable, mut at_risk) = (0_u64, 0_u64, vec![0_u64; self.numbers()]);
+        let serves = |op: Operation| move |number: u32| self.health.serves(number, op);
+        topology.sweep(&ranges, Operation::Write, serves(Operation::Write), |width, set| {
+            match set.serving().checked_sub(quorum(set.size(), options)) {
+                None => unwritable += width,
+                Some(0) => set.serving_slots().for_each(|number| at_risk[number as usize] += width),
+                Some(_) => {}
+            }
+        });
+        if spare(Operation::Read).is_none() {
+            topology.sweep(&ranges, Operation::Read, serves(Operation::Read), |width, set| {
+                if set.serving() < quorum(set.size(), options) {
+                    unreadable += width;
+                }
+            });
+        }
+        let share = |keys: u64| keys as f64 / KEYS as f64;
+        let at_risk = share(at_risk.into_iter().max().unwrap_or(0));
+        Availability { unwritable: share(unwritable), unreadable: share(unreadable), at_risk }
+    }
+}

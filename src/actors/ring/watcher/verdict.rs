@@ -1,0 +1,72 @@
+//! Reports a ring's verdict, and suspected merges with another cluster, as problems.
+
+use std::time::{Duration, Instant};
+
+use annulus_core::clock::Now;
+use annulus_core::ring::Snapshot;
+use annulus_core::ring::health::verdict::{RingFault, list_names};
+
+use super::shared::RingShared;
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::diagnostics::problems::Severity;
+
+/// Minimum time between checks. A check after a change visits every token, and changes can come in bursts.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Maximum instances listed in the text of a suspected merge.
+const MAX_LISTED_INSTANCES: usize = 8;
+
+/// State kept between snapshots.
+#[derive(Debug, Default)]
+pub(super) struct VerdictReports {
+    checked: Option<Instant>,
+}
+
+impl VerdictReports {
+    /// Raises and clears the ring's problems.
+    pub(super) fn check(&mut self, ring: &RingShared, snapshot: &Snapshot, now: Now) {
+        if self.checked.is_some_and(|at| now.mono.saturating_duration_since(at) < MIN_INTERVAL) {
+            return;
+        }
+        self.checked = Some(now.mono);
+        let outage = ring.has_outage(now);
+        let faults = ring.monitor.lock().faults(snapshot, outage, now);
+        for fault in RingFault::ALL {
+            match faults.iter().find(|(found, _)| *found == fault) {
+                Some((_, text)) => ring.events.raise(code(fault), &ring.name, Severity::Warning, text.clone()),
+                None => ring.events.clear(code(fault), &ring.name),
+            }
+        }
+        if !outage {
+            check_merge(ring, snapshot, now);
+        }
+    }
+}
+
+/// Returns the problem code of a fault.
+pub(crate) const fn code(fault: RingFault) -> ProblemCode {
+    match fault {
+        RingFault::Degraded => ProblemCode::RingDegraded,
+        RingFault::Failing => ProblemCode::RingFailing,
+        RingFault::TooFewInstances => ProblemCode::TooFewInstances,
+        RingFault::TooFewZones => ProblemCode::TooFewZones,
+    }
+}
+
+fn check_merge(ring: &RingShared, snapshot: &Snapshot, now: Now) {
+    let Some(members) = ring.members.as_ref().map(|members| members.load()) else { return };
+    let live = members.list.iter().filter(|member| member.is_live()).map(|member| member.name.as_str());
+    let mut detector = ring.merge_detector.lock();
+    detector.observe(snapshot, live, ring.own.as_deref(), now.unix_secs());
+    let count = detector.suspects().count();
+    if count == 0 {
+        return ring.events.clear(ProblemCode::SuspectedMerge, &ring.name);
+    }
+    let text = format!(
+        "another cluster may have merged with this one: {} appeared in the ring long after registering, and without \
+         any member that this node has known. Lookups send keys to these instances. If they are not yours, give each \
+         cluster its own memberlist.cluster_label, then remove them with `annulus ring forget`",
+        list_names(detector.suspects(), count, MAX_LISTED_INSTANCES)
+    );
+    ring.events.raise(ProblemCode::SuspectedMerge, &ring.name, Severity::Warning, text);
+}

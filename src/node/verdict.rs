@@ -1,0 +1,140 @@
+//! A node's health verdict, combined from its rings, its problems and its readiness.
+
+use annulus_core::escape::shell_command;
+pub use annulus_core::ring::health::verdict::{DeadInstance, Health, RingVerdict};
+use annulus_core::ring::health::verdict::{RingFault, list_names, rounded_duration};
+use serde::{Deserialize, Serialize};
+
+use super::{Node, NotReady, Problem, readiness};
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::ring::watcher::verdict::code;
+use crate::actors::system::System;
+
+/// The codes of the problems that make keys of a partition ring unavailable.
+const PARTITION_FAILURES: [ProblemCode; 2] = [ProblemCode::NoActivePartition, ProblemCode::PartitionWithoutOwner];
+
+/// Maximum problem codes named in a summary.
+const MAX_NAMED_CODES: usize = 3;
+
+/// The health of a node's rings and of the node itself. See [`Node::verdict`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Verdict {
+    /// The worst health of any ring. It is at least [`Health::Degraded`] if the node has a problem or is not ready.
+    pub health: Health,
+    /// Whether the node or its rings are only starting. `health` is then [`Health::Degraded`].
+    pub starting: bool,
+    /// The cause and its effect, for people.
+    pub summary: String,
+    /// The command that shows more about the cause. `None` if the verdict is healthy.
+    pub next_command: Option<String>,
+    /// The verdict of each ring, in configuration order.
+    pub rings: Vec<RingVerdict>,
+    /// Advice that does not affect `health`.
+    pub notices: Vec<Notice>,
+}
+
+/// Advice about a risk. Unlike a [`Problem`], it affects no verdict, exit code or alert.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Notice {
+    /// The kind of notice, such as `no_cluster_label`.
+    pub code: String,
+    /// The risk and how to remove it.
+    pub text: String,
+}
+
+impl Node {
+    /// Returns whether the rings are healthy, degraded or failing as this node sees them, with the cause and its effect
+    /// on writes and reads. It contacts no other node.
+    ///
+    /// Do not use it as a readiness probe: if one instance died, all others would stop receiving traffic. Use
+    /// [`Node::ready`] for that.
+    #[must_use]
+    pub fn verdict(&self) -> Verdict {
+        of(&self.system)
+    }
+}
+
+/// One reason for a verdict.
+struct Finding {
+    health: Health,
+    starting: bool,
+    text: String,
+    command: String,
+}
+
+pub(super) fn of(system: &System) -> Verdict {
+    let rings: Vec<RingVerdict> = system.rings.iter().map(|ring| ring.shared.verdict()).collect();
+    let describe = |ring: &RingVerdict| match rings.len() {
+        1 => ring.summary.clone(),
+        _ => format!("Ring {}: {}", ring.ring, ring.summary),
+    };
+    let of_ring = |ring: &RingVerdict| Finding {
+        health: ring.health,
+        starting: ring.starting,
+        text: describe(ring),
+        command: shell_command("annulus ring", &[&ring.ring]),
+    };
+    let mut findings: Vec<Finding> = rings.iter().filter(|ring| ring.health != Health::Healthy).map(of_ring).collect();
+    findings.extend(of_problems(&system.events.current_problems()));
+    if !findings.iter().any(|finding| finding.starting) {
+        findings.extend(of_readiness(system));
+    }
+    findings.sort_by_key(|finding| (std::cmp::Reverse(finding.health), finding.starting));
+    let summary = match rings.as_slice() {
+        _ if !findings.is_empty() => findings.iter().map(|finding| &*finding.text).collect::<Vec<_>>().join(" "),
+        [] => "This node has no problems.".to_owned(),
+        rings => rings.iter().map(describe).collect::<Vec<_>>().join(" "),
+    };
+    let worst = findings.into_iter().next();
+    Verdict {
+        health: worst.as_ref().map_or(Health::Healthy, |finding| finding.health),
+        starting: worst.as_ref().is_some_and(|finding| finding.starting),
+        summary,
+        next_command: worst.map(|finding| finding.command),
+        rings,
+        notices: notices(system),
+    }
+}
+
+/// Summarises the problems that the rings' verdicts do not describe.
+fn of_problems(problems: &[Problem]) -> Option<Finding> {
+    let is_of_ring = |found: &str| RingFault::ALL.into_iter().any(|fault| code(fault).as_str() == found);
+    let mut codes: Vec<&str> =
+        problems.iter().map(|problem| &*problem.code).filter(|found| !is_of_ring(found)).collect();
+    codes.dedup();
+    let fails = PARTITION_FAILURES.iter().any(|failure| codes.contains(&failure.as_str()));
+    let effect = if fails { "A partition ring cannot serve some or all keys. " } else { "" };
+    let listed = list_names(codes.iter().copied(), codes.len(), MAX_NAMED_CODES);
+    let noun = if codes.len() == 1 { "problem" } else { "problems" };
+    (!codes.is_empty()).then(|| Finding {
+        health: if fails { Health::Failing } else { Health::Degraded },
+        starting: false,
+        text: format!("{effect}This node reports the {noun} {listed}."),
+        command: "annulus problems".to_owned(),
+    })
+}
+
+/// Describes why the node is not ready, unless the reason is a problem.
+fn of_readiness(system: &System) -> Option<Finding> {
+    let uptime = rounded_duration(system.env.instant().saturating_duration_since(system.started));
+    let reason = readiness::missing(system).into_iter().find(|reason| !matches!(reason, NotReady::Problem(_)))?;
+    let (starting, text, command) = match &reason {
+        NotReady::Ring { reason, .. } => (true, format!("Starting for {uptime}: {reason}."), "wait --for ready"),
+        NotReady::Joining => (true, format!("Starting for {uptime}: waiting for a seed to respond."), "members"),
+        _ => (false, format!("This node is not ready: {reason}."), "status"),
+    };
+    Some(Finding { health: Health::Degraded, starting, text, command: format!("annulus {command}") })
+}
+
+fn notices(system: &System) -> Vec<Notice> {
+    let is_unlabelled = system.transport.as_ref().is_some_and(|transport| transport.wire.options().label.is_empty());
+    let notice = || Notice {
+        code: "no_cluster_label".to_owned(),
+        text: "This gossip cluster has no label, so it can merge with another cluster that reuses one of its \
+               addresses. To add a label without downtime, run `annulus label plan --all --to LABEL`."
+            .to_owned(),
+    };
+    is_unlabelled.then(notice).into_iter().collect()
+}
