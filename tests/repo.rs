@@ -39,6 +39,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("swim", &["wire", "clock", "hash"]),
             ("kv", &["wire", "clock"]),
             ("ring", &["kv", "wire", "clock"]),
+            ("sharding", &["kv", "clock"]),
             ("migration", &["swim", "kv", "ring", "wire", "clock"]),
             ("guide", &["migration", "swim", "ring", "wire", "kv", "clock"]),
         ],
@@ -75,6 +76,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("stores", &["env", "histogram", "config", "tls", "connector", CORE]),
             ("actors", &["transport", "stores", "env", "histogram", "config", "tls", CORE]),
             ("node", &["actors", "transport", "stores", "env", "histogram", "config", CORE]),
+            ("sharding", &["node", "actors", "stores", "config", CORE]),
             ("routing", &["node", "env", "sharding", "actors", "connector", "tls", CORE]),
             ("testing", &["node", "transport", "stores", "env", "config", CORE]),
             ("http", &["node", "actors", "transport", "stores", "env", "config", "tls", "connector", CORE]),
@@ -101,7 +103,7 @@ const TOOLS: &[&str] = &[
 
 /// All of `annulus-core`.
 const CORE: &str = "core";
-const CORE_MODULES: &[&str] = &["clock", "wire", "swim", "kv", "ring", "migration", "guide"];
+const CORE_MODULES: &[&str] = &["clock", "wire", "swim", "kv", "ring", "migration", "guide", "sharding"];
 
 #[test]
 fn modules_import_only_from_lower_layers() {

@@ -20,12 +20,13 @@
 //! # }
 //! ```
 
+mod backend;
 mod client;
-mod connect;
 mod http;
 mod staleness;
 #[cfg(test)]
 mod tests;
+#[cfg(feature = "consul-tls")]
 mod tls;
 mod token;
 mod watch;
@@ -34,27 +35,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::backoff::Backoff;
+use annulus_core::kv::{Codecs, StoreError, StoreKind};
 use annulus_core::rate::Rate;
 
-use self::client::{Client, Consistency, Reply};
-use super::remote::mailbox::Watches;
-use super::remote::{Prepared, StoreEdit, Tombstones, codec_for, decode, pause, stored_size};
-use super::target::Target;
-use super::timed::{Latencies, Operation};
-use super::write_locks::Writers;
-use crate::config::Secret;
+pub use self::backend::ConsulBackend;
+use super::backend::Consistency;
+use super::remote::Tombstones;
+use super::remote::delegate::delegate_store;
+use super::remote::store::{RemoteStore, Settings};
+use super::timed::Latencies;
+use crate::config::{ConsulConfig, Secret};
 use crate::env::Env;
-use annulus_core::clock::Now;
-use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, Store, StoreError, StoreKind, Value, ValueSize, Watch,
-};
 
 /// Consul's default limit on the size of a value, in bytes.
 pub const VALUE_LIMIT: usize = 512 * 1024;
-
-/// Upper bound of the first delay after a compare-and-swap conflict. It doubles up to `cas_retry_delay`.
-const INITIAL_CAS_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Connection and retry settings for a [`ConsulStore`].
 #[derive(Clone, Debug)]
@@ -146,14 +140,36 @@ impl Default for ConsulOptions {
     }
 }
 
+impl From<&ConsulConfig> for ConsulOptions {
+    /// Converts the `kv.consul` section of a configuration. Settings that the section lacks have their defaults.
+    fn from(config: &ConsulConfig) -> Self {
+        let non_empty = |text: &String| (!text.is_empty()).then(|| text.clone());
+        let tls = config.uses_tls().then(|| ConsulTls {
+            ca_path: non_empty(&config.tls_ca_path).map(Into::into),
+            cert_path: non_empty(&config.tls_cert_path).map(Into::into),
+            key_path: non_empty(&config.tls_key_path).map(Into::into),
+            server_name: non_empty(&config.tls_server_name),
+            insecure_skip_verify: config.tls_insecure_skip_verify,
+        });
+        Self {
+            host: config.host.clone(),
+            datacenter: config.datacenter.clone(),
+            namespace: config.namespace.clone(),
+            partition: config.partition.clone(),
+            tls,
+            acl_token: config.acl_token.clone(),
+            acl_token_file: non_empty(&config.acl_token_file).map(Into::into),
+            consistent_reads: config.consistent_reads,
+            watch_rate_limit: config.watch_rate_limit,
+            watch_burst_size: config.watch_burst_size,
+            ..Self::default()
+        }
+    }
+}
+
 impl ConsulOptions {
     fn read_consistency(&self) -> Consistency {
-        if self.consistent_reads { Consistency::Consistent } else { Consistency::Stale }
-    }
-
-    /// Returns the consistency mode for reads that must see all earlier writes.
-    fn latest_consistency(&self) -> Consistency {
-        if self.consistent_reads { Consistency::Consistent } else { Consistency::Leader }
+        if self.consistent_reads { Consistency::Linearizable } else { Consistency::Stale }
     }
 
     /// Returns the request rate limit for one watch, if any.
@@ -162,49 +178,31 @@ impl ConsulOptions {
         (rate.per_second > 0.0).then_some(rate)
     }
 
-    fn tombstones(&self) -> Tombstones {
-        Tombstones { keep: self.keep_tombstones, lifetime: self.left_timeout }
+    fn store_settings(&self) -> Settings {
+        Settings {
+            name: StoreKind::Consul.into(),
+            consistent_reads: self.consistent_reads,
+            request_timeout: self.http_client_timeout,
+            watch_idle_timeout: self.watch_patience,
+            max_attempts: self.max_cas_retries,
+            max_retry_delay: self.cas_retry_delay,
+            tombstones: Tombstones { keep: self.keep_tombstones, lifetime: self.left_timeout },
+        }
     }
 }
 
-/// A [`Store`] backed by Consul. Operations must be called, and watches polled, within a tokio runtime.
+/// A [`Store`](crate::kv::Store) backed by Consul. Operations must be called, and watches polled, within a tokio
+/// runtime.
 ///
 /// Consul does not return the `ModifyIndex` of a write, so the store reads it afterwards. The version in
-/// [`CasOutcome::Written`] may therefore belong to an immediately following write. After a join the store skips that
-/// read, and the version is only a lower bound.
+/// [`CasOutcome::Written`](crate::kv::CasOutcome::Written) may therefore belong to an immediately following write.
+/// After a join the store skips that read, and the version is only a lower bound.
 ///
 /// After Consul is restored from an older snapshot, a watch's versions keep increasing from the last one delivered.
 #[derive(Debug)]
 pub struct ConsulStore {
-    shared: Arc<Shared>,
-    writers: Writers,
-}
-
-/// State shared by operations and watch tasks.
-#[derive(Debug)]
-struct Shared {
-    env: Env,
-    client: Client,
-    config: ConsulOptions,
-    codecs: Arc<Codecs>,
-    watches: Arc<Watches>,
-    /// Request durations, excluding the requests of watches.
-    times: Arc<Latencies>,
-}
-
-impl Shared {
-    async fn timed<T>(
-        &self,
-        operation: Operation,
-        request: impl Future<Output = Result<T, StoreError>>,
-    ) -> Result<T, StoreError> {
-        self.times.of(&self.env, operation, request).await
-    }
-
-    /// Reads one key.
-    async fn read(&self, key: &str, consistency: Consistency) -> Result<Reply, StoreError> {
-        self.timed(Operation::Get, self.client.read(&Target::Key(key.into()), consistency, None)).await
-    }
+    store: RemoteStore,
+    backend: Arc<ConsulBackend>,
 }
 
 impl ConsulStore {
@@ -218,144 +216,20 @@ impl ConsulStore {
 
     /// Like `new`, but uses the clock of `env`.
     pub(crate) fn new_in(env: Env, config: ConsulOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
-        let client = Client::new(&config)?;
-        let shared = Arc::new(Shared { env, client, config, codecs, watches: Arc::default(), times: Arc::default() });
-        Ok(Arc::new(Self { shared, writers: Writers::default() }))
+        let settings = config.store_settings();
+        let backend = Arc::new(ConsulBackend::for_store(env.clone(), config)?);
+        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs), backend }))
     }
 
     /// Returns the certificate files if the store uses TLS.
     pub(crate) fn tls_files(&self) -> Option<Arc<dyn crate::tls::Reload>> {
-        self.shared.client.http.tls.files()
+        self.backend.client.http.connector.files()
     }
 
     /// Returns the histograms of Consul request durations.
     pub(crate) fn times(&self) -> Arc<Latencies> {
-        self.shared.times.clone()
-    }
-
-    async fn read(&self, key: &str, consistency: Consistency) -> Result<Option<Entry>, StoreError> {
-        let codec = codec_for(&self.shared.codecs, key)?;
-        let reply = self.shared.read(key, consistency).await?;
-        let Some(pair) = reply.pairs.into_iter().next() else { return Ok(None) };
-        Ok(Some(Entry { value: decode(&*codec, key, &pair.value)?, version: pair.version }))
-    }
-
-    async fn keys(&self, prefix: &str, consistency: Consistency) -> Result<Vec<String>, StoreError> {
-        let asked = self.shared.client.keys(prefix, consistency);
-        let (mut keys, _) = self.shared.timed(Operation::List, asked).await?;
-        keys.retain(|key| key.starts_with(prefix));
-        keys.sort_unstable();
-        Ok(keys)
-    }
-
-    async fn edit(&self, key: &str, mut edit: StoreEdit) -> Result<CasOutcome, StoreError> {
-        let (shared, Shared { client, config, codecs, .. }) = (&*self.shared, &*self.shared);
-        let codec = codec_for(codecs, key)?;
-        let waited = StoreError::Timeout { store: StoreKind::Consul, after: config.http_client_timeout };
-        let mut turn = self.writers.turn(key, config.http_client_timeout).await.ok_or(waited)?;
-        let mut backoff = Backoff::new(INITIAL_CAS_BACKOFF, config.cas_retry_delay);
-        let attempts = config.max_cas_retries.max(1);
-        for attempt in 1..=attempts {
-            let reply = shared.read(key, Consistency::Leader).await?;
-            let found = reply.pairs.into_iter().next();
-            // Index 0 creates the key, which is also needed if it was deleted between two attempts.
-            let index = found.as_ref().map_or(0, |pair| pair.version);
-            let Some(Prepared { bytes, delta, joins }) =
-                edit.prepare(&self.shared.env, key, &*codec, found.as_ref(), &config.tombstones(), &mut turn).await?
-            else {
-                return Ok(CasOutcome::Unchanged);
-            };
-            if shared.timed(Operation::Cas, client.write(key, bytes, index)).await? {
-                // Consul does not return the new index. Reading it may fail, but the write has succeeded.
-                let at_least = reply.index.unwrap_or(0).max(index).saturating_add(1);
-                // Skip that third request for joins: every mirroring node would send it on every heartbeat.
-                if joins {
-                    return Ok(CasOutcome::Written { delta, version: at_least });
-                }
-                let index = shared.timed(Operation::List, client.modify_index(key)).await;
-                let version = index.ok().flatten().unwrap_or(at_least).max(at_least);
-                return Ok(CasOutcome::Written { delta, version });
-            }
-            if attempt < attempts {
-                pause(&mut backoff).await;
-            }
-        }
-        Err(StoreError::Conflict { key: key.to_owned(), attempts })
+        self.backend.times.clone()
     }
 }
 
-impl Store for ConsulStore {
-    fn kind(&self) -> StoreKind {
-        StoreKind::Consul
-    }
-
-    fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.read(&key, self.shared.config.read_consistency()).await })
-    }
-
-    fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        let prefix = prefix.to_owned();
-        Box::pin(async move { self.keys(&prefix, self.shared.config.read_consistency()).await })
-    }
-
-    fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.read(&key, self.shared.config.latest_consistency()).await })
-    }
-
-    fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        let prefix = prefix.to_owned();
-        Box::pin(async move { self.keys(&prefix, self.shared.config.latest_consistency()).await })
-    }
-
-    fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.edit(&key, StoreEdit::Cas(f)).await })
-    }
-
-    fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.edit(&key, StoreEdit::Decide(decide)).await })
-    }
-
-    fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.edit(&key, StoreEdit::Join(delta)).await })
-    }
-
-    fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.shared.timed(Operation::Delete, self.shared.client.delete(&key)).await })
-    }
-
-    fn watch_key(&self, key: &str) -> Watch {
-        watch::start(self.shared.clone(), Target::Key(key.into()))
-    }
-
-    fn watch_prefix(&self, prefix: &str) -> Watch {
-        watch::start(self.shared.clone(), Target::Prefix(prefix.into()))
-    }
-
-    fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
-        let size =
-            stored_size(&self.shared.codecs, key, value, &self.shared.config.tombstones(), self.shared.env.now())?;
-        Some(ValueSize { size, limit: VALUE_LIMIT })
-    }
-
-    fn refuses_key(&self, key: &str) -> Option<String> {
-        self.shared.client.refuses_key(key)
-    }
-
-    fn remembers_deletion(&self, _: &str) -> bool {
-        false
-    }
-
-    fn watch_age(&self, now: Now) -> Option<Duration> {
-        self.shared.watches.age(now)
-    }
-
-    fn retains_lost_data(&self, key: &str) -> bool {
-        self.shared.watches.retain_lost(key)
-    }
-}
+delegate_store!(ConsulStore);

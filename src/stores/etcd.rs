@@ -22,6 +22,7 @@
 //! # }
 //! ```
 
+mod backend;
 mod channel;
 mod client;
 mod endpoint;
@@ -37,28 +38,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::backoff::Backoff;
+use annulus_core::kv::{Codecs, StoreError, StoreKind};
 
-use self::client::Client;
-use super::remote::mailbox::Watches;
-use super::remote::{Prepared, StoreEdit, Tombstones, codec_for, decode, pause, stored_size};
-use super::target::Target;
-use super::write_locks::Writers;
-use crate::config::Secret;
-use crate::config::store_address::is_https;
+pub use self::backend::EtcdBackend;
+use super::remote::Tombstones;
+use super::remote::delegate::delegate_store;
+use super::remote::store::{RemoteStore, Settings};
+use crate::config::{EtcdConfig, Secret};
 use crate::env::Env;
-use annulus_core::clock::Now;
-use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, Store, StoreError, StoreKind, Value, ValueSize,
-    Watch,
-};
 
 /// etcd's default limit on the size of a request, in bytes. Besides the value, a write request contains the key twice
 /// and less than 200 bytes of overhead.
 pub const REQUEST_LIMIT: usize = 3 * 512 * 1024;
-
-/// Upper bound of the first delay after a compare-and-swap conflict. It doubles up to `cas_retry_delay`.
-const INITIAL_CAS_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Connection and retry settings for an [`EtcdStore`].
 #[derive(Clone, Debug)]
@@ -132,30 +123,52 @@ impl Default for EtcdOptions {
     }
 }
 
-impl EtcdOptions {
-    fn tombstones(&self) -> Tombstones {
-        Tombstones { keep: self.keep_tombstones, lifetime: self.left_timeout }
+impl From<&EtcdConfig> for EtcdOptions {
+    /// Converts the `kv.etcd` section of a configuration. Settings that the section lacks have their defaults.
+    fn from(config: &EtcdConfig) -> Self {
+        let non_empty = |text: &String| (!text.is_empty()).then(|| text.clone());
+        let tls = config.uses_tls().then(|| EtcdTls {
+            ca_path: non_empty(&config.tls_ca_path).map(Into::into),
+            cert_path: non_empty(&config.tls_cert_path).map(Into::into),
+            key_path: non_empty(&config.tls_key_path).map(Into::into),
+            server_name: non_empty(&config.tls_server_name),
+        });
+        Self {
+            endpoints: config.endpoints.clone(),
+            username: config.username.clone(),
+            password: config.password.clone(),
+            password_file: non_empty(&config.password_file).map(Into::into),
+            tls,
+            dial_timeout: config.dial_timeout,
+            max_retries: config.max_retries,
+            max_request_bytes: usize::try_from(config.max_request_bytes.0).unwrap_or(usize::MAX),
+            ..Self::default()
+        }
     }
 }
 
-/// A [`Store`] backed by etcd. Operations must be called, and watches polled, within a tokio runtime.
+impl EtcdOptions {
+    fn store_settings(&self) -> Settings {
+        Settings {
+            name: StoreKind::Etcd.into(),
+            consistent_reads: true,
+            request_timeout: self.request_timeout,
+            watch_idle_timeout: self.watch_patience,
+            max_attempts: self.max_retries,
+            max_retry_delay: self.cas_retry_delay,
+            tombstones: Tombstones { keep: self.keep_tombstones, lifetime: self.left_timeout },
+        }
+    }
+}
+
+/// A [`Store`](crate::kv::Store) backed by etcd. Operations must be called, and watches polled, within a tokio runtime.
 ///
 /// Versions are etcd revisions. After etcd is restored from an older backup, a watch's versions keep increasing from
 /// the last one delivered.
 #[derive(Debug)]
 pub struct EtcdStore {
-    shared: Arc<Shared>,
-    writers: Writers,
-}
-
-/// State shared by operations and watch tasks.
-#[derive(Debug)]
-struct Shared {
-    env: Env,
-    client: Client,
-    config: EtcdOptions,
-    codecs: Arc<Codecs>,
-    watches: Arc<Watches>,
+    store: RemoteStore,
+    backend: Arc<EtcdBackend>,
 }
 
 impl EtcdStore {
@@ -168,131 +181,16 @@ impl EtcdStore {
     }
 
     /// Like `new`, but uses the clock of `env`.
-    pub(crate) fn new_in(env: Env, mut config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
-        if config.endpoints.iter().any(|endpoint| is_https(endpoint)) {
-            config.tls.get_or_insert_default();
-        }
-        let client = Client::new(&config)?;
-        let shared = Arc::new(Shared { env, client, config, codecs, watches: Arc::default() });
-        Ok(Arc::new(Self { shared, writers: Writers::default() }))
+    pub(crate) fn new_in(env: Env, config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
+        let settings = config.store_settings();
+        let backend = Arc::new(EtcdBackend::new(config)?);
+        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs), backend }))
     }
 
     /// Returns the certificate files if the store uses TLS.
     pub(crate) fn tls_files(&self) -> Option<Arc<dyn crate::tls::Reload>> {
-        self.shared.client.rpc().dialer.files()
-    }
-
-    async fn edit(&self, key: &str, mut edit: StoreEdit) -> Result<CasOutcome, StoreError> {
-        let Shared { client, config, codecs, .. } = &*self.shared;
-        let codec = codec_for(codecs, key)?;
-        let waited = StoreError::Timeout { store: StoreKind::Etcd, after: config.request_timeout };
-        let mut turn = self.writers.turn(key, config.request_timeout).await.ok_or(waited)?;
-        let mut backoff = Backoff::new(INITIAL_CAS_BACKOFF, config.cas_retry_delay);
-        let attempts = config.max_retries.max(1);
-        for attempt in 1..=attempts {
-            let found = client.read(&Target::Key(key.into())).await?.pairs.into_iter().next();
-            // Revision 0 creates the key, which is also needed if it was deleted between two attempts.
-            let revision = found.as_ref().map_or(0, |pair| pair.version);
-            let Some(Prepared { bytes, delta, .. }) =
-                edit.prepare(&self.shared.env, key, &*codec, found.as_ref(), &config.tombstones(), &mut turn).await?
-            else {
-                return Ok(CasOutcome::Unchanged);
-            };
-            if let Some(version) = client.write(key, bytes, revision).await? {
-                return Ok(CasOutcome::Written { delta, version });
-            }
-            if attempt < attempts {
-                pause(&mut backoff).await;
-            }
-        }
-        Err(StoreError::Conflict { key: key.to_owned(), attempts })
+        self.backend.client.rpc().dialer.files()
     }
 }
 
-impl Store for EtcdStore {
-    fn kind(&self) -> StoreKind {
-        StoreKind::Etcd
-    }
-
-    fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move {
-            let Shared { client, codecs, .. } = &*self.shared;
-            let codec = codec_for(codecs, &key)?;
-            let reply = client.read(&Target::Key(key.as_str().into())).await?;
-            let Some(pair) = reply.pairs.into_iter().next() else { return Ok(None) };
-            Ok(Some(Entry { value: decode(&*codec, &key, &pair.value)?, version: pair.version }))
-        })
-    }
-
-    fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        let prefix = prefix.to_owned();
-        Box::pin(async move { self.shared.client.keys(&prefix).await })
-    }
-
-    fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        self.get(key)
-    }
-
-    fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        self.list(prefix)
-    }
-
-    fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.edit(&key, StoreEdit::Cas(f)).await })
-    }
-
-    fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.edit(&key, StoreEdit::Decide(decide)).await })
-    }
-
-    fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.edit(&key, StoreEdit::Join(delta)).await })
-    }
-
-    fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
-        let key = key.to_owned();
-        Box::pin(async move { self.shared.client.delete(&key).await })
-    }
-
-    fn watch_key(&self, key: &str) -> Watch {
-        watch::start(self.shared.clone(), Target::Key(key.into()))
-    }
-
-    fn watch_prefix(&self, prefix: &str) -> Watch {
-        watch::start(self.shared.clone(), Target::Prefix(prefix.into()))
-    }
-
-    fn refuses_key(&self, _: &str) -> Option<String> {
-        None
-    }
-
-    fn remembers_deletion(&self, _: &str) -> bool {
-        false
-    }
-
-    fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
-        let size =
-            stored_size(&self.shared.codecs, key, value, &self.shared.config.tombstones(), self.shared.env.now())?;
-        Some(ValueSize { size, limit: self.shared.client.value_limit(key, size) })
-    }
-
-    fn watch_age(&self, now: Now) -> Option<Duration> {
-        self.shared.watches.age(now)
-    }
-
-    fn retains_lost_data(&self, key: &str) -> bool {
-        self.shared.watches.retain_lost(key)
-    }
-
-    fn failed_servers(&self) -> Vec<FailedServer> {
-        self.shared.client.rpc().failed_servers()
-    }
-
-    fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.shared.client.rpc().ask_failed_servers())
-    }
-}
+delegate_store!(EtcdStore);

@@ -1,11 +1,18 @@
-//! Code shared by the remote stores (Consul and etcd): conditional writes, and watches that never go back in time.
+//! The store on top of a backend (Consul, etcd or a custom one): conditional writes, and watches that never go back in
+//! time.
 //!
 //! These servers store versioned bytes and cannot merge values. A compare-and-swap therefore reads the value, computes
 //! the new one, and writes it only if the version is unchanged.
 
-pub(super) mod mailbox;
+pub(super) mod custom;
+#[cfg(any(feature = "consul", feature = "etcd"))]
+pub(super) mod delegate;
+pub(super) mod feed;
+mod mailbox;
+mod polling;
 #[cfg(any(feature = "consul", feature = "etcd"))]
 pub(super) mod secret_file;
+pub(super) mod store;
 #[cfg(test)]
 mod tests;
 pub(super) mod view;
@@ -16,6 +23,7 @@ use std::time::Duration;
 use annulus_core::backoff::Backoff;
 use rand::RngExt as _;
 
+use super::backend::Versioned;
 use super::write_locks::Turn;
 use crate::env::Env;
 use annulus_core::clock::Now;
@@ -26,8 +34,20 @@ use annulus_core::kv::{CasAction, CasFn, Codec, Codecs, Decide, Panicked, StoreE
 pub(super) struct Pair {
     pub(super) key: String,
     pub(super) value: Vec<u8>,
-    /// The store-wide sequence number of the key's last write. Never 0.
+    /// The version of the key's last write. Never 0.
     pub(super) version: u64,
+}
+
+impl Pair {
+    fn new(key: String, Versioned { value, version }: Versioned) -> Self {
+        Self { key, value, version }
+    }
+}
+
+impl From<Pair> for Versioned {
+    fn from(Pair { value, version, .. }: Pair) -> Self {
+        Self { value, version }
+    }
 }
 
 /// The policy for writing tombstones.
@@ -55,7 +75,7 @@ impl Tombstones {
 }
 
 /// The change that a write operation applies to the current value.
-pub(super) enum StoreEdit {
+enum StoreEdit {
     Cas(CasFn),
     /// An async callback.
     Decide(Decide),
@@ -63,12 +83,11 @@ pub(super) enum StoreEdit {
 }
 
 /// An encoded value to write, and its delta.
-pub(super) struct Prepared {
-    pub(super) bytes: Vec<u8>,
-    pub(super) delta: Value,
+struct Prepared {
+    bytes: Vec<u8>,
+    delta: Value,
     /// Whether the write is a join. Callers of a join do not need the exact resulting version.
-    #[cfg_attr(not(feature = "consul"), expect(dead_code, reason = "only Consul needs a request for the version"))]
-    pub(super) joins: bool,
+    joins: bool,
 }
 
 /// A value to write, and its delta.
@@ -81,16 +100,16 @@ struct Write {
 impl StoreEdit {
     /// Returns the bytes to write over `found`, or `None` if nothing changes. A slow callback loses its turn among the
     /// key's writers.
-    pub(super) async fn prepare(
+    async fn prepare(
         &mut self,
         env: &Env,
         key: &str,
         codec: &dyn Codec,
-        found: Option<&Pair>,
+        found: Option<&[u8]>,
         tombstones: &Tombstones,
         turn: &mut Turn,
     ) -> Result<Option<Prepared>, StoreError> {
-        let base = found.map(|pair| decode(codec, key, &pair.value)).transpose()?;
+        let base = found.map(|bytes| decode(codec, key, bytes)).transpose()?;
         let action = match self {
             Self::Join(delta) => CasAction::Join(delta.clone()),
             Self::Cas(f) => f(base.as_ref()),
@@ -106,7 +125,7 @@ impl StoreEdit {
             return Ok(None);
         }
         let bytes = codec.encode(&value).map_err(|error| StoreError::of_encoding(key, &error))?;
-        if found.is_some_and(|pair| pair.value == bytes) {
+        if found == Some(bytes.as_slice()) {
             // The change only added a tombstone for an absent entry, and tombstones are not kept.
             return Ok(None);
         }
@@ -145,32 +164,25 @@ fn decided(
 }
 
 /// Waits before the next attempt.
-pub(super) async fn pause(backoff: &mut Backoff) {
-    tokio::time::sleep(next_delay(backoff)).await;
+pub(super) async fn pause(env: &Env, backoff: &mut Backoff) {
+    tokio::time::sleep(next_delay(env, backoff)).await;
 }
 
 /// Returns a random fraction of the next delay ("full jitter"), so that clients do not retry in step.
-#[allow(clippy::disallowed_methods, reason = "simulations do not use remote stores")]
-fn next_delay(backoff: &mut Backoff) -> Duration {
-    backoff.next_delay().mul_f64(rand::rng().random_range(0.0..=1.0))
+fn next_delay(env: &Env, backoff: &mut Backoff) -> Duration {
+    backoff.next_delay().mul_f64(env.rng().random_range(0.0..=1.0))
 }
 
 /// Returns the size in bytes that the value would have if written now.
-pub(super) fn stored_size(
-    codecs: &Codecs,
-    key: &str,
-    value: &Value,
-    tombstones: &Tombstones,
-    now: Now,
-) -> Option<usize> {
+fn stored_size(codecs: &Codecs, key: &str, value: &Value, tombstones: &Tombstones, now: Now) -> Option<usize> {
     let stored = tombstones.stored_form(value, now).ok()?;
     codecs.for_key(key)?.encode(&stored).ok().map(|bytes| bytes.len())
 }
 
-pub(super) fn codec_for(codecs: &Codecs, key: &str) -> Result<Arc<dyn Codec>, StoreError> {
+fn codec_for(codecs: &Codecs, key: &str) -> Result<Arc<dyn Codec>, StoreError> {
     codecs.for_key(key).ok_or_else(|| StoreError::NoCodec { key: key.to_owned() })
 }
 
-pub(super) fn decode(codec: &dyn Codec, key: &str, bytes: &[u8]) -> Result<Value, StoreError> {
+fn decode(codec: &dyn Codec, key: &str, bytes: &[u8]) -> Result<Value, StoreError> {
     codec.decode(bytes).map_err(|error| StoreError::of_decoding(key, error))
 }

@@ -15,4 +15,11 @@ impl Target {
             Self::Key(name) | Self::Prefix(name) => name,
         }
     }
+
+    pub(super) fn contains(&self, key: &str) -> bool {
+        match self {
+            Self::Key(name) => key == &**name,
+            Self::Prefix(prefix) => key.starts_with(&**prefix),
+        }
+    }
 }

@@ -18,6 +18,7 @@ use super::http::{Http, HttpResponse, escape};
 use super::staleness::Staleness;
 use super::{ConsulOptions, VALUE_LIMIT};
 use crate::config::consul_key;
+use crate::stores::backend::Consistency;
 use crate::stores::remote::Pair;
 use crate::stores::target::Target;
 
@@ -25,19 +26,10 @@ use crate::stores::target::Target;
 const KEY_BODY_LIMIT: usize = 22 * 1024 * 1024;
 /// Response size limit for all keys under a prefix.
 const PREFIX_BODY_LIMIT: usize = 32 * 1024 * 1024;
+/// Response size limit for a transaction with one write. The response omits the value.
+const TRANSACTION_BODY_LIMIT: usize = 64 * 1024;
 /// Maximum number of bytes read from an error response.
 const ERROR_BODY_LIMIT: usize = 512;
-
-/// Selects which servers may serve a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Consistency {
-    /// Any server that had a leader recently.
-    Stale,
-    /// The server that believes it is the leader.
-    Leader,
-    /// The leader, after it confirms its leadership.
-    Consistent,
-}
 
 /// The result of a read. `pairs` is empty if no key matches.
 #[derive(Debug)]
@@ -117,7 +109,7 @@ impl Client {
             Target::Key(_) => Vec::new(),
             Target::Prefix(_) => vec!["recurse".to_owned()],
         };
-        query.extend(consistency.parameter().map(str::to_owned));
+        query.extend(parameter(consistency).map(str::to_owned));
         if let Some(Block { index, wait }) = block {
             query.push(format!("index={index}&wait={}ms", wait.as_millis().max(1)));
         }
@@ -143,7 +135,7 @@ impl Client {
     ) -> Result<(Vec<String>, Option<u64>), StoreError> {
         let mut url = self.url("list", prefix)?;
         let mut query = vec!["keys".to_owned()];
-        query.extend(consistency.parameter().map(str::to_owned));
+        query.extend(parameter(consistency).map(str::to_owned));
         append_query(&mut url, &query);
         let response = self.get(&url, consistency).await?;
         let index = index_of(&response);
@@ -191,6 +183,45 @@ impl Client {
         }
         let response = self.check("write", key, response).await?;
         self.parse_bool(response).await
+    }
+
+    /// Like [`Client::write`], but through the transaction API. Returns the new `ModifyIndex`, or `None` on a conflict.
+    pub(super) async fn write_in_transaction(
+        &self,
+        options: &ConsulOptions,
+        key: &str,
+        value: &[u8],
+        index: u64,
+    ) -> Result<Option<u64>, StoreError> {
+        // Accept only the keys that can be read back.
+        self.key_url("write", key)?;
+        // Consul may keep the index of a write that changes nothing. New flags make every write a change.
+        let mut write = serde_json::json!({
+            "Verb": "cas", "Key": key, "Value": BASE64_STANDARD.encode(value), "Index": index, "Flags": index,
+        });
+        for (field, scope) in [("Namespace", &options.namespace), ("Partition", &options.partition)] {
+            if !scope.is_empty() {
+                write[field] = scope.as_str().into();
+            }
+        }
+        let body = serde_json::json!([{ "KV": write }]).to_string().into_bytes();
+        let response = self.http.send(Method::PUT, "/v1/txn", body).await.map_err(|failed| self.http.error(failed))?;
+        // Consul returns this status for every rollback, including a denied permission.
+        if response.status() == StatusCode::CONFLICT {
+            let body = self.body(response, TRANSACTION_BODY_LIMIT).await?;
+            let reason = transaction_field(&body, "/Errors/0/What")?;
+            let reason = reason.as_str().unwrap_or_default();
+            if reason.ends_with("index is stale") {
+                return Ok(None);
+            }
+            return Err(StoreError::refused(StoreKind::Consul, "write", key, reason.escape_debug().to_string()));
+        }
+        let response = self.check("write", key, response).await?;
+        let body = self.body(response, TRANSACTION_BODY_LIMIT).await?;
+        match transaction_field(&body, "/Results/0/KV/ModifyIndex")?.as_u64() {
+            Some(written) if written > index => Ok(Some(written)),
+            _ => Err(malformed("the ModifyIndex of a write did not increase")),
+        }
     }
 
     /// Deletes a key unconditionally.
@@ -345,13 +376,12 @@ impl Client {
     }
 }
 
-impl Consistency {
-    fn parameter(self) -> Option<&'static str> {
-        match self {
-            Self::Stale => Some("stale"),
-            Self::Leader => None,
-            Self::Consistent => Some("consistent"),
-        }
+/// Returns the query parameter that selects a consistency mode.
+fn parameter(consistency: Consistency) -> Option<&'static str> {
+    match consistency {
+        Consistency::Stale => Some("stale"),
+        Consistency::Leader => None,
+        Consistency::Linearizable => Some("consistent"),
     }
 }
 
@@ -378,6 +408,12 @@ pub(super) fn parse_pairs(body: &[u8], target: &Target) -> Result<Vec<Pair>, Sto
             Ok(Pair { key, value, version: modify_index })
         })
         .collect()
+}
+
+/// Returns the field at `pointer` in the response to a transaction.
+fn transaction_field(body: &[u8], pointer: &str) -> Result<serde_json::Value, StoreError> {
+    let response: serde_json::Value = serde_json::from_slice(body).map_err(|error| malformed(&error.to_string()))?;
+    response.pointer(pointer).cloned().ok_or_else(|| malformed(&format!("the transaction result has no {pointer}")))
 }
 
 fn index_of(response: &HttpResponse) -> Option<u64> {

@@ -9,6 +9,7 @@ use super::watch::{IndexChange, WatchPosition};
 use super::*;
 use crate::stores::arbitrary;
 use crate::stores::remote::Pair;
+use crate::stores::target::Target;
 
 fn pair(key: &str, value: &str, version: u64) -> Pair {
     Pair { key: key.to_owned(), value: value.as_bytes().to_vec(), version }

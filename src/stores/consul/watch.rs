@@ -1,29 +1,22 @@
 //! Consul watches: a task sends blocking queries and feeds the stream that the reader polls.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::backoff::Backoff;
-use annulus_core::kv::{StoreError, StoreKind, Watch};
+use annulus_core::kv::{StoreError, StoreKind};
 use annulus_core::rate::TokenBucket;
 use tokio::time::Instant;
 
-use super::Shared;
-use super::client::{Block, Consistency, Reply};
-use crate::stores::remote::mailbox::{Sender, watch_task};
+use super::ConsulBackend;
+use super::client::{Block, Reply};
+use crate::stores::backend::Consistency;
+use crate::stores::remote::feed::Feed;
 use crate::stores::remote::pause;
-use crate::stores::remote::view::WatchView;
-use crate::stores::target::Target;
 
 /// Maximum wait of a blocking query.
 const MAX_WAIT: Duration = Duration::from_secs(10);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
-
-/// See [`watch_task`].
-pub(super) fn start(shared: Arc<Shared>, target: Target) -> Watch {
-    watch_task(shared.env.clone(), shared.watches.clone(), move |reader| run(shared, target, reader))
-}
 
 /// How a response's index compares with the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,16 +76,13 @@ impl WatchPosition {
     }
 }
 
-async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
-    let Shared { env, client, config, codecs, .. } = &*shared;
-    let patience = config.watch_patience;
+pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Duration) {
+    let (client, config, env, target) = (&backend.client, &backend.options, feed.env.clone(), feed.target.clone());
     // Consul sets the leader headers before it waits, so a lost leader can take two waits to show.
     let wait = (config.http_client_timeout.min(patience) / 2).min(MAX_WAIT);
     let (rate, mut requests) = (config.watch_rate(), TokenBucket::default());
     let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
-    let mut view = WatchView::new(StoreKind::Consul, target.clone(), codecs.clone(), config.left_timeout);
     let mut position = WatchPosition::default();
-    let mut out_of_reach = false;
     loop {
         if let Some(rate) = rate {
             tokio::time::sleep(requests.acquire(Instant::now().into_std(), rate)).await;
@@ -110,42 +100,28 @@ async fn run(shared: Arc<Shared>, target: Target, reader: Sender) {
         let Reply { index, pairs } = match answer.unwrap_or_else(|_| Err(late())) {
             Ok(reply) => reply,
             Err(error) => {
-                if !std::mem::replace(&mut out_of_reach, true) {
-                    tracing::warn!(target = &**target.name(), %error, "watch cannot reach Consul; retrying");
-                    view.out_of_reach().into_iter().for_each(|change| reader.send(change));
-                }
+                feed.failed(&error);
                 position.failed();
-                pause(&mut backoff).await;
+                pause(&env, &mut backoff).await;
                 continue;
             }
         };
         let progress = position.on_response(index);
         if progress == IndexChange::Behind {
-            pause(&mut backoff).await;
+            pause(&env, &mut backoff).await;
             continue;
         }
-        let now = env.now();
-        reader.record_response(now);
         // A prefix's index includes the tombstones of deleted keys. It decreases when Consul collects them, but the
         // keys and their versions stay the same.
-        if progress == IndexChange::Back && !view.is_unchanged(&pairs) {
-            tracing::warn!(target = &**target.name(), "Consul's index decreased; merging with the last known values");
-            view.index_went_back(now);
+        if progress == IndexChange::Back && !feed.view.is_unchanged(&pairs) {
+            feed.restored();
         }
-        if std::mem::take(&mut out_of_reach) {
-            tracing::info!(target = &**target.name(), "watch reconnected to Consul");
-            view.found(pairs, true, now)
-        } else {
-            view.found(pairs, false, now)
-        }
-        .into_iter()
-        .for_each(|change| reader.send(change));
-        reader.retains(view.retained());
+        feed.snapshot(pairs);
         if progress == IndexChange::Forward {
             backoff.reset();
         } else if asked.elapsed() < wait / 2 {
             // Avoid a busy loop if the server returns early without a change.
-            pause(&mut backoff).await;
+            pause(&env, &mut backoff).await;
         }
     }
 }

@@ -80,10 +80,9 @@ impl Client {
         self.range("read", target, false).await
     }
 
-    /// Returns the sorted key names under a prefix.
-    pub(super) async fn keys(&self, prefix: &str) -> Result<Vec<String>, StoreError> {
-        let reply = self.range("list", &Target::Prefix(prefix.into()), true).await?;
-        Ok(reply.pairs.into_iter().map(|pair| pair.key).collect())
+    /// Returns the keys under a prefix and their revisions, without values.
+    pub(super) async fn keys(&self, prefix: &str) -> Result<Vec<Pair>, StoreError> {
+        Ok(self.range("list", &Target::Prefix(prefix.into()), true).await?.pairs)
     }
 
     /// Returns the revision of the key's last write, without fetching its value. Also serves as a liveness probe.

@@ -13,6 +13,7 @@ use super::watch::WatchPosition;
 use super::*;
 use crate::stores::arbitrary;
 use crate::stores::remote::Pair;
+use crate::stores::target::Target;
 
 fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { cluster_id: 7, revision })

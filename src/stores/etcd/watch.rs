@@ -4,17 +4,14 @@
 //! If a key was deleted and recreated in between, the new read reports only its latest value. That meets the watch
 //! contract: the latest value is always delivered, but intermediate values may be skipped.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::backoff::Backoff;
-use annulus_core::kv::{StoreError, StoreKind, Watch};
+use annulus_core::kv::{StoreError, StoreKind};
 
-use super::Shared;
-use super::client::{Change, Position, WatchUpdate};
-use crate::stores::remote::mailbox::{Sender, watch_task};
+use super::client::{Change, Client, Position, WatchUpdate};
+use crate::stores::remote::feed::Feed;
 use crate::stores::remote::pause;
-use crate::stores::remote::view::WatchView;
 use crate::stores::target::Target;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
@@ -23,21 +20,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// etcd#19179).
 const COMPARE_PERIOD: Duration = Duration::from_secs(60);
 
-/// See [`watch_task`].
-pub(super) fn start(shared: Arc<Shared>, target: Target) -> Watch {
-    watch_task(shared.env.clone(), shared.watches.clone(), move |reader| async move {
-        let keep = shared.config.left_timeout;
-        let follower = Follower {
-            view: WatchView::new(StoreKind::Etcd, target.clone(), shared.codecs.clone(), keep),
-            place: WatchPosition::default(),
-            backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF),
-            out_of_reach: false,
-            reader,
-            target,
-            shared,
-        };
-        follower.run().await;
-    })
+/// Runs one watch. It probes the server after `patience` without a response.
+pub(super) async fn run(client: &Client, feed: Feed, patience: Duration) {
+    let backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
+    Follower { client, feed, patience, place: WatchPosition::default(), backoff }.run().await;
 }
 
 /// The watch's position in etcd's history.
@@ -80,19 +66,17 @@ enum RestartReason {
     Store(StoreError),
 }
 
-struct Follower {
-    view: WatchView,
+struct Follower<'a> {
+    client: &'a Client,
+    feed: Feed,
+    patience: Duration,
     place: WatchPosition,
     backoff: Backoff,
-    out_of_reach: bool,
-    reader: Sender,
-    target: Target,
-    shared: Arc<Shared>,
 }
 
-impl Follower {
+impl Follower<'_> {
     async fn run(mut self) {
-        let name = self.target.name().clone();
+        let name = self.feed.target.name().clone();
         loop {
             match self.follow().await {
                 Ok(never) => match never {},
@@ -102,24 +86,18 @@ impl Follower {
                 Err(RestartReason::Stream(reason)) => {
                     tracing::info!(target = &*name, reason, "watch lost its stream from etcd; reading again");
                 }
-                Err(RestartReason::Store(error)) => {
-                    if !std::mem::replace(&mut self.out_of_reach, true) {
-                        tracing::warn!(target = &*name, %error, "watch cannot reach etcd; retrying");
-                        self.view.out_of_reach().into_iter().for_each(|change| self.reader.send(change));
-                    }
-                }
+                Err(RestartReason::Store(error)) => self.feed.failed(&error),
             }
-            pause(&mut self.backoff).await;
+            pause(&self.feed.env, &mut self.backoff).await;
         }
     }
 
     /// Reads the current state, then streams changes until the watch must restart.
     async fn follow(&mut self) -> Result<std::convert::Infallible, RestartReason> {
-        let shared = self.shared.clone();
         let start = self.read().await?.saturating_add(1);
-        let mut reports = shared.client.watch(&self.target, start).await.map_err(RestartReason::Store)?;
+        let mut reports = self.client.watch(&self.feed.target, start).await.map_err(RestartReason::Store)?;
         let mut compare = Box::pin(tokio::time::sleep(COMPARE_PERIOD));
-        let patience = shared.config.watch_patience;
+        let patience = self.patience;
         let mut quiet = Box::pin(tokio::time::sleep(patience));
         loop {
             tokio::select! {
@@ -137,7 +115,7 @@ impl Follower {
                         WatchUpdate::Compacted => return Err(RestartReason::History),
                         WatchUpdate::Cancelled(reason) => {
                             // Accounts or permissions may have changed.
-                            shared.client.forget_token().await;
+                            self.client.forget_token().await;
                             return Err(RestartReason::Stream(reason));
                         }
                         WatchUpdate::Changes(changes) => self.changed(changes),
@@ -160,16 +138,16 @@ impl Follower {
     /// Probes the server after an idle period. A stream from a hung server stays open far longer than the heartbeat
     /// timeout.
     async fn probe(&mut self, patience: Duration) -> Result<(), RestartReason> {
-        let name = self.target.name().clone();
+        let name = self.feed.target.name().clone();
         // The key need not exist, but it must not be empty.
         let key = if name.is_empty() { "0" } else { &*name };
         let late = StoreError::Timeout { store: StoreKind::Etcd, after: patience };
-        let answer = tokio::time::timeout(patience, self.shared.client.revision_of(key)).await;
+        let answer = tokio::time::timeout(patience, self.client.revision_of(key)).await;
         let revision = answer.unwrap_or(Err(late)).map_err(RestartReason::Store)?.unwrap_or(0);
-        self.reader.record_response(self.shared.env.now());
-        match &self.target {
+        self.feed.responded();
+        match &self.feed.target {
             // The stream missed a write. The probe may have reached a different server.
-            Target::Key(key) if self.view.index_of(key) != revision => {
+            Target::Key(key) if self.feed.view.index_of(key) != revision => {
                 Err(RestartReason::Stream("the watch stream missed a change".to_owned()))
             }
             _ => Ok(()),
@@ -178,37 +156,21 @@ impl Follower {
 
     /// Reads the whole target and delivers any changes. Returns the revision of the read.
     async fn read(&mut self) -> Result<u64, RestartReason> {
-        let reply = self.shared.client.read(&self.target).await.map_err(RestartReason::Store)?;
-        let now = self.shared.env.now();
-        self.reader.record_response(now);
+        let reply = self.client.read(&self.feed.target).await.map_err(RestartReason::Store)?;
         if self.place.read(reply.position) {
-            tracing::warn!(
-                target = &**self.target.name(),
-                "etcd was restored or replaced; merging with the last known values"
-            );
-            self.view.index_went_back(now);
+            self.feed.restored();
         }
-        let was_unreachable = std::mem::take(&mut self.out_of_reach);
-        if was_unreachable {
-            tracing::info!(target = &**self.target.name(), "watch reconnected to etcd");
-        }
-        let news = self.view.found(reply.pairs, was_unreachable, now);
-        news.into_iter().for_each(|change| self.reader.send(change));
-        self.reader.retains(self.view.retained());
+        self.feed.snapshot(reply.pairs);
         Ok(reply.position.revision)
     }
 
     fn changed(&mut self, changes: Vec<Change>) {
-        let now = self.shared.env.now();
-        self.reader.record_response(now);
+        self.feed.responded();
         for Change { key, pair, revision } in changes {
-            if self.place.follows(revision)
-                && let Some(news) = self.view.changed(&key, pair, now)
-            {
-                self.reader.send(news);
+            if self.place.follows(revision) {
+                self.feed.changed(&key, pair);
             }
             self.backoff.reset();
         }
-        self.reader.retains(self.view.retained());
     }
 }

@@ -204,14 +204,14 @@ fn prefix_watch_delivers_its_keys_and_drops_deleted_ones() {
 fn backoff_grows_to_its_limit_with_jitter() {
     let longest = Duration::from_secs(1);
     let mut backoff = Backoff::new(Duration::from_millis(100), longest);
-    let mut delays: Vec<_> = (0..50).map(|_| next_delay(&mut backoff)).collect();
+    let mut delays: Vec<_> = (0..50).map(|_| next_delay(&Env::default(), &mut backoff)).collect();
     assert!(delays[0] <= Duration::from_millis(100) && delays[1] <= Duration::from_millis(200));
     assert!(delays.iter().all(|delay| *delay <= longest));
     delays.dedup();
     assert!(delays.len() > 40);
     backoff.reset();
-    assert!(next_delay(&mut backoff) <= Duration::from_millis(100));
-    assert_eq!(next_delay(&mut Backoff::new(longest, Duration::ZERO)), Duration::ZERO);
+    assert!(next_delay(&Env::default(), &mut backoff) <= Duration::from_millis(100));
+    assert_eq!(next_delay(&Env::default(), &mut Backoff::new(longest, Duration::ZERO)), Duration::ZERO);
 }
 
 #[test]

@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use annulus_core::clock::Now;
-use annulus_core::kv::{Codecs, Entry, Joined, KeyChange, StoreKind, Value};
+use annulus_core::kv::{Codecs, Entry, Joined, KeyChange, StoreName, Value};
 
 use super::Pair;
 use crate::stores::target::Target;
 
 /// The state of all keys of one watch.
 pub(in crate::stores) struct WatchView {
-    store: StoreKind,
+    store: StoreName,
     target: Target,
     keys: BTreeMap<Arc<str>, KeyState>,
     codecs: Arc<Codecs>,
@@ -41,13 +41,18 @@ struct KeyState {
 }
 
 impl WatchView {
-    pub(in crate::stores) fn new(store: StoreKind, target: Target, codecs: Arc<Codecs>, keep: Duration) -> Self {
+    pub(in crate::stores) fn new(
+        store: impl Into<StoreName>,
+        target: Target,
+        codecs: Arc<Codecs>,
+        keep: Duration,
+    ) -> Self {
         let mut keys = BTreeMap::new();
         if let Target::Key(key) = &target {
             // A single watched key is tracked even while it does not exist.
             keys.insert(key.clone(), KeyState::default());
         }
-        Self { store, target, keys, codecs, keep }
+        Self { store: store.into(), target, keys, codecs, keep }
     }
 
     /// Returns the store's version of `key` in the last response, or 0 if the key was absent.
@@ -154,7 +159,7 @@ impl KeyState {
     }
 
     /// Applies the store's current state of the key. Returns whether there is a change to deliver.
-    fn update(&mut self, store: StoreKind, key: &str, pair: Option<Pair>, codecs: &Codecs, now: Now) -> bool {
+    fn update(&mut self, store: StoreName, key: &str, pair: Option<Pair>, codecs: &Codecs, now: Now) -> bool {
         let mut changed = !self.announced;
         match pair {
             None => {

@@ -28,7 +28,12 @@ pub fn codecs() -> Arc<Codecs> {
 /// Runs [`run`] and the additional tests for centralised stores: compare-and-swap is atomic across clients, even if the
 /// key is deleted and recreated in between.
 pub async fn run_linearizable(store_a: SharedStore, store_b: SharedStore) {
-    run(store_a.clone(), store_b.clone()).await;
+    run_linearizable_with(store_a, store_b, true).await;
+}
+
+/// Like [`run_linearizable`]. A node keeps tombstones in a remote store only during a migration.
+pub async fn run_linearizable_with(store_a: SharedStore, store_b: SharedStore, keeps_tombstones: bool) {
+    run_with(store_a.clone(), store_b.clone(), keeps_tombstones).await;
     concurrent_increments_are_linearizable(&store_a, &store_b).await;
     a_stale_write_does_not_overwrite_a_recreated_key(&store_a, &store_b).await;
 }
@@ -36,12 +41,16 @@ pub async fn run_linearizable(store_a: SharedStore, store_b: SharedStore) {
 /// Runs the tests that every store must pass, and panics at the first failure. The store must have no keys under
 /// `suite/`.
 pub async fn run(store_a: SharedStore, store_b: SharedStore) {
+    run_with(store_a, store_b, true).await;
+}
+
+async fn run_with(store_a: SharedStore, store_b: SharedStore, keeps_tombstones: bool) {
     a_missing_key_is_absent(&store_a).await;
     a_write_is_seen_by_both_clients(&store_a, &store_b).await;
     unchanged_and_aborted_cas_write_nothing(&store_a).await;
     each_increment_sees_the_one_before(&store_a).await;
     concurrent_writers_lose_nothing(&store_a, &store_b).await;
-    omitted_entries_are_removed(&store_a, &store_b).await;
+    omitted_entries_are_removed(&store_a, &store_b, keeps_tombstones).await;
     list_gives_the_keys_below_a_prefix_in_order(&store_a).await;
     a_deleted_key_is_gone_and_can_be_created_again(&store_a, &store_b).await;
     a_watch_begins_with_the_current_value(&store_a).await;
@@ -178,7 +187,7 @@ async fn concurrent_writers_lose_nothing(a: &SharedStore, b: &SharedStore) {
     await_content(b, key, Some(wanted)).await;
 }
 
-async fn omitted_entries_are_removed(a: &SharedStore, b: &SharedStore) {
+async fn omitted_entries_are_removed(a: &SharedStore, b: &SharedStore, keeps_tombstones: bool) {
     let key = "suite/remove";
     set(a, key, "stays", 1).await;
     set(a, key, "goes", 1).await;
@@ -193,7 +202,8 @@ async fn omitted_entries_are_removed(a: &SharedStore, b: &SharedStore) {
     assert_eq!(delta.content(), ["goes"], "a removal produces its own delta");
     await_content(a, key, expected(&[("stays", 1)])).await;
     let entry = a.get(key).await.expect("get").expect("an entry");
-    assert_eq!(entry.value.content(), ["goes", "stays"], "values come with their tombstones");
+    let content: &[&str] = if keeps_tombstones { &["goes", "stays"] } else { &["stays"] };
+    assert_eq!(entry.value.content(), content, "values come with their tombstones");
 }
 
 async fn list_gives_the_keys_below_a_prefix_in_order(store: &SharedStore) {

@@ -1,0 +1,194 @@
+//! The interface for keeping rings and values in a key-value store of your own.
+//!
+//! A [`Backend`] stores versioned bytes. Annulus adds codecs, merging, retries, tombstones, outage handling and
+//! metrics. The Consul and etcd stores are built on the same trait. `docs/backends.md` in the repository explains how
+//! to write, check and register a backend.
+
+mod guard;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_core::future::BoxFuture;
+use futures_core::stream::BoxStream;
+
+pub(crate) use self::guard::{GuardError, Guarded};
+#[cfg(feature = "testing")]
+pub(crate) use self::guard::{describe, panic_message};
+pub(crate) use super::remote::custom::{StoreOptions, open};
+
+/// An error from a backend. Annulus reports the store as unavailable and assumes that a write may have been applied,
+/// unless the error is a [`Refusal`].
+pub type BackendError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The future that a backend operation returns.
+pub type BackendFuture<'a, T> = BoxFuture<'a, Result<T, BackendError>>;
+
+/// A shared handle to a backend.
+pub type SharedBackend = Arc<dyn Backend>;
+
+/// A stream of the names of keys that were written or deleted. See [`Backend::watch`].
+pub type Notifications = BoxStream<'static, String>;
+
+/// An error for a request that the server rejected without applying it, and would reject again. A missing permission
+/// is an example. The field is the server's reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Refusal(pub String);
+
+/// A stored value and its version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Versioned {
+    /// The bytes of the last write.
+    pub value: Vec<u8>,
+    /// The version that [`Backend::write`] returned for that write.
+    pub version: u64,
+}
+
+/// The weakest consistency that a read accepts. A backend that always reads current data can ignore it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Consistency {
+    /// Any replica may respond, even if it lags.
+    Stale,
+    /// The server that accepts writes must respond. It need not confirm that it is still the leader.
+    Leader,
+    /// The response must include every write that completed before the read began. Only a backend whose
+    /// [`Capabilities`] declare it linearizable has to guarantee this.
+    Linearizable,
+}
+
+/// The guarantees and limits of a backend.
+///
+/// ```
+/// use annulus::stores::backend::Capabilities;
+///
+/// let capabilities = Capabilities::default().linearizable(true).max_value_size(1 << 20);
+/// assert!(capabilities.linearizable);
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Capabilities {
+    /// Whether [`Consistency::Linearizable`] reads include every acknowledged write, even after a crash or a failover.
+    /// Leases require this. Default: false.
+    pub linearizable: bool,
+    /// The largest value, in bytes. Annulus rejects larger values without calling the backend. Default: no limit.
+    pub max_value_size: usize,
+    /// The longest key, in bytes. Annulus rejects longer keys without calling the backend. Default: no limit.
+    pub max_key_size: usize,
+    /// The interval at which Annulus polls each watched key. A shorter interval delivers changes sooner and sends more
+    /// requests. Annulus polls more often if a short heartbeat timeout requires it, but at most every 20 ms. Default:
+    /// 1 s.
+    pub poll_interval: Duration,
+}
+
+impl Default for Capabilities {
+    fn default() -> Self {
+        Self {
+            linearizable: false,
+            max_value_size: usize::MAX,
+            max_key_size: usize::MAX,
+            poll_interval: Duration::from_secs(1),
+        }
+    }
+}
+
+impl Capabilities {
+    /// Sets whether the backend is linearizable.
+    #[must_use]
+    pub const fn linearizable(self, linearizable: bool) -> Self {
+        Self { linearizable, ..self }
+    }
+
+    /// Sets the size of the largest value, in bytes.
+    #[must_use]
+    pub const fn max_value_size(self, max_value_size: usize) -> Self {
+        Self { max_value_size, ..self }
+    }
+
+    /// Sets the length of the longest key, in bytes.
+    #[must_use]
+    pub const fn max_key_size(self, max_key_size: usize) -> Self {
+        Self { max_key_size, ..self }
+    }
+
+    /// Sets the polling interval.
+    #[must_use]
+    pub const fn poll_interval(self, poll_interval: Duration) -> Self {
+        Self { poll_interval, ..self }
+    }
+}
+
+/// A client of a key-value store with conditional writes.
+///
+/// Keys are non-empty and case-sensitive. Values are arbitrary bytes.
+///
+/// # Versions
+///
+/// Every successful write gives its key a version that is greater than 0 and than every earlier version of that key.
+/// This also holds after the key is deleted and created again. Otherwise a writer that read the old key could overwrite
+/// the new one.
+///
+/// # Execution
+///
+/// A node calls its backend concurrently, on a thread with a tokio runtime of its own. Connect on first use, and
+/// reconnect after an error. The node drops a future that exceeds its request timeout. A panic or an invalid result
+/// fails only that operation.
+///
+/// `annulus::testing::check_backend` checks an implementation against these rules.
+pub trait Backend: Send + Sync + 'static {
+    /// Returns the guarantees and limits, without any I/O. They must not change.
+    fn capabilities(&self) -> Capabilities;
+
+    /// Returns the value and version of `key`, or `None` if the key does not exist.
+    fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>>;
+
+    /// Returns all keys that begin with `prefix`, in any order. The prefix is literal text and may be empty.
+    ///
+    /// Include each key's version if the listing provides it. Polling then fetches only the values that changed.
+    fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>>;
+
+    /// Writes `value` if the key's version equals `expected`, as one atomic step. With `None`, the key must not exist.
+    ///
+    /// Returns the version of this write, or `None` if the condition failed and nothing was written. If the outcome is
+    /// unknown, return an error. Do not resend the write, because it would conflict with its own first attempt.
+    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>>;
+
+    /// Deletes `key`. Deleting a key that does not exist succeeds.
+    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()>;
+
+    /// Subscribes to writes and deletions under `prefix`. The default returns `None`, which leaves only polling.
+    ///
+    /// A notification makes Annulus read at once. Polling continues, so a lost notification only delays a change. The
+    /// stream may include keys outside the prefix. If it ends, Annulus subscribes again.
+    fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {
+        let _ = prefix;
+        Box::pin(std::future::ready(Ok(None)))
+    }
+}
+
+impl<B: Backend + ?Sized> Backend for Arc<B> {
+    fn capabilities(&self) -> Capabilities {
+        (**self).capabilities()
+    }
+
+    fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        (**self).get(key, consistency)
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
+        (**self).list(prefix, consistency)
+    }
+
+    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        (**self).write(key, value, expected)
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
+        (**self).delete(key)
+    }
+
+    fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {
+        (**self).watch(prefix)
+    }
+}

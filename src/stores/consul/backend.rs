@@ -1,0 +1,131 @@
+//! Consul as a [`Backend`].
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use annulus_core::kv::{BoxFuture, StoreError};
+
+use super::client::Client;
+use super::{ConsulOptions, VALUE_LIMIT, watch};
+use crate::env::Env;
+use crate::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
+use crate::stores::remote::feed::Feed;
+use crate::stores::remote::store::Remote;
+use crate::stores::target::Target;
+use crate::stores::timed::{Latencies, Operation};
+
+/// The largest value and key that fit into a transaction, which Consul limits to 512 KiB including base64 and JSON.
+const TRANSACTION_VALUE_LIMIT: usize = 380 * 1024;
+const TRANSACTION_KEY_LIMIT: usize = 1024;
+
+/// A linearizable [`Backend`] for Consul's key-value store. Use it for leases. For rings, `kv.store: consul` is more
+/// efficient, because its watches do not poll.
+///
+/// Writes use Consul's transaction API, which returns their exact version but limits a value to 380 KiB. They also set
+/// the key's `Flags`.
+#[derive(Debug)]
+pub struct ConsulBackend {
+    env: Env,
+    pub(super) client: Client,
+    pub(super) options: ConsulOptions,
+    /// Whether writes use the transaction API. Otherwise they use the key-value API, like dskit.
+    transactions: bool,
+    /// The index of the last read that found no key. A write that is sent afterwards gets a higher index.
+    absent_index: AtomicU64,
+    /// Request durations, excluding the requests of watches.
+    pub(super) times: Arc<Latencies>,
+}
+
+impl ConsulBackend {
+    /// Creates a backend for the configured address. It connects on first use. Only the connection settings and the
+    /// request timeout apply.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Unavailable`] if the host, token, timeout or TLS settings are invalid.
+    pub fn new(options: ConsulOptions) -> Result<Self, StoreError> {
+        Ok(Self { transactions: true, ..Self::for_store(Env::default(), options)? })
+    }
+
+    /// Creates the backend of a `ConsulStore`. The version that a write returns may belong to the next write.
+    pub(super) fn for_store(env: Env, options: ConsulOptions) -> Result<Self, StoreError> {
+        let client = Client::new(&options)?;
+        Ok(Self { env, client, options, transactions: false, absent_index: AtomicU64::new(0), times: Arc::default() })
+    }
+
+    async fn timed<T>(
+        &self,
+        operation: Operation,
+        request: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        self.times.of(&self.env, operation, request).await
+    }
+}
+
+impl Backend for ConsulBackend {
+    fn capabilities(&self) -> Capabilities {
+        Capabilities::default()
+            .linearizable(self.transactions)
+            .max_value_size(TRANSACTION_VALUE_LIMIT)
+            .max_key_size(TRANSACTION_KEY_LIMIT)
+    }
+
+    fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        Box::pin(async move {
+            let target = Target::Key(key.into());
+            let reply = self.timed(Operation::Get, self.client.read(&target, consistency, None)).await?;
+            let found = reply.pairs.into_iter().next().map(Versioned::from);
+            if found.is_none() && consistency != Consistency::Stale {
+                self.absent_index.store(reply.index.unwrap_or(0), Ordering::Relaxed);
+            }
+            Ok(found)
+        })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
+        Box::pin(async move {
+            let (keys, _) = self.timed(Operation::List, self.client.keys(prefix, consistency)).await?;
+            Ok(keys.into_iter().filter(|key| key.starts_with(prefix)).map(|key| (key, None)).collect())
+        })
+    }
+
+    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        Box::pin(async move {
+            if self.transactions {
+                let write = self.client.write_in_transaction(&self.options, key, &value, expected.unwrap_or(0));
+                return Ok(self.timed(Operation::Cas, write).await?);
+            }
+            let Some(at_least) = self.write_join(key, value, expected).await? else { return Ok(None) };
+            // Consul does not return the new index. Reading it may fail, but the write has succeeded.
+            let index = self.timed(Operation::List, self.client.modify_index(key)).await;
+            Ok(Some(index.ok().flatten().unwrap_or(at_least).max(at_least)))
+        })
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
+        Box::pin(async move { Ok(self.timed(Operation::Delete, self.client.delete(key)).await?) })
+    }
+}
+
+impl Remote for ConsulBackend {
+    fn follow(&self, feed: Feed, idle_timeout: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(watch::run(self, feed, idle_timeout))
+    }
+
+    fn value_limit(&self, _: &str, _: usize) -> Option<usize> {
+        Some(VALUE_LIMIT)
+    }
+
+    fn refuses_key(&self, key: &str) -> Option<String> {
+        self.client.refuses_key(key)
+    }
+
+    /// Skips the request for the new index, which every mirroring node would otherwise send on every heartbeat.
+    fn write_join<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        Box::pin(async move {
+            let before = expected.unwrap_or_else(|| self.absent_index.load(Ordering::Relaxed));
+            let written = self.timed(Operation::Cas, self.client.write(key, value, expected.unwrap_or(0))).await?;
+            Ok(written.then_some(before.saturating_add(1)))
+        })
+    }
+}

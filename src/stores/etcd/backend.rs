@@ -1,0 +1,89 @@
+//! etcd as a [`Backend`].
+
+use std::time::Duration;
+
+use annulus_core::kv::{BoxFuture, FailedServer, StoreError};
+
+use super::client::Client;
+use super::{EtcdOptions, watch};
+use crate::config::store_address::is_https;
+use crate::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
+use crate::stores::remote::feed::Feed;
+use crate::stores::remote::store::Remote;
+use crate::stores::target::Target;
+
+/// The declared key limit. etcd limits only the whole request, so the limit for values depends on this one.
+const KEY_LIMIT: usize = 1024;
+
+/// A linearizable [`Backend`] for etcd. Use it for leases. For rings, `kv.store: etcd` is more efficient, because its
+/// watches do not poll.
+#[derive(Debug)]
+pub struct EtcdBackend {
+    pub(super) client: Client,
+}
+
+impl EtcdBackend {
+    /// Creates a backend for the configured servers. It connects on first use. Only the connection settings, the
+    /// request timeout and the request size limit apply.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Unavailable`] if the settings are invalid.
+    pub fn new(mut options: EtcdOptions) -> Result<Self, StoreError> {
+        if options.endpoints.iter().any(|endpoint| is_https(endpoint)) {
+            options.tls.get_or_insert_default();
+        }
+        Ok(Self { client: Client::new(&options)? })
+    }
+}
+
+impl Backend for EtcdBackend {
+    fn capabilities(&self) -> Capabilities {
+        // The length prefixes in a request grow with the value, by a few bytes in all.
+        let limit = self.client.value_limit(&"k".repeat(KEY_LIMIT), 0).saturating_sub(16);
+        Capabilities::default().linearizable(true).max_value_size(limit).max_key_size(KEY_LIMIT)
+    }
+
+    fn get<'a>(&'a self, key: &'a str, _: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        Box::pin(async move {
+            let reply = self.client.read(&Target::Key(key.into())).await?;
+            Ok(reply.pairs.into_iter().next().map(Versioned::from))
+        })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, _: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
+        Box::pin(async move {
+            let pairs = self.client.keys(prefix).await?;
+            Ok(pairs.into_iter().map(|pair| (pair.key, Some(pair.version))).collect())
+        })
+    }
+
+    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        Box::pin(async move { Ok(self.client.write(key, value, expected.unwrap_or(0)).await?) })
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
+        Box::pin(async move { Ok(self.client.delete(key).await?) })
+    }
+}
+
+impl Remote for EtcdBackend {
+    fn follow(&self, feed: Feed, idle_timeout: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(watch::run(&self.client, feed, idle_timeout))
+    }
+
+    fn value_limit(&self, key: &str, size: usize) -> Option<usize> {
+        Some(self.client.value_limit(key, size))
+    }
+
+    fn refuses_key(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn failed_servers(&self) -> Vec<FailedServer> {
+        self.client.rpc().failed_servers()
+    }
+
+    fn probe_failed_servers(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.client.rpc().ask_failed_servers())
+    }
+}

@@ -1,0 +1,66 @@
+//! Creates the store for a backend that the application registered.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::kv::{BoxFuture, Codecs, SharedStore, StoreError, StoreName};
+
+use super::feed::Feed;
+use super::store::{Remote, RemoteStore, Settings};
+use super::{Tombstones, polling};
+use crate::env::Env;
+use crate::stores::backend::{Backend, Guarded, SharedBackend};
+
+/// The number of compare-and-swap attempts, as in the defaults for Consul and etcd.
+const MAX_ATTEMPTS: u32 = 10;
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// The settings that a node derives from its configuration.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoreOptions {
+    /// The timeout for one call of the backend.
+    pub(crate) request_timeout: Duration,
+    /// The longest interval between two polls of a watch, and also the timeout of a poll.
+    pub(crate) watch_patience: Duration,
+    /// Whether tombstones are written to the backend.
+    pub(crate) keep_tombstones: bool,
+    /// How long tombstones are kept, and how long a watch retains data that the server lost.
+    pub(crate) left_timeout: Duration,
+}
+
+/// Returns a store that runs `backend` behind a guard.
+pub(crate) fn open(
+    env: &Env,
+    name: StoreName,
+    backend: SharedBackend,
+    codecs: Arc<Codecs>,
+    options: StoreOptions,
+) -> Result<SharedStore, StoreError> {
+    let StoreOptions { request_timeout, watch_patience, keep_tombstones, left_timeout } = options;
+    let guarded = Guarded::new(env, name.as_str(), backend, request_timeout)
+        .map_err(|error| StoreError::unavailable(name, error.to_string()))?;
+    let settings = Settings {
+        name,
+        consistent_reads: false,
+        request_timeout,
+        watch_idle_timeout: watch_patience,
+        max_attempts: MAX_ATTEMPTS,
+        max_retry_delay: MAX_RETRY_DELAY,
+        tombstones: Tombstones { keep: keep_tombstones, lifetime: left_timeout },
+    };
+    Ok(Arc::new(RemoteStore::new(env.clone(), Arc::new(guarded), settings, codecs)))
+}
+
+impl Remote for Guarded {
+    fn follow(&self, feed: Feed, idle_timeout: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(polling::follow(self, feed, idle_timeout))
+    }
+
+    fn value_limit(&self, _: &str, _: usize) -> Option<usize> {
+        Some(self.capabilities().max_value_size).filter(|limit| *limit < usize::MAX)
+    }
+
+    fn refuses_key(&self, key: &str) -> Option<String> {
+        self.key_refusal(key)
+    }
+}

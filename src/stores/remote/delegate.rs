@@ -1,0 +1,46 @@
+//! Lets the public store types of Consul and etcd expose the shared implementation.
+
+/// Implements `Store` for a type by delegating to its field `store`.
+macro_rules! delegate_store {
+    ($(fn $method:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
+        $(fn $method(&self, $($argument: $type),*) -> $result {
+            self.store.$method($($argument),*)
+        })*
+    };
+    ($type:ty) => {
+        const _: () = {
+            use std::time::Duration;
+
+            use annulus_core::clock::Now;
+            use annulus_core::kv::{
+                BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Store, StoreError, StoreKind, Value,
+                ValueSize, Watch,
+            };
+
+            impl Store for $type {
+                $crate::stores::remote::delegate::delegate_store! {
+                    fn kind() -> StoreKind;
+                    fn get(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
+                    fn list(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
+                    fn get_latest(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
+                    fn list_latest(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
+                    fn cas(key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
+                    fn cas_with(key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
+                    fn join(key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
+                    fn delete(key: &str) -> BoxFuture<'_, Result<(), StoreError>>;
+                    fn watch_key(key: &str) -> Watch;
+                    fn watch_prefix(prefix: &str) -> Watch;
+                    fn refuses_key(key: &str) -> Option<String>;
+                    fn remembers_deletion(key: &str) -> bool;
+                    fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
+                    fn watch_age(now: Now) -> Option<Duration>;
+                    fn retains_lost_data(key: &str) -> bool;
+                    fn failed_servers() -> Vec<FailedServer>;
+                    fn ask_failed_servers() -> BoxFuture<'_, ()>;
+                }
+            }
+        };
+    };
+}
+
+pub(in crate::stores) use delegate_store;

@@ -1,0 +1,127 @@
+//! Watches for a custom backend. They poll, and read early when the backend sends a notification.
+//!
+//! Notifications carry no data, so a late, lost or false one cannot corrupt a watch.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use annulus_core::backoff::Backoff;
+use futures_util::StreamExt as _;
+use futures_util::future::join;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::feed::Feed;
+use super::{Pair, pause};
+use crate::env::Env;
+use crate::stores::backend::{Backend, BackendError, BackendFuture, Consistency, GuardError, Versioned};
+use crate::stores::target::Target;
+
+/// Minimum interval between two reads of a watch, and between two batches of notifications.
+const MIN_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum number of notifications in a batch.
+const MAX_BATCH: usize = 128;
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
+
+/// The keys of a target, with their values and versions.
+type Snapshot = BTreeMap<String, Versioned>;
+
+/// Runs one watch. A hung server is detected within twice `idle_timeout`.
+pub(super) async fn follow(backend: &dyn Backend, feed: Feed, idle_timeout: Duration) {
+    let (env, target, store) = (feed.env.clone(), feed.target.clone(), feed.store().to_owned());
+    let changed = Notify::new();
+    join(listen(backend, &env, &store, &target, &changed), poll(backend, feed, idle_timeout, &changed)).await;
+}
+
+/// Signals `changed` on each notification for the target. Returns if the backend has no notifications.
+async fn listen(backend: &dyn Backend, env: &Env, store: &str, target: &Target, changed: &Notify) {
+    let (mut backoff, mut warned) = (RETRY_BACKOFF, false);
+    loop {
+        match backend.watch(target.name()).await {
+            Ok(None) => return,
+            Ok(Some(notifications)) => {
+                warned = false;
+                // A write may have happened between the last read and the subscription.
+                changed.notify_one();
+                let (subscribed, mut batches) = (Instant::now(), notifications.ready_chunks(MAX_BATCH));
+                while let Some(keys) = batches.next().await {
+                    if keys.iter().any(|key| target.contains(key)) {
+                        changed.notify_one();
+                    }
+                    sleep(MIN_INTERVAL).await;
+                }
+                if subscribed.elapsed() > backoff.delay_after(u32::MAX) {
+                    backoff.reset();
+                }
+            }
+            Err(error) => {
+                if !std::mem::replace(&mut warned, true) {
+                    tracing::warn!(target = &**target.name(), %error, "watch cannot subscribe to {store}; polling only");
+                }
+            }
+        }
+        pause(env, &mut backoff).await;
+    }
+}
+
+async fn poll(backend: &dyn Backend, mut feed: Feed, idle_timeout: Duration, changed: &Notify) {
+    let interval = backend.capabilities().poll_interval.min(idle_timeout);
+    let (mut last, mut backoff) = (Snapshot::new(), RETRY_BACKOFF);
+    // A read that may have to connect first is limited only by the request timeout.
+    let mut limit = None;
+    loop {
+        let current = match read(backend, &feed.target, &last, limit).await {
+            Ok(current) => current,
+            Err(error) => {
+                feed.failed(&error);
+                limit = None;
+                sleep(MIN_INTERVAL).await;
+                pause(&feed.env, &mut backoff).await;
+                continue;
+            }
+        };
+        if has_regressed(&last, &current) {
+            feed.restored();
+        }
+        feed.snapshot(current.iter().map(|(key, stored)| Pair::new(key.clone(), stored.clone())).collect());
+        (last, limit) = (current, Some(idle_timeout));
+        backoff.reset();
+        sleep(MIN_INTERVAL).await;
+        let _ = timeout(interval.saturating_sub(MIN_INTERVAL), changed.notified()).await;
+    }
+}
+
+/// Reads the target. Reuses the values in `last` whose listed version is unchanged. `limit` applies to each request.
+async fn read(
+    backend: &dyn Backend,
+    target: &Target,
+    last: &Snapshot,
+    limit: Option<Duration>,
+) -> Result<Snapshot, BackendError> {
+    let keys = match target {
+        Target::Key(key) => vec![(key.to_string(), None)],
+        Target::Prefix(prefix) => within(limit, backend.list(prefix, Consistency::Leader)).await?,
+    };
+    let mut current = Snapshot::new();
+    for (key, version) in keys {
+        let stored = match last.get(&key) {
+            Some(stored) if Some(stored.version) == version => Some(stored.clone()),
+            _ => within(limit, backend.get(&key, Consistency::Leader)).await?,
+        };
+        current.extend(stored.map(|stored| (key, stored)));
+    }
+    Ok(current)
+}
+
+async fn within<T>(limit: Option<Duration>, request: BackendFuture<'_, T>) -> Result<T, BackendError> {
+    match limit {
+        Some(limit) => timeout(limit, request).await.map_err(|_| GuardError::Timeout(limit))?,
+        None => request.await,
+    }
+}
+
+/// Returns whether a key has a lower version than before, or the same version with other bytes. Either means that the
+/// server lost writes.
+fn has_regressed(last: &Snapshot, current: &Snapshot) -> bool {
+    current.iter().any(|(key, now)| last.get(key).is_some_and(|before| now.version <= before.version && now != before))
+}

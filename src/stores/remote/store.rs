@@ -1,0 +1,254 @@
+//! The [`Store`] implementation for all backends.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::backoff::Backoff;
+use annulus_core::clock::Now;
+use annulus_core::kv::{
+    BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, Store, StoreError, StoreKind, StoreName, Value,
+    ValueSize, Watch,
+};
+
+use super::feed::Feed;
+use super::mailbox::{Watches, watch_task};
+use super::view::WatchView;
+use super::{Prepared, StoreEdit, Tombstones, codec_for, decode, pause, stored_size};
+use crate::env::Env;
+use crate::stores::backend::{Backend, BackendError, BackendFuture, Consistency, GuardError, Refusal};
+use crate::stores::target::Target;
+use crate::stores::write_locks::Writers;
+
+/// Upper bound of the first delay after a compare-and-swap conflict. It doubles up to [`Settings::max_retry_delay`].
+const INITIAL_CAS_BACKOFF: Duration = Duration::from_millis(20);
+
+/// A backend, and the parts of a store that depend on its server's protocol.
+pub(in crate::stores) trait Remote: Backend {
+    /// Reports the state of the feed's target and all later changes. Never returns. Detects a hung server within about
+    /// twice `idle_timeout`.
+    fn follow(&self, feed: Feed, idle_timeout: Duration) -> BoxFuture<'_, ()>;
+
+    /// Returns the size limit for a value of about `size` bytes under `key`, or `None` if there is no limit.
+    fn value_limit(&self, key: &str, size: usize) -> Option<usize>;
+
+    /// See [`Store::refuses_key`].
+    fn refuses_key(&self, key: &str) -> Option<String>;
+
+    /// Like [`Backend::write`], but may return a lower bound of the version if that saves a request.
+    fn write_join<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        self.write(key, value, expected)
+    }
+
+    /// See [`Store::failed_servers`].
+    fn failed_servers(&self) -> Vec<FailedServer> {
+        Vec::new()
+    }
+
+    /// See [`Store::ask_failed_servers`].
+    fn probe_failed_servers(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+}
+
+/// The settings of a [`RemoteStore`].
+#[derive(Clone, Copy, Debug)]
+pub(in crate::stores) struct Settings {
+    pub(in crate::stores) name: StoreName,
+    /// Whether `get` and `list` are linearizable. Otherwise they may be stale, and their `_latest` forms read from the
+    /// leader.
+    pub(in crate::stores) consistent_reads: bool,
+    /// How long a write waits for the other writers of its key in this process.
+    pub(in crate::stores) request_timeout: Duration,
+    /// See [`Remote::follow`].
+    pub(in crate::stores) watch_idle_timeout: Duration,
+    /// The number of compare-and-swap attempts. Zero counts as 1.
+    pub(in crate::stores) max_attempts: u32,
+    pub(in crate::stores) max_retry_delay: Duration,
+    /// The tombstone policy. The lifetime also limits how long a watch retains data that the server lost.
+    pub(in crate::stores) tombstones: Tombstones,
+}
+
+/// A store of mergeable values on top of a backend.
+pub(in crate::stores) struct RemoteStore {
+    env: Env,
+    backend: Arc<dyn Remote>,
+    settings: Settings,
+    codecs: Arc<Codecs>,
+    watches: Arc<Watches>,
+    writers: Writers,
+}
+
+impl RemoteStore {
+    pub(in crate::stores) fn new(env: Env, backend: Arc<dyn Remote>, settings: Settings, codecs: Arc<Codecs>) -> Self {
+        Self { env, backend, settings, codecs, watches: Arc::default(), writers: Writers::default() }
+    }
+
+    /// Returns `weakest`, unless the settings require linearizable reads.
+    fn consistency(&self, weakest: Consistency) -> Consistency {
+        if self.settings.consistent_reads { Consistency::Linearizable } else { weakest }
+    }
+
+    /// Converts a backend's error. The built-in backends already return store errors.
+    fn error(&self, operation: &'static str, key: &str, error: &BackendError) -> StoreError {
+        let name = self.settings.name;
+        if let Some(error) = error.downcast_ref::<StoreError>() {
+            return error.clone();
+        }
+        match error.downcast_ref::<GuardError>() {
+            Some(GuardError::Timeout(after)) => StoreError::timeout(name, *after),
+            Some(GuardError::TooLarge { size, limit }) => StoreError::too_large(name, key, *size, *limit),
+            None if error.is::<Refusal>() => StoreError::refused(name, operation, key, error.to_string()),
+            None => StoreError::unavailable(name, error.to_string()),
+        }
+    }
+
+    fn read(&self, key: &str, weakest: Consistency) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        let key = key.to_owned();
+        Box::pin(async move {
+            let codec = codec_for(&self.codecs, &key)?;
+            let found = self.backend.get(&key, self.consistency(weakest)).await;
+            let Some(found) = found.map_err(|error| self.error("read", &key, &error))? else { return Ok(None) };
+            Ok(Some(Entry { value: decode(&*codec, &key, &found.value)?, version: found.version }))
+        })
+    }
+
+    fn keys(&self, prefix: &str, weakest: Consistency) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        let prefix = prefix.to_owned();
+        Box::pin(async move {
+            let listed = self.backend.list(&prefix, self.consistency(weakest)).await;
+            let listed = listed.map_err(|error| self.error("list", &prefix, &error))?;
+            let mut keys: Vec<String> = listed.into_iter().map(|(key, _)| key).collect();
+            keys.sort_unstable();
+            keys.dedup();
+            Ok(keys)
+        })
+    }
+
+    async fn edit(&self, key: String, mut edit: StoreEdit) -> Result<CasOutcome, StoreError> {
+        let Settings { name, request_timeout, max_attempts, max_retry_delay, tombstones, .. } = self.settings;
+        let codec = codec_for(&self.codecs, &key)?;
+        let turn = self.writers.turn(&key, request_timeout).await;
+        let mut turn = turn.ok_or_else(|| StoreError::timeout(name, request_timeout))?;
+        let mut backoff = Backoff::new(INITIAL_CAS_BACKOFF, max_retry_delay);
+        let attempts = max_attempts.max(1);
+        for attempt in 1..=attempts {
+            // The write checks the version, so this read need not be linearizable.
+            let found = self.backend.get(&key, Consistency::Leader).await;
+            let found = found.map_err(|error| self.error("read", &key, &error))?;
+            let stored = found.as_ref().map(|found| found.value.as_slice());
+            let Some(Prepared { bytes, delta, joins }) =
+                edit.prepare(&self.env, &key, &*codec, stored, &tombstones, &mut turn).await?
+            else {
+                return Ok(CasOutcome::Unchanged);
+            };
+            let expected = found.map(|found| found.version);
+            let write = match joins {
+                true => self.backend.write_join(&key, bytes, expected),
+                false => self.backend.write(&key, bytes, expected),
+            };
+            if let Some(version) = write.await.map_err(|error| self.error("write", &key, &error))? {
+                return Ok(CasOutcome::Written { delta, version });
+            }
+            if attempt < attempts {
+                pause(&self.env, &mut backoff).await;
+            }
+        }
+        Err(StoreError::Conflict { key, attempts })
+    }
+
+    fn watch(&self, target: Target) -> Watch {
+        let Settings { name, tombstones, watch_idle_timeout, .. } = self.settings;
+        let view = WatchView::new(name, target.clone(), self.codecs.clone(), tombstones.lifetime);
+        let (env, backend) = (self.env.clone(), self.backend.clone());
+        watch_task(self.env.clone(), self.watches.clone(), move |reader| async move {
+            backend.follow(Feed::new(env, name, target, view, reader), watch_idle_timeout).await;
+        })
+    }
+}
+
+impl Store for RemoteStore {
+    fn kind(&self) -> StoreKind {
+        self.settings.name.kind()
+    }
+
+    fn name(&self) -> StoreName {
+        self.settings.name
+    }
+
+    fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        self.read(key, Consistency::Stale)
+    }
+
+    fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        self.keys(prefix, Consistency::Stale)
+    }
+
+    fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        self.read(key, Consistency::Leader)
+    }
+
+    fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
+        self.keys(prefix, Consistency::Leader)
+    }
+
+    fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        Box::pin(self.edit(key.to_owned(), StoreEdit::Cas(f)))
+    }
+
+    fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        Box::pin(self.edit(key.to_owned(), StoreEdit::Decide(decide)))
+    }
+
+    fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
+        Box::pin(self.edit(key.to_owned(), StoreEdit::Join(delta)))
+    }
+
+    fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
+        let key = key.to_owned();
+        Box::pin(async move { self.backend.delete(&key).await.map_err(|error| self.error("delete", &key, &error)) })
+    }
+
+    fn watch_key(&self, key: &str) -> Watch {
+        self.watch(Target::Key(key.into()))
+    }
+
+    fn watch_prefix(&self, prefix: &str) -> Watch {
+        self.watch(Target::Prefix(prefix.into()))
+    }
+
+    fn refuses_key(&self, key: &str) -> Option<String> {
+        self.backend.refuses_key(key)
+    }
+
+    fn remembers_deletion(&self, _: &str) -> bool {
+        false
+    }
+
+    fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
+        let size = stored_size(&self.codecs, key, value, &self.settings.tombstones, self.env.now())?;
+        Some(ValueSize { size, limit: self.backend.value_limit(key, size)? })
+    }
+
+    fn watch_age(&self, now: Now) -> Option<Duration> {
+        self.watches.age(now)
+    }
+
+    fn retains_lost_data(&self, key: &str) -> bool {
+        self.watches.retain_lost(key)
+    }
+
+    fn failed_servers(&self) -> Vec<FailedServer> {
+        self.backend.failed_servers()
+    }
+
+    fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
+        self.backend.probe_failed_servers()
+    }
+}
+
+impl fmt::Debug for RemoteStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RemoteStore").field("settings", &self.settings).finish_non_exhaustive()
+    }
+}
