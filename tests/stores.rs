@@ -1,5 +1,7 @@
 //! Tests of the key-value stores: gossip, Consul, etcd and memory.
 
+mod backend_servers;
+mod backends;
 mod consul_malformed_responses;
 mod consul_outage;
 mod consul_tls;

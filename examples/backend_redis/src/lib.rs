@@ -1,1 +1,144 @@
-//! A backend.
+//! An Annulus backend for Redis. See `docs/backends.md`.
+//!
+//! One hash holds all values and another their versions. A single counter issues the versions, so they keep increasing
+//! when a key is deleted and created again. Lua scripts make each write atomic and publish the name of the changed key.
+//!
+//! Run Redis with `appendonly yes`, `appendfsync always` and `maxmemory-policy noeviction`. Otherwise it can lose
+//! acknowledged writes and issue their versions again.
+//!
+//! ```no_run
+//! # async fn example(config: annulus::Config) -> Result<(), annulus::stores::backend::BackendError> {
+//! let redis = backend_redis::RedisBackend::new("redis://redis.internal:6379")?;
+//! let node = annulus::Node::builder(config).backend("redis", redis).start().await?; // with `kv.store: redis`
+//! # Ok(())
+//! # }
+//! ```
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use annulus::stores::backend::{
+    Backend, BackendError, BackendFuture, Capabilities, Consistency, Notifications, Refusal, Versioned,
+};
+use futures_util::StreamExt as _;
+use redis::aio::{ConnectionManager, ConnectionManagerConfig};
+use redis::{Client, RedisError, Script};
+use tokio::sync::OnceCell;
+
+const VALUES: &str = "annulus:values";
+const VERSIONS: &str = "annulus:versions";
+const COUNTER: &str = "annulus:counter";
+const CHANNEL: &str = "annulus:changes";
+
+/// How long a request may take before the client gives up. A node's own request timeout is at most this long.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Arguments: channel, key, value, and the expected version or 0 for a missing key. Returns the new version, or nil.
+const WRITE: &str = r"
+    if (redis.call('HGET', KEYS[2], ARGV[2]) or '0') ~= ARGV[4] then
+        return false
+    end
+    local version = redis.call('INCR', KEYS[3])
+    redis.call('HSET', KEYS[1], ARGV[2], ARGV[3])
+    redis.call('HSET', KEYS[2], ARGV[2], version)
+    redis.pcall('PUBLISH', ARGV[1], ARGV[2])
+    return version
+";
+
+/// Arguments: channel and key.
+const DELETE: &str = r"
+    redis.call('HDEL', KEYS[1], ARGV[2])
+    redis.call('HDEL', KEYS[2], ARGV[2])
+    redis.pcall('PUBLISH', ARGV[1], ARGV[2])
+";
+
+/// A backend for one Redis server.
+pub struct RedisBackend {
+    client: Client,
+    connection: OnceCell<ConnectionManager>,
+    write: Script,
+    delete: Script,
+}
+
+impl RedisBackend {
+    /// Creates a backend for a URL such as `redis://user:password@host:6379/0`. It connects on first use.
+    ///
+    /// # Errors
+    /// Fails if the URL is invalid.
+    pub fn new(url: &str) -> Result<Self, RedisError> {
+        let (write, delete) = (Script::new(WRITE), Script::new(DELETE));
+        Ok(Self { client: Client::open(url)?, connection: OnceCell::new(), write, delete })
+    }
+
+    /// Returns the shared connection, which reconnects after an error.
+    async fn connection(&self) -> Result<ConnectionManager, RedisError> {
+        // Annulus retries with its own backoff, so fail at once.
+        let config = ConnectionManagerConfig::new()
+            .set_number_of_retries(0)
+            .set_connection_timeout(Some(TIMEOUT))
+            .set_response_timeout(Some(TIMEOUT));
+        let connect = || ConnectionManager::new_with_config(self.client.clone(), config);
+        self.connection.get_or_try_init(connect).await.cloned()
+    }
+}
+
+impl Backend for RedisBackend {
+    fn capabilities(&self) -> Capabilities {
+        // Redis replicates asynchronously, so a failover can lose writes. Declare `linearizable` only for a single
+        // server with `appendfsync always`.
+        Capabilities::default().max_value_size(512 << 20)
+    }
+
+    fn get<'a>(&'a self, key: &'a str, _: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        Box::pin(async move {
+            let mut connection = self.connection().await?;
+            let mut read = redis::pipe();
+            read.atomic().cmd("HGET").arg(VALUES).arg(key).cmd("HGET").arg(VERSIONS).arg(key);
+            let (value, version): (Option<Vec<u8>>, Option<u64>) =
+                read.query_async(&mut connection).await.map_err(classify)?;
+            Ok(value.zip(version).map(|(value, version)| Versioned { value, version }))
+        })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, _: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
+        Box::pin(async move {
+            let mut connection = self.connection().await?;
+            let versions: HashMap<String, u64> =
+                redis::cmd("HGETALL").arg(VERSIONS).query_async(&mut connection).await.map_err(classify)?;
+            let matching = versions.into_iter().filter(|(key, _)| key.starts_with(prefix));
+            Ok(matching.map(|(key, version)| (key, Some(version))).collect())
+        })
+    }
+
+    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        Box::pin(async move {
+            let mut connection = self.connection().await?;
+            let mut script = self.write.key(VALUES);
+            script.key(VERSIONS).key(COUNTER).arg(CHANNEL).arg(key).arg(value).arg(expected.unwrap_or(0));
+            script.invoke_async::<Option<u64>>(&mut connection).await.map_err(classify)
+        })
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
+        Box::pin(async move {
+            let mut connection = self.connection().await?;
+            let mut script = self.delete.key(VALUES);
+            script.key(VERSIONS).arg(CHANNEL).arg(key);
+            script.invoke_async::<()>(&mut connection).await.map_err(classify)
+        })
+    }
+
+    fn watch<'a>(&'a self, _: &'a str) -> BackendFuture<'a, Option<Notifications>> {
+        Box::pin(async move {
+            let mut subscription = self.client.get_async_pubsub().await?;
+            subscription.subscribe(CHANNEL).await?;
+            let messages = subscription.into_on_message();
+            Ok(Some(messages.map(|message| String::from_utf8_lossy(message.get_payload_bytes()).into_owned()).boxed()))
+        })
+    }
+}
+
+/// Marks a missing permission as a refusal.
+fn classify(error: RedisError) -> BackendError {
+    if error.code() == Some("NOPERM") { Refusal(error.to_string()).into() } else { error.into() }
+}

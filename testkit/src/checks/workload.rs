@@ -111,6 +111,11 @@ impl Workload {
         assert!(wait_until(WAIT_TIMEOUT, async || self.lookups_done() >= lookups + 200).await, "no lookups");
     }
 
+    /// Like [`Report::assert_nothing_lost`], while the load continues. The nodes must read from one central store.
+    pub async fn assert_nothing_lost(&self, nodes: &[Node]) {
+        Report { shared: self.shared.clone() }.assert_nothing_lost(nodes).await;
+    }
+
     /// Stops the load. Asserts that every write was acknowledged and is still present, and that the fleet is complete.
     ///
     /// # Panics
