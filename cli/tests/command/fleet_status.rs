@@ -131,7 +131,8 @@ async fn status_lists_a_dead_instance_first_and_exits_with_1() {
     let status = annulus(&["status", "--node", &url, "--output", "json"]).await;
     let ring = serde_json::from_slice::<Value>(&status.stdout).unwrap()["verdict"]["rings"][0].take();
     assert_eq!((&ring["dead"][0]["id"], &ring["at_risk"]), (&json!(id(3)), &json!(1.0)));
-    assert_eq!(page(&fleet.nodes[0], "/ready").await.0, 200);
+    let (status, body) = page(&fleet.nodes[0], "/ready").await;
+    assert!(status == 200 && !body.contains("ring_degraded"), "{body}");
     fleet.stop().await;
 }
 

@@ -12,6 +12,7 @@ use annulus_core::wire::{Label, Message, PacketOptions, Suspect, encode_message,
 use annulus_testkit::checks::runbook;
 use annulus_testkit::child_process::libfaketime;
 use annulus_testkit::cluster::fleet::{FLIPPED, RING, until};
+use annulus_testkit::cluster::hosts::Host;
 use annulus_testkit::cluster::monitored::{MonitoredFleet, RUNTIME};
 use annulus_testkit::faults::firewall::Firewall;
 use rand::SeedableRng as _;
@@ -159,6 +160,16 @@ impl Duty {
         self.watched.prometheus.resolves("AnnulusLookupsFail").await;
         self.watched.wait_until_healthy().await;
 
+        let stopped = ["ingester-3", "ingester-4", "ingester-5"];
+        for name in stopped {
+            self.watched.fleet.stop(name).await;
+        }
+        self.fires("AnnulusRingDegraded", "ingester-1").await;
+        for name in stopped {
+            self.watched.run_remedy("AnnulusRingDegraded", name).await;
+        }
+        self.watched.wait_until_healthy().await;
+
         // A suspended process accepts connections but never responds.
         self.watched.consul.pause();
         self.fires("AnnulusStoreFailure", "ingester-1").await;
@@ -254,6 +265,27 @@ impl Duty {
         // The flip.
         self.write_runtime(FLIPPED).await;
         self.phase("flipped").await;
+        self.watched.wait_until_healthy().await;
+
+        // A separate cluster with the same label merges with the fleet, through a node that has seeds in both.
+        let other_seed = format!("['{}:7946'", self.watched.fleet.ip(self.watched.fleet.hosts.len() as u8 + 1));
+        for (name, own_seeds) in
+            [("stranger-2", "[]".to_owned()), ("stranger-3", seeds.replacen('[', &format!("{other_seed}, "), 1))]
+        {
+            let gossip_only = |host: &Host| {
+                let config = std::fs::read_to_string(host.file("annulus.yaml")).unwrap();
+                host.write(
+                    "annulus.yaml",
+                    &config.replace("store: multi", "store: memberlist").replace(&seeds, &own_seeds),
+                );
+            };
+            self.watched.add_with(name, gossip_only).await;
+            // A registration counts as old after two heartbeat timeouts.
+            tokio::time::sleep(Duration::from_secs(15)).await;
+        }
+        self.fires("AnnulusSuspectedMerge", "ingester-1").await;
+        self.watched.run_remedy("AnnulusSuspectedMerge", "stranger-3").await;
+        self.watched.cure("AnnulusSuspectedMerge", "stranger-2").await;
         self.watched.wait_until_healthy().await;
 
         // These three alerts share one cause.

@@ -57,12 +57,48 @@ tests:
       - { expr: *firing, eval_time: 20m, exp_samples: [{ labels: '{alertname="AnnulusClockSkew"}', value: 3 }] }
       - { expr: *firing, eval_time: 40m }
 
-  - name: AnnulusLookupsFail
+  - name: AnnulusRingDegraded, once for the fleet, and not during a short restart
+    input_series:
+      - { series: 'up{job="annulus", instance="a"}', values: '1x130' }
+      - { series: 'annulus_ring_health{job="annulus", instance="a", name="r", health="degraded"}', values: '1x10 0x5 1x40 0x70' }
+      - { series: 'annulus_ring_health{job="annulus", instance="b", name="r", health="degraded"}', values: '1x10 0x5 1x40 0x70' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="too_few_zones"}', values: '0x69 1x40 0x15' }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 45m }
+      - { expr: *firing, eval_time: 50m, exp_samples: [{ labels: '{alertname="AnnulusRingDegraded"}', value: 1 }] }
+      - { expr: *firing, eval_time: 65m }
+      - { expr: *firing, eval_time: 105m, exp_samples: [{ labels: '{alertname="AnnulusRingDegraded"}', value: 1 }] }
+      - { expr: *firing, eval_time: 120m }
+
+  - name: A dead instance or a store outage degrades the ring, but raises only its own alert
     input_series:
       - { series: 'up{job="annulus", instance="a"}', values: '1x90' }
-      - { series: 'annulus_problems{job="annulus", instance="a", code="too_few_instances"}', values: '0x5 1x30 0x30' }
+      - { series: 'annulus_ring_health{job="annulus", instance="a", name="r", health="degraded"}', values: '1x89' }
+      - { series: 'ring_members{job="annulus", instance="a", name="r", state="Unhealthy"}', values: '1x44 0x44' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="ring_degraded"}', values: '1x44 0x44' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="store_lost"}', values: '0x44 1x44' }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 40m, exp_samples: [{ labels: '{alertname="AnnulusInstanceUnhealthy"}', value: 1 }] }
+      - { expr: *firing, eval_time: 85m, exp_samples: [{ labels: '{alertname="AnnulusStoreFailure"}', value: 1 }] }
+
+  - name: AnnulusSuspectedMerge, once however many nodes report it
+    input_series:
+      - { series: 'up{job="annulus", instance="a"}', values: '1x90' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="suspected_merge"}', values: '0x5 1x30 0x30' }
+      - { series: 'annulus_problems{job="annulus", instance="b", code="suspected_merge"}', values: '0x5 1x30 0x30' }
     promql_expr_test:
       - { expr: *firing, eval_time: 5m }
+      - { expr: *firing, eval_time: 20m, exp_samples: [{ labels: '{alertname="AnnulusSuspectedMerge"}', value: 1 }] }
+      - { expr: *firing, eval_time: 40m }
+
+  - name: AnnulusLookupsFail, without a gap when a partial failure becomes total
+    input_series:
+      - { series: 'up{job="annulus", instance="a"}', values: '1x90' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="ring_failing"}', values: '0x5 1x13 0x40' }
+      - { series: 'annulus_problems{job="annulus", instance="a", code="too_few_instances"}', values: '0x19 1x15 0x30' }
+    promql_expr_test:
+      - { expr: *firing, eval_time: 5m }
+      - { expr: *firing, eval_time: 10m, exp_samples: [{ labels: '{alertname="AnnulusLookupsFail"}', value: 1 }] }
       - { expr: *firing, eval_time: 20m, exp_samples: [{ labels: '{alertname="AnnulusLookupsFail"}', value: 1 }] }
       - { expr: *firing, eval_time: 40m }
 

@@ -8,6 +8,7 @@ use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, buffered, json, text};
@@ -53,6 +54,9 @@ pub(crate) async fn ready(call: Call) -> Result<Response, ApiError> {
     let reasons: Vec<_> = call.node().ready().err().unwrap_or_default().iter().map(ToString::to_string).collect();
     // Problems of severity `not_ready` are already among the reasons.
     let warnings = call.node().problems().into_iter().filter(|problem| problem.severity == Severity::Warning);
+    // The response must not change because other instances died.
+    let of_ring = [ProblemCode::RingDegraded, ProblemCode::RingFailing].map(ProblemCode::as_str);
+    let warnings = warnings.filter(|problem| !of_ring.contains(&&*problem.code));
     let warnings: String = warnings.map(|problem| format!("\nwarning: {problem}")).collect();
     // Scripts read the first line, so warnings go after it.
     Ok(match reasons.as_slice() {
