@@ -49,7 +49,6 @@ mod dialer;
 mod forward;
 mod refusal;
 mod retry_body;
-#[cfg(any())]
 mod shards;
 #[cfg(feature = "routing-tls")]
 mod tls;
@@ -72,7 +71,6 @@ use tower_service::Service;
 pub use self::forward::ForwardedBody;
 use self::forward::{Forwarder, conclude, erase, hops};
 use self::refusal::{Refusal, is_grpc};
-#[cfg(any())]
 pub use self::shards::{ShardLayer, ShardRouted};
 #[cfg(feature = "routing-tls")]
 pub use self::tls::{ClientTls, TlsError};

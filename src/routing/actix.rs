@@ -3,6 +3,7 @@
 use std::future::{Ready, ready};
 use std::io;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -22,7 +23,9 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::sync::mpsc;
 
 use super::forward::{ForwardedBody, erase};
-use super::{RouteLayer, Routed, Router};
+use super::shards::{Admission, TableRouter};
+use super::{RouteLayer, Routed, Router, ShardLayer, ShardRouted};
+use crate::sharding::ShardGuard;
 
 /// The number of body chunks buffered between the server and the client, which may run on different threads.
 const BUFFERED_CHUNKS: usize = 4;
@@ -81,6 +84,86 @@ where
             }
         }
     }
+}
+
+impl<S, K, B> Transform<S, ServiceRequest> for ShardLayer<K>
+where
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = actix_web::Error> + 'static,
+    K: Fn(&Parts) -> Option<u32> + Clone,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse<EitherBody<B>>;
+    type Error = actix_web::Error;
+    type Transform = ShardRouted<Rc<S>, K>;
+    type InitError = ();
+    type Future = Ready<Result<Self::Transform, ()>>;
+
+    fn new_transform(&self, inner: S) -> Self::Future {
+        let mut router = TableRouter::clone(&self.router);
+        router.forwarder = router.forwarder.with_own_pool();
+        ready(Ok(ShardRouted { inner: Rc::new(inner), router: Arc::new(router), key: self.key.clone() }))
+    }
+}
+
+impl<S, K, B> Service<ServiceRequest> for ShardRouted<Rc<S>, K>
+where
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = actix_web::Error> + 'static,
+    K: Fn(&Parts) -> Option<u32>,
+    B: MessageBody + 'static,
+{
+    type Response = ServiceResponse<EitherBody<B>>;
+    type Error = actix_web::Error;
+    type Future = LocalBoxFuture<'static, Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        S::poll_ready(&self.inner, context)
+    }
+
+    fn call(&self, mut request: ServiceRequest) -> Self::Future {
+        let head = match head(request.request()) {
+            Ok(head) => head,
+            Err(error) => return Box::pin(ready(Err(ErrorBadRequest(error)))),
+        };
+        let key = match self.router.admit((self.key)(&head)) {
+            Admission::Local(guard) => return serve(&*self.inner, guard, request),
+            Admission::Elsewhere(key) => key,
+        };
+        let (router, inner) = (self.router.clone(), self.inner.clone());
+        Box::pin(async move {
+            match router.locate(key).await {
+                Ok(guard) => serve(&*inner, Some(guard), request).await,
+                Err(owner) => {
+                    let body = erase(PipedBody::from(request.take_payload(), &head));
+                    let response = convert_response(router.respond(key, owner, head, body).await);
+                    Ok(request.into_response(response).map_into_right_body())
+                }
+            }
+        })
+    }
+}
+
+/// Calls the inner service, and holds the guard until it has responded.
+fn serve<S, B>(
+    inner: &S,
+    guard: Option<ShardGuard>,
+    request: ServiceRequest,
+) -> LocalBoxFuture<'static, Result<ServiceResponse<EitherBody<B>>, actix_web::Error>>
+where
+    S: Service<ServiceRequest, Response = ServiceResponse<B>, Error = actix_web::Error>,
+    S::Future: 'static,
+    B: MessageBody + 'static,
+{
+    if let Some(guard) = &guard {
+        request.extensions_mut().insert(guard.clone());
+    }
+    let response = inner.call(request);
+    Box::pin(async move {
+        let response = response.await?;
+        // The response keeps the request, and a streamed body may keep it for a long time.
+        response.request().extensions_mut().remove::<ShardGuard>();
+        drop(guard);
+        Ok(response.map_into_left_body())
+    })
 }
 
 /// Converts a request head. actix-web and hyper use incompatible versions of the `http` crate.

@@ -2,7 +2,6 @@
 
 mod modes;
 mod protocols;
-#[cfg(any())]
 mod shards;
 
 use std::sync::Arc;
