@@ -82,6 +82,7 @@ async function incident(browser) {
     await see(overview, "#verdict h2", "Degraded");
     await see(overview, "#verdict", /node-3 has been dead.*Writes work/);
     await see(overview, "#changes", `Unhealthy in ring ${given.ring}: node-3`);
+    await see(overview, "#nodes tr", /node-3.*dead/);
     await see(overview, "#next pre", `annulus ring`);
     await see(lost, "#stale", "This page has lost its node, node-3");
     await see(lost, `#stale a[href="${survivor}/"]`, "node-1");
@@ -100,7 +101,7 @@ async function incident(browser) {
   const ring = await open(context, `${survivor}/ring/${given.ring}`, { losesNode: true });
   await ring.locator(".dial").focus();
   await ring.keyboard.press("End");
-  await see(ring, ".readout", /node-3 owns \d+ % of the keys.* is unhealthy/);
+  await see(ring, ".readout", /node-3 owns about \d\d % of the keys and is unhealthy/);
   await see(ring, "tr[data-selected]", "node-3");
   await ring.keyboard.press("ArrowRight");
   // An update keeps the selection and the focus.

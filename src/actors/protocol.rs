@@ -127,7 +127,7 @@ message!(BroadcastUpdates => Result<(), BroadcastError>);
 
 /// The error returned when an update could not be sent to any other member.
 #[derive(Debug, thiserror::Error)]
-#[error("could not send to any of the {members} other members ({reason})")]
+#[error("could not send to any other member ({members} known; {reason})")]
 pub(crate) struct BroadcastError {
     pub(crate) members: usize,
     pub(crate) reason: String,

@@ -259,7 +259,7 @@ async fn migration_page_shows_a_blocker_of_several_nodes_once() {
     let other = fleet.nodes[1].clone();
     tokio::spawn(server.run(other.clone(), async move { drop(other.closed().await) }));
     let gates = async || section(&page(&fleet.nodes[0], "/migration").await.1, "gates").to_owned();
-    let grouped = "mirroring is off<small>2 nodes: <bdi>node-1</bdi>, <bdi>node-2</bdi>";
+    let grouped = "mirroring is off<small>2 nodes: <span class=\"item\"><bdi>node-1</bdi>,</span> <bdi>node-2</bdi>";
     assert!(wait_until(DEADLINE, async || gates().await.contains(grouped)).await, "{}", gates().await);
     let gates = gates().await;
     let (blocked, folded) = gates.split_once("<details id=\"open-gates\">").unwrap();

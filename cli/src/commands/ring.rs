@@ -346,7 +346,10 @@ fn changes(before: &RingStatus, after: &RingStatus) -> Vec<String> {
         let show = |one: &InstanceStatus| {
             let health = if one.healthy { "" } else { ", unhealthy" };
             let read_only = if one.read_only { ", read-only" } else { "" };
-            (cell(&one.id), format!("{}, {} tokens{health}{read_only}", one.state, one.tokens))
+            (
+                cell(&one.id),
+                format!("{}, {}{health}{read_only}", one.state, annulus_core::plural::count(one.tokens, "token")),
+            )
         };
         ring.instances.iter().map(show).collect()
     };

@@ -83,9 +83,10 @@ fn isolation_warning(key: &str, has_other_instances: bool, others: usize, foreig
         more => format!(" and {more} more"),
     };
     Some(format!(
-        "this node is the only instance in the ring with key {key:?}, although {others} other members are live. \
+        "this node is the only instance in the ring with key {key:?}, although {} live. \
          Those members gossip rings under keys that this node does not use: {}{more}. Compare kv.prefix and \
          rings[].key with the other nodes. Ignore this if the ring is meant to have only this instance",
+        annulus_core::plural::counted(others, "other member is", "other members are"),
         named.join(", ")
     ))
 }

@@ -62,8 +62,8 @@ impl LeftOutKeys {
         }
         if let Some(more) = left_out.len().checked_sub(MAX_REPORTED_KEYS).filter(|more| *more > 0) {
             let text = format!(
-                "{more} more keys do not fit in a push/pull; only the largest are listed. Make values smaller, or \
-                 delete unused keys"
+                "{} not fit in a push/pull; only the largest are listed. Make values smaller, or delete unused keys",
+                annulus_core::plural::counted(more, "more key does", "more keys do")
             );
             events.raise(ProblemCode::PushPullLeftOut, "", Severity::Warning, text);
             named.insert("".into());

@@ -60,7 +60,7 @@ impl ZoneReports {
             {
                 self.reported.insert(zone.clone(), now);
                 let text = format!(
-                    "zone {zone} has no live bridge, so each of its {members} live members gossips directly with \
+                    "zone {zone} has no live bridge, so its live members ({members}) gossip directly with \
                      other zones. Updates still spread, but cross-zone traffic grows, and Mimir, Loki and Tempo \
                      members gossip with all zones. Start a node (preferably two) in that zone with \
                      memberlist.zone_aware_routing.role: bridge. If only one node is in the zone, check the zone \

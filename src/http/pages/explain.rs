@@ -2,8 +2,9 @@
 
 use maud::{Markup, html};
 
-use super::display::{name, visible};
+use super::display::name;
 use super::layout::page;
+use super::parts::message;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::explain;
@@ -51,7 +52,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
                 @for problem in &active {
                     p.prose {
                         @if !problem.subject.is_empty() { strong { (name(&problem.subject)) } ": " }
-                        (visible(&problem.text))
+                        (message(&problem.text))
                     }
                 }
             }

@@ -10,8 +10,9 @@ use super::parts::{self, Tone, badge, card, message, names, node_link, snippet, 
 use super::{migration, partitions, rings};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
+use crate::http::handlers::members::membership;
 use crate::http::response::Response;
-use crate::http::types::{Fleet, FleetNode};
+use crate::http::types::{Fleet, FleetNode, MemberState};
 use crate::node::{ActorStatus, Node, Severity, Verdict};
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
@@ -102,7 +103,17 @@ fn problems(node: &Node, root: &str) -> Markup {
 fn nodes(own: &Node, fleet: &Fleet) -> Markup {
     let mut nodes: Vec<_> = fleet.nodes.iter().collect();
     nodes.sort_by_key(|node| (node.error.is_none(), !has_problems(node)));
+    // The fleet contains only the members that may be alive.
+    let members = membership(own).members;
+    let is_listed = |name: &str| fleet.nodes.iter().any(|node| node.name == name);
+    let dead = members.iter().filter(|member| member.state == MemberState::Dead && !is_listed(&member.name));
     let rows = html! {
+        @for member in dead {
+            tr {
+                th scope="row" { (name(&member.name)) }
+                td colspan="3" { (badge(Tone::Bad, "dead")) span.quiet { " for " (span(member.since_ms)) } }
+            }
+        }
         @for node in nodes {
             tr {
                 th scope="row" {

@@ -89,7 +89,7 @@ pub(super) fn verdict(health: Health, starting: bool, summary: &str, details: &M
     html! {
         section.verdict.(tone.class()) id="verdict" {
             h2 { span aria-hidden="true" { (tone.symbol()) " " } (label) }
-            p.sentence { (visible(summary)) }
+            p.sentence { (message(summary)) }
             (details)
         }
     }
@@ -97,9 +97,13 @@ pub(super) fn verdict(health: Health, starting: bool, summary: &str, details: &M
 
 /// Renders the first few of `names`, and counts the others together with `more`.
 pub(super) fn names(names: &[impl AsRef<str>], more: usize) -> Markup {
-    let more = more + names.len().saturating_sub(MAX_NAMES);
+    let shown = names.len().min(MAX_NAMES);
+    let more = more + names.len() - shown;
     html! {
-        @for (place, one) in names.iter().take(MAX_NAMES).enumerate() { @if place > 0 { ", " } (name(one.as_ref())) }
+        @for (place, one) in names.iter().take(shown).enumerate() {
+            // The span keeps a comma on the line of its name.
+            @if place + 1 < shown { span.item { (name(one.as_ref())) "," } " " } @else { (name(one.as_ref())) }
+        }
         @if more > 0 { " and " (more) " more" }
     }
 }

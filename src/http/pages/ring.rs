@@ -4,6 +4,8 @@ pub(super) mod diagram;
 pub(super) mod forget;
 pub(super) mod instances;
 
+use std::collections::BTreeMap;
+
 use annulus_core::clock::Now;
 use annulus_core::ring::{Operation, key_hash};
 use maud::{Markup, html};
@@ -46,8 +48,8 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         div.ring-layout {
             (card("ownership", "Key ownership", &diagram.draw(mark.as_ref())))
             div {
-                (instances::table(&call, &status, &diagram)?)
                 (lookup_form(&call, lookup.as_ref()))
+                (instances::table(&call, &status, &diagram)?)
                 (card("details", "Details", &summary(&status, &agreement)))
             }
         }
@@ -149,8 +151,8 @@ fn impact(verdict: &RingVerdict) -> Markup {
 fn summary(status: &RingStatus, agreement: &str) -> Markup {
     let all = &status.instances;
     let unhealthy = all.iter().filter(|one| !one.healthy).count();
-    let mut states = std::collections::BTreeMap::<String, usize>::new();
-    let mut zones = std::collections::BTreeMap::<&str, (usize, usize)>::new();
+    let mut states = BTreeMap::<String, usize>::new();
+    let mut zones = BTreeMap::<&str, (usize, usize)>::new();
     for one in all {
         *states.entry(one.state.to_string()).or_default() += 1;
         let zone = zones.entry(&one.zone).or_default();
@@ -201,19 +203,19 @@ fn summary(status: &RingStatus, agreement: &str) -> Markup {
     }
 }
 
-/// Renders the smallest, largest and ideal share of keys.
-fn balance(instances: &[InstanceStatus]) -> Markup {
-    let shares = || instances.iter().filter(|one| one.tokens > 0).map(|one| one.ownership);
-    let (least, most) =
-        shares().fold((f64::INFINITY, 0.0_f64), |(least, most), share| (least.min(share), most.max(share)));
-    let owners = shares().count();
-    if owners == 0 {
-        return html! { "no instance owns any keys" };
+/// Describes how far the instances' shares are from an even share. Zones may differ in size, so each has its own.
+fn balance(instances: &[InstanceStatus]) -> String {
+    let owners = || instances.iter().filter(|one| one.tokens > 0);
+    let mut zone_sizes = BTreeMap::<&str, f64>::new();
+    for one in owners() {
+        *zone_sizes.entry(&one.zone).or_default() += 1.0;
     }
-    let ideal = shares().sum::<f64>() / owners as f64;
-    html! {
-        "instances own " (percent(least)) " to " (percent(most)) " of their zone's keys; an even share is "
-        (percent(ideal))
+    let percentages = || owners().map(|one| 100.0 * one.ownership * zone_sizes[one.zone.as_str()]);
+    match (percentages().reduce(f64::min), percentages().reduce(f64::max)) {
+        (Some(least), Some(most)) => {
+            format!("instances own {least:.0} % to {most:.0} % of an even share of their zone")
+        }
+        _ => "no instance owns any keys".to_owned(),
     }
 }
 

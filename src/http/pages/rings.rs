@@ -35,7 +35,7 @@ pub(super) fn table(handles: &[RingHandle], root: &str) -> Markup {
                 th scope="row" { a href={ (root) "ring/" (encode(ring.name())) } { (name(ring.name())) } }
                 td { (badge(tone, label)) }
                 td {
-                    (verdict.instances)
+                    (verdict.instances - verdict.dead_instances) " live"
                     @if verdict.dead_instances > 0 { ", " strong.bad { (verdict.dead_instances) " dead" } }
                 }
                 td { (lost_share(verdict.unwritable)) }

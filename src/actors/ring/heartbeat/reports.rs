@@ -50,9 +50,9 @@ pub(in crate::actors) fn loaded(
 pub(super) fn tokens_regenerated(shared: &HeartbeatShared, given_up: &SurrenderedTokens) {
     let file = shared.tokens_file.as_ref().map_or(String::new(), |path| format!(" (tokens file {})", path.display()));
     let text = format!(
-        "{} tokens of instance {}{file} conflict with live instances ({}) and were regenerated. Give each instance \
+        "regenerated {} of instance {}{file} because of a conflict with live instances ({}). Give each instance \
          its own tokens file; do not start instances from copies of one file",
-        given_up.tokens,
+        annulus_core::plural::count(given_up.tokens, "token"),
         shared.config.id,
         given_up.to.join(", ")
     );
@@ -147,9 +147,9 @@ pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Fi
         ),
     };
     let text = format!(
-        "auto-forget is not removing {} dead instances ({}) because {why}. They remain owners of their keys. If you \
+        "auto-forget is not removing {} ({}) because {why}. They remain owners of their keys. If you \
          know that they are gone, run `{} ID`",
-        held.count,
+        annulus_core::plural::count(held.count, "dead instance"),
         held.dead.join(", "),
         annulus_core::escape::shell_command("annulus ring forget", &[&shared.ring])
     );

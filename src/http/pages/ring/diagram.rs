@@ -86,8 +86,8 @@ impl<'a> Diagram<'a> {
                     (axis())
                     @for (band, (_, instances)) in zones.iter().take(MAX_BANDS).enumerate() {
                         g fill="none" stroke-width=(tenths(width - 4.0)) {
-                            @for (owner, path) in arcs(instances, radius(band)) {
-                                (self.draw_arcs(instances[owner], &path, &shares))
+                            @for (owner, arcs) in arcs(instances, radius(band)) {
+                                (self.draw_arcs(instances[owner], &arcs, &shares))
                             }
                         }
                     }
@@ -102,17 +102,24 @@ impl<'a> Diagram<'a> {
     }
 
     /// Draws one instance's arcs. The script shows their title when the instance is selected.
-    fn draw_arcs(&self, instance: &RingInstance, path: &str, shares: &BTreeMap<Arc<str>, f64>) -> Markup {
+    fn draw_arcs(&self, instance: &RingInstance, arcs: &Arcs, shares: &BTreeMap<Arc<str>, f64>) -> Markup {
         let is_healthy = self.ring.is_healthy(&instance.id, Operation::Reporting);
+        // `shares` are relative to a zone, so they do not describe a band that contains several zones.
+        let share = if self.ring.options().zone_awareness || self.ring.zones() <= 1 {
+            let share = percent(shares.get(&instance.id).copied().unwrap_or_default());
+            let place = if instance.zone.is_empty() { "" } else { " in " };
+            format!("{share} of the keys{place}{}", visible(&instance.zone))
+        } else {
+            format!("about {} of the keys", percent(arcs.segments as f64 / SEGMENTS as f64))
+        };
         html! {
             g data-instance=(visible(&instance.id)) {
                 title {
-                    (visible(&instance.id)) " owns " (percent(shares.get(&instance.id).copied().unwrap_or_default()))
-                    " of the keys" @if !instance.zone.is_empty() { " in " (visible(&instance.zone)) }
+                    (visible(&instance.id)) " owns " (share)
                     " and is " @if is_healthy { (instance.state) } @else { "unhealthy" }
                 }
-                path d=(path) stroke=[self.colours.get(&*instance.id)] {}
-                @if !is_healthy { path d=(path) stroke="url(#unhealthy)" {} }
+                path d=(arcs.path) stroke=[self.colours.get(&*instance.id)] {}
+                @if !is_healthy { path d=(arcs.path) stroke="url(#unhealthy)" {} }
             }
         }
     }
@@ -166,17 +173,26 @@ fn zones(ring: &Snapshot) -> Vec<(&str, Vec<&RingInstance>)> {
     zones.into_iter().collect()
 }
 
-/// Returns the SVG path of each instance's arcs in a band, by index into `instances`.
-fn arcs(instances: &[&RingInstance], radius: f64) -> BTreeMap<usize, String> {
+/// One instance's arcs in a band.
+#[derive(Default)]
+struct Arcs {
+    path: String,
+    segments: usize,
+}
+
+/// Returns each instance's arcs in a band, by index into `instances`.
+fn arcs(instances: &[&RingInstance], radius: f64) -> BTreeMap<usize, Arcs> {
     let owners = owners(instances);
-    let mut paths = BTreeMap::<usize, String>::new();
+    let mut paths = BTreeMap::<usize, Arcs>::new();
     let mut from = 0;
     for part in 1..=SEGMENTS {
         if part < SEGMENTS && owners[part] == owners[from] {
             continue;
         }
         if let Some(owner) = owners[from] {
-            arc(paths.entry(owner).or_default(), radius, from, part);
+            let arcs = paths.entry(owner).or_default();
+            arc(&mut arcs.path, radius, from, part);
+            arcs.segments += part - from;
         }
         from = part;
     }

@@ -44,10 +44,13 @@ pub(super) fn table(call: &Call, status: &RingStatus, diagram: &Diagram<'_>) -> 
     shown.sort_by(|a, b| order(a, b));
     let (mine, may) = (call.node().id(), may_change(call));
     let dead = status.instances.iter().filter(|one| !one.healthy).count();
+    let has_zones = status.instances.iter().any(|one| !one.zone.is_empty());
     let head = html! {
         @for (column, title, _) in COLUMNS {
             th scope="col" aria-sort=[(column == sort).then_some("ascending")] {
-                a href={ "?sort=" (column) "&q=" (encode(wanted)) @if unhealthy { "&only=unhealthy" } } { (title) }
+                a href={ "?sort=" (column) "&q=" (encode(wanted)) @if unhealthy { "&only=unhealthy" } } {
+                    (title) @if column == "share" && has_zones { " in zone" }
+                }
             }
         }
         @if may { th { span.unseen { "Actions" } } }
