@@ -128,10 +128,14 @@ impl Handler<OpenStream> for TransportActor {
                     .map_err(|unread| unread.error)
             };
             match tokio::time::timeout_at(deadline, io).await {
-                Ok(Err::<_, streams::StreamError>(error)) if exchange.expect_reply => {
-                    Err(mismatch::diagnose(&shared, exchange.to, error.contact(), deadline).await)
+                Ok(result) => {
+                    let result = result.map_err(|error: streams::StreamError| error.contact());
+                    if exchange.expect_reply {
+                        mismatch::check(&shared, exchange.to, &result, deadline).await.map_or(result, Err)
+                    } else {
+                        result
+                    }
                 }
-                Ok(result) => result.map_err(|error| error.contact()),
                 Err(_) => {
                     let text = format!("no response within {:?}", exchange.timeout);
                     Err(ContactError::new(ContactErrorKind::Timeout, text))

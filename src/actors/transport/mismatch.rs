@@ -32,17 +32,22 @@ const MAX_RESPONSE: usize = 4096;
 /// The first byte of a label header. The transport `udp` waits for the rest, and `tcp` closes the connection.
 const LABEL_HEADER: u8 = 244;
 
-/// Returns the error to report for a failed exchange with `peer`: a transport mismatch if there is one, or else `error`.
-pub(super) async fn diagnose(
+/// Returns an error if an exchange with `peer` had this `result` because the peer uses the other transport.
+pub(super) async fn check(
     shared: &TransportShared,
     peer: SocketAddr,
-    error: ContactError,
+    result: &Result<Option<StreamMessage>, ContactError>,
     deadline: Instant,
-) -> ContactError {
+) -> Option<ContactError> {
     use ContactErrorKind::{Closed, Keys, Rejected, Unreadable};
+    let kind = match result {
+        Ok(Some(StreamMessage::Error(_))) => Rejected,
+        Ok(_) => return None,
+        Err(error) => error.kind,
+    };
     let deadline = deadline.min(Instant::now() + CHECK_TIMEOUT);
     let check = async {
-        match (shared.plaintext?, error.kind) {
+        match (shared.plaintext?, kind) {
             (TransportKind::Udp, Closed) => uses_tcp(shared, peer, deadline).await.map(|()| ("tcp", "udp")),
             (TransportKind::Tcp, Closed | Keys | Rejected | Unreadable) => {
                 uses_udp(shared, peer, deadline).await.map(|()| ("udp", "tcp"))
@@ -50,12 +55,12 @@ pub(super) async fn diagnose(
             _ => None,
         }
     };
-    let Ok(Some((remote, local))) = timeout_at(deadline, check).await else { return error };
+    let (remote, local) = timeout_at(deadline, check).await.ok()??;
     let text = format!(
         "the peer uses the transport {remote}, and this node uses {local}; set the same memberlist.transport on all \
          members (Mimir, Loki and Tempo use tcp; HashiCorp's memberlist uses udp)"
     );
-    ContactError::new(ContactErrorKind::Transport, text)
+    Some(ContactError::new(ContactErrorKind::Transport, text))
 }
 
 /// Returns `Some` if the peer acknowledges a ping in dskit's framing.
