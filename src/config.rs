@@ -225,7 +225,7 @@ section! {
     /// The `migration` section: migration from one store to another.
     pub struct MigrationConfig {
         /// Let annulus migrate coordinate a migration of all nodes. Its decisions override the runtime file. Must be
-        /// the same on every node. Needs kv.store multi. Starts gossip even if neither store is memberlist.
+        /// the same on every node. Needs kv.store multi, and starts gossip with any stores.
         pub enabled: bool,
         /// Switch the primary store only while every gate (safety check) is open. Until then the node keeps the old
         /// primary, reports the blocker and retries.
