@@ -111,10 +111,14 @@ async function incident(browser) {
   await see(ring, ".readout", "node-2 owns");
   await ring.keyboard.press("Escape");
   const point = await ring.locator('.circle [data-instance="node-1"] path').evaluate((path) => {
-    const points = Array.from({ length: 50 }, (_, step) =>
-      path.getPointAtLength(path.getTotalLength() * step / 50).matrixTransform(path.getScreenCTM()));
-    const { x, y } = points.find(({ x, y }) => [-2, 2].every((by) => document.elementFromPoint(x + by, y + by) === path));
-    return { x, y };
+    // Many arcs are thinner than a pixel, so look for a pixel whose neighbours are on this path too.
+    const near = [-1, 0, 1];
+    for (let length = 0; length < path.getTotalLength(); length += 2) {
+      const point = path.getPointAtLength(length).matrixTransform(path.getScreenCTM());
+      const [x, y] = [Math.round(point.x), Math.round(point.y)];
+      if (near.every((dx) => near.every((dy) => document.elementFromPoint(x + dx, y + dy) === path))) return { x, y };
+    }
+    throw new Error("no arc is wide enough to point at");
   });
   await ring.mouse.move(point.x, point.y);
   await see(ring, "tr[data-selected]", "node-1");
