@@ -5,3 +5,4 @@
 pub mod fuzz;
 pub mod growth;
 pub mod label_step;
+pub mod shard_history;

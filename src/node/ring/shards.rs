@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulus_core::ring::{Operation, Snapshot};
+use annulus_core::ring::{Operation, Owner, Snapshot};
 use futures_core::Stream;
 use futures_util::{StreamExt, stream};
 
@@ -43,8 +43,21 @@ fn key_of(shard: u32, shards: u32) -> u32 {
 }
 
 impl RingHandle {
+    /// Returns the instance to which [`RingHandle::shards`] assigns a shard, out of `shards`. Returns `None` if there is
+    /// no such shard or no instance can serve.
+    ///
+    /// Send a request for `key` to `ring.shard_owner(shard_of(key, shards), shards)`. [`RingHandle::owner`] of the same
+    /// key is often another instance.
+    #[must_use]
+    pub fn shard_owner(&self, shard: u32, shards: u32) -> Option<Owner> {
+        (shard < shards).then(|| self.owner(key_of(shard, shards), Operation::WriteNoExtend))?
+    }
+
     /// Splits the key space into `shards` parts (see [`shard_of`]) and returns a stream of changes to the parts
     /// assigned to this node.
+    ///
+    /// Prefer the [`sharding`](crate::sharding) module, which balances shards, hands them over in order and routes
+    /// requests to them. With this method, route by [`RingHandle::shard_owner`].
     ///
     /// The first item lists the node's current shards, and is not yielded until it has at least one. When the node
     /// shuts down, a last item stops all of them.

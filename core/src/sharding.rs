@@ -1,0 +1,36 @@
+//! Assigns a fixed number of shards to the instances of a ring, and moves them in order.
+//!
+//! Every participating node publishes a [`Claim`] on a shared [`Board`]: its weight, the shards that it runs, and a
+//! digest of the participants that it considers live. [`place`] turns the live participants into a target for each
+//! shard. A node starts a shard only when all live participants have published the same digest and none claims the
+//! shard. With leases, a compare-and-swap on a linearizable store grants the shard instead.
+//!
+//! | Module | Decides |
+//! |---|---|
+//! | `placement` | which instance should run a shard |
+//! | `roster` | which participants are live, whether they agree, and whether this node is in a minority |
+//! | `leases` | which session may run a shard, and with which epoch |
+//! | `machine` | when to start, stop and cancel a shard, and what to publish |
+//!
+//! Time is a [`Duration`](std::time::Duration) since an arbitrary origin, on a clock that keeps running while the
+//! machine is suspended. Wall clocks are never compared.
+
+mod claim;
+mod leases;
+mod machine;
+mod placement;
+mod roster;
+mod rules;
+mod status;
+mod table;
+
+pub use self::claim::{BOARD_CODEC, Board, Claim, Publication};
+pub use self::leases::{Lane, Operation, Record, Request, Response};
+pub use self::machine::{Config, Input, Origin, Output, ShardMachine, ShardingEvent, StopReason, Summary};
+pub use self::placement::{MAX_SHARDS, place, shard_of_key};
+pub use self::roster::{Pulse, RingView};
+pub use self::status::{InstanceShards, ShardState, ShardStatus, ShardingCounters, ShardingStatus};
+pub use self::table::{Peer, ShardTable};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+//! The state that each participant publishes. This is a wire format: add only fields with a default.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::clock::Now;
+use crate::kv::LwwMap;
+
+/// The id of the codec for a [`Board`].
+pub const BOARD_CODEC: &str = "annulus.shards";
+
+/// The claims of one shard table, by instance id.
+pub type Board = LwwMap<Claim>;
+
+/// One participant's state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Claim {
+    /// A random number that identifies the process lifetime.
+    pub(super) incarnation: u64,
+    /// Increases with every publication of this incarnation.
+    pub(super) sequence: u64,
+    pub(super) addr: String,
+    /// The configured number of shards.
+    pub(super) shards: u32,
+    pub(super) leases: bool,
+    /// 0 if the participant accepts no shards.
+    pub(super) weight: u32,
+    /// Whether the participant has left the table.
+    pub(super) left: bool,
+    /// `None` while the participant is still listening.
+    pub(super) view: Option<View>,
+    /// The shards that the participant runs or is stopping, in order.
+    pub(super) held: Vec<Held>,
+    /// The shards whose last run on this participant ended without an orderly stop, in order.
+    pub(super) unclean: Vec<u32>,
+    pub(super) session: Option<Session>,
+    /// The ids of other claims' sessions that are known to be revoked.
+    pub(super) revoked: Vec<u64>,
+}
+
+/// A participant's view of the live participants and their weights.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct View {
+    /// Increases whenever the participant's digest changes. Without it, an old claim could pass for agreement when the
+    /// membership returns to an earlier state.
+    pub(super) term: u64,
+    pub(super) digest: u64,
+}
+
+/// A shard that a participant runs. Encoded as an array, because a claim can hold thousands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(u32, u64, u64)", into = "(u32, u64, u64)")]
+pub(super) struct Held {
+    pub(super) shard: u32,
+    /// How often the shard has changed its owner. Of two conflicting claims, the one with more moves is the later.
+    pub(super) moves: u64,
+    /// 0 without leases.
+    pub(super) epoch: u64,
+}
+
+impl From<(u32, u64, u64)> for Held {
+    fn from((shard, moves, epoch): (u32, u64, u64)) -> Self {
+        Self { shard, moves, epoch }
+    }
+}
+
+impl From<Held> for (u32, u64, u64) {
+    fn from(held: Held) -> Self {
+        (held.shard, held.moves, held.epoch)
+    }
+}
+
+/// A lease session. It carries its own duration, so that nodes with different lease settings are safe together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(super) struct Session {
+    pub(super) id: u64,
+    pub(super) lease_ms: u32,
+}
+
+impl Session {
+    pub(super) fn lease(self) -> Duration {
+        Duration::from_millis(self.lease_ms.into())
+    }
+}
+
+/// A change that a participant makes to the board.
+#[derive(Clone, Debug)]
+pub struct Publication {
+    pub(super) id: String,
+    pub(super) claim: Claim,
+    /// Obsolete claims, as instance id, incarnation and sequence.
+    pub(super) obsolete: Vec<(String, u64, u64)>,
+    /// The instances that wait for this change, because a shard is moving between them and this node. Sending it to
+    /// them directly shortens the shard's pause.
+    pub urgent_for: Vec<String>,
+}
+
+impl Publication {
+    /// Applies the change. An obsolete claim is kept if its participant has published again.
+    pub fn apply(&self, board: &mut Board, now: Now) {
+        board.insert(now, &self.id, self.claim.clone());
+        for (id, incarnation, sequence) in &self.obsolete {
+            if board.get(id).is_some_and(|claim| (claim.incarnation, claim.sequence) == (*incarnation, *sequence)) {
+                board.remove(now, id);
+            }
+        }
+    }
+}

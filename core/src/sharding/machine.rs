@@ -1,0 +1,345 @@
+//! The state machine of one shard table on one node.
+//!
+//! # Why a shard has one owner without leases
+//!
+//! A node starts a shard only if it is the target under its view, and the latest claims of all live participants carry
+//! that same view and lack the shard. Suppose that nodes A and B both ran a shard, started under the views V and W.
+//! These differ, because a view has one target. The claim of A with view W lacked the shard, so A published it before
+//! it moved to V. Likewise, B published V before it moved to W. But a node's terms only grow, so each view's term would
+//! exceed the other's.
+
+mod handoff;
+mod message;
+mod publish;
+mod report;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::handoff::Slot;
+pub use self::message::{Input, Origin, Output, ShardingEvent, StopReason, Summary};
+use self::publish::Publisher;
+use super::claim::{Claim, Session, View};
+use super::leases::Leases;
+use super::placement::{hash_name, mix, place};
+use super::roster::{Agreement, Roster};
+use super::rules::{Rule, Rules};
+use super::status::ShardingCounters;
+use super::table::{Peer, ShardTable};
+
+/// How long a node listens after publishing its first claim, and after a pause. Nodes that start at the same time learn
+/// of each other in this time.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// The interval at which timeouts are checked while shards are moving, and otherwise.
+const BUSY_TICK: Duration = Duration::from_millis(100);
+const IDLE_TICK: Duration = Duration::from_millis(500);
+
+/// A longer gap between two steps means that the process was paused.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(3);
+
+/// The settings of a [`ShardMachine`].
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The table's name.
+    pub name: String,
+    /// The number of shards.
+    pub shards: u32,
+    /// This node's instance.
+    pub own: Peer,
+    /// A random number that identifies this process lifetime.
+    pub incarnation: u64,
+    /// This node's weight, or `None` for a router, which publishes nothing.
+    pub weight: Option<u32>,
+    /// The lease duration, if leases are used.
+    pub lease: Option<Duration>,
+    /// How long a new owner waits for a release. Peers get a third of it to agree, and a shard gets half to stop.
+    pub handoff_timeout: Duration,
+    /// Whether to stop all shards in a minority.
+    pub stop_in_minority: bool,
+}
+
+impl Config {
+    fn agreement_timeout(&self) -> Duration {
+        self.handoff_timeout / 3
+    }
+
+    fn is_compatible(&self, claim: &Claim) -> bool {
+        claim.shards == self.shards && (self.weight.is_none() || claim.leases == self.lease.is_some())
+    }
+}
+
+/// The stages of a node's participation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// The node has not joined, is refused, or is a router.
+    Waiting,
+    /// The node is listening. The time is when it first saw its own claim on the board.
+    Settling(Option<Duration>),
+    Active,
+    Left,
+}
+
+/// One node's part in a shard table. Pass any number of inputs to [`ShardMachine::handle`], call
+/// [`ShardMachine::step`], and perform the outputs.
+#[derive(Debug)]
+pub struct ShardMachine {
+    config: Config,
+    rules: Rules,
+    stage: Stage,
+    roster: Roster,
+    leases: Option<Leases>,
+    publisher: Publisher,
+    slots: Vec<Slot>,
+    table: Arc<ShardTable>,
+    view: Option<View>,
+    agreement: Agreement,
+    board_loaded: bool,
+    board_available: bool,
+    /// A description of a running participant whose configuration is incompatible.
+    conflict: Option<String>,
+    minority: bool,
+    draining: bool,
+    leaving_since: Option<Duration>,
+    leave_overdue: bool,
+    began: Duration,
+    /// The time of the last step.
+    now: Duration,
+    alive_at: Duration,
+    lease_until: Duration,
+    urgent_for: BTreeSet<Arc<str>>,
+    counters: ShardingCounters,
+    outputs: VecDeque<Output>,
+}
+
+impl ShardMachine {
+    /// Creates a machine that knows neither the ring nor the board.
+    #[must_use]
+    pub fn new(now: Duration, config: Config) -> Self {
+        let leases = |lease| Leases::new(&config.own.id, config.shards, lease, config.incarnation);
+        Self {
+            rules: Rules::default(),
+            stage: Stage::Waiting,
+            roster: Roster::default(),
+            leases: config.lease.map(leases),
+            publisher: Publisher::default(),
+            slots: (0..config.shards).map(|_| Slot::default()).collect(),
+            table: Arc::new(ShardTable::empty(config.shards)),
+            view: None,
+            agreement: Agreement::Pending,
+            board_loaded: false,
+            board_available: false,
+            conflict: None,
+            minority: false,
+            draining: false,
+            leaving_since: None,
+            leave_overdue: false,
+            began: now,
+            now,
+            alive_at: now,
+            lease_until: Duration::ZERO,
+            urgent_for: BTreeSet::new(),
+            counters: ShardingCounters::default(),
+            outputs: VecDeque::new(),
+            config,
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn without(mut self, removed: Option<Rule>) -> Self {
+        self.rules = Rules { removed };
+        self.leases.iter_mut().for_each(|leases| leases.rules = Rules { removed });
+        self
+    }
+
+    /// Records an input. It takes effect at the next [`ShardMachine::step`].
+    pub fn handle(&mut self, now: Duration, input: Input) {
+        match input {
+            Input::Ring(ring) => self.roster.set_ring(ring),
+            Input::Board(board) => {
+                self.roster.set_board(now, board);
+                (self.board_loaded, self.board_available) = (true, true);
+            }
+            Input::BoardUnavailable => self.board_available = false,
+            Input::Published(result) => (self.publisher.in_flight, self.publisher.error) = (false, result.err()),
+            Input::Store(lane, response) => {
+                if let Some(leases) = &mut self.leases {
+                    leases.on_response(now, lane, response);
+                }
+            }
+            Input::Stopped { shard, clean } => self.on_stopped(now, shard, clean),
+            Input::Alive => self.alive_at = now,
+            Input::Drain(draining) => self.draining = draining,
+            Input::Leave => _ = self.leaving_since.get_or_insert(now),
+        }
+    }
+
+    /// Makes all decisions that are due. Call it after inputs, and at [`ShardMachine::next_deadline`].
+    pub fn step(&mut self, now: Duration) {
+        self.detect_pause(now);
+        self.enforce_lease(now);
+        self.handle_lease_events(now);
+        let own = self.config.weight.map(|_| &*self.config.own.id);
+        self.roster.evaluate(now, own, self.config.handoff_timeout, |claim| self.config.is_compatible(claim));
+        self.update_stage(now);
+        self.update_minority();
+        self.update_view();
+        self.update_agreement(now);
+        for shard in self.read_claims() {
+            self.lose(now, shard);
+        }
+        let wanted = self.move_shards(now);
+        self.step_leases(now, wanted);
+        self.finish_leaving(now);
+        self.publish(now);
+        self.update_table();
+    }
+
+    /// Returns the next action to perform.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.pop_front()
+    }
+
+    /// Returns when [`ShardMachine::step`] must be called again.
+    #[must_use]
+    pub fn next_deadline(&self) -> Duration {
+        let leases = self.leases.as_ref();
+        if leases.is_some_and(|leases| !leases.events.is_empty()) {
+            return self.now;
+        }
+        let is_busy = self.takes_part() && (self.agreement != Agreement::Full || self.is_moving());
+        let tick = self.now + if is_busy { BUSY_TICK } else { IDLE_TICK };
+        leases.and_then(|leases| leases.next_deadline(self.now)).map_or(tick, |deadline| deadline.min(tick))
+    }
+
+    const fn takes_part(&self) -> bool {
+        matches!(self.stage, Stage::Settling(_) | Stage::Active)
+    }
+
+    fn session(&self) -> Option<Session> {
+        Some(self.leases.as_ref()?.session()?.0)
+    }
+
+    fn weight(&self) -> u32 {
+        let declines = self.draining
+            || self.roster.ring.read_only
+            || self.leaving_since.is_some()
+            || (self.minority && self.config.stop_in_minority)
+            || (self.leases.is_some() && self.session().is_none())
+            || self.is_stuck();
+        self.config.weight.filter(|_| !declines).unwrap_or(0)
+    }
+
+    fn detect_pause(&mut self, now: Duration) {
+        let duration = now.saturating_sub(std::mem::replace(&mut self.now, now));
+        if duration < PAUSE_THRESHOLD || self.stage == Stage::Left {
+            return;
+        }
+        self.outputs.push_back(Output::Event(ShardingEvent::Paused { duration }));
+        if self.takes_part() {
+            self.stage = Stage::Settling(None);
+        }
+        self.restart_deadlines();
+    }
+
+    fn restart_deadlines(&mut self) {
+        self.roster.restart_deadlines();
+        self.slots.iter_mut().for_each(|slot| slot.waiting_since = None);
+    }
+
+    fn update_stage(&mut self, now: Duration) {
+        let incompatible = || self.roster.members.values().filter(|member| member.present && !member.live);
+        // Of two incompatible nodes that start together, the one with the smaller id proceeds.
+        let must_yield = self.counters.started == 0
+            && incompatible().any(|member| member.claim.view.is_some() || member.peer.id < self.config.own.id);
+        self.conflict = incompatible().next().map(|member| {
+            let mode = |leases| if leases { "with leases" } else { "without leases" };
+            let local = if self.config.weight.is_some() { mode(self.leases.is_some()) } else { "as a router" };
+            format!(
+                "instance {} runs this table with {} shards {}, but this node is configured with {} shards {local}. \
+                 Configure all nodes alike, or use another table name",
+                member.peer.id,
+                member.claim.shards,
+                mode(member.claim.leases),
+                self.config.shards,
+            )
+        });
+        let is_eligible = self.config.weight.is_some() && self.board_loaded && self.roster.ring.joined;
+        let settle_time = if self.rules.has(Rule::Settle) { SETTLE_TIME } else { Duration::ZERO };
+        self.stage = match self.stage {
+            Stage::Waiting if is_eligible && self.conflict.is_none() && self.leaving_since.is_none() => {
+                Stage::Settling(None)
+            }
+            Stage::Settling(_) if must_yield => Stage::Waiting,
+            Stage::Settling(None) if self.echo().is_some_and(|echo| !echo.left) => Stage::Settling(Some(now)),
+            Stage::Settling(Some(since)) if now >= since + settle_time => Stage::Active,
+            stage => stage,
+        };
+    }
+
+    fn update_minority(&mut self) {
+        let minority = self.roster.minority().filter(|_| self.takes_part());
+        if minority.is_some() != std::mem::replace(&mut self.minority, minority.is_some()) {
+            let began = |(live, stable)| ShardingEvent::Minority { live, stable };
+            self.outputs.push_back(Output::Event(minority.map_or(ShardingEvent::MinorityEnded, began)));
+        }
+    }
+
+    /// Recomputes the view, and the placement if the view has changed.
+    fn update_view(&mut self) {
+        let mut live: Vec<(&Peer, u64, u32)> =
+            self.roster.live().map(|member| (&member.peer, member.claim.incarnation, member.claim.weight)).collect();
+        if self.takes_part() && !self.session().is_some_and(|session| self.roster.revoked.contains(&session.id)) {
+            let at = live.partition_point(|(peer, ..)| peer.id < self.config.own.id);
+            live.insert(at, (&self.config.own, self.config.incarnation, self.weight()));
+        }
+        let digest = live.iter().fold(0_u64, |digest, (peer, incarnation, weight)| {
+            mix(hash_name(digest ^ incarnation, &peer.id) ^ u64::from(*weight))
+        });
+        let is_changed = self.view.is_none_or(|view| view.digest != digest);
+        let own_term = self.view.map_or(0, |view| view.term).saturating_add(is_changed.into());
+        let same = self.roster.live().filter_map(|member| member.claim.view).filter(|view| view.digest == digest);
+        self.view = Some(View { term: same.map(|view| view.term).fold(own_term, u64::max), digest });
+        if !is_changed {
+            return;
+        }
+        let weights: Vec<_> = live.iter().map(|(peer, _, weight)| (&*peer.id, *weight)).collect();
+        for (slot, target) in self.slots.iter_mut().zip(place(&self.config.name, self.config.shards, &weights)) {
+            slot.target = target.map(|index| live[index].0.clone());
+        }
+        let awaits_lease = |slot: &Slot| slot.waiting_since.is_some() && slot.run.is_none();
+        if let Some(leases) = self.leases.as_mut().filter(|_| self.slots.iter().any(awaits_lease)) {
+            leases.refresh();
+        }
+    }
+
+    fn update_agreement(&mut self, now: Duration) {
+        self.agreement = Agreement::Pending;
+        if !self.board_available || self.publisher.error.is_some() {
+            // Peers cannot meet a deadline while claims do not travel.
+            return self.restart_deadlines();
+        }
+        let Some(view) = self.view.filter(|_| self.stage == Stage::Active) else { return };
+        let agreement = self.roster.agreement(now, view, self.config.agreement_timeout());
+        if self.echo().is_some_and(|echo| echo.view == self.view) {
+            self.agreement = agreement;
+        }
+        if self.agreement == Agreement::Full && !self.minority {
+            self.roster.mark_stable();
+        }
+    }
+
+    fn finish_leaving(&mut self, now: Duration) {
+        let Some(since) = self.leaving_since else { return };
+        let is_overdue = now >= since + self.config.handoff_timeout;
+        if self.stage == Stage::Left {
+            self.leave_overdue |= is_overdue && self.summary().left.is_none();
+        } else if self.is_drained() && self.leases.as_ref().is_none_or(Leases::is_closed) {
+            self.stage = Stage::Left;
+        } else if is_overdue && !self.slots.iter().any(Slot::is_held) {
+            (self.stage, self.leave_overdue) = (Stage::Left, true);
+            self.leases.iter_mut().for_each(Leases::abandon);
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! Decides when each shard starts, stops and is cancelled on this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Origin, Output, ShardMachine, ShardingEvent, Stage, StopReason};
+use crate::sharding::claim::{Held, Session};
+use crate::sharding::leases::{Goal, LeaseEvent};
+use crate::sharding::roster::Agreement;
+use crate::sharding::rules::Rule;
+use crate::sharding::table::Peer;
+
+/// The delay before a shard that ended by itself starts again.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// This node's knowledge of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Slot {
+    pub(super) target: Option<Peer>,
+    /// The live peer with the latest claim to the shard.
+    pub(super) holder: Option<Peer>,
+    pub(super) run: Option<Run>,
+    /// The latest known owner and its incarnation.
+    pub(super) last: Option<(Peer, u64)>,
+    /// The highest known number of moves.
+    pub(super) moves: u64,
+    /// The latest known epoch.
+    pub(super) epoch: u64,
+    /// Whether the last run was on this node and ended without an orderly stop.
+    pub(super) unclean: bool,
+    /// Since when this node has been waiting to start or to stop the shard.
+    pub(super) waiting_since: Option<Duration>,
+    restart_at: Duration,
+}
+
+/// A shard's task on this node.
+#[derive(Debug)]
+pub(super) struct Run {
+    pub(super) held: Held,
+    pub(super) phase: Phase,
+    session: Option<Session>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Running,
+    Stopping(Duration),
+    Cancelled(Duration),
+    /// The task has not ended although it was cancelled, so it blocks its thread.
+    Stuck,
+}
+
+impl Slot {
+    /// Returns `true` if the shard runs here and has not been cancelled.
+    pub(super) fn is_held(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| matches!(run.phase, Phase::Running | Phase::Stopping(_)))
+    }
+}
+
+impl ShardMachine {
+    /// Updates each shard's holder from the claims. Returns the shards that a peer took over from this node.
+    pub(super) fn read_claims(&mut self) -> Vec<u32> {
+        let mut latest: Vec<Option<(bool, Held, &Peer, u64)>> = vec![None; self.slots.len()];
+        for member in self.roster.members.values() {
+            if member.claim.incarnation == self.config.incarnation || member.claim.shards != self.config.shards {
+                continue;
+            }
+            for held in &member.claim.held {
+                let Some(best) = latest.get_mut(held.shard as usize) else { continue };
+                let rank = |live: bool, held: &Held| (live, held.epoch, held.moves);
+                // Members are in the order of their ids, so the greater id wins a tie.
+                if best.is_none_or(|(live, best, ..)| rank(member.live, held) >= rank(live, &best)) {
+                    *best = Some((member.live, *held, &member.peer, member.claim.incarnation));
+                }
+            }
+        }
+        let mut superseded = Vec::new();
+        for (slot, latest) in self.slots.iter_mut().zip(latest) {
+            let holder = latest.filter(|(live, ..)| *live).map(|(_, _, peer, _)| peer);
+            if slot.holder.as_ref() != holder {
+                slot.holder = holder.cloned();
+            }
+            let Some((live, held, peer, incarnation)) = latest else { continue };
+            if let Some(run) = slot.run.as_ref().filter(|_| slot.is_held()) {
+                let is_later = (held.moves, &peer.id) > (run.held.moves, &self.config.own.id);
+                if !(live && is_later && self.leases.is_none()) {
+                    continue;
+                }
+                superseded.push(held.shard);
+            }
+            if live || slot.last.is_none() || held.moves > slot.moves {
+                if slot.last.as_ref().is_none_or(|(_, known)| *known != incarnation) {
+                    slot.last = Some((peer.clone(), incarnation));
+                }
+                (slot.moves, slot.epoch, slot.unclean) = (slot.moves.max(held.moves), held.epoch, false);
+            }
+        }
+        superseded
+    }
+
+    /// Cancels the shards whose session has ended or whose lease has lapsed.
+    pub(super) fn enforce_lease(&mut self, now: Duration) {
+        let Some(leases) = &self.leases else { return };
+        let (valid, until) = (leases.valid_session(now), leases.session().map(|(_, until)| until));
+        let is_lost = |slot: &Slot| slot.is_held() && slot.run.as_ref().is_some_and(|run| run.session != valid);
+        let lost: Vec<u32> = (0..).zip(&self.slots).filter(|(_, slot)| is_lost(slot)).map(|(shard, _)| shard).collect();
+        if !lost.is_empty() {
+            lost.into_iter().for_each(|shard| self.lose(now, shard));
+            self.counters.leases_lost += 1;
+            self.outputs.push_back(Output::Event(ShardingEvent::LeaseLost));
+        }
+        if let Some(until) = until.filter(|until| *until != self.lease_until) {
+            self.lease_until = until;
+            self.outputs.push_back(Output::LeaseUntil(until));
+        }
+    }
+
+    pub(super) fn lose(&mut self, now: Duration, shard: u32) {
+        if self.slots[shard as usize].run.as_ref().is_some_and(|run| run.phase == Phase::Running) {
+            self.outputs.push_back(Output::Stop(shard, StopReason::Lost));
+        }
+        self.set_phase(shard, Phase::Cancelled(now));
+    }
+
+    pub(super) fn on_stopped(&mut self, now: Duration, shard: u32, clean: bool) {
+        // The task may have noticed the end of the lease first.
+        if self.leases.is_some() && now >= self.lease_until {
+            self.enforce_lease(now);
+        }
+        let Some(slot) = self.slots.get_mut(shard as usize) else { return };
+        let Some(run) = slot.run.take() else { return };
+        let is_last = slot.last.as_ref().is_some_and(|(_, incarnation)| *incarnation == self.config.incarnation);
+        slot.unclean = is_last && !(clean && matches!(run.phase, Phase::Running | Phase::Stopping(_)));
+        slot.waiting_since = None;
+        if run.phase == Phase::Running {
+            slot.restart_at = now + RESTART_DELAY;
+        }
+        self.counters.stopped += 1;
+    }
+
+    /// Stops and cancels shards, and starts those that need no lease. Returns the shards that need one.
+    pub(super) fn move_shards(&mut self, now: Duration) -> Vec<u32> {
+        let timeout = self.config.handoff_timeout;
+        let mut wanted = Vec::new();
+        for shard in 0..self.config.shards {
+            let slot = &mut self.slots[shard as usize];
+            let is_target = slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
+            let is_waiting = is_target != slot.run.is_some() && self.stage == Stage::Active;
+            slot.waiting_since = is_waiting.then(|| slot.waiting_since.unwrap_or(now));
+            let overdue = slot.waiting_since.is_some_and(|since| now >= since + timeout);
+            let (is_free, may_start) = (slot.holder.is_none(), is_waiting && now >= slot.restart_at);
+            match slot.run.as_ref().map(|run| run.phase) {
+                None if !may_start => {}
+                None if self.leases.is_some() => wanted.extend(is_free.then_some(shard)),
+                None => {
+                    let is_agreed = self.agreement > Agreement::Pending || !self.rules.has(Rule::Agreement);
+                    if is_agreed && (is_free || overdue || !self.rules.has(Rule::AwaitRelease)) {
+                        self.start(shard, 0, None);
+                    }
+                }
+                Some(Phase::Running) if !is_target => {
+                    if let Some(reason) = self.stop_reason(now, shard, overdue) {
+                        self.outputs.push_back(Output::Stop(shard, reason));
+                        self.set_phase(shard, Phase::Stopping(now));
+                    }
+                }
+                Some(Phase::Stopping(since)) if now >= since + timeout / 2 => {
+                    self.set_phase(shard, Phase::Cancelled(now));
+                }
+                Some(Phase::Cancelled(since)) if now >= since + timeout / 10 => self.give_up(now, shard),
+                Some(_) => {}
+            }
+        }
+        wanted
+    }
+
+    /// Returns the reason to stop a running shard whose target is not this node, or `None` to keep it for now.
+    fn stop_reason(&self, now: Duration, shard: u32, overdue: bool) -> Option<StopReason> {
+        if self.minority && self.config.stop_in_minority {
+            return Some(StopReason::Minority);
+        }
+        let slot = &self.slots[shard as usize];
+        let Some(target) = &slot.target else { return self.leaving_since.map(|_| StopReason::Shutdown) };
+        // Stopping before the target can start would only lengthen the pause.
+        let target_agrees = self.roster.members.get(&target.id).is_some_and(|member| member.claim.view == self.view);
+        // A superseded owner must see this node's claim, or it would keep running with outdated state.
+        let is_sole_owner = slot.holder.is_none() || overdue;
+        let is_due = self.agreement > Agreement::Pending && target_agrees && is_sole_owner;
+        let must_leave = self.leaving_since.is_some_and(|since| now >= since + self.config.agreement_timeout());
+        (is_due || must_leave).then(|| StopReason::Handoff(target.clone()))
+    }
+
+    /// Handles a task that ignores its cancellation. With leases, the session is given up, so that the shard moves only
+    /// after a whole lease.
+    fn give_up(&mut self, now: Duration, shard: u32) {
+        self.set_phase(shard, Phase::Stuck);
+        if let Some(leases) = self.leases.as_mut().filter(|leases| leases.owns(shard)) {
+            leases.abandon();
+            self.enforce_lease(now);
+        }
+    }
+
+    fn set_phase(&mut self, shard: u32, phase: Phase) {
+        let slot = &mut self.slots[shard as usize];
+        let Some(run) = &mut slot.run else { return };
+        run.phase = phase;
+        if matches!(phase, Phase::Cancelled(_)) {
+            slot.unclean = true;
+            self.counters.cancelled += 1;
+            self.outputs.push_back(Output::Cancel(shard));
+        }
+    }
+
+    /// Starts the shards that the store has granted, and records the sessions that this node has revoked.
+    pub(super) fn handle_lease_events(&mut self, now: Duration) {
+        let Some(leases) = &mut self.leases else { return };
+        let valid = leases.valid_session(now);
+        for event in std::mem::take(&mut leases.events) {
+            match event {
+                LeaseEvent::Granted { shard, epoch, session } => {
+                    let slot = &self.slots[shard as usize];
+                    let is_target = slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
+                    if is_target && slot.run.is_none() && valid == Some(session) {
+                        self.start(shard, epoch, valid);
+                    }
+                }
+                LeaseEvent::Revoked(session) => _ = self.roster.revoked.insert(session.id),
+            }
+        }
+    }
+
+    pub(super) fn step_leases(&mut self, now: Duration, wanted: Vec<u32>) {
+        let (Some(leases), Some(lease)) = (&mut self.leases, self.config.lease) else { return };
+        if self.stage == Stage::Left {
+            return;
+        }
+        let is_kept = |run: &Run| run.phase == Phase::Running || self.rules.has(Rule::StopBeforeRelease);
+        let runs = self.slots.iter().filter_map(|slot| slot.run.as_ref());
+        let mut goal = Goal {
+            acquire: wanted.into_iter().collect(),
+            keep: runs.filter(|run| is_kept(run)).map(|run| run.held.shard).collect(),
+            floors: self.slots.iter().map(|slot| if slot.holder.is_some() { slot.epoch } else { 0 }).collect(),
+            renew: self.stage != Stage::Waiting && now <= self.alive_at + lease / 3,
+            close: self.leaving_since.is_some(),
+            ..Goal::default()
+        };
+        if self.stage == Stage::Active {
+            goal.watch = self.roster.sessions_to_watch(&self.config.own.id);
+        }
+        leases.step(now, &goal);
+        self.outputs.extend(leases.requests.drain(..).map(Output::Store));
+    }
+
+    fn start(&mut self, shard: u32, epoch: u64, session: Option<Session>) {
+        let origin = self.origin(shard);
+        let (slot, own) = (&mut self.slots[shard as usize], &self.config.own);
+        if let Some((previous, _)) = slot.last.as_ref().filter(|(previous, _)| previous.id != own.id) {
+            slot.moves = slot.moves.saturating_add(1);
+            self.urgent_for.insert(Arc::clone(&previous.id));
+        }
+        slot.run = Some(Run { held: Held { shard, moves: slot.moves, epoch }, phase: Phase::Running, session });
+        slot.last = Some((own.clone(), self.config.incarnation));
+        (slot.epoch, slot.unclean, slot.waiting_since) = (epoch, false, None);
+        self.counters.started += 1;
+        self.counters.takeovers += u64::from(matches!(origin, Origin::Failed(_) | Origin::TimedOut(_)));
+        self.outputs.push_back(Output::Start { shard, epoch, origin });
+    }
+
+    fn origin(&self, shard: u32) -> Origin {
+        let slot = &self.slots[shard as usize];
+        if let Some(holder) = &slot.holder {
+            return if self.leases.is_some() {
+                Origin::Failed(holder.clone())
+            } else {
+                Origin::TimedOut(holder.clone())
+            };
+        }
+        let Some((peer, incarnation)) = &slot.last else { return Origin::Unknown };
+        let is_released = if *incarnation == self.config.incarnation {
+            !slot.unclean
+        } else {
+            self.roster.members.get(&peer.id).map(|member| &member.claim).is_some_and(|claim| {
+                claim.incarnation == *incarnation
+                    && claim.held.binary_search_by_key(&shard, |held| held.shard).is_err()
+                    && claim.unclean.binary_search(&shard).is_err()
+            })
+        };
+        if is_released { Origin::Released(peer.clone()) } else { Origin::Failed(peer.clone()) }
+    }
+}

@@ -1,0 +1,140 @@
+//! The inputs and outputs of the shard machine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::sharding::claim::{Board, Publication};
+use crate::sharding::leases::{Lane, Request, Response};
+use crate::sharding::roster::RingView;
+use crate::sharding::table::{Peer, ShardTable};
+
+/// An input to a [`ShardMachine`](super::ShardMachine).
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// The ring changed.
+    Ring(RingView),
+    /// The board changed, or is readable again.
+    Board(Board),
+    /// The store that holds the board is unreachable.
+    BoardUnavailable,
+    /// The last [`Output::Publish`] ended, with the store's error if it failed.
+    Published(Result<(), String>),
+    /// The response to an [`Output::Store`].
+    Store(Lane, Response),
+    /// A shard's task has ended.
+    Stopped {
+        /// The shard.
+        shard: u32,
+        /// Whether the task returned, as opposed to panicking or being cancelled.
+        clean: bool,
+    },
+    /// The application's runtime is responsive.
+    Alive,
+    /// Start or stop giving all shards away.
+    Drain(bool),
+    /// Give all shards away and leave the table.
+    Leave,
+}
+
+/// An action for the caller of a [`ShardMachine`](super::ShardMachine). Perform them in order.
+#[derive(Clone, Debug)]
+pub enum Output {
+    /// Start a shard, and report its end with [`Input::Stopped`].
+    Start {
+        /// The shard.
+        shard: u32,
+        /// The fencing token, or 0 without leases.
+        epoch: u64,
+        /// How the previous owner's run ended.
+        origin: Origin,
+    },
+    /// Ask a shard to stop.
+    Stop(u32, StopReason),
+    /// End a shard at once. It is no longer held.
+    Cancel(u32),
+    /// The running shards are held until this time.
+    LeaseUntil(Duration),
+    /// Change the board, and report the result with [`Input::Published`].
+    Publish(Box<Publication>),
+    /// Send a request to the lease store.
+    Store(Request),
+    /// Route by this table.
+    Table(Arc<ShardTable>),
+    /// Inform the application.
+    Event(ShardingEvent),
+}
+
+/// How a shard's previous run ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Origin {
+    /// No previous owner is known. The shard is new, or all instances were restarted.
+    Unknown,
+    /// The previous owner finished stopping the shard, so its state is complete.
+    Released(Peer),
+    /// The previous owner died, lost the shard or did not finish stopping it. State that it had not saved is missing.
+    Failed(Peer),
+    /// The previous owner did not release the shard within the handoff timeout, and may still be running it. This never
+    /// happens with leases.
+    TimedOut(Peer),
+}
+
+/// The reason why a shard must stop.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StopReason {
+    /// The shard moves to this instance, which waits for the stop to finish. Save or send the shard's state.
+    Handoff(Peer),
+    /// The node is leaving and no other instance accepts shards. Save the shard's state.
+    Shutdown,
+    /// The node is in a minority and is configured to stop there. The majority may already run the shard.
+    Minority,
+    /// The lease lapsed, another instance took the shard over, or the node ended. The shard's task is cancelled at
+    /// once. Do not save its state, which may be outdated.
+    Lost,
+}
+
+/// An event that affects all shards of a table on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ShardingEvent {
+    /// The node sees fewer than half of the last stable membership. Without leases, others may also run its shards.
+    #[non_exhaustive]
+    Minority {
+        /// The number of live participants, including this node.
+        live: usize,
+        /// The size of the last stable membership, without the instances that left or were forgotten.
+        stable: usize,
+    },
+    /// The node is no longer in a minority.
+    MinorityEnded,
+    /// The process did not run for a while. Without leases, others may have taken over its shards.
+    #[non_exhaustive]
+    Paused {
+        /// The approximate length of the pause.
+        duration: Duration,
+    },
+    /// The lease lapsed, and all shards on this node were cancelled.
+    LeaseLost,
+}
+
+/// The conditions that callers wait for or report.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Summary {
+    /// Whether the configuration has been compared with the board and the lease table.
+    pub checked: bool,
+    /// The reason why this node cannot take part with its configuration.
+    pub refusal: Option<String>,
+    /// Any other reason why this node cannot take part normally.
+    pub problem: Option<String>,
+    /// Whether every shard runs on its target.
+    pub settled: bool,
+    /// Whether a drain was requested.
+    pub draining: bool,
+    /// Whether this node runs no shard, and others have started those that it released.
+    pub drained: bool,
+    /// Whether another instance accepts shards.
+    pub has_successor: bool,
+    /// Set once the node has left the table: `true` if it did so within the handoff timeout.
+    pub left: Option<bool>,
+}

@@ -1,0 +1,102 @@
+//! Decides when this node publishes its claim, and what the claim contains.
+
+use std::time::Duration;
+
+use super::{Output, ShardMachine, Stage};
+use crate::sharding::claim::{Claim, Held, Publication};
+use crate::sharding::roster::{Agreement, REFRESH_BEATS};
+
+/// The first and the longest delay before an unchanged claim is published again while the table is not settled. A peer
+/// that missed a broadcast would otherwise wait for the next full state exchange.
+const FIRST_REPEAT: Duration = Duration::from_millis(500);
+const LONGEST_REPEAT: Duration = Duration::from_secs(8);
+
+/// The state of this node's publications.
+#[derive(Debug, Default)]
+pub(super) struct Publisher {
+    /// The claim that was last published.
+    pub(super) claim: Option<Claim>,
+    pub(super) in_flight: bool,
+    /// The error of the last publication, if it failed.
+    pub(super) error: Option<String>,
+    /// The time of the last publication, or the last time at which the table was settled.
+    quiet_since: Duration,
+    repeats: u32,
+}
+
+impl ShardMachine {
+    /// Returns this process's claim as the board shows it.
+    pub(super) fn echo(&self) -> Option<&Claim> {
+        let member = self.roster.members.get(&self.config.own.id)?;
+        Some(&member.claim).filter(|claim| claim.incarnation == self.config.incarnation)
+    }
+
+    pub(super) fn publish(&mut self, now: Duration) {
+        let own = self.roster.members.get(&self.config.own.id);
+        let is_absent = matches!(self.stage, Stage::Waiting | Stage::Left);
+        // A node that is refused or leaves early withdraws the claim of its previous process.
+        let must_withdraw = (self.conflict.is_some() || self.stage == Stage::Left) && own.is_some();
+        if self.config.weight.is_none() || (is_absent && self.publisher.claim.is_none() && !must_withdraw) {
+            return;
+        }
+        let mut claim = self.claim(is_absent);
+        let is_echoed = self.echo().is_some_and(|echo| echo.sequence == claim.sequence);
+        let is_calm = match is_absent {
+            true => self.publisher.error.is_none(),
+            false => is_echoed && self.agreement == Agreement::Full && !self.is_moving(),
+        };
+        let needs_refresh = !is_absent && is_echoed && own.is_some_and(|own| own.beats >= REFRESH_BEATS);
+        let publisher = &mut self.publisher;
+        if is_calm {
+            (publisher.quiet_since, publisher.repeats) = (now, 0);
+        }
+        let is_changed = publisher.claim.as_ref() != Some(&claim);
+        let repeat_at = publisher.quiet_since + (FIRST_REPEAT * (1 << publisher.repeats.min(8))).min(LONGEST_REPEAT);
+        if publisher.in_flight || !(is_changed || needs_refresh || now >= repeat_at) {
+            return;
+        }
+        for released in publisher.claim.iter().flat_map(|published| &published.held) {
+            if claim.held.binary_search_by_key(&released.shard, |held| held.shard).is_err() {
+                self.urgent_for.extend(self.slots[released.shard as usize].target.iter().map(|peer| peer.id.clone()));
+            }
+        }
+        claim.sequence += 1;
+        publisher.repeats = if is_changed { 0 } else { publisher.repeats.saturating_add(1) };
+        (publisher.claim, publisher.in_flight, publisher.quiet_since) = (Some(claim.clone()), true, now);
+        let id = &self.config.own.id;
+        let urgent_for = std::mem::take(&mut self.urgent_for);
+        self.outputs.push_back(Output::Publish(Box::new(Publication {
+            id: id.to_string(),
+            claim,
+            obsolete: if self.agreement == Agreement::Full { self.roster.obsolete(now, id) } else { Vec::new() },
+            urgent_for: urgent_for.iter().filter(|peer| *peer != id).map(ToString::to_string).collect(),
+        })));
+    }
+
+    /// Returns this node's current claim, with the sequence number of the last publication.
+    fn claim(&self, left: bool) -> Claim {
+        let held = (0..).zip(&self.slots).filter_map(|(shard, slot)| match &self.leases {
+            None => slot.run.as_ref().map(|run| run.held),
+            // The successor reads the lease table when the claim ends, so the claim lasts until the release is stored.
+            Some(leases) => (leases.owns(shard) && self.was_last_owner(slot)).then_some(Held {
+                shard,
+                moves: slot.moves,
+                epoch: slot.epoch,
+            }),
+        });
+        Claim {
+            incarnation: self.config.incarnation,
+            sequence: self.publisher.claim.as_ref().map_or(0, |claim| claim.sequence),
+            addr: self.config.own.addr.to_string(),
+            shards: self.config.shards,
+            leases: self.leases.is_some(),
+            weight: self.weight(),
+            left,
+            view: self.view.filter(|_| self.stage == Stage::Active),
+            held: held.collect(),
+            unclean: (0..).zip(&self.slots).filter(|(_, slot)| slot.unclean).map(|(shard, _)| shard).collect(),
+            session: self.session(),
+            revoked: if left { Vec::new() } else { self.roster.revoked.iter().copied().collect() },
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Derives the routing table, the summary and the status from the machine's state.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::handoff::{Phase, Slot};
+use super::{Output, ShardMachine, Stage, Summary};
+use crate::sharding::roster::Agreement;
+use crate::sharding::status::{InstanceShards, ShardStatus, ShardingStatus};
+use crate::sharding::table::{Peer, ShardTable};
+
+impl ShardMachine {
+    fn owner<'a>(&'a self, slot: &'a Slot) -> Option<&'a Peer> {
+        if slot.is_held() { Some(&self.config.own) } else { slot.holder.as_ref() }
+    }
+
+    pub(super) fn was_last_owner(&self, slot: &Slot) -> bool {
+        slot.last.as_ref().is_some_and(|(_, incarnation)| *incarnation == self.config.incarnation)
+    }
+
+    /// Returns `true` if a shard does not run on its target, or runs twice.
+    pub(super) fn is_moving(&self) -> bool {
+        let is_moving = |slot: &Slot| {
+            (slot.target.is_some() && self.owner(slot) != slot.target.as_ref())
+                || (slot.run.is_some() && slot.holder.is_some())
+        };
+        self.slots.iter().any(is_moving)
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        let awaits_successor = |slot: &Slot| self.was_last_owner(slot) && slot.target.is_some();
+        !self.slots.iter().any(|slot| slot.run.is_some() || awaits_successor(slot))
+    }
+
+    pub(super) fn is_stuck(&self) -> bool {
+        self.slots.iter().any(|slot| slot.run.as_ref().is_some_and(|run| run.phase == Phase::Stuck))
+    }
+
+    pub(super) fn update_table(&mut self) {
+        let owners = || self.slots.iter().map(|slot| self.owner(slot));
+        if !owners().eq(self.table.owners.iter().map(Option::as_ref)) {
+            self.table = Arc::new(ShardTable { owners: owners().map(Option::<&Peer>::cloned).collect() });
+            self.outputs.push_back(Output::Table(self.table.clone()));
+        }
+    }
+
+    /// Returns the current routing table.
+    #[must_use]
+    pub fn table(&self) -> Arc<ShardTable> {
+        self.table.clone()
+    }
+
+    /// Returns the conditions that callers wait for or report.
+    #[must_use]
+    pub fn summary(&self) -> Summary {
+        let leases = self.leases.as_ref();
+        let is_router = self.config.weight.is_none();
+        // A node that already takes part continues, and the newcomer is refused.
+        let is_outside = if is_router { self.roster.live().next().is_none() } else { self.stage == Stage::Waiting };
+        let is_placed = self.slots.iter().all(|slot| slot.target.is_some()) && !self.is_moving();
+        let is_published = !self.publisher.in_flight && self.publisher.error.is_none();
+        Summary {
+            checked: self.board_loaded && !self.roster.ring.instances.is_empty() && leases.is_none_or(|l| l.checked),
+            refusal: leases.and_then(|l| l.refusal.clone()).or_else(|| self.conflict.clone().filter(|_| is_outside)),
+            problem: self.problem(),
+            settled: is_placed && (is_router || self.stage == Stage::Left || self.agreement == Agreement::Full),
+            draining: self.draining,
+            drained: self.is_drained(),
+            has_successor: self.roster.live().any(|member| member.claim.weight > 0),
+            left: (self.stage == Stage::Left && (is_published || self.leave_overdue)).then_some(!self.leave_overdue),
+        }
+    }
+
+    fn problem(&self) -> Option<String> {
+        if self.stage == Stage::Left {
+            return None;
+        }
+        if self.is_stuck() {
+            return Some(
+                "a shard's task did not end when it was cancelled, so this node accepts no shards. Look for code that \
+                 blocks the application's runtime"
+                    .to_owned(),
+            );
+        }
+        if let (Some(leases), Some(lease)) = (&self.leases, self.config.lease)
+            && self.stage == Stage::Active
+        {
+            if let Some(error) = leases.error() {
+                return Some(format!(
+                    "a request to the lease store failed: {error}. Shards stop when the lease ends, and resume when \
+                     the store responds"
+                ));
+            }
+            if self.now > self.alive_at + lease {
+                return Some(
+                    "the lease was not renewed, because the application's runtime does not respond. Look for code \
+                     that blocks it"
+                        .to_owned(),
+                );
+            }
+        }
+        if let Some(error) = &self.publisher.error {
+            return Some(format!("this node's claim could not be stored, so shards cannot move: {error}"));
+        }
+        if let Some((live, stable)) = self.roster.minority().filter(|_| self.minority) {
+            return Some(format!(
+                "this node sees only {live} of {stable} participants. Check its network, or forget the instances that \
+                 will not return"
+            ));
+        }
+        if self.stage == Stage::Waiting
+            && self.config.weight.is_some()
+            && self.now >= self.began + self.config.handoff_timeout
+        {
+            return self.conflict.clone().or_else(|| {
+                Some(
+                    "this node takes no shards, because it has not joined: no seed has responded, its store is \
+                     unreachable, or its instance is not ACTIVE"
+                        .to_owned(),
+                )
+            });
+        }
+        self.conflict.clone()
+    }
+
+    /// Returns the status. The caller fills in the ring's name and the number of waiting requests.
+    #[must_use]
+    pub fn status(&self) -> ShardingStatus {
+        let mut counts = BTreeMap::<&str, usize>::new();
+        for owner in self.slots.iter().filter_map(|slot| self.owner(slot)) {
+            *counts.entry(&owner.id).or_default() += 1;
+        }
+        let instance = |peer: &Peer, weight, live| InstanceShards {
+            id: peer.id.to_string(),
+            addr: peer.addr.to_string(),
+            weight,
+            live,
+            shards: counts.get(&*peer.id).copied().unwrap_or(0),
+        };
+        let own = self.config.weight.map(|_| &self.config.own);
+        let others = self.roster.members.values().filter(|member| own.is_none_or(|own| own.id != member.peer.id));
+        let mut instances: Vec<_> = others
+            .filter(|member| !member.claim.left)
+            .map(|member| instance(&member.peer, member.claim.weight, member.live))
+            .chain(own.map(|own| instance(own, self.weight(), self.takes_part())))
+            .collect();
+        instances.sort_by(|a, b| a.id.cmp(&b.id));
+        let shard = |(shard, slot): (u32, &Slot)| ShardStatus {
+            shard,
+            owner: self.owner(slot).map(|peer| peer.id.to_string()),
+            target: slot.target.as_ref().map(|peer| peer.id.to_string()),
+            epoch: slot.epoch,
+            moves: slot.moves,
+        };
+        let summary = self.summary();
+        ShardingStatus {
+            name: self.config.name.clone(),
+            leases: self.leases.is_some() || self.roster.live().any(|member| member.claim.leases),
+            draining: self.draining || self.roster.ring.read_only,
+            minority: self.minority,
+            problem: summary.refusal.or(summary.problem),
+            counters: self.counters,
+            instances,
+            shards: (0..).zip(&self.slots).map(shard).collect(),
+            ..ShardingStatus::default()
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Tracks the other participants: which are live, whether they agree with this node, and whether they are a majority.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::claim::{Board, Claim, Session, View};
+use super::table::Peer;
+
+/// A participant publishes its claim again after this many of its ring heartbeats.
+pub(super) const REFRESH_BEATS: u32 = 2;
+
+/// A claim is stale after this many heartbeats without a refresh. Its instance is then alive but does not run the
+/// table, for example after a crash and a rollback. Counting heartbeats instead of time makes store outages harmless.
+const STALE_BEATS: u32 = 6;
+
+/// How long the claim of a participant that left the table or the ring stays on the board.
+const RETENTION: Duration = Duration::from_secs(600);
+
+/// The number of sessions that each participant watches for expiry.
+const WATCHED_SESSIONS: usize = 2;
+
+/// The facts about a ring that sharding depends on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RingView {
+    /// The ring's instances, by id.
+    pub instances: BTreeMap<Arc<str>, Pulse>,
+    /// Whether this node has joined the cluster and its instance is ACTIVE.
+    pub joined: bool,
+    /// Whether this node's instance is read-only.
+    pub read_only: bool,
+}
+
+/// An instance's last heartbeat.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pulse {
+    /// The heartbeat's timestamp. Only its changes matter.
+    pub heartbeat: i64,
+    /// Whether the ring considers the instance alive.
+    pub healthy: bool,
+}
+
+/// A claim on the board, and this node's opinion of it.
+#[derive(Debug)]
+pub(super) struct Member {
+    pub(super) peer: Peer,
+    pub(super) claim: Claim,
+    /// Whether the member takes part. Always `false` for claims under this node's own id.
+    pub(super) live: bool,
+    /// Whether the claim belongs to a running process, even if its configuration is incompatible.
+    pub(super) present: bool,
+    /// The number of heartbeats since the claim last changed.
+    pub(super) beats: u32,
+    changed_at: Duration,
+    /// Set when a live member is declared dead. Only a new claim revives it, because its instance may return without
+    /// running the table.
+    declared_dead: bool,
+    stale: bool,
+    gone_since: Option<Duration>,
+    disagrees_since: Option<Duration>,
+}
+
+/// How far the live participants agree with a view.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Agreement {
+    /// A participant has not published the view yet.
+    Pending,
+    /// The only participants that have not published the view have missed their deadline.
+    Overdue,
+    /// All participants have published the view.
+    Full,
+}
+
+/// The participants of a table, as one node knows them.
+#[derive(Debug, Default)]
+pub(super) struct Roster {
+    pub(super) members: BTreeMap<Arc<str>, Member>,
+    pub(super) ring: RingView,
+    /// The ids of the sessions on the board that are known to be revoked.
+    pub(super) revoked: BTreeSet<u64>,
+    board: Board,
+    /// The other live participants at the last full agreement.
+    stable: BTreeSet<Arc<str>>,
+}
+
+impl Roster {
+    pub(super) fn set_board(&mut self, now: Duration, board: Board) {
+        for (id, _, claim) in board.changes_since(&self.board) {
+            let Some(claim) = claim else {
+                self.members.remove(id);
+                continue;
+            };
+            let known = self.members.get(id).filter(|known| known.claim.incarnation == claim.incarnation);
+            if known.is_some_and(|known| known.claim.sequence >= claim.sequence) {
+                continue;
+            }
+            let member = Member {
+                peer: Peer::new(id, claim.addr.as_str()),
+                claim: claim.clone(),
+                live: false,
+                present: false,
+                beats: 0,
+                changed_at: now,
+                declared_dead: false,
+                stale: false,
+                gone_since: None,
+                disagrees_since: known.filter(|known| known.claim.view == claim.view).and_then(|m| m.disagrees_since),
+            };
+            self.members.insert(member.peer.id.clone(), member);
+        }
+        self.board = board;
+    }
+
+    pub(super) fn set_ring(&mut self, ring: RingView) {
+        for (id, member) in &mut self.members {
+            if let (Some(old), Some(new)) = (self.ring.instances.get(id), ring.instances.get(id)) {
+                member.beats = member.beats.saturating_add(u32::from(old.heartbeat != new.heartbeat));
+            }
+        }
+        self.ring = ring;
+    }
+
+    /// Decides which members are live. `own` is this node's id, or `None` on a router.
+    pub(super) fn evaluate(
+        &mut self,
+        now: Duration,
+        own: Option<&str>,
+        timeout: Duration,
+        is_compatible: impl Fn(&Claim) -> bool,
+    ) {
+        let claims = || self.members.values().map(|member| &member.claim);
+        self.revoked.extend(claims().flat_map(|claim| &claim.revoked));
+        if !self.revoked.is_empty() {
+            let in_use: BTreeSet<u64> = claims().filter_map(|claim| Some(claim.session?.id)).collect();
+            self.revoked.retain(|id| in_use.contains(id));
+        }
+        for (id, member) in &mut self.members {
+            let pulse = self.ring.instances.get(id);
+            let healthy = pulse.is_some_and(|pulse| pulse.healthy);
+            // A router publishes nothing, so a member that it wrongly declared dead would never learn of that.
+            member.declared_dead |= member.live && !healthy && own.is_some();
+            member.stale = member.beats >= STALE_BEATS && now >= member.changed_at + timeout;
+            member.gone_since = (member.claim.left || pulse.is_none()).then(|| member.gone_since.unwrap_or(now));
+            let revoked = member.claim.session.is_some_and(|session| self.revoked.contains(&session.id));
+            member.present = healthy
+                && own != Some(&**id)
+                && !(member.claim.left || member.declared_dead || member.stale || revoked);
+            member.live = member.present && is_compatible(&member.claim);
+        }
+        let has_stayed = |member: &Member| member.gone_since.is_none() && !member.stale;
+        self.stable.retain(|id| self.members.get(id).is_some_and(has_stayed));
+    }
+
+    pub(super) fn live(&self) -> impl Iterator<Item = &Member> {
+        self.members.values().filter(|member| member.live)
+    }
+
+    /// Compares the live members' views with `view`. A member that has differed for `timeout` is overdue.
+    pub(super) fn agreement(&mut self, now: Duration, view: View, timeout: Duration) -> Agreement {
+        let mut agreement = Agreement::Full;
+        for member in self.members.values_mut() {
+            let differs = member.live && member.claim.view != Some(view);
+            member.disagrees_since = differs.then(|| member.disagrees_since.unwrap_or(now));
+            if let Some(since) = member.disagrees_since {
+                agreement = agreement.min(if now >= since + timeout { Agreement::Overdue } else { Agreement::Pending });
+            }
+        }
+        agreement
+    }
+
+    /// Restarts the members' deadlines, after a time in which this node could not hear them.
+    pub(super) fn restart_deadlines(&mut self) {
+        self.members.values_mut().for_each(|member| member.disagrees_since = None);
+    }
+
+    /// Records the live members as the stable membership.
+    pub(super) fn mark_stable(&mut self) {
+        if !self.stable.iter().eq(self.live().map(|member| &member.peer.id)) {
+            self.stable = self.live().map(|member| member.peer.id.clone()).collect();
+        }
+    }
+
+    /// Returns the numbers of live and of stable participants, including this node, if the live ones are a minority.
+    pub(super) fn minority(&self) -> Option<(usize, usize)> {
+        let (live, stable) = (self.live().count() + 1, self.stable.len() + 1);
+        (2 * live < stable).then_some((live, stable))
+    }
+
+    /// Returns the sessions that precede `own` in the order of ids. Each session is therefore watched by a fixed number
+    /// of peers, and its expiry is noticed without waiting for the ring's failure detection.
+    pub(super) fn sessions_to_watch(&self, own: &str) -> BTreeSet<Session> {
+        let before = self.members.iter().rev().filter(|(id, _)| ***id < *own);
+        let after = self.members.iter().rev().filter(|(id, _)| ***id > *own);
+        let (mut sessions, mut live) = (BTreeSet::new(), 0);
+        for (_, member) in before.chain(after) {
+            let Some(session) = member.claim.session.filter(|session| !self.revoked.contains(&session.id)) else {
+                continue;
+            };
+            sessions.insert(session);
+            live += usize::from(member.live);
+            if live == WATCHED_SESSIONS {
+                break;
+            }
+        }
+        sessions
+    }
+
+    /// Returns the claims that `own` should remove from the board. Only the first live participant removes any.
+    pub(super) fn obsolete(&self, now: Duration, own: &str) -> Vec<(String, u64, u64)> {
+        if self.live().next().is_some_and(|first| *first.peer.id < *own) {
+            return Vec::new();
+        }
+        let is_obsolete = |member: &&Member| {
+            let expired = member.gone_since.is_some_and(|since| now >= since + RETENTION);
+            *member.peer.id != *own && (expired || member.stale)
+        };
+        let name = |member: &Member| (member.peer.id.to_string(), member.claim.incarnation, member.claim.sequence);
+        self.members.values().filter(is_obsolete).map(name).collect()
+    }
+}

@@ -1,0 +1,45 @@
+//! The safety rules, by name. Tests remove one at a time to show that the checkers notice.
+
+/// A rule without which a shard can have two owners or lose a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Rule {
+    /// A new participant listens for a while before it starts shards.
+    Settle,
+    /// A shard starts only when all live participants have published the same view.
+    Agreement,
+    /// A shard starts only when no live participant claims it.
+    AwaitRelease,
+    /// An owner uses only nine tenths of its lease.
+    ClockMargin,
+    /// An owner counts its lease from when it sent the renewal.
+    CountFromSend,
+    /// A session is revoked only after it has stayed unchanged for a whole lease.
+    WaitOutLease,
+    /// A session is revoked by compare-and-swap before its shards are freed.
+    RevokeFirst,
+    /// A shard starts only after the store has confirmed the grant.
+    ConfirmedGrant,
+    /// Every start has a new epoch, even on the same node.
+    NewEpoch,
+    /// A shard's lease is released only after the shard has stopped.
+    StopBeforeRelease,
+}
+
+/// The rules in force. Outside tests, these are all of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct Rules {
+    #[cfg(test)]
+    pub(super) removed: Option<Rule>,
+}
+
+impl Rules {
+    #[cfg(test)]
+    pub(super) fn has(self, rule: Rule) -> bool {
+        self.removed != Some(rule)
+    }
+
+    #[cfg(not(test))]
+    pub(super) const fn has(self, _: Rule) -> bool {
+        true
+    }
+}

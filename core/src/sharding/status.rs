@@ -1,0 +1,121 @@
+//! The status of a shard table, for operators.
+
+use serde::{Deserialize, Serialize};
+
+/// The state of a shard table, as one node knows it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShardingStatus {
+    /// The table's name.
+    pub name: String,
+    /// The ring whose instances run the shards.
+    pub ring: String,
+    /// Whether the shards are protected by leases.
+    pub leases: bool,
+    /// Whether this node was told to give its shards away.
+    pub draining: bool,
+    /// Whether this node sees fewer than half of the last stable membership.
+    pub minority: bool,
+    /// The reason why this node cannot take part normally, if there is one.
+    pub problem: Option<String>,
+    /// The number of requests on this node that are waiting for a shard in transit.
+    pub waiting: usize,
+    /// This node's totals since the table was started.
+    pub counters: ShardingCounters,
+    /// The participants, sorted by id.
+    pub instances: Vec<InstanceShards>,
+    /// The shards, in order.
+    pub shards: Vec<ShardStatus>,
+}
+
+impl ShardingStatus {
+    /// Returns the number of shards in a state.
+    #[must_use]
+    pub fn count(&self, state: ShardState) -> usize {
+        self.shards.iter().filter(|shard| shard.state() == state).count()
+    }
+}
+
+/// One node's totals for a shard table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShardingCounters {
+    /// Shards started.
+    pub started: u64,
+    /// Shards that have ended, for any reason.
+    pub stopped: u64,
+    /// Shards started without an orderly release by their previous owner.
+    pub takeovers: u64,
+    /// Shards cancelled because they were lost or did not stop in time.
+    pub cancelled: u64,
+    /// How often the lease lapsed while shards were running.
+    pub leases_lost: u64,
+}
+
+/// A participant in a shard table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct InstanceShards {
+    /// The instance's id.
+    pub id: String,
+    /// The instance's address.
+    pub addr: String,
+    /// The instance's weight, or 0 if it accepts no shards.
+    pub weight: u32,
+    /// Whether the instance is considered live.
+    pub live: bool,
+    /// The number of shards that the instance runs.
+    pub shards: usize,
+}
+
+/// The state of one shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ShardStatus {
+    /// The shard's number.
+    pub shard: u32,
+    /// The instance that runs the shard, or `None` while it is in transit.
+    pub owner: Option<String>,
+    /// The instance that should run the shard, or `None` if no instance accepts shards.
+    pub target: Option<String>,
+    /// The latest known epoch, or 0 without leases.
+    pub epoch: u64,
+    /// How often the shard has changed its owner.
+    pub moves: u64,
+}
+
+impl ShardStatus {
+    /// Returns whether the shard runs, and whether it will stay with its owner.
+    #[must_use]
+    pub fn state(&self) -> ShardState {
+        match (&self.owner, &self.target) {
+            (None, _) => ShardState::Unowned,
+            (Some(owner), Some(target)) if owner != target => ShardState::Moving,
+            (Some(_), _) => ShardState::Running,
+        }
+    }
+}
+
+/// A summary of a shard's owner and target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ShardState {
+    /// The shard runs, and no other instance should run it.
+    Running,
+    /// The shard's owner has yet to hand it over to its target.
+    Moving,
+    /// No live instance runs the shard, so its requests wait.
+    Unowned,
+}
+
+impl ShardState {
+    /// Returns the state's name in lower case.
+    #[must_use]
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Moving => "moving",
+            Self::Unowned => "unowned",
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Random histories, checked for overlaps, repeated epochs and lost writes.
+
+use rand::RngExt as _;
+
+use super::world::{World, ms};
+use crate::sharding::Input;
+use crate::sharding::rules::Rule;
+
+const NODES: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Faults {
+    /// Joins, leaves, drains and crashes. No node is wrongly declared dead.
+    Planned,
+    /// Also pauses, partitions, clock drift, and lost or late requests.
+    All,
+}
+
+/// Runs one history and lets the fleet settle. Returns the number of acknowledged writes.
+fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result<u64, String> {
+    let mut world = World::new(seed, NODES, leases);
+    (world.removed, world.unreliable) = (removed, faults == Faults::All);
+    for node in 0..NODES {
+        if faults == Faults::All {
+            // The fastest clock is just under 10 % faster than the slowest.
+            world.nodes[node].rate = [955, 1000, 1050][world.rng.random_range(0..3)];
+        }
+        world.start(node);
+    }
+    while world.now < ms(60_000) {
+        let delay = world.random(if faults == Faults::All { 3000 } else { 1500 });
+        world.advance(delay);
+        inject(&mut world, faults);
+    }
+    world.unreliable = false;
+    world.advance(ms(30_000));
+    for node in 0..NODES {
+        if world.nodes[node].machine.is_some() {
+            world.input(node, Input::Drain(false));
+        } else if node == 0 {
+            world.start(node);
+        }
+    }
+    world.advance(ms(20_000));
+    let settled = world.check_settled();
+    if leases || faults == Faults::Planned {
+        world.history.check(world.now)?;
+    }
+    // Without a rule, only the history counts.
+    settled.or_else(|error| removed.map(drop).ok_or(error))?;
+    Ok(world.history.writes())
+}
+
+fn inject(world: &mut World, faults: Faults) {
+    let (node, until) = (world.rng.random_range(0..NODES), world.now + world.random(12_000));
+    if world.nodes[node].machine.is_none() {
+        return world.start(node);
+    }
+    match world.rng.random_range(0..if faults == Faults::All { 14 } else { 7 }) {
+        0 => world.kill(node),
+        1 => {
+            world.kill(node);
+            world.start(node);
+        }
+        2 => world.input(node, Input::Leave),
+        3 => world.input(node, Input::Drain(true)),
+        4 | 5 => world.input(node, Input::Drain(false)),
+        6 => world.crash_shard(node),
+        7 | 8 => world.nodes[node].paused_until = until,
+        9 => world.nodes[node].hung_until = until,
+        10 => world.nodes[node].isolated_until = until,
+        11 => world.nodes[node].store_cut_until = until,
+        12 => world.nodes.iter_mut().for_each(|node| node.store_slow_until = until),
+        _ => world.nodes.iter_mut().for_each(|node| node.store_cut_until = until),
+    }
+}
+
+/// Runs `short` seeds, or 10,000 under `scripts/soak`.
+fn holds(short: u64, leases: bool, faults: Faults) {
+    let seeds = if std::env::var_os("ANNULUS_SOAK").is_some_and(|value| value == "whole") { 10_000 } else { short };
+    let checked = |seed| run(seed, leases, faults, None).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    let writes: u64 = (0..seeds).map(checked).sum();
+    println!("SOAK shards: {seeds} histories, leases: {leases}, faults: {faults:?}, {writes} acknowledged writes");
+    assert!(writes > seeds * 500, "only {writes} writes");
+}
+
+#[test]
+fn leases_prevent_overlaps_and_lost_writes_under_all_faults() {
+    holds(100, true, Faults::All);
+}
+
+#[test]
+fn planned_moves_and_crashes_cause_no_overlap_without_leases() {
+    holds(50, false, Faults::Planned);
+}
+
+#[test]
+fn a_fleet_without_leases_settles_after_all_faults() {
+    holds(50, false, Faults::All);
+}
+
+#[test]
+fn the_checker_fails_without_each_safety_rule() {
+    let handoff = [Rule::Settle, Rule::Agreement, Rule::AwaitRelease].map(|rule| (rule, false, Faults::Planned));
+    let leases = [
+        Rule::ClockMargin,
+        Rule::CountFromSend,
+        Rule::WaitOutLease,
+        Rule::RevokeFirst,
+        Rule::ConfirmedGrant,
+        Rule::NewEpoch,
+        Rule::StopBeforeRelease,
+    ];
+    for (rule, leases, faults) in handoff.into_iter().chain(leases.map(|rule| (rule, true, Faults::All))) {
+        let found = (0..1500).find_map(|seed| Some((seed, run(seed, leases, faults, Some(rule)).err()?)));
+        let (seed, error) = found.unwrap_or_else(|| panic!("no history fails without {rule:?}"));
+        println!("without {rule:?}, seed {seed}: {error}");
+    }
+}

@@ -1,0 +1,402 @@
+//! A fleet of shard machines in simulated time, with gossip, a lease store, a fenced database and injected faults.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::Store;
+use crate::clock::Now;
+use crate::kv::Mergeable as _;
+use crate::sharding::rules::Rule;
+use crate::sharding::*;
+use crate::test_support::shard_history::History;
+
+pub(super) const LEASE: Duration = Duration::from_secs(4);
+pub(super) const SHARDS: u32 = 8;
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
+const DEATH_TIMEOUT: Duration = Duration::from_secs(6);
+
+pub(super) const fn ms(millis: u64) -> Duration {
+    Duration::from_millis(millis)
+}
+
+enum Event {
+    Tick,
+    Input(Input),
+    /// The node sends its heartbeat and its board to all peers, and evaluates their health.
+    Round,
+    Gossip {
+        from: usize,
+        heartbeat: Option<i64>,
+        board: Board,
+    },
+    /// A request reaches the store, even if its sender has died or given up.
+    Apply(u64, Request),
+    Reply(u64, Lane, Response),
+    Work {
+        shard: u32,
+        run: u64,
+    },
+    /// A write reaches the database, even if its sender has died.
+    Write {
+        shard: u32,
+        run: u64,
+        epoch: u64,
+        value: u64,
+    },
+    Finish {
+        shard: u32,
+        run: u64,
+        clean: bool,
+    },
+}
+
+/// The application's task for one shard.
+struct App {
+    run: u64,
+    epoch: u64,
+    value: u64,
+    writing: bool,
+    stopping: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Node {
+    pub(super) machine: Option<ShardMachine>,
+    /// The speed of the node's clock, in thousandths of true time.
+    pub(super) rate: u32,
+    pub(super) paused_until: Duration,
+    pub(super) hung_until: Duration,
+    pub(super) store_cut_until: Duration,
+    pub(super) store_slow_until: Duration,
+    pub(super) isolated_until: Duration,
+    pub(super) starts: Vec<(u32, Origin)>,
+    pub(super) events: Vec<ShardingEvent>,
+    life: u64,
+    board: Board,
+    heard: BTreeMap<usize, (i64, Duration)>,
+    last_round: Duration,
+    tick_at: Duration,
+    lease_until: Duration,
+    pending: BTreeSet<u64>,
+    apps: BTreeMap<u32, App>,
+}
+
+impl Node {
+    fn local(&self, time: Duration) -> Duration {
+        time * self.rate / 1000
+    }
+
+    fn true_time(&self, local: Duration) -> Duration {
+        local * 1000 / self.rate
+    }
+}
+
+pub(super) struct World {
+    pub(super) now: Duration,
+    pub(super) nodes: Vec<Node>,
+    pub(super) store: Store,
+    pub(super) history: History,
+    pub(super) rng: StdRng,
+    pub(super) config: Config,
+    pub(super) removed: Option<Rule>,
+    /// Whether requests and replies get lost, writes arrive late, and stops hang.
+    pub(super) unreliable: bool,
+    queue: BTreeMap<(Duration, u64), (usize, u64, Event)>,
+    serial: u64,
+    origin: Now,
+}
+
+impl World {
+    pub(super) fn new(seed: u64, nodes: usize, leases: bool) -> Self {
+        Self {
+            now: Duration::ZERO,
+            nodes: (0..nodes).map(|_| Node { rate: 1000, ..Node::default() }).collect(),
+            store: Store::default(),
+            history: History::default(),
+            rng: StdRng::seed_from_u64(seed),
+            config: Config {
+                name: format!("table-{seed}"),
+                shards: SHARDS,
+                own: Peer::new("", ""),
+                incarnation: 0,
+                weight: Some(1),
+                lease: leases.then_some(LEASE),
+                handoff_timeout: ms(if leases { 12_000 } else { 30_000 }),
+                stop_in_minority: false,
+            },
+            removed: None,
+            unreliable: false,
+            queue: BTreeMap::new(),
+            serial: 0,
+            origin: Now::read(),
+        }
+    }
+
+    /// Returns a fleet in which every shard runs.
+    pub(super) fn settled(seed: u64, nodes: usize, leases: bool) -> Self {
+        let mut world = Self::new(seed, nodes, leases);
+        (0..nodes).for_each(|node| world.start(node));
+        world.advance(ms(6000));
+        world.check_settled().unwrap();
+        world
+    }
+
+    pub(super) fn start(&mut self, node: usize) {
+        let own = Peer::new(format!("n{node}"), format!("n{node}:80"));
+        let config = Config { own, incarnation: self.rng.random(), ..self.config.clone() };
+        let old = &self.nodes[node];
+        let machine = Some(ShardMachine::new(old.local(self.now), config).without(self.removed));
+        let (life, rate, last_round) = (old.life + 1, old.rate, self.now);
+        self.nodes[node] = Node { machine, life, rate, last_round, ..Node::default() };
+        self.input(node, Input::Board(Board::new()));
+        self.schedule(Duration::ZERO, node, Event::Round);
+    }
+
+    pub(super) fn kill(&mut self, node: usize) {
+        for shard in self.history.held_by(node) {
+            self.history.end(self.now, node, shard);
+        }
+        let node = &mut self.nodes[node];
+        (node.machine, node.life) = (None, node.life + 1);
+        node.apps.clear();
+    }
+
+    pub(super) fn input(&mut self, node: usize, input: Input) {
+        self.schedule(Duration::ZERO, node, Event::Input(input));
+    }
+
+    /// Makes one of the node's shards panic.
+    pub(super) fn crash_shard(&mut self, node: usize) {
+        if let Some((&shard, app)) = self.nodes[node].apps.iter().next() {
+            let run = app.run;
+            self.schedule(Duration::ZERO, node, Event::Finish { shard, run, clean: false });
+        }
+    }
+
+    pub(super) fn advance(&mut self, time: Duration) {
+        let end = self.now + time;
+        while let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) {
+            let ((at, _), (node, life, event)) = entry.remove_entry();
+            self.now = at;
+            self.dispatch(node, life, event);
+        }
+        self.now = end;
+    }
+
+    pub(super) fn status(&self, node: usize) -> ShardingStatus {
+        self.nodes[node].machine.as_ref().unwrap().status()
+    }
+
+    pub(super) fn summary(&self, node: usize) -> Summary {
+        self.nodes[node].machine.as_ref().unwrap().summary()
+    }
+
+    /// Returns the number of shards that run, counting each owner.
+    pub(super) fn running(&self) -> usize {
+        (0..self.nodes.len()).map(|node| self.history.held_by(node).len()).sum()
+    }
+
+    /// Checks that every shard runs once, and that all nodes route to it.
+    pub(super) fn check_settled(&self) -> Result<(), String> {
+        let machines = || self.nodes.iter().filter_map(|node| node.machine.as_ref());
+        let routes_to = |machine: &ShardMachine, node: usize| {
+            let (table, id) = (machine.table(), format!("n{node}"));
+            self.history
+                .held_by(node)
+                .iter()
+                .all(|shard| table.owner_of_shard(*shard).is_some_and(|one| *one.id == *id))
+        };
+        let is_right = |machine: &ShardMachine| {
+            machine.summary().settled && (0..self.nodes.len()).all(|node| routes_to(machine, node))
+        };
+        if self.running() == SHARDS as usize && machines().all(is_right) {
+            return Ok(());
+        }
+        let states: Vec<_> = machines().map(|machine| (machine.summary(), machine.status())).collect();
+        Err(format!("not settled, with {} shards running: {states:?}", self.running()))
+    }
+
+    pub(super) fn random(&mut self, most_millis: u64) -> Duration {
+        ms(self.rng.random_range(1..=most_millis))
+    }
+
+    fn is_unlucky(&mut self, chance: f64) -> bool {
+        self.unreliable && self.rng.random_bool(chance)
+    }
+
+    fn schedule(&mut self, delay: Duration, node: usize, event: Event) -> u64 {
+        self.schedule_for(delay, node, self.nodes[node].life, event)
+    }
+
+    fn schedule_for(&mut self, delay: Duration, node: usize, life: u64, event: Event) -> u64 {
+        self.serial += 1;
+        self.queue.insert((self.now + delay, self.serial), (node, life, event));
+        self.serial
+    }
+
+    fn dispatch(&mut self, index: usize, life: u64, event: Event) {
+        let (now, node) = (self.now, &mut self.nodes[index]);
+        let is_app = matches!(event, Event::Work { .. } | Event::Finish { .. });
+        let resumes = if is_app { node.paused_until.max(node.hung_until) } else { node.paused_until };
+        match event {
+            Event::Apply(id, request) => {
+                let (lane, response) = (request.lane, self.store.apply(request));
+                if !self.is_unlucky(0.03) {
+                    let delay = self.store_delay(index);
+                    self.schedule_for(delay, index, life, Event::Reply(id, lane, response));
+                }
+            }
+            Event::Write { shard, run, epoch, value } => {
+                let is_stored = self.history.write(shard, epoch, value);
+                if let Some(app) = node.apps.get_mut(&shard).filter(|app| app.run == run) {
+                    (app.value, app.writing) = (app.value + u64::from(is_stored), false);
+                }
+            }
+            _ if life != node.life || node.machine.is_none() => {}
+            event if now < resumes => _ = self.schedule(resumes - now, index, event),
+            Event::Tick if now < node.tick_at => {}
+            Event::Tick => self.step(index, None),
+            Event::Input(input) => self.step(index, Some(input)),
+            Event::Reply(id, lane, response) => {
+                if node.pending.remove(&id) {
+                    self.step(index, Some(Input::Store(lane, response)));
+                }
+            }
+            Event::Round => self.round(index),
+            Event::Gossip { from, heartbeat, board } => {
+                node.heard.extend(heartbeat.map(|heartbeat| (from, (heartbeat, now))));
+                if node.board.join(&board, self.origin + now).is_some() {
+                    let board = node.board.clone();
+                    self.step(index, Some(Input::Board(board)));
+                }
+            }
+            Event::Work { shard, run } => {
+                let is_held = self.config.lease.is_none() || node.local(now) < node.lease_until;
+                let Some(app) = node.apps.get_mut(&shard).filter(|app| app.run == run && !app.stopping) else { return };
+                if is_held && !std::mem::replace(&mut app.writing, true) {
+                    let write = Event::Write { shard, run, epoch: app.epoch, value: app.value + 1 };
+                    let most = if self.is_unlucky(0.02) { 8000 } else { 20 };
+                    let delay = self.random(most);
+                    self.schedule(delay, index, write);
+                }
+                self.schedule(ms(400), index, Event::Work { shard, run });
+            }
+            Event::Finish { shard, run, clean } => match node.apps.get(&shard).filter(|app| app.run == run) {
+                Some(app) if clean && app.writing => {
+                    _ = self.schedule(ms(20), index, Event::Finish { shard, run, clean });
+                }
+                Some(_) => {
+                    node.apps.remove(&shard);
+                    self.history.end(now, index, shard);
+                    self.step(index, Some(Input::Stopped { shard, clean }));
+                }
+                None => {}
+            },
+        }
+    }
+
+    fn round(&mut self, index: usize) {
+        let (now, node) = (self.now, &mut self.nodes[index]);
+        // The ring gives its peers a grace period after a pause.
+        let paused = (now - std::mem::replace(&mut node.last_round, now)).saturating_sub(GOSSIP_INTERVAL);
+        node.heard.values_mut().for_each(|(_, at)| *at += paused);
+        let heartbeat = now.as_secs() as i64 / 2;
+        node.heard.insert(index, (heartbeat, now));
+        let pulses = node.heard.iter().map(|(peer, (heartbeat, at))| {
+            (format!("n{peer}").into(), Pulse { heartbeat: *heartbeat, healthy: now < *at + DEATH_TIMEOUT })
+        });
+        let ring = RingView { instances: pulses.collect(), joined: true, read_only: false };
+        if now >= node.hung_until {
+            let local = node.local(now);
+            node.machine.as_mut().unwrap().handle(local, Input::Alive);
+        }
+        self.gossip(index, Some(heartbeat));
+        self.schedule(GOSSIP_INTERVAL, index, Event::Round);
+        self.step(index, Some(Input::Ring(ring)));
+    }
+
+    /// Sends the node's board. The periodic rounds always arrive, and a third of the broadcasts do not.
+    fn gossip(&mut self, from: usize, heartbeat: Option<i64>) {
+        for to in (0..self.nodes.len()).filter(|to| *to != from) {
+            let is_isolated = |node: usize| self.now < self.nodes[node].isolated_until;
+            if is_isolated(from) == is_isolated(to) && (heartbeat.is_some() || self.rng.random_bool(0.67)) {
+                let (delay, board) = (self.random(200), self.nodes[from].board.clone());
+                self.schedule(delay, to, Event::Gossip { from, heartbeat, board });
+            }
+        }
+    }
+
+    fn store_delay(&mut self, node: usize) -> Duration {
+        self.random(if self.now < self.nodes[node].store_slow_until { 900 } else { 10 })
+    }
+
+    fn step(&mut self, index: usize, input: Option<Input>) {
+        let (now, node) = (self.now, &mut self.nodes[index]);
+        let local = node.local(now);
+        let machine = node.machine.as_mut().unwrap();
+        input.into_iter().for_each(|input| machine.handle(local, input));
+        machine.step(local);
+        let outputs: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
+        let (deadline, has_left) = (machine.next_deadline(), machine.summary().left.is_some());
+        let tick_at = node.true_time(deadline).max(now) + Duration::from_micros(1);
+        if tick_at != std::mem::replace(&mut node.tick_at, tick_at) {
+            self.schedule(tick_at - now, index, Event::Tick);
+        }
+        outputs.into_iter().for_each(|output| self.perform(index, output));
+        if has_left {
+            // A leaving node flushes its broadcasts.
+            self.gossip(index, Some(now.as_secs() as i64 / 2));
+            self.kill(index);
+        }
+    }
+
+    fn perform(&mut self, index: usize, output: Output) {
+        self.serial += 1;
+        let (now, id, node) = (self.now, self.serial, &mut self.nodes[index]);
+        match output {
+            Output::Start { shard, epoch, origin } => {
+                let value = self.history.begin(now, index, shard, epoch);
+                node.apps.insert(shard, App { run: id, epoch, value, writing: false, stopping: false });
+                node.starts.push((shard, origin));
+                self.schedule(Duration::ZERO, index, Event::Work { shard, run: id });
+            }
+            Output::Stop(shard, _) | Output::Cancel(shard) => {
+                let clean = matches!(output, Output::Stop(..));
+                let Some(app) = node.apps.get_mut(&shard) else { return };
+                app.stopping = true;
+                let run = app.run;
+                if !clean {
+                    self.history.end(now, index, shard);
+                }
+                let most = if self.is_unlucky(0.03) { 10_000 } else { 300 };
+                let delay = self.random(most);
+                self.schedule(delay, index, Event::Finish { shard, run, clean });
+            }
+            Output::LeaseUntil(until) => {
+                node.lease_until = until;
+                self.history.extend_lease(now, index, node.true_time(until));
+            }
+            Output::Publish(change) => {
+                change.apply(&mut node.board, self.origin + now);
+                let board = node.board.clone();
+                self.input(index, Input::Board(board));
+                self.input(index, Input::Published(Ok(())));
+                self.gossip(index, None);
+            }
+            Output::Store(request) => {
+                node.pending.insert(id);
+                let is_cut = now < node.store_cut_until;
+                self.schedule(LEASE / 4, index, Event::Reply(id, request.lane, Response::Failed("timeout".to_owned())));
+                if !is_cut && !self.is_unlucky(0.02) {
+                    let delay = if self.is_unlucky(0.02) { self.random(10_000) } else { self.store_delay(index) };
+                    self.schedule(delay, index, Event::Apply(id, request));
+                }
+            }
+            Output::Event(event) => node.events.push(event),
+            Output::Table(_) => {}
+        }
+    }
+}

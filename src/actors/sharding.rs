@@ -1,0 +1,134 @@
+//! The `sharding` actor, which runs the [`ShardMachine`](annulus_core::sharding::ShardMachine) of every shard table.
+//!
+//! The actor starts with the node's first table. Each table's machine and pending inputs live in its [`Table`], and
+//! store requests run as separate tasks, so a restart of the actor loses nothing.
+
+mod feed;
+pub(crate) mod registry;
+pub(crate) mod run;
+mod store;
+pub(crate) mod table;
+
+use std::sync::Arc;
+
+use actix::{Actor, AsyncContext, Context, StreamHandler, Supervised};
+use annulus_core::sharding::{Output, StopReason, Summary};
+use futures_util::stream;
+
+use self::registry::Registry;
+use self::table::Table;
+use super::diagnostics::problems::Severity;
+use super::protocol::drillable;
+use super::supervision::timer::CoreTimer;
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::task;
+
+/// The sharding actor.
+pub(crate) struct Sharder {
+    registry: Arc<Registry>,
+    timer: CoreTimer,
+}
+
+impl Sharder {
+    pub(crate) fn new(registry: Arc<Registry>) -> Self {
+        Self { registry, timer: CoreTimer::default() }
+    }
+
+    fn run(&mut self, ctx: &mut Context<Self>) {
+        let wait = self.registry.tables().iter().map(|table| self.run_table(table)).min();
+        self.timer.arm(wait.map(|wait| self.registry.env.instant() + wait), ctx, |actor, ctx| {
+            actor.timer.fired();
+            actor.run(ctx);
+        });
+    }
+
+    /// Steps a table's machine if it has inputs or is due. Returns the time until its next deadline.
+    fn run_table(&self, table: &Arc<Table>) -> std::time::Duration {
+        if table.begin_feed() {
+            task::spawn(feed::run(self.registry.clone(), table.clone()));
+        }
+        let mut machine = table.machine.lock();
+        // The clock is read after the inputs were queued, so no response is timestamped before its arrival.
+        let (inputs, now) = (table.take_inputs(), table.clock.now());
+        if !inputs.is_empty() || now >= machine.next_deadline() {
+            inputs.into_iter().for_each(|input| machine.handle(now, input));
+            machine.step(now);
+            let outputs: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
+            let (summary, deadline) = (machine.summary(), machine.next_deadline());
+            drop(machine);
+            outputs.into_iter().for_each(|output| self.perform(table, output));
+            self.report(table, summary);
+            return deadline.saturating_sub(now);
+        }
+        machine.next_deadline().saturating_sub(now)
+    }
+
+    fn perform(&self, table: &Arc<Table>, output: Output) {
+        match output {
+            Output::Start { shard, epoch, origin } => table.start(shard, epoch, origin),
+            Output::Stop(shard, reason) => table.stop(shard, reason),
+            Output::Cancel(shard) => table.stop(shard, StopReason::Lost),
+            Output::LeaseUntil(until) => table.clock.extend_lease(until),
+            Output::Publish(change) => drop(task::spawn(store::publish(self.registry.clone(), table.clone(), change))),
+            Output::Store(request) => drop(task::spawn(store::request(table.clone(), request))),
+            Output::Table(owners) => {
+                table.owners.store(owners);
+                table.changed.send_replace(());
+            }
+            Output::Event(event) => drop(table.events.send(event)),
+        }
+    }
+
+    fn report(&self, table: &Table, summary: Summary) {
+        let events = &self.registry.events;
+        let refusal = summary.refusal.as_ref().filter(|_| summary.left.is_none());
+        for (code, text) in
+            [(ProblemCode::ShardingRefused, refusal), (ProblemCode::ShardingDegraded, summary.problem.as_ref())]
+        {
+            match text {
+                Some(text) => {
+                    events.raise(
+                        code,
+                        &table.subject,
+                        Severity::Warning,
+                        format!("shard table {}: {text}", table.name),
+                    );
+                }
+                None => events.clear(code, &table.subject),
+            }
+        }
+        if *table.summary.borrow() != summary {
+            table.summary.send_replace(summary);
+            table.changed.send_replace(());
+        }
+    }
+}
+
+impl Actor for Sharder {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        ctx.add_stream(stream::unfold(self.registry.wake.clone(), |wake| async move {
+            wake.notified().await;
+            Some((Wake, wake))
+        }));
+        self.run(ctx);
+    }
+}
+
+impl Supervised for Sharder {
+    fn restarting(&mut self, _: &mut Self::Context) {
+        self.timer = CoreTimer::default();
+    }
+}
+
+drillable!(Sharder);
+
+/// A table has new inputs.
+struct Wake;
+
+impl StreamHandler<Wake> for Sharder {
+    fn handle(&mut self, _: Wake, ctx: &mut Self::Context) {
+        self.run(ctx);
+    }
+}

@@ -1,0 +1,76 @@
+//! Passes changes of the ring and of the claims to a table's machine.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::kv::KeyChange;
+use annulus_core::ring::InstanceState;
+use annulus_core::sharding::{Board, Input, Pulse, RingView};
+use futures_util::StreamExt as _;
+
+use super::registry::Registry;
+use super::table::Table;
+use crate::actors::supervision::exit::ended;
+
+/// The shortest and the longest interval between two readings of the ring. Large rings change with every heartbeat.
+const MIN_RING_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_RING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Feeds the table until the node ends or the table is replaced, and then ends the table.
+pub(super) async fn run(registry: Arc<Registry>, table: Arc<Table>) {
+    let _end_table = table.ended.clone().drop_guard();
+    let mut exit = registry.exit.clone();
+    tokio::select! {
+        biased;
+        _ = ended(&mut exit) => {}
+        () = table.ended.cancelled() => {}
+        () = watch_ring(&registry, &table) => {}
+        () = watch_board(&registry, &table) => {}
+    }
+}
+
+async fn watch_board(registry: &Registry, table: &Table) {
+    let mut changes = registry.store.watch_key(&table.key);
+    while let Some(KeyChange { entry, fresh, .. }) = changes.next().await {
+        let board = entry.map_or_else(|| Some(Board::new()), |entry| entry.value.downcast_ref::<Board>().cloned());
+        table.send(board.filter(|_| fresh).map_or(Input::BoardUnavailable, Input::Board));
+    }
+}
+
+async fn watch_ring(registry: &Registry, table: &Table) {
+    let mut published = table.ring.published.subscribe();
+    let (mut last, mut has_cluster) = (RingView::default(), table.leases.is_some());
+    loop {
+        published.mark_unchanged();
+        has_cluster = has_cluster || has_found_cluster(registry);
+        let ring = read_ring(table, has_cluster);
+        if ring != last {
+            last.clone_from(&ring);
+            table.send(Input::Ring(ring));
+        }
+        tokio::time::sleep(MIN_RING_INTERVAL).await;
+        let _ = tokio::time::timeout(MAX_RING_INTERVAL, published.changed()).await;
+    }
+}
+
+fn read_ring(table: &Table, has_cluster: bool) -> RingView {
+    let snapshot = table.ring.snapshot.load();
+    let own = snapshot.instance(&table.own_id);
+    let pulses = snapshot.heartbeats().map(|(instance, heartbeat)| {
+        (instance.id.clone(), Pulse { heartbeat: heartbeat.timestamp, healthy: heartbeat.fresh })
+    });
+    RingView {
+        instances: pulses.collect(),
+        joined: has_cluster && own.is_some_and(|own| own.state == InstanceState::Active),
+        read_only: own.is_some_and(|own| own.read_only),
+    }
+}
+
+/// Returns `false` while a gossip node has reached none of its seeds and knows no peer. It then forms a cluster of its
+/// own, in which it would take every shard. A node that is one of its seeds may do so, in order to start a new cluster.
+fn has_found_cluster(registry: &Registry) -> bool {
+    let Some((_, membership)) = registry.primary_gossip() else { return true };
+    registry.config.memberlist.join_members.is_empty()
+        || registry.members.load().list.iter().filter(|member| member.is_live()).count() > 1
+        || membership.seed_status().iter().any(|seed| matches!(&*seed.outcome, "member" | "answered" | "ourselves"))
+}

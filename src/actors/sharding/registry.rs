@@ -1,0 +1,104 @@
+//! A node's shard tables, and the parts of the node that they use.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::kv::{CborCodec, Codec, Codecs, SharedStore, StoreKind};
+use annulus_core::sharding::{BOARD_CODEC, Board, Input};
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use super::table::Table;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::gossip::shared::GossipShared;
+use crate::actors::membership::members::Members;
+use crate::actors::membership::shared::MembershipShared;
+use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::supervision::exit::Exit;
+use crate::config::Config;
+use crate::env::Env;
+use crate::stores::backend::SharedBackend;
+
+/// State that survives restarts of the actor.
+pub(crate) struct Registry {
+    pub(crate) env: Env,
+    pub(crate) config: Arc<Config>,
+    pub(crate) codecs: Arc<Codecs>,
+    pub(crate) events: EventHub,
+    pub(crate) store: SharedStore,
+    /// The application's backend, if `kv.store` names one.
+    pub(crate) backend: Option<SharedBackend>,
+    pub(crate) gossip: Option<(Arc<GossipShared>, Arc<MembershipShared>)>,
+    pub(crate) mirror: Option<Arc<MirrorShared>>,
+    pub(crate) members: Arc<ArcSwap<Members>>,
+    pub(crate) exit: watch::Receiver<Option<Exit>>,
+    /// Notified when a table is added or has new inputs.
+    pub(crate) wake: Arc<Notify>,
+    pub(crate) state: Mutex<RegistryState>,
+}
+
+#[derive(Default)]
+pub(crate) struct RegistryState {
+    tables: Vec<Arc<Table>>,
+    /// Set once the node has begun to leave.
+    closed: bool,
+}
+
+/// The reason why a table cannot be added.
+pub(crate) enum NotAdded {
+    Duplicate,
+    Closed,
+}
+
+/// Returns the codec of the claims. Every node relays them, even if it runs no shard table.
+pub(crate) fn board_codec() -> Arc<dyn Codec> {
+    Arc::new(CborCodec::<Board>::new(BOARD_CODEC))
+}
+
+impl Registry {
+    pub(crate) fn tables(&self) -> Vec<Arc<Table>> {
+        self.state.lock().tables.clone()
+    }
+
+    /// Adds a table. It replaces a table of the same name that this node has left.
+    pub(crate) fn add(&self, table: Arc<Table>) -> Result<(), NotAdded> {
+        let mut state = self.state.lock();
+        if state.closed || self.exit.borrow().is_some() {
+            return Err(NotAdded::Closed);
+        }
+        if let Some(at) = state.tables.iter().position(|known| known.key == table.key) {
+            if state.tables[at].summary.borrow().left.is_none() {
+                return Err(NotAdded::Duplicate);
+            }
+            state.tables.remove(at).ended.cancel();
+        }
+        self.codecs.register_key(&table.key, board_codec());
+        state.tables.push(table);
+        self.wake.notify_one();
+        Ok(())
+    }
+
+    /// Returns the gossip store and the membership if claims currently travel by gossip.
+    pub(super) fn primary_gossip(&self) -> Option<&(Arc<GossipShared>, Arc<MembershipShared>)> {
+        let primary = self.mirror.as_ref().map_or_else(|| self.store.kind(), |mirror| mirror.status.load().primary);
+        self.gossip.as_ref().filter(|_| primary == StoreKind::Memberlist)
+    }
+
+    /// Hands over the shards of all tables concurrently. Returns a description of each failure.
+    pub(crate) async fn leave(&self) -> Vec<String> {
+        self.state.lock().closed = true;
+        let (tables, begun) = (self.tables(), tokio::time::Instant::now());
+        tables.iter().for_each(|table| table.send(Input::Leave));
+        let mut unfinished = Vec::new();
+        for table in &tables {
+            // The machine has the same timeout, so allow it an extra second.
+            let deadline = begun + table.handoff_timeout + Duration::from_secs(1);
+            let left = table.wait(|| table.summary.borrow().left);
+            if tokio::time::timeout_at(deadline, left).await != Ok(Some(true)) {
+                unfinished.push(format!("shard table {}: the handoff did not finish in time", table.name));
+            }
+        }
+        unfinished
+    }
+}

@@ -1,0 +1,167 @@
+//! One run of a shard on this node: the gate that counts its requests, and the supervision of its task.
+
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use annulus_core::sharding::{Input, Origin, StopReason};
+use futures_util::FutureExt as _;
+use tokio_util::sync::CancellationToken;
+
+use super::table::{LeaseClock, Table};
+use crate::actors::supervision::guard::panic_message;
+
+/// The bit of [`Run::gate`] that is set once the shard must stop. The other bits count the requests in progress.
+const CLOSING: usize = 1 << (usize::BITS - 1);
+
+/// The state of one run, shared by its task and its requests.
+pub(crate) struct Run {
+    pub(crate) shard: u32,
+    pub(crate) epoch: u64,
+    pub(crate) origin: Origin,
+    clock: Arc<LeaseClock>,
+    gate: AtomicUsize,
+    reason: OnceLock<StopReason>,
+    /// Cancelled when the shard admits no new requests.
+    closing: CancellationToken,
+    /// Cancelled when the requests have finished, and the task should stop.
+    stopping: CancellationToken,
+    /// Cancelled when the shard is no longer held. This also cancels the other two.
+    ended: CancellationToken,
+}
+
+impl Run {
+    pub(super) fn new(
+        shard: u32,
+        epoch: u64,
+        origin: Origin,
+        clock: Arc<LeaseClock>,
+        table: &CancellationToken,
+    ) -> Self {
+        let ended = table.child_token();
+        let (closing, stopping) = (ended.child_token(), ended.child_token());
+        Self {
+            shard,
+            epoch,
+            origin,
+            clock,
+            gate: AtomicUsize::new(0),
+            reason: OnceLock::new(),
+            closing,
+            stopping,
+            ended,
+        }
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        // The lease is read first. A new session's lease is published only after the old session's runs have ended.
+        self.clock.is_lease_valid() && !self.ended.is_cancelled()
+    }
+
+    pub(crate) async fn stopping(&self) -> StopReason {
+        self.stopping.cancelled().await;
+        self.reason.get().cloned().unwrap_or(StopReason::Lost)
+    }
+
+    pub(super) fn close(&self, reason: StopReason) {
+        if reason == StopReason::Lost {
+            return self.ended.cancel();
+        }
+        let _ = self.reason.set(reason);
+        if self.gate.fetch_or(CLOSING, Ordering::AcqRel) == 0 {
+            self.stopping.cancel();
+        }
+        self.closing.cancel();
+    }
+
+    /// Admits a request. While the shard is closing, only the `nested` calls of requests in progress are admitted.
+    pub(crate) fn enter(&self, nested: bool) -> bool {
+        let admit = |gate: usize| {
+            let is_open = gate & CLOSING == 0 || (nested && gate != CLOSING && !self.stopping.is_cancelled());
+            is_open.then_some(gate + 1)
+        };
+        self.is_held() && self.gate.fetch_update(Ordering::AcqRel, Ordering::Acquire, admit).is_ok()
+    }
+
+    /// Counts another reference to a request that was already admitted.
+    pub(crate) fn enter_again(&self) {
+        self.gate.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn exit(&self) {
+        if self.gate.fetch_sub(1, Ordering::AcqRel) == CLOSING + 1 {
+            self.stopping.cancel();
+        }
+    }
+}
+
+/// A run that accepts requests, with the application's handle to it.
+pub(crate) struct Served {
+    pub(crate) run: Arc<Run>,
+    pub(crate) handle: Box<dyn Any + Send + Sync>,
+}
+
+/// The duty to run a shard. Dropping it reports the shard as stopped.
+pub(crate) struct Ticket {
+    table: Arc<Table>,
+    pub(crate) run: Arc<Run>,
+    clean: bool,
+}
+
+impl Ticket {
+    pub(super) const fn new(table: Arc<Table>, run: Arc<Run>) -> Self {
+        Self { table, run, clean: false }
+    }
+
+    /// Opens the shard for requests.
+    pub(crate) fn serve(&self, handle: impl Any + Send + Sync) {
+        let served = Served { run: self.run.clone(), handle: Box::new(handle) };
+        self.table.served[self.run.shard as usize].store(Some(Arc::new(served)));
+        self.table.changed.send_replace(());
+    }
+
+    /// Polls the shard's work until it ends or the shard is cancelled. Returns `true` if the work succeeded.
+    pub(crate) async fn supervise(&self, work: impl Future<Output = Result<(), String>>) -> bool {
+        let run = &self.run;
+        let limit_requests = async {
+            run.closing.cancelled().await;
+            // A request that never ends must leave the shard time to stop before it is cancelled.
+            tokio::time::sleep(self.table.handoff_timeout / 4).await;
+            run.stopping.cancel();
+            run.ended.cancelled().await;
+        };
+        let mut work = std::pin::pin!(AssertUnwindSafe(work).catch_unwind());
+        // After a pause, the task can be polled before the actor has noticed that the lease is over.
+        let held_work = std::future::poll_fn(|cx| match run.is_held() {
+            true => work.as_mut().poll(cx).map(Some),
+            false => std::task::Poll::Ready(None),
+        });
+        let result = tokio::select! {
+            biased;
+            () = run.ended.cancelled() => None,
+            result = held_work => result,
+            () = limit_requests => None,
+        };
+        let error = match result {
+            Some(Ok(Ok(()))) => return true,
+            Some(Ok(Err(error))) => error,
+            Some(Err(panic)) => format!("panicked: {}", panic_message(&*panic)),
+            None => "cancelled, because it was lost or did not stop in time".to_owned(),
+        };
+        tracing::warn!(table = %self.table.name, shard = run.shard, %error, "a shard ended without an orderly stop");
+        false
+    }
+
+    pub(crate) fn finish(mut self, clean: bool) {
+        self.clean = clean;
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        self.run.ended.cancel();
+        self.table.served[self.run.shard as usize].store(None);
+        self.table.send(Input::Stopped { shard: self.run.shard, clean: self.clean });
+    }
+}

@@ -1,0 +1,70 @@
+//! Writes a table's claim to the node's store, and sends its requests to the lease store.
+
+use std::sync::Arc;
+
+use annulus_core::kv::{CasAction, CasOutcome, Value};
+use annulus_core::sharding::{Board, Input, Operation, Publication, Record, Request, Response};
+use annulus_core::wire::NodeName;
+use annulus_core::wire::compact::Outbound;
+
+use super::registry::Registry;
+use super::table::Table;
+use crate::stores::backend::{Backend as _, BackendError, Consistency, Guarded};
+
+/// The maximum number of peers that receive a claim directly. The others receive it by gossip.
+const MAX_DIRECT_RECIPIENTS: usize = 32;
+
+pub(super) async fn publish(registry: Arc<Registry>, table: Arc<Table>, mut change: Box<Publication>) {
+    let (env, recipients) = (registry.env.clone(), std::mem::take(&mut change.urgent_for));
+    let apply = move |current: Option<&Value>| {
+        let mut board = current.and_then(Value::downcast_ref::<Board>).cloned().unwrap_or_default();
+        change.apply(&mut board, env.now());
+        CasAction::Write(Value::new(board))
+    };
+    let outcome = registry.store.cas(&table.key, Box::new(apply)).await;
+    if let Ok(CasOutcome::Written { delta, .. }) = &outcome
+        && !recipients.is_empty()
+    {
+        send_directly(&registry, &table.key, delta, &recipients);
+    }
+    table.send(Input::Published(outcome.map(drop).map_err(|error| error.to_string())));
+}
+
+/// Sends a written claim to the gossip members that have the given instance ids as their names.
+fn send_directly(registry: &Registry, key: &str, delta: &Value, recipients: &[String]) {
+    let Some((gossip, _)) = registry.primary_gossip() else { return };
+    let (id, _) = gossip.confirmations.register();
+    let Some(bytes) = gossip.store_request(key, delta, id) else { return };
+    let members = registry.members.load();
+    let is_recipient = |name: &NodeName| recipients.binary_search_by(|id| id.as_str().cmp(name.as_str())).is_ok();
+    let found = members.list.iter().filter(|one| one.is_live() && one.reads_compact() && is_recipient(&one.name));
+    for member in found.take(MAX_DIRECT_RECIPIENTS) {
+        gossip.send_compact(Outbound::ToMember { to: member.name.clone(), bytes: bytes.clone() });
+    }
+}
+
+pub(super) async fn request(table: Arc<Table>, request: Request) {
+    let Some(backend) = &table.leases else { return };
+    let (lane, key) = (request.lane, format!("{}-leases/{}/{}", table.ring.key, table.name, request.lane.key()));
+    let response = perform(backend, &key, request).await;
+    table.send(Input::Store(lane, response.unwrap_or_else(|error| Response::Failed(format!("key {key}: {error}")))));
+}
+
+async fn perform(backend: &Guarded, key: &str, request: Request) -> Result<Response, BackendError> {
+    Ok(match request.operation {
+        Operation::Read => match backend.get(key, Consistency::Linearizable).await? {
+            Some(found) => {
+                let record = Record::decode(request.lane, &found.value);
+                Response::Found(record.map_err(|reason| format!("invalid value: {reason}"))?, found.version)
+            }
+            None => Response::Absent,
+        },
+        Operation::Write { record, expected } => {
+            backend.write(key, record.encode(), expected).await?.map_or(Response::Conflict, Response::Written)
+        }
+        Operation::Delete => {
+            backend.delete(key).await?;
+            Response::Absent
+        }
+    })
+}

@@ -1,0 +1,182 @@
+//! The state of one shard table that the actor shares with the application's tasks.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use annulus_core::sharding::{
+    Config, Input, Origin, ShardMachine, ShardTable, ShardingEvent, ShardingStatus, StopReason, Summary,
+};
+use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, broadcast, mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::registry::Registry;
+use super::run::{Run, Served, Ticket};
+use crate::actors::ring::watcher::shared::RingShared;
+use crate::env::Env;
+use crate::stores::backend::Guarded;
+
+/// The number of events buffered for a subscriber.
+const EVENT_BUFFER: usize = 64;
+
+/// The clock of a table's machine, and the end of its lease.
+pub(crate) struct LeaseClock {
+    env: Env,
+    origin: Instant,
+    /// In microseconds. The maximum without leases.
+    lease_until: AtomicU64,
+}
+
+impl LeaseClock {
+    pub(super) fn now(&self) -> Duration {
+        self.env.boot_time().unwrap_or_else(|| self.env.instant().saturating_duration_since(self.origin))
+    }
+
+    pub(super) fn extend_lease(&self, until: Duration) {
+        self.lease_until.store(u64::try_from(until.as_micros()).unwrap_or(0), Ordering::Release);
+    }
+
+    pub(super) fn is_lease_valid(&self) -> bool {
+        let until = self.lease_until.load(Ordering::Acquire);
+        until == u64::MAX || self.now() < Duration::from_micros(until)
+    }
+}
+
+/// The limits on requests that wait for a shard in transit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct WaitLimits {
+    pub(crate) time: Duration,
+    pub(crate) count: usize,
+}
+
+/// One shard table on this node.
+pub(crate) struct Table {
+    pub(crate) name: String,
+    pub(crate) shards: u32,
+    pub(crate) own_id: Arc<str>,
+    pub(crate) handoff_timeout: Duration,
+    pub(crate) limits: WaitLimits,
+    pub(crate) ring: Arc<RingShared>,
+    /// The key of the claims in the node's store.
+    pub(super) key: String,
+    /// The subject of the table's problems.
+    pub(super) subject: String,
+    pub(super) leases: Option<Guarded>,
+    pub(super) clock: Arc<LeaseClock>,
+    pub(crate) machine: Mutex<ShardMachine>,
+    pub(crate) owners: ArcSwap<ShardTable>,
+    /// The shards that accept requests on this node.
+    pub(crate) served: Box<[ArcSwapOption<Served>]>,
+    pub(crate) summary: watch::Sender<Summary>,
+    /// Notified when `owners`, `served` or `summary` changes.
+    pub(super) changed: watch::Sender<()>,
+    pub(crate) events: broadcast::Sender<ShardingEvent>,
+    /// The number of requests that wait for a shard in transit.
+    pub(crate) waiting: AtomicUsize,
+    /// Cancelled when the node ends or the table is replaced. This cancels all shards.
+    pub(crate) ended: CancellationToken,
+    /// The latest run of each shard.
+    runs: Mutex<Vec<Option<Arc<Run>>>>,
+    starts: mpsc::UnboundedSender<Ticket>,
+    inputs: Mutex<Vec<Input>>,
+    wake: Arc<Notify>,
+    is_fed: AtomicBool,
+}
+
+impl Table {
+    /// Creates a table, and the queue of the shards that the application must start.
+    pub(crate) fn new(
+        registry: &Registry,
+        ring: Arc<RingShared>,
+        config: Config,
+        leases: Option<Guarded>,
+        limits: WaitLimits,
+    ) -> (Arc<Self>, mpsc::UnboundedReceiver<Ticket>) {
+        let lease_until = AtomicU64::new(if leases.is_some() { 0 } else { u64::MAX });
+        let clock = Arc::new(LeaseClock { env: registry.env.clone(), origin: registry.env.instant(), lease_until });
+        let (starts, tickets) = mpsc::unbounded_channel();
+        let machine = ShardMachine::new(clock.now(), config.clone());
+        let table = Self {
+            key: format!("{}-shards/{}", ring.key, config.name),
+            subject: format!("{}/{}", ring.name, config.name),
+            shards: config.shards,
+            own_id: config.own.id,
+            handoff_timeout: config.handoff_timeout,
+            name: config.name,
+            limits,
+            ring,
+            leases,
+            clock,
+            owners: ArcSwap::new(machine.table()),
+            machine: Mutex::new(machine),
+            served: (0..config.shards).map(|_| ArcSwapOption::empty()).collect(),
+            summary: watch::Sender::new(Summary::default()),
+            changed: watch::Sender::new(()),
+            events: broadcast::Sender::new(EVENT_BUFFER),
+            waiting: AtomicUsize::new(0),
+            ended: CancellationToken::new(),
+            runs: Mutex::new(vec![None; config.shards as usize]),
+            starts,
+            inputs: Mutex::default(),
+            wake: registry.wake.clone(),
+            is_fed: AtomicBool::new(false),
+        };
+        (Arc::new(table), tickets)
+    }
+
+    pub(crate) fn status(&self) -> ShardingStatus {
+        let mut status = self.machine.lock().status();
+        status.ring = self.ring.name.to_string();
+        status.waiting = self.waiting.load(Ordering::Relaxed);
+        status
+    }
+
+    /// Queues an input for the machine.
+    pub(crate) fn send(&self, input: Input) {
+        if !self.ended.is_cancelled() {
+            self.inputs.lock().push(input);
+            self.wake.notify_one();
+        }
+    }
+
+    /// Waits until `check` returns a value. Returns `None` if the table ends first.
+    pub(crate) async fn wait<T>(&self, mut check: impl FnMut() -> Option<T>) -> Option<T> {
+        let mut changed = self.changed.subscribe();
+        loop {
+            if let Some(found) = check() {
+                return Some(found);
+            }
+            tokio::select! {
+                biased;
+                _ = changed.changed() => {}
+                () = self.ended.cancelled() => return None,
+            }
+        }
+    }
+
+    pub(super) fn take_inputs(&self) -> Vec<Input> {
+        std::mem::take(&mut *self.inputs.lock())
+    }
+
+    /// Returns `true` on the first call, after which the caller starts the task that watches the ring and the claims.
+    pub(super) fn begin_feed(&self) -> bool {
+        !self.is_fed.swap(true, Ordering::Relaxed)
+    }
+
+    pub(super) fn start(self: &Arc<Self>, shard: u32, epoch: u64, origin: Origin) {
+        tracing::debug!(table = %self.name, shard, epoch, "starting a shard");
+        let run = Arc::new(Run::new(shard, epoch, origin, self.clock.clone(), &self.ended));
+        self.runs.lock()[shard as usize] = Some(run.clone());
+        // If the application's runtime is gone, the dropped ticket reports the shard as stopped.
+        drop(self.starts.send(Ticket::new(self.clone(), run)));
+    }
+
+    pub(super) fn stop(&self, shard: u32, reason: StopReason) {
+        let run = self.runs.lock()[shard as usize].clone();
+        if let Some(run) = run {
+            run.close(reason);
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Sharded actors and tasks: each shard runs on one instance, and moves in order when instances come and go.
+//!
+#![cfg_attr(any(doc, doctest), doc = include_str!("../docs/sharding.md"))]
+
+mod actors;
+mod builder;
+mod error;
+mod lease_store;
+mod router;
+mod shard;
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::time::Duration;
+
+pub use annulus_core::sharding::{
+    InstanceShards, MAX_SHARDS, Origin, Peer, ShardState, ShardStatus, ShardTable, ShardingCounters, ShardingEvent,
+    ShardingStatus, StopReason,
+};
+
+pub use self::actors::StopShard;
+pub use self::builder::ShardingBuilder;
+pub use self::error::{ShardError, ShardingError};
+pub use self::lease_store::LeaseStore;
+pub use self::router::{Location, ShardOwner, ShardRouter};
+pub use self::shard::{Local, OwnedShard, ShardGuard};
+use crate::node::RingHandle;
+
+/// The lease duration of [`Sharding::singleton`].
+const SINGLETON_LEASE: Duration = Duration::from_secs(10);
+
+/// A shard table in which this node runs shards. `T` is the handle to a running shard, such as an actor's address.
+///
+/// It dereferences to [`ShardRouter`], which locates keys and controls the table. Clones are cheap. The shards keep
+/// running when the last clone is dropped, until [`ShardRouter::stop`] is called or the node ends.
+pub struct Sharding<T = ()> {
+    router: ShardRouter,
+    handle: PhantomData<fn() -> T>,
+}
+
+impl Sharding {
+    /// Returns a builder for the table `name`, with `shards` shards on the instances of `ring`.
+    ///
+    /// Only instances that start the same table run its shards. Use at least ten shards per instance of the largest
+    /// fleet that you expect, because the number cannot change later.
+    pub fn builder(ring: &RingHandle, name: impl Into<String>, shards: u32) -> ShardingBuilder {
+        ShardingBuilder::new(ring.clone(), name.into(), shards)
+    }
+
+    /// Runs `job` on one instance at a time, under a lease of 10 s.
+    ///
+    /// The job's future is dropped when the job moves or the lease lapses. If the job returns or panics, it starts again
+    /// after a second. For another lease duration or an orderly stop, [build](Sharding::builder) a table of one shard.
+    ///
+    /// ```no_run
+    /// # use annulus::sharding::{LeaseStore, Sharding, ShardingError};
+    /// # async fn send_invoices(_: u64) {}
+    /// # async fn example(ring: annulus::RingHandle) -> Result<(), ShardingError> {
+    /// Sharding::singleton(&ring, "invoices", LeaseStore::node(), |shard| async move {
+    ///     loop {
+    ///         send_invoices(shard.epoch()).await;
+    ///     }
+    /// })
+    /// .await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`ShardingBuilder::start`].
+    pub async fn singleton<F>(
+        ring: &RingHandle,
+        name: impl Into<String>,
+        store: impl Into<LeaseStore>,
+        job: impl Fn(OwnedShard) -> F + Send + Sync + 'static,
+    ) -> Result<Self, ShardingError>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let until_stopped = move |shard: OwnedShard| {
+            let job = job(shard.clone());
+            async move {
+                tokio::select! {
+                    biased;
+                    _ = shard.stopping() => {}
+                    () = job => {}
+                }
+            }
+        };
+        Self::builder(ring, name, 1).leases(store, SINGLETON_LEASE).start(until_stopped).await
+    }
+}
+
+impl<T> Sharding<T> {
+    const fn new(router: ShardRouter) -> Self {
+        Self { router, handle: PhantomData }
+    }
+
+    /// Returns the handle to a key's shard if that shard runs on this node. The shard does not stop while the result
+    /// exists, so keep it until the shard has responded.
+    ///
+    /// Call this behind a routing layer, or while you hold the guard from [`ShardRouter::locate`]. A planned move then
+    /// never makes it fail.
+    ///
+    /// # Errors
+    /// Returns [`ShardError::NotLocal`] if the shard does not run on this node.
+    pub fn local(&self, key: u32) -> Result<Local<T>, ShardError> {
+        let shard = self.shard_of(key);
+        let not_local = || ShardError::NotLocal { shard, owner: self.router.remote_owner(shard) };
+        self.router.enter(shard, true).map(Local::new).ok_or_else(not_local)
+    }
+
+    /// Returns the table without the type of its handles.
+    #[must_use]
+    pub fn router(&self) -> ShardRouter {
+        self.router.clone()
+    }
+}
+
+impl<T> Clone for Sharding<T> {
+    fn clone(&self) -> Self {
+        Self::new(self.router())
+    }
+}
+
+impl<T> Deref for Sharding<T> {
+    type Target = ShardRouter;
+
+    fn deref(&self) -> &ShardRouter {
+        &self.router
+    }
+}
+
+impl<T> AsRef<ShardRouter> for Sharding<T> {
+    fn as_ref(&self) -> &ShardRouter {
+        &self.router
+    }
+}
+
+impl<T> fmt::Debug for Sharding<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Sharding").field(&self.router).finish()
+    }
+}

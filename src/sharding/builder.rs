@@ -1,0 +1,258 @@
+//! Configures and starts a shard table.
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::sharding::{Config, Input, MAX_SHARDS, Peer};
+use rand::RngExt as _;
+use tokio::sync::mpsc;
+
+use super::{LeaseStore, OwnedShard, ShardRouter, Sharding, ShardingError};
+use crate::actors::sharding::registry::NotAdded;
+use crate::actors::sharding::run::Ticket;
+use crate::actors::sharding::table::{Table, WaitLimits};
+use crate::node::RingHandle;
+use crate::task;
+
+const MAX_NAME_LEN: usize = 64;
+const MAX_WEIGHT: u32 = 10_000;
+const LEASES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3600);
+/// Peers get a third of the timeout to agree, which must exceed the second in which a new node listens.
+const HANDOFF_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(6)..=Duration::from_secs(86_400);
+
+/// How long starting waits for the stores in order to report a conflict. A later conflict is reported as a problem.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A builder for a shard table, returned by [`Sharding::builder`].
+#[derive(Debug)]
+#[must_use]
+pub struct ShardingBuilder {
+    ring: RingHandle,
+    name: String,
+    shards: u32,
+    weight: u32,
+    leases: Option<(LeaseStore, Duration)>,
+    handoff_timeout: Duration,
+    stop_in_minority: bool,
+    limits: WaitLimits,
+}
+
+impl ShardingBuilder {
+    pub(super) const fn new(ring: RingHandle, name: String, shards: u32) -> Self {
+        Self {
+            ring,
+            name,
+            shards,
+            weight: 1,
+            leases: None,
+            handoff_timeout: Duration::from_secs(30),
+            stop_in_minority: false,
+            limits: WaitLimits { time: Duration::from_secs(10), count: 10_000 },
+        }
+    }
+
+    /// Sets this instance's share of the shards relative to the others, from 1 to 10,000. Default: 1.
+    pub fn weight(self, weight: u32) -> Self {
+        Self { weight, ..self }
+    }
+
+    /// Protects every shard with a lease in `store`, so that it never has two owners and has a fencing token.
+    ///
+    /// `duration` is between 1 s and 1 h, and 10 s suits most services. A shorter lease speeds up failover, but stops
+    /// all shards after a shorter outage of the store. Store requests time out after a quarter of the lease.
+    pub fn leases(self, store: impl Into<LeaseStore>, duration: Duration) -> Self {
+        Self { leases: Some((store.into(), duration)), ..self }
+    }
+
+    /// Sets the time limit of a move, from 6 s to 24 h. Default: 30 s. Use the same value on all instances.
+    ///
+    /// A shard is cancelled if it has not stopped within half of this time. Without leases, the new owner starts after
+    /// the whole time even if the shard was not released. Raise it if shards need long to save their state.
+    pub fn handoff_timeout(self, handoff_timeout: Duration) -> Self {
+        Self { handoff_timeout, ..self }
+    }
+
+    /// Stops this node's shards while it sees fewer than half of the last stable membership. This shortens the time
+    /// with two owners during a partition, but also stops the survivors if most instances crash at once.
+    pub fn stop_in_minority(self) -> Self {
+        Self { stop_in_minority: true, ..self }
+    }
+
+    /// Sets how long a request waits for a shard in transit. Default: 10 s.
+    pub fn max_wait(self, time: Duration) -> Self {
+        Self { limits: WaitLimits { time, ..self.limits }, ..self }
+    }
+
+    /// Sets how many requests may wait for shards in transit on this node. Default: 10,000.
+    pub fn max_waiting(self, count: usize) -> Self {
+        Self { limits: WaitLimits { count, ..self.limits }, ..self }
+    }
+
+    /// Joins the table, and spawns `run` on the current tokio runtime for each shard that this node gets.
+    ///
+    /// The task should wait for [`OwnedShard::stopping`], save its state and return. If it ends earlier or panics, it
+    /// starts again after a second. Shards begin to arrive about a second after this call; see [`ShardRouter::settled`].
+    ///
+    /// # Errors
+    /// Returns [`ShardingError`] if a setting is invalid or conflicts with the other instances.
+    pub async fn start<F>(
+        self,
+        run: impl Fn(OwnedShard) -> F + Send + Sync + 'static,
+    ) -> Result<Sharding, ShardingError>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        self.start_with(move |shard| ((), run(shard))).await
+    }
+
+    /// Like [`ShardingBuilder::start`], but `run` also returns a handle to the task, such as the sender of a channel.
+    /// Requests get the handle from [`Sharding::local`].
+    ///
+    /// # Errors
+    /// As [`ShardingBuilder::start`].
+    pub async fn start_with<T, F>(
+        self,
+        run: impl Fn(OwnedShard) -> (T, F) + Send + Sync + 'static,
+    ) -> Result<Sharding<T>, ShardingError>
+    where
+        T: Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (router, driver) = self.register(true)?;
+        let run = Arc::new(run);
+        task::spawn(driver.drive(move |ticket| {
+            let run = run.clone();
+            task::spawn(async move {
+                let work = async {
+                    let (handle, task) = run(OwnedShard(ticket.run.clone()));
+                    ticket.serve(handle);
+                    task.await;
+                    Ok(())
+                };
+                let clean = ticket.supervise(work).await;
+                ticket.finish(clean);
+            });
+        }));
+        checked(router).await.map(Sharding::new)
+    }
+
+    /// Follows the table without running shards, for example on a gateway. The node need not be an instance of the
+    /// ring, and needs no access to the lease store.
+    ///
+    /// # Errors
+    /// As [`ShardingBuilder::start`].
+    pub async fn start_router(self) -> Result<ShardRouter, ShardingError> {
+        let (router, _) = self.register(false)?;
+        checked(router).await
+    }
+
+    /// Validates the settings and adds the table to the node.
+    pub(super) fn register(self, runs_shards: bool) -> Result<(ShardRouter, Driver), ShardingError> {
+        let invalid = |(setting, reason)| ShardingError::Invalid { table: self.name.clone(), setting, reason };
+        self.validate(runs_shards).map_err(invalid)?;
+        let (registry, ring) = self.ring.sharding();
+        let leases = self.leases.clone().filter(|_| runs_shards);
+        let lease = leases.as_ref().map(|(_, duration)| *duration);
+        let backend = leases.map(|(store, duration)| store.open(registry, duration / 4)).transpose();
+        let backend = backend.map_err(|reason| invalid(("leases", reason)))?;
+        let node = &registry.config.node;
+        let config = Config {
+            name: self.name.clone(),
+            shards: self.shards,
+            own: Peer::new(node.id.as_str(), node.address.as_str()),
+            incarnation: registry.env.rng().random(),
+            weight: runs_shards.then_some(self.weight),
+            lease,
+            handoff_timeout: self.handoff_timeout,
+            stop_in_minority: self.stop_in_minority,
+        };
+        let (table, tickets) = Table::new(registry, ring.clone(), config, backend, self.limits);
+        registry.add(table.clone()).map_err(|reason| match reason {
+            NotAdded::Duplicate => ShardingError::AlreadyStarted(self.name.clone()),
+            NotAdded::Closed => ShardingError::Closed,
+        })?;
+        let driver = Driver { table: runs_shards.then(|| table.clone()), tickets, lease };
+        Ok((ShardRouter { table, ring: Arc::new(self.ring) }, driver))
+    }
+
+    fn validate(&self, runs_shards: bool) -> Result<(), (&'static str, String)> {
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+        if !(1..=MAX_NAME_LEN).contains(&self.name.len()) || !self.name.bytes().all(is_allowed) {
+            return Err(("name", format!("must be 1 to {MAX_NAME_LEN} ASCII letters, digits, '-' or '_'")));
+        }
+        for (setting, value, most) in [("shards", self.shards, MAX_SHARDS), ("weight", self.weight, MAX_WEIGHT)] {
+            if !(1..=most).contains(&value) {
+                return Err((setting, format!("must be between 1 and {most}, but is {value}")));
+            }
+        }
+        let lease = self.leases.as_ref().map(|(_, duration)| ("leases", *duration, LEASES));
+        for (setting, value, range) in
+            lease.into_iter().chain([("handoff_timeout", self.handoff_timeout, HANDOFF_TIMEOUTS)])
+        {
+            if !range.contains(&value) {
+                let [least, most, value] = [*range.start(), *range.end(), value].map(humantime::format_duration);
+                return Err((setting, format!("must have a duration between {least} and {most}, not {value}")));
+            }
+        }
+        if runs_shards && self.ring.own().is_none() {
+            let ring = self.ring.name();
+            return Err((
+                "ring",
+                format!("{ring:?} has no instance of this node; set rings[].join, or use start_router"),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Waits briefly for the machine to compare its settings with the stores, and leaves the table if they conflict.
+pub(super) async fn checked(router: ShardRouter) -> Result<ShardRouter, ShardingError> {
+    let table = &router.table;
+    let check = || {
+        let summary = table.summary.borrow();
+        (summary.checked || summary.refusal.is_some()).then(|| summary.refusal.clone())
+    };
+    match tokio::time::timeout(CHECK_TIMEOUT, table.wait(check)).await {
+        Ok(Some(Some(reason))) => {
+            // The refusal matters more than the result of leaving.
+            let _ = router.stop().await;
+            Err(ShardingError::Refused { table: table.name.clone(), reason })
+        }
+        Ok(None) => Err(ShardingError::Closed),
+        Ok(Some(None)) | Err(_) => Ok(router),
+    }
+}
+
+/// The table's task on the application's runtime. If that runtime shuts down, the node leaves the table.
+pub(super) struct Driver {
+    /// `None` on a router, which has no such task.
+    table: Option<Arc<Table>>,
+    tickets: mpsc::UnboundedReceiver<Ticket>,
+    lease: Option<Duration>,
+}
+
+impl Driver {
+    /// Spawns the shards, and shows the machine that the runtime is responsive.
+    pub(super) async fn drive(mut self, mut spawn: impl FnMut(Ticket)) {
+        let Some(table) = self.table.clone() else { return };
+        let mut pulse = tokio::time::interval(self.lease.unwrap_or(*LEASES.end()) / 8);
+        pulse.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                () = table.ended.cancelled() => return,
+                _ = pulse.tick() => table.send(Input::Alive),
+                Some(ticket) = self.tickets.recv() => spawn(ticket),
+            }
+        }
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        if let Some(table) = &self.table {
+            table.send(Input::Leave);
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The handles that a shard's task and its requests hold.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use annulus_core::sharding::{Origin, StopReason};
+
+use crate::actors::sharding::run::{Run, Served};
+
+/// One run of a shard on this node, passed to the shard's task or actor. Clones are cheap.
+#[derive(Clone)]
+pub struct OwnedShard(pub(super) Arc<Run>);
+
+impl OwnedShard {
+    /// Returns the shard's number, counted from 0.
+    #[must_use]
+    pub fn id(&self) -> u32 {
+        self.0.shard
+    }
+
+    /// Returns the fencing token. With leases, it is greater than that of every earlier run of this shard on any node.
+    /// Without leases, it is always 0.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.0.epoch
+    }
+
+    /// Returns how the shard's previous run ended, and on which instance.
+    #[must_use]
+    pub fn origin(&self) -> &Origin {
+        &self.0.origin
+    }
+
+    /// Returns `true` if this run has not ended and its lease, if any, is valid. This includes the time of its stop.
+    ///
+    /// The process can be paused right after the call, so protect external writes with [`OwnedShard::epoch`].
+    #[must_use]
+    pub fn is_held(&self) -> bool {
+        self.0.is_held()
+    }
+
+    /// Waits until the shard must stop and its requests on this node have finished. The task should then save the
+    /// shard's state and return. Cancel safe.
+    pub async fn stopping(&self) -> StopReason {
+        self.0.stopping().await
+    }
+}
+
+impl fmt::Debug for OwnedShard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OwnedShard").field("id", &self.id()).field("epoch", &self.epoch()).finish_non_exhaustive()
+    }
+}
+
+/// A request in progress on a local shard. A planned move waits for all guards, for up to a quarter of the handoff
+/// timeout.
+pub struct ShardGuard(Arc<Served>);
+
+impl ShardGuard {
+    pub(super) fn enter(served: Arc<Served>, nested: bool) -> Option<Self> {
+        served.run.enter(nested).then(|| Self(served))
+    }
+
+    /// Returns the shard's number.
+    #[must_use]
+    pub fn shard(&self) -> u32 {
+        self.0.run.shard
+    }
+
+    /// Returns the shard's [fencing token](OwnedShard::epoch).
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.0.run.epoch
+    }
+}
+
+impl Clone for ShardGuard {
+    fn clone(&self) -> Self {
+        self.0.run.enter_again();
+        Self(self.0.clone())
+    }
+}
+
+impl Drop for ShardGuard {
+    fn drop(&mut self) {
+        self.0.run.exit();
+    }
+}
+
+impl fmt::Debug for ShardGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ShardGuard").field("shard", &self.shard()).field("epoch", &self.epoch()).finish()
+    }
+}
+
+/// The handle to a shard on this node, returned by [`Sharding::local`](super::Sharding::local). It holds a
+/// [`ShardGuard`].
+#[derive(Debug)]
+pub struct Local<T> {
+    guard: ShardGuard,
+    handle: PhantomData<fn() -> T>,
+}
+
+impl<T> Local<T> {
+    pub(super) const fn new(guard: ShardGuard) -> Self {
+        Self { guard, handle: PhantomData }
+    }
+
+    /// Returns the guard, which has the shard's number and epoch.
+    #[must_use]
+    pub const fn guard(&self) -> &ShardGuard {
+        &self.guard
+    }
+}
+
+impl<T: 'static> Deref for Local<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.guard.0.handle.downcast_ref().expect("all shards of a table have the same type of handle")
+    }
+}
