@@ -1,15 +1,16 @@
-//! Stores other than gossip: Consul, etcd, and an in-process store for tests and single nodes.
+//! Stores other than gossip: Consul, etcd, a [`backend`] of your own, and an in-process store for tests and single
+//! nodes.
 //!
 //! All of them implement [`Store`](crate::kv::Store), so a ring works the same way in each.
 
 #[cfg(all(test, any(feature = "consul", feature = "etcd")))]
 mod arbitrary;
+pub mod backend;
 #[cfg(feature = "consul")]
 pub mod consul;
 #[cfg(feature = "etcd")]
 pub mod etcd;
 pub mod memory;
-#[cfg(any(feature = "consul", feature = "etcd"))]
 mod remote;
 mod target;
 pub(crate) mod timed;
