@@ -5,3 +5,4 @@ mod browser;
 mod example_servers;
 mod malformed_requests;
 mod pages;
+mod shards;

@@ -79,7 +79,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("sharding", &["node", "actors", "stores", "config", CORE]),
             ("routing", &["node", "env", "sharding", "actors", "connector", "tls", CORE]),
             ("testing", &["node", "transport", "stores", "env", "config", CORE]),
-            ("http", &["node", "actors", "transport", "stores", "env", "config", "tls", "connector", CORE]),
+            ("http", &["node", "sharding", "actors", "transport", "stores", "env", "config", "tls", "connector", CORE]),
         ],
     ),
 ];

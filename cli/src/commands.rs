@@ -15,5 +15,6 @@ pub(crate) mod migrate;
 pub(crate) mod partitions;
 pub(crate) mod problems;
 pub(crate) mod ring;
+pub(crate) mod shards;
 pub(crate) mod status;
 pub(crate) mod wait;

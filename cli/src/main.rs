@@ -75,6 +75,8 @@ enum Command {
     Ring(commands::ring::Ring),
     /// Show partition rings, change the state of a partition, or remove an owner.
     Partitions(commands::partitions::Partitions),
+    /// Show each shard's owner, epoch and moves, or drain a node of its shards.
+    Shards(commands::shards::Shards),
     /// Read and write the key-value store through a node.
     #[command(subcommand)]
     Kv(commands::kv::KvCommand),
@@ -150,6 +152,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Wait(wait) => block_on_with_code(wait.run(&target, output)),
         Command::Ring(ring) => block_on(ring.run(&target, output)),
         Command::Partitions(partitions) => block_on(partitions.run(&target, output)),
+        Command::Shards(shards) => block_on(shards.run(&target, output)),
         Command::Kv(command) => block_on(command.run(&target, output)),
         Command::Migrate(command) => block_on_with_code(command.run(&target, output)),
         Command::Label(command) => block_on_with_code(command.run(&target, output)),

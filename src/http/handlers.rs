@@ -15,3 +15,4 @@ pub(super) mod migration;
 pub(super) mod partitions;
 pub(super) mod rings;
 pub(super) mod settings;
+pub(super) mod shards;

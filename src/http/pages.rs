@@ -12,10 +12,10 @@
 //! | `display.rs` | formatting of times, percentages and names |
 //! | `parts.rs` | cards, tables, badges and other components |
 //! | `overview.rs`, `overview/changes.rs` | the overview page and its list of recent changes |
-//! | `rings.rs`, `ring.rs`, `ring/diagram.rs`, `instances.rs`, `forget.rs` | ring list, ring page, drawing, table, form |
+//! | `rings.rs`, `ring.rs`, `ring/` | the ring list, and the ring page with its drawing, table and forget form |
 //! | `migration/` | the blockers, the history and the guided migration panel of the migration page |
-//! | `members.rs`, `migration.rs`, `partitions.rs`, `store.rs`, `actors.rs`, `settings.rs` | the other pages |
-//! | `messages.rs` | the message history of the members page |
+//! | `members.rs`, `migration.rs`, `partitions.rs`, `shards.rs`, `store.rs`, `actors.rs`, `settings.rs` | the other pages |
+//! | `members/messages.rs` | the message history of the members page |
 //! | `login.rs` | login and logout |
 
 pub(super) mod actors;
@@ -32,6 +32,7 @@ mod parts;
 pub(super) mod ring;
 pub(super) mod rings;
 pub(super) mod settings;
+pub(super) mod shards;
 pub(super) mod store;
 
 pub(super) use self::layout::{failure, redirect_to_directory};

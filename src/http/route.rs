@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use super::call::{Call, decode};
 use super::error::ApiError;
 use super::handlers::{
-    actors, events, explain, fleet, health, keys, kv, labels, members, messages, migration, partitions, rings,
+    actors, events, explain, fleet, health, keys, kv, labels, members, messages, migration, partitions, rings, shards,
 };
 use super::pages;
 use super::response::{Response, json};
@@ -112,6 +112,11 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/partition-rings/{name}" "one partition ring" { GET partitions::show }
     "/api/v1/partition-rings/{name}/{partition}" "change or lock the state of a partition" { PUT partitions::change }
     "/api/v1/partition-rings/{name}/forget/{id*}" "remove an owner that will not come back" { POST partitions::forget }
+    "/shards" "shards page; JSON as /api/v1/shards" { GET pages::shards::show, POST pages::shards::submit }
+    "/api/v1/shards" "shard tables, with each shard's owner, epoch and moves" { GET shards::list }
+    "/api/v1/shards/drain" "move this node's shards to other instances (PUT), or accept shards again (DELETE)" {
+        PUT shards::drain, DELETE shards::resume
+    }
     "/api/v1/kv" "list or watch the store's keys" { GET kv::list }
     "/api/v1/kv/{key*}" "read, watch, write or delete a key" { GET kv::get, PUT kv::put, DELETE kv::delete }
     "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list }

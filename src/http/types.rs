@@ -2,12 +2,14 @@
 //!
 //! Later versions may add fields, so clients should ignore unknown ones. `docs/reference/http.md` shows the JSON.
 
+mod shards;
 mod store;
 
 use annulus_core::guide::Stage;
 use annulus_core::ring::RingInstance;
 use serde::{Deserialize, Serialize};
 
+pub use self::shards::{ShardDrain, ShardTables};
 pub use self::store::{
     Deleted, GossipedMessage, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys, Written,
 };

@@ -14,7 +14,7 @@ use crate::output::log::print_stderr;
 use crate::output::{Format, escape};
 
 /// The paths fetched from every node. None of them exposes a secret or a stored value.
-const PATHS: [&str; 19] = [
+const PATHS: [&str; 20] = [
     "/",
     "/ready",
     "/api/v1/problems",
@@ -25,6 +25,7 @@ const PATHS: [&str; 19] = [
     "/api/v1/keys",
     "/api/v1/rings",
     "/api/v1/partition-rings",
+    "/api/v1/shards",
     "/api/v1/kv",
     "/api/v1/migration",
     "/api/v1/migration/history",

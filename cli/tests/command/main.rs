@@ -20,4 +20,5 @@ mod json_fields;
 mod migration_guide;
 mod readme;
 mod reused_address;
+mod shards;
 mod subcommands;

@@ -20,9 +20,10 @@ const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
 /// The menu entries in order, as relative path and label.
-const MENU: [(&str, &str); 8] = [
+const MENU: [(&str, &str); 9] = [
     ("", "Overview"),
     ("ring", "Rings"),
+    ("shards", "Shards"),
     ("memberlist", "Members"),
     ("store", "Store"),
     ("migration", "Migration"),
@@ -34,14 +35,27 @@ const MENU: [(&str, &str); 8] = [
 /// Maximum other nodes that the banner of a stale page links to.
 const MAX_OTHER_NODES: usize = 3;
 
-/// Renders a page. `here` is the path of its menu entry.
+/// Renders a page with this node's verdict in its header. `here` is the path of its menu entry.
 pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Response {
+    page_with_verdict(call, here, title, &call.node().verdict(), body)
+}
+
+/// Like [`page`], but with the given verdict.
+pub(super) fn page_with_verdict(
+    call: &Call,
+    here: &str,
+    title: &str,
+    verdict: &crate::node::Verdict,
+    body: &Markup,
+) -> Response {
     let (node, root) = (call.node(), call.root.as_str());
-    let (state, verdict) = (state(node), node.verdict());
+    let state = state(node);
     // An application can keep serving the pages of a node that has ended.
     let has_ended = matches!(state, "stopped" | "failed");
     let (tone, health) =
         if has_ended { (Tone::Neutral, "Unknown") } else { Tone::of_verdict(verdict.health, verdict.starting) };
+    let has_shards = !node.shard_tables().is_empty();
+    let menu = MENU.into_iter().filter(|(path, _)| *path != "shards" || has_shards);
     document(
         root,
         &format!("{health} · {title} · {}", display::visible(node.id())),
@@ -57,7 +71,7 @@ pub(super) fn page(call: &Call, here: &str, title: &str, body: &Markup) -> Respo
                     }
                 }
                 nav aria-label="Pages" {
-                    @for (path, name) in MENU {
+                    @for (path, name) in menu {
                         @let current = (path == here).then_some("page");
                         a href={ (root) (path) } aria-current=[current] { (name) } " "
                     }

@@ -5,9 +5,9 @@ mod changes;
 use maud::{Markup, html};
 
 use super::display::{count, name, span, visible};
-use super::layout::page;
+use super::layout::page_with_verdict;
 use super::parts::{self, Tone, badge, card, message, names, node_link, snippet, table};
-use super::{migration, partitions, rings};
+use super::{migration, partitions, rings, shards};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::members::membership;
@@ -18,7 +18,7 @@ use crate::node::{ActorStatus, Node, Severity, Verdict};
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let (node, root) = (call.node(), call.root.as_str());
     let fleet = call.fleet.query_or_cached(node).await;
-    let (verdict, partitioned) = (node.verdict(), node.partition_rings());
+    let (verdict, partitioned) = (call.fleet.verdict(node, &fleet), node.partition_rings());
     let troubled = other_nodes_with_problems(node, &fleet);
     let findings = html! {
         @for wrong in &fleet.wrong { p.finding { span.warn { "▲ " } (visible(wrong)) } }
@@ -36,21 +36,22 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
                 @for notice in &verdict.notices { p.notice { strong { "Notice: " } (message(&notice.text)) } }
             }
         }
-        @if !verdict.rings.is_empty() { (card("rings", "Rings", &rings::table(&node.rings(), root))) }
+        @if !node.rings().is_empty() { (card("rings", "Rings", &rings::table(&node.rings(), root))) }
         @if !partitioned.is_empty() { (partitions::rings(&partitioned, root)) }
+        (shards::summary(node, root))
         div.split {
             (card("nodes", "Nodes", &nodes(node, &fleet)))
             (card("this-node", "This node", &facts(node, root)))
         }
     };
-    Ok(page(&call, "", "Overview", &body))
+    Ok(page_with_verdict(&call, "", "Overview", &verdict, &body))
 }
 
 fn has_problems(node: &FleetNode) -> bool {
     node.summary.as_ref().is_some_and(|summary| !summary.problems.is_empty())
 }
 
-/// Returns the nodes that report a problem which this node does not have. The verdict does not cover those problems.
+/// Returns the nodes that report a problem which this node does not have.
 fn other_nodes_with_problems<'a>(node: &Node, fleet: &'a Fleet) -> Vec<&'a str> {
     let own = node.problems();
     let differs = |other: &&FleetNode| {

@@ -5,6 +5,7 @@ mod members;
 mod migration;
 mod node;
 mod rings;
+mod shards;
 mod store;
 mod transport;
 
@@ -35,7 +36,14 @@ const fn histogram(name: &'static str, help: &'static str, labels: &'static [&'s
 
 /// Returns every metric of a node, in page order.
 pub(super) fn all() -> impl Iterator<Item = &'static Metric> {
-    let tables =
-        [members::METRICS, store::METRICS, transport::METRICS, rings::METRICS, migration::METRICS, node::METRICS];
+    let tables = [
+        members::METRICS,
+        store::METRICS,
+        transport::METRICS,
+        rings::METRICS,
+        shards::METRICS,
+        migration::METRICS,
+        node::METRICS,
+    ];
     tables.into_iter().flatten()
 }

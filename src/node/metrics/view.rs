@@ -9,6 +9,7 @@ use annulus_core::kv::gossip::{GossipStats, TombstoneCount};
 use annulus_core::migration::{MigrationStatus, ParitySummary, Phase};
 use annulus_core::ring::partition::PartitionState;
 use annulus_core::ring::{Heartbeat, InstanceState, RingInstance, Snapshot};
+use annulus_core::sharding::ShardingStatus;
 
 use super::{Sample, Value};
 use crate::actors::membership::members::Members;
@@ -41,6 +42,7 @@ pub(super) struct NodeView<'a> {
     migration: Option<Arc<MigrationStatus>>,
     rings: Vec<(&'a str, Arc<Snapshot>)>,
     pub(super) verdict: Verdict,
+    pub(super) shard_tables: Vec<ShardingStatus>,
 }
 
 /// The state of a node's gossip components.
@@ -65,6 +67,7 @@ impl<'a> NodeView<'a> {
             migration: system.mirror.as_ref().map(|mirror| mirror.status.load_full()),
             rings: rings.collect(),
             verdict: verdict::of(system),
+            shard_tables: system.sharding.tables().iter().map(|table| table.status()).collect(),
         }
     }
 

@@ -1,0 +1,185 @@
+//! `annulus shards`: shows shard tables, and drains or resumes a node.
+
+use std::time::Duration;
+
+use annulus::config::{format_duration, parse_duration};
+use annulus::http::types::{ShardDrain, ShardTables};
+use annulus::sharding::{ShardState, ShardingStatus};
+use annulus_core::plural::count;
+use anyhow::Context as _;
+use clap::{Args, Subcommand};
+use reqwest::Method;
+
+use crate::client::{ApiResponse, Client, NodeArgs, encode};
+use crate::output::table::{Highlight, Table, View};
+use crate::output::{Format, cell, escape, optional};
+
+const DRAIN: &str = "/api/v1/shards/drain";
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "Examples:\n  annulus shards\n  annulus shards --table counters --where owner=node-2")]
+pub(crate) struct Shards {
+    #[command(flatten)]
+    selection: Selection,
+
+    #[command(flatten)]
+    view: View,
+
+    #[command(subcommand)]
+    command: Option<ShardsCommand>,
+}
+
+#[derive(Debug, Args)]
+struct Selection {
+    /// Select the shard table with this name. Default: all tables.
+    #[arg(long, value_name = "NAME")]
+    table: Option<String>,
+    /// Select the shard tables of this ring. Default: all rings.
+    #[arg(long, value_name = "NAME")]
+    ring: Option<String>,
+}
+
+#[derive(Debug, Subcommand)]
+enum ShardsCommand {
+    /// Move the shards of the node given by --node to other instances, and wait until they run there.
+    ///
+    /// The node keeps forwarding requests. It accepts no shards until it is resumed or restarted.
+    #[command(after_help = "Example:\n  annulus shards drain --node http://10.0.0.5:8080")]
+    Drain {
+        #[command(flatten)]
+        selection: Selection,
+        /// Exit with 1 if shards are still moving after this time. The drain continues.
+        #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_timeout)]
+        timeout: Duration,
+    },
+    /// End a drain, so that the node given by --node gets its share of the shards again.
+    #[command(after_help = "Example:\n  annulus shards resume --node http://10.0.0.5:8080")]
+    Resume(Selection),
+}
+
+/// Rejects timeouts that could expire before the node has received the request.
+fn parse_timeout(text: &str) -> Result<Duration, String> {
+    let timeout = parse_duration(text).map_err(|error| error.to_string())?;
+    if timeout < Duration::from_secs(1) { Err("must be at least 1s".to_owned()) } else { Ok(timeout) }
+}
+
+impl Shards {
+    pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<()> {
+        match self.command {
+            None => {
+                let path = self.selection.path("/api/v1/shards");
+                let list = async |target: &NodeArgs, output: Format, view: &View| {
+                    let response: ApiResponse<ShardTables> = target.client()?.get(&path).await?;
+                    output.try_print(&response, || describe_all(&response, view))
+                };
+                self.view.show(target, output, list).await
+            }
+            Some(ShardsCommand::Drain { selection, timeout }) => {
+                let (client, path) = (target.client()?, selection.path(DRAIN));
+                let response =
+                    tokio::time::timeout(timeout, drain(&client, &path)).await.ok().with_context(|| {
+                        let timeout = format_duration(timeout);
+                        format!("the drain has not finished after {timeout}; follow it with `annulus shards --watch`")
+                    })??;
+                output.print(&response, || report(&response.status, "is drained"))
+            }
+            Some(ShardsCommand::Resume(selection)) => {
+                let response: ApiResponse<ShardTables> =
+                    target.client()?.request(Method::DELETE, &selection.path(DRAIN), None).await?;
+                output.print(&response, || report(&response, "accepts shards"))
+            }
+        }
+    }
+}
+
+impl Selection {
+    fn path(&self, route: &str) -> String {
+        let given = [("table", &self.table), ("ring", &self.ring)].into_iter();
+        let query: Vec<_> = given.filter_map(|(key, name)| Some(format!("{key}={}", encode(name.as_ref()?)))).collect();
+        if query.is_empty() { route.to_owned() } else { format!("{route}?{}", query.join("&")) }
+    }
+}
+
+/// Repeats the request until the drain has finished. The node delays each response while shards are moving.
+async fn drain(client: &Client, path: &str) -> anyhow::Result<ApiResponse<ShardDrain>> {
+    loop {
+        let response: ApiResponse<ShardDrain> = client.request(Method::PUT, path, None).await?;
+        if response.finished {
+            return Ok(response);
+        }
+    }
+}
+
+fn report(status: &ShardTables, outcome: &str) -> String {
+    let line = |table: &ShardingStatus| format!("{}: {} {outcome}", title(table), cell(&status.node));
+    status.tables.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+fn title(table: &ShardingStatus) -> String {
+    format!("shard table {} on ring {}", cell(&table.name), cell(&table.ring))
+}
+
+fn describe_all(status: &ShardTables, view: &View) -> anyhow::Result<String> {
+    if status.tables.is_empty() {
+        return Ok(format!("node {} has no shard tables", cell(&status.node)));
+    }
+    let texts = status.tables.iter().map(|table| {
+        let shards = shards(table).arranged(view)?.into_text();
+        Ok(format!("{}\n\n{shards}\n{}\n{}", title(table), instances(table).into_text(), summary(&status.node, table)))
+    });
+    Ok(texts.collect::<anyhow::Result<Vec<_>>>()?.join("\n"))
+}
+
+fn shards(status: &ShardingStatus) -> Table {
+    let mut table = Table::new(&["SHARD", "OWNER", "STATE", "NEXT", "EPOCH", "MOVES"]);
+    for shard in &status.shards {
+        let mark = match shard.state() {
+            ShardState::Running => Highlight::Normal,
+            ShardState::Unowned => Highlight::Bad,
+            _ => Highlight::Warning,
+        };
+        table.marked(
+            mark,
+            [
+                cell(shard.shard),
+                optional(shard.owner.as_ref()),
+                cell(shard.state().as_str()),
+                optional(shard.target.as_ref().filter(|_| shard.target != shard.owner)),
+                optional(status.leases.then_some(shard.epoch)),
+                cell(shard.moves),
+            ],
+        );
+    }
+    table
+}
+
+fn instances(status: &ShardingStatus) -> Table {
+    let mut table = Table::new(&["INSTANCE", "STATE", "ADDRESS", "WEIGHT", "SHARDS"]);
+    for one in &status.instances {
+        let (mark, state) = match (one.live, one.weight) {
+            (false, _) => (Highlight::Bad, "not live"),
+            (true, 0) => (Highlight::Warning, "accepts no shards"),
+            (true, _) => (Highlight::Normal, "live"),
+        };
+        table.marked(mark, [cell(&one.id), cell(state), cell(&one.addr), cell(one.weight), cell(one.shards)]);
+    }
+    table
+}
+
+fn summary(node: &str, table: &ShardingStatus) -> String {
+    let states = [ShardState::Running, ShardState::Moving, ShardState::Unowned];
+    let states = states.map(|state| format!("{} {}", table.count(state), state.as_str())).join(", ");
+    let leases = if table.leases { "with" } else { "without" };
+    let mut text = format!("{} {leases} leases: {states}\n", count(table.shards.len(), "shard"));
+    if table.draining {
+        text += &format!("{} accepts no shards, because it was drained or is read-only\n", cell(node));
+    }
+    if table.waiting > 0 {
+        text += &format!("{} waiting on {}\n", count(table.waiting, "request"), cell(node));
+    }
+    if let Some(problem) = &table.problem {
+        text += &format!("problem: {}\n", escape(problem));
+    }
+    text
+}

@@ -1,0 +1,73 @@
+//! `annulus shards` against nodes that run a shard table.
+
+use std::time::Duration;
+
+use annulus::config::{RingConfig, StoreKind};
+use annulus::http::Server;
+use annulus::http::types::ShardTables;
+use annulus::sharding::{OwnedShard, Sharding};
+use annulus::stores::memory::Memory;
+use annulus::{Config, Node};
+use annulus_testkit::child_process::clean_command;
+use annulus_testkit::wait_until;
+
+const DEADLINE: Duration = Duration::from_secs(30);
+
+/// Starts a node with a table of eight shards, and returns it with its URL.
+async fn start(id: &str, memory: &Memory, token_file: &str) -> (Node, String) {
+    let config = Config::builder(id).store(StoreKind::InMemory).address("127.0.0.1:1").http_listen("127.0.0.1:0");
+    let config = config.with(|config| config.http.admin_token_file = token_file.into());
+    let config = config.ring_with(RingConfig::named("workers")).build().unwrap();
+    let server = Server::from_config(&config.http).await.unwrap().unwrap();
+    let node = Node::builder(config).http_by_host().memory_store(memory.clone()).start().await.unwrap();
+    let url = format!("http://{}", server.local_addr());
+    tokio::spawn(server.run(node.clone(), std::future::pending()));
+    let run = |shard: OwnedShard| async move { drop(shard.stopping().await) };
+    Sharding::builder(&node.ring("workers").unwrap(), "jobs", 8).start(run).await.unwrap();
+    (node, url)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn shards_are_listed_drained_and_resumed() {
+    let directory = tempfile::tempdir().unwrap();
+    let token = directory.path().join("token").to_str().unwrap().to_owned();
+    std::fs::write(&token, "0123456789abcdef0123456789abcdef").unwrap();
+    let memory = Memory::new();
+    let ((a, url), (b, _)) = tokio::join!(start("a", &memory, &token), start("b", &memory, &token));
+    let run = |arguments: &[&str]| {
+        let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
+        let output = command.arg("shards").args(arguments).args(["--node", &url]).output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let is_shared = async || {
+        let status = a.shard_tables()[0].status();
+        let is_at_rest = status.shards.iter().all(|shard| shard.owner.is_some() && shard.owner == shard.target);
+        is_at_rest && status.instances.iter().filter(|instance| instance.shards > 0).count() == 2
+    };
+    assert!(wait_until(DEADLINE, is_shared).await);
+
+    let (code, text) = run(&["--table", "jobs", "--where", "owner=b"]);
+    assert!(code == 0 && text.contains("8 shards without leases: 8 running, 0 moving, 0 unowned"), "{text}");
+    let listed: ShardTables = serde_json::from_str(&run(&["--output", "json"]).1).unwrap();
+    let of_b = listed.tables[0].shards.iter().filter(|shard| shard.owner.as_deref() == Some("b"));
+    let expected: Vec<_> = of_b.map(|shard| format!("{} b running - - {}", shard.shard, shard.moves)).collect();
+    let rows = text.lines().skip_while(|line| !line.starts_with("SHARD")).skip(1).take_while(|line| !line.is_empty());
+    assert_eq!(rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>(), expected);
+
+    let (code, text) = run(&["--table", "jbos"]);
+    assert!(code == 1 && text.contains("this node has: jobs on ring workers"), "{text}");
+    for change in ["drain", "resume"] {
+        let (code, text) = run(&[change]);
+        assert!(code == 1 && text.contains("--token-file"), "{text}");
+    }
+    assert!(is_shared().await);
+
+    assert_eq!(run(&["drain", "--token-file", &token]), (0, "shard table jobs on ring workers: a is drained\n".into()));
+    assert!(b.shard_tables()[0].status().shards.iter().all(|shard| shard.owner.as_deref() == Some("b")));
+    let (_, text) = run(&[]);
+    assert!(text.contains("a accepts no shards"), "{text}");
+    let (code, text) = run(&["resume", "--ring", "workers", "--token-file", &token]);
+    assert!(code == 0 && text.contains("a accepts shards"), "{text}");
+    assert!(wait_until(DEADLINE, is_shared).await);
+    tokio::join!(a.stop(), b.stop());
+}
