@@ -1,0 +1,350 @@
+//! Measures shard tables against their aims: balance, moves, the pause of a handoff, failover, lookups and the time to
+//! place shards. Fails if an aim is missed. The cases with leases need etcd: run `scripts/fetch-peers` first.
+//!
+//! ```text
+//! cargo bench --bench sharding
+//! cargo bench --bench sharding -- --quick    # few samples, and no aims for times
+//! ```
+
+use std::collections::BTreeMap;
+use std::hint::black_box;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use annulus::config::RingConfig;
+use annulus::sharding::{OwnedShard, ShardState, Sharding};
+use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
+use annulus::stores::etcd::{EtcdBackend, EtcdOptions};
+use annulus::testing::{Cluster, MemoryBackend, RING};
+use annulus::{Config, Node, key_hash};
+use annulus_core::sharding::place;
+use annulus_testkit::measure::timing;
+use annulus_testkit::servers::etcd::Etcd;
+use annulus_testkit::{PortLease, wait_until};
+use anyhow::{Context as _, Result, ensure};
+use tokio::time::{Instant, sleep};
+
+/// Nodes, shards and the number of fleets. The aim for moves applies to the first row.
+const SIZES: [(usize, u32, usize); 6] =
+    [(10, 256, 1000), (30, 256, 200), (100, 256, 200), (30, 1024, 100), (100, 4096, 20), (1000, 16_384, 5)];
+
+/// The live fleet.
+const NODES: usize = 5;
+const SHARDS: u32 = 256;
+const LEASE: Duration = Duration::from_secs(4);
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// The simulated fleet: its size, the delay of its links in each direction, and the duration of a store request.
+const SIMULATED_NODES: usize = 10;
+const LINK_DELAY: Duration = Duration::from_millis(1);
+const STORE_DELAY: Duration = Duration::from_millis(2);
+
+/// The results, each with its aim.
+struct Report {
+    quick: bool,
+    rows: Vec<String>,
+    missed: Vec<String>,
+}
+
+impl Report {
+    fn at_most(&mut self, name: &str, value: f64, aim: f64) {
+        self.rows.push(format!("| {name} | {value:.2} | {aim} |"));
+        if value > aim {
+            self.missed.push(name.to_owned());
+        }
+    }
+
+    /// Like [`Self::at_most`], for a time. A quick run does not enforce the aim.
+    fn time(&mut self, name: &str, value: f64, aim: f64) {
+        if self.quick { self.note(name, value) } else { self.at_most(name, value, aim) }
+    }
+
+    fn note(&mut self, name: &str, value: f64) {
+        self.rows.push(format!("| {name} | {value:.2} | |"));
+    }
+}
+
+fn ids(fleet: usize, nodes: usize) -> Vec<String> {
+    (0..nodes).map(|node| format!("fleet-{fleet}-{node:04}")).collect()
+}
+
+/// Returns each shard's owner among instances of equal weight.
+fn owners<'a>(shards: u32, ids: impl Iterator<Item = &'a String>) -> Vec<&'a str> {
+    let instances: Vec<_> = ids.map(|id| (id.as_str(), 1)).collect();
+    place("counters", shards, &instances).into_iter().flatten().map(|index| instances[index].0).collect()
+}
+
+fn load(owners: &[&str], id: &str) -> usize {
+    owners.iter().filter(|owner| **owner == id).count()
+}
+
+/// Returns the number of shards that change their owner when `id` joins or dies, and how many of them are its own.
+fn moves(with: &[&str], without: &[&str], id: &str) -> [f64; 2] {
+    [with.iter().zip(without).filter(|(one, other)| one != other).count() as f64, load(with, id) as f64]
+}
+
+/// Returns the ratio of moves to necessary moves: over all fleets together, and in the worst fleet.
+fn ratios(samples: &[[f64; 2]]) -> [f64; 2] {
+    let sum = |column: usize| samples.iter().map(|sample| sample[column]).sum::<f64>();
+    [sum(0) / sum(1), samples.iter().map(|[moved, necessary]| moved / necessary.max(1.0)).fold(0.0, f64::max)]
+}
+
+/// Returns the percentage of fleets with more than 1.5 times the necessary moves.
+fn percent_over(samples: &[[f64; 2]]) -> f64 {
+    100.0 * samples.iter().filter(|[moved, necessary]| *moved > 1.5 * necessary).count() as f64 / samples.len() as f64
+}
+
+fn placement(report: &mut Report) {
+    println!(
+        "| Nodes | Shards | Fleets | Fair share | Busiest | Least loaded: median, worst | Moves on a join: mean, worst | Moves on a death: mean, worst |"
+    );
+    println!("|--:|--:|--:|--:|--:|--:|--:|--:|");
+    let mut overload = 0.0_f64;
+    for (row, (nodes, shards, fleets)) in SIZES.into_iter().enumerate() {
+        let fleets = if report.quick && row > 0 { fleets.div_ceil(20) } else { fleets };
+        let (mut busiest, mut least, mut joins, mut deaths) = (0, Vec::new(), Vec::new(), Vec::new());
+        for fleet in 0..fleets {
+            let ids = ids(fleet, nodes + 1);
+            let (present, joiner, victim) = (&ids[..nodes], &ids[nodes], &ids[fleet % nodes]);
+            let before = owners(shards, present.iter());
+            let loads: Vec<_> = present.iter().map(|id| load(&before, id)).collect();
+            busiest = loads.iter().copied().fold(busiest, usize::max);
+            least.push(loads.iter().copied().fold(usize::MAX, usize::min) as f64);
+            joins.push(moves(&owners(shards, ids.iter()), &before, joiner));
+            deaths.push(moves(&before, &owners(shards, present.iter().filter(|id| *id != victim)), victim));
+        }
+        let fair = f64::from(shards) / nodes as f64;
+        let [median, fewest] = [0.5, 0.0].map(|share| timing::quantile(&mut least, share));
+        let ([join, worst_join], [death, worst_death]) = (ratios(&joins), ratios(&deaths));
+        println!(
+            "| {nodes} | {shards} | {fleets} | {fair:.1} | {busiest} | {median}, {fewest} | {join:.2}, {worst_join:.2} \
+             | {death:.2}, {worst_death:.2} |"
+        );
+        overload = overload.max(busiest as f64 / (11 * shards as usize).div_ceil(10 * nodes) as f64);
+        if row == 0 {
+            report.at_most("Mean moves when a node joins 10, relative to the necessary ones", join, 1.5);
+            report.at_most("Mean moves when one of 10 nodes dies, relative to the necessary ones", death, 1.5);
+            report.note("Fleets of 10 above that aim on a join, %", percent_over(&joins));
+            report.note("Fleets of 10 above that aim on a death, %", percent_over(&deaths));
+        }
+    }
+    report.at_most("Busiest node, relative to 1.1 times its fair share, rounded up", overload, 1.0);
+    let ids = ids(0, 1000);
+    let builds = (0..if report.quick { 1 } else { 21 }).map(|_| {
+        let began = Instant::now();
+        black_box(owners(4096, ids.iter()));
+        began.elapsed().as_secs_f64() * 1000.0
+    });
+    report.time("Placing 4,096 shards on 1,000 nodes, ms", timing::median(builds), 50.0);
+}
+
+/// The starts and stops of the shards, which do no work of their own.
+#[derive(Default)]
+struct Timeline {
+    stopped: BTreeMap<u32, Instant>,
+    /// The time from each stop to the shard's next start, in milliseconds.
+    pauses: Vec<f64>,
+}
+
+/// Nodes in this process that gossip over loopback with default settings.
+struct Fleet {
+    nodes: Vec<(Node, Sharding)>,
+    timeline: Arc<Mutex<Timeline>>,
+}
+
+impl Fleet {
+    async fn start(etcd: Option<&Etcd>) -> Result<Self> {
+        let ports = PortLease::new(NODES).release();
+        let mut fleet = Self { nodes: Vec::new(), timeline: Arc::default() };
+        for (number, port) in ports.iter().enumerate() {
+            let config = Config::builder(format!("node-{number}"))
+                .bind("127.0.0.1".parse()?, *port)
+                .join_members([format!("127.0.0.1:{}", ports[0])])
+                .address(format!("127.0.0.1:{port}"))
+                .ring_with(RingConfig::named("ring"));
+            let node = Node::builder(config.build()?).start().await?;
+            let mut builder = Sharding::builder(&node.ring("ring").context("no ring")?, "counters", SHARDS);
+            if let Some(etcd) = etcd {
+                let options = EtcdOptions { endpoints: vec![etcd.host()], ..EtcdOptions::default() };
+                builder = builder.leases(EtcdBackend::new(options)?, LEASE);
+            }
+            let timeline = fleet.timeline.clone();
+            fleet.nodes.push((node, builder.start(move |shard| record(shard, timeline.clone())).await?));
+        }
+        fleet.settle(NODES).await?;
+        Ok(fleet)
+    }
+
+    /// Waits until all nodes see every shard running, on `owners` different instances.
+    async fn settle(&self, owners: usize) -> Result<()> {
+        let is_settled = |(_, sharding): &(Node, Sharding)| {
+            let status = sharding.status();
+            status.count(ShardState::Running) == SHARDS as usize
+                && status.instances.iter().filter(|instance| instance.shards > 0).count() == owners
+        };
+        ensure!(wait_until(DEADLINE, async || self.nodes.iter().all(is_settled)).await, "the shards did not settle");
+        Ok(())
+    }
+
+    /// Drains and resumes each node in turn, and reports the pauses.
+    async fn handoffs(&self, mode: &str, report: &mut Report) -> Result<()> {
+        *self.timeline.lock().expect("no task panics") = Timeline::default();
+        for (_, sharding) in self.nodes.iter().cycle().take(if report.quick { 2 } else { 2 * NODES }) {
+            sharding.drain().await?;
+            self.settle(NODES - 1).await?;
+            sharding.resume();
+            self.settle(NODES).await?;
+        }
+        let mut pauses = std::mem::take(&mut self.timeline.lock().expect("no task panics").pauses);
+        ensure!(!pauses.is_empty(), "no shard moved");
+        let name = |figure: &str| format!("Pause in a handoff {mode}, {figure}, ms");
+        report.note(&name(&format!("median of {}", pauses.len())), timing::quantile(&mut pauses, 0.5));
+        report.time(&name("p99"), timing::quantile(&mut pauses, 0.99), 100.0);
+        Ok(())
+    }
+
+    /// Crashes a node. Returns the seconds until the others run all shards and route to them.
+    async fn failover(&mut self) -> Result<f64> {
+        let (node, _) = self.nodes.pop().context("no node is left")?;
+        let began = Instant::now();
+        node.stop().await;
+        self.settle(self.nodes.len()).await?;
+        Ok(began.elapsed().as_secs_f64())
+    }
+
+    async fn stop(self) {
+        for (node, _) in self.nodes {
+            node.stop().await;
+        }
+    }
+}
+
+async fn record(shard: OwnedShard, timeline: Arc<Mutex<Timeline>>) {
+    {
+        let mut timeline = timeline.lock().expect("no task panics");
+        let pause = timeline.stopped.remove(&shard.id()).map(|stopped| stopped.elapsed().as_secs_f64() * 1000.0);
+        timeline.pauses.extend(pause);
+    }
+    shard.stopping().await;
+    timeline.lock().expect("no task panics").stopped.insert(shard.id(), Instant::now());
+}
+
+/// A lease store whose requests take [`STORE_DELAY`], and take effect halfway.
+#[derive(Clone, Default)]
+struct DistantStore(MemoryBackend);
+
+fn delayed<'a, T: Send + 'a>(request: impl FnOnce() -> BackendFuture<'a, T> + Send + 'a) -> BackendFuture<'a, T> {
+    Box::pin(async move {
+        sleep(STORE_DELAY / 2).await;
+        let result = request().await;
+        sleep(STORE_DELAY / 2).await;
+        result
+    })
+}
+
+impl Backend for DistantStore {
+    fn capabilities(&self) -> Capabilities {
+        self.0.capabilities()
+    }
+
+    fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        delayed(move || self.0.get(key, consistency))
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
+        delayed(move || self.0.list(prefix, consistency))
+    }
+
+    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        delayed(move || self.0.write(key, value, expected))
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
+        delayed(move || self.0.delete(key))
+    }
+}
+
+/// Measures the pauses of a rolling restart in virtual time, which counts only round trips and timers.
+fn simulated_handoffs(mode: &str, store: Option<DistantStore>, report: &mut Report) -> Result<()> {
+    let timeline = Arc::<Mutex<Timeline>>::default();
+    let shared = timeline.clone();
+    let service = move |node: Node, _| {
+        let mut builder = Sharding::builder(&node.ring(RING).expect("every node has it"), "counters", SHARDS);
+        if let Some(store) = store.clone() {
+            builder = builder.leases(store, LEASE);
+        }
+        let timeline = shared.clone();
+        async move { drop(builder.start(move |shard| record(shard, timeline.clone())).await.expect("valid settings")) }
+    };
+    let mut cluster = Cluster::builder(SIMULATED_NODES).service(service).start();
+    let all: Vec<_> = (0..SIMULATED_NODES).collect();
+    cluster.delay(&all, &all, LINK_DELAY);
+    cluster.advance(Duration::from_secs(10));
+    *timeline.lock().expect("no task panics") = Timeline::default();
+    for number in all {
+        ensure!(cluster.leave(number).is_empty(), "node {number} did not finish leaving");
+        cluster.restart(number);
+        cluster.advance(Duration::from_secs(5));
+    }
+    let mut pauses = std::mem::take(&mut timeline.lock().expect("no task panics").pauses);
+    ensure!(pauses.len() >= SHARDS as usize, "only {} shards moved", pauses.len());
+    let name = |figure: &str| format!("Simulated pause in a handoff {mode}, {figure}, ms");
+    report.note(&name(&format!("median of {}", pauses.len())), timing::quantile(&mut pauses, 0.5));
+    report.at_most(&name("p99"), timing::quantile(&mut pauses, 0.99), 100.0);
+    Ok(())
+}
+
+/// Returns the nanoseconds and the allocations per call of `find`, over keys that cover all shards.
+fn lookups<T>(find: impl Fn(u32) -> T) -> (f64, f64) {
+    let keys: Vec<u32> = (0..4096).map(|tenant| key_hash(format!("tenant-{tenant}"))).collect();
+    let all = || keys.iter().for_each(|key| drop(black_box(find(black_box(*key)))));
+    let nanos = timing::nanos(|| (), |_| all());
+    (nanos / keys.len() as f64, allocation_counter::measure(all).count_total as f64 / keys.len() as f64)
+}
+
+fn key_to_owner(sharding: &Sharding, report: &mut Report) {
+    let table = sharding.table();
+    let calls =
+        [("sharding.owner", lookups(|key| sharding.owner(key))), ("table.owner", lookups(|key| table.owner(key)))];
+    for (call, (nanos, allocations)) in calls {
+        report.time(&format!("`{call}(key)`, ns"), nanos, 20.0);
+        report.at_most(&format!("`{call}(key)`, allocations"), allocations, 0.0);
+    }
+    let (nanos, allocations) = lookups(|key| sharding.try_locate(key));
+    report.note("`sharding.try_locate(key)`, ns", nanos);
+    report.at_most("`sharding.try_locate(key)`, allocations", allocations, 0.0);
+}
+
+#[tokio::main]
+async fn real_time(report: &mut Report) -> Result<()> {
+    let fleet = Fleet::start(None).await?;
+    key_to_owner(&fleet.nodes[0].1, report);
+    fleet.handoffs("without leases", report).await?;
+    fleet.stop().await;
+
+    let Some(etcd) = Etcd::start() else {
+        report.missed.push("leases were not measured, because etcd is missing".to_owned());
+        return Ok(());
+    };
+    let mut fleet = Fleet::start(Some(&etcd)).await?;
+    fleet.handoffs("with leases", report).await?;
+    let (crashes, mut slowest) = (if report.quick { 1 } else { 3 }, 0.0_f64);
+    for _ in 0..crashes {
+        slowest = slowest.max(fleet.failover().await?);
+    }
+    report.time(&format!("Slowest failover with a lease of {LEASE:?}, s"), slowest, LEASE.as_secs_f64() + 3.0);
+    fleet.stop().await;
+    Ok(())
+}
+
+fn main() -> Result<()> {
+    let quick = std::env::args().any(|argument| argument == "--quick");
+    let mut report = Report { quick, rows: Vec::new(), missed: Vec::new() };
+    placement(&mut report);
+    simulated_handoffs("without leases", None, &mut report)?;
+    simulated_handoffs("with leases", Some(DistantStore::default()), &mut report)?;
+    real_time(&mut report)?;
+    println!("\n| Measurement | Result | Aim, at most |\n|---|--:|--:|\n{}", report.rows.join("\n"));
+    ensure!(report.missed.is_empty(), "missed aims: {}", report.missed.join("; "));
+    Ok(())
+}

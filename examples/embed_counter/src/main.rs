@@ -1,0 +1,186 @@
+//! A counter service on actix-web, with one actor per shard. Any instance accepts a request and forwards it to the
+//! instance that runs the counter's shard. See `docs/sharding.md`.
+//!
+//! Without leases, counters live in memory and are saved to a shared directory when their shard moves. They survive
+//! scaling and restarts, but a crash loses the additions since the last move.
+//!
+//! ```text
+//! cargo run -p embed_counter -- a 9001 7001 --directory /tmp/counters &
+//! cargo run -p embed_counter -- b 9002 7002 127.0.0.1:7001 --directory /tmp/counters &
+//! curl -X POST http://127.0.0.1:9001/counters/apples    # {"value":1,"node":"a",…}, also at port 9002
+//! annulus shards drain --node http://127.0.0.1:9001/annulus
+//! curl http://127.0.0.1:9001/counters/apples            # {"value":1,"node":"b",…}
+//! ```
+//!
+//! With leases in etcd or Consul, every addition is written to PostgreSQL before it is acknowledged. The shard's epoch
+//! fences the write, so an owner that was paused or cut off cannot overwrite the work of its successor.
+//!
+//! ```text
+//! cargo run -p embed_counter -- a 9001 7001 --etcd 127.0.0.1:2379 --postgres postgresql://me@localhost/counters
+//! ```
+
+mod actor;
+mod database;
+mod storage;
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::Duration;
+
+use actix::Addr;
+use actix_web::error::{ErrorNotFound, ErrorServiceUnavailable};
+use actix_web::http::Method;
+use actix_web::{App, HttpRequest, HttpServer, route, web};
+use annulus::config::{Config, RingConfig};
+use annulus::sharding::{LeaseStore, Sharding};
+use annulus::stores::consul::{ConsulBackend, ConsulOptions};
+use annulus::stores::etcd::{EtcdBackend, EtcdOptions};
+use annulus::{Exit, Node, key_hash};
+use anyhow::Context as _;
+use clap::{ArgGroup, Parser};
+use http::request::Parts;
+use serde::Serialize;
+
+use crate::actor::{Add, Counters, Get};
+use crate::database::Database;
+use crate::storage::Storage;
+
+/// The number of shards. It cannot change once there is data.
+const SHARDS: u32 = 64;
+
+/// A sharded counter service.
+#[derive(Parser)]
+#[command(group(ArgGroup::new("mode").required(true).args(["directory", "etcd", "consul"])))]
+struct Arguments {
+    /// This instance's name.
+    id: String,
+    /// The port for requests.
+    http_port: u16,
+    /// The port for gossip.
+    gossip_port: u16,
+    /// The gossip addresses of other instances.
+    seeds: Vec<String>,
+    /// Run without leases, and save shards in this directory, which all instances share.
+    #[arg(long, conflicts_with_all = ["postgres", "lease"])]
+    directory: Option<PathBuf>,
+    /// Keep leases in etcd at this address.
+    #[arg(long, requires = "postgres")]
+    etcd: Option<String>,
+    /// Keep leases in Consul at this address.
+    #[arg(long, requires = "postgres")]
+    consul: Option<String>,
+    /// Write counters to the PostgreSQL database at this URL.
+    #[arg(long)]
+    postgres: Option<String>,
+    /// The duration of a lease, in seconds.
+    #[arg(long, default_value_t = 10)]
+    lease: u64,
+}
+
+impl Arguments {
+    fn lease_store(&self) -> anyhow::Result<Option<LeaseStore>> {
+        Ok(match (self.etcd.clone(), self.consul.clone()) {
+            (Some(host), _) => {
+                Some(EtcdBackend::new(EtcdOptions { endpoints: vec![host], ..Default::default() })?.into())
+            }
+            (_, Some(host)) => Some(ConsulBackend::new(ConsulOptions { host, ..Default::default() })?.into()),
+            (None, None) => None,
+        })
+    }
+
+    async fn storage(&self) -> anyhow::Result<Storage> {
+        match (&self.postgres, &self.directory) {
+            (Some(url), _) => {
+                Ok(Storage::Postgres(Database::connect(url).await.context("cannot use PostgreSQL")?.into()))
+            }
+            (None, directory) => Storage::directory(directory.clone().context("--directory is missing")?).await,
+        }
+    }
+}
+
+/// A counter's value, and where it was served.
+#[derive(Serialize)]
+struct Reply {
+    value: i64,
+    node: String,
+    shard: u32,
+    epoch: u64,
+}
+
+/// Returns the counter that a path names. The routing layer and the handler must derive the same key.
+fn counter_name(path: &str) -> Option<&str> {
+    path.strip_prefix("/counters/")
+}
+
+/// Reads a counter (GET) or adds one to it (POST). Runs on the instance that runs the counter's shard.
+#[route("/counters/{name}", method = "GET", method = "POST")]
+async fn counter(
+    request: HttpRequest,
+    node: web::Data<Node>,
+    sharding: web::Data<Sharding<Addr<Counters>>>,
+) -> actix_web::Result<web::Json<Reply>> {
+    let name = counter_name(request.uri().path()).ok_or_else(|| ErrorNotFound("no such counter"))?.to_owned();
+    // A planned move waits until `actor` is dropped.
+    let actor = sharding.local(key_hash(&name)).map_err(ErrorServiceUnavailable)?;
+    let sent = if request.method() == Method::POST { actor.send(Add(name)).await } else { actor.send(Get(name)).await };
+    let value = sent.map_err(ErrorServiceUnavailable)?.map_err(ErrorServiceUnavailable)?;
+    let (shard, epoch) = (actor.guard().shard(), actor.guard().epoch());
+    Ok(web::Json(Reply { value, node: node.id().to_owned(), shard, epoch }))
+}
+
+#[actix_web::main]
+async fn main() -> anyhow::Result<()> {
+    let arguments = Arguments::parse();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
+    let signal = stop_signal()?;
+    let storage = Rc::new(arguments.storage().await?);
+    // Listen before joining, because peers forward requests here as soon as a shard starts.
+    let listener = TcpListener::bind(("127.0.0.1", arguments.http_port)).context("cannot listen for requests")?;
+
+    let config = Config::builder(&arguments.id)
+        .bind("127.0.0.1".parse()?, arguments.gossip_port)
+        .join_members(&arguments.seeds)
+        .address(listener.local_addr()?.to_string())
+        .ring_with(RingConfig::named("servers").with(|ring| ring.replication_factor = 1))
+        .build()?;
+    let node = Node::builder(config).start().await?;
+
+    let mut builder = Sharding::builder(&node.ring("servers").expect("the ring is configured"), "counters", SHARDS);
+    if let Some(store) = arguments.lease_store()? {
+        builder = builder.leases(store, Duration::from_secs(arguments.lease));
+    }
+    let id = arguments.id;
+    let sharding = builder.start_actors(move |shard| Counters::load(id.clone(), shard, storage.clone())).await?;
+
+    // Requests without a key, such as those for the pages under /annulus/, are served locally.
+    let layer = sharding.route(|request: &Parts| counter_name(request.uri.path()).map(key_hash));
+    let (shared, sharding) = (web::Data::new(node.clone()), web::Data::new(sharding));
+    let app = move || {
+        let pages = web::scope("/annulus").service(annulus::http::actix::scope(&shared));
+        App::new().app_data(shared.clone()).app_data(sharding.clone()).service((counter, pages)).wrap(layer.clone())
+    };
+
+    // The node hands over its shards and leaves first. The server forwards requests until then.
+    let running = node.clone();
+    let left = async move { drop(running.run_until(signal).await) };
+    HttpServer::new(app).workers(2).shutdown_signal(left).listen(listener)?.run().await?;
+    if let exit @ Exit::Failed { .. } = node.closed().await {
+        anyhow::bail!("{exit}");
+    }
+    Ok(())
+}
+
+/// Returns a future that completes on SIGTERM or Ctrl-C.
+fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    #[cfg(unix)]
+    let mut terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
+    #[cfg(windows)]
+    let mut terminate = tokio::signal::windows::ctrl_close()?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+    })
+}
