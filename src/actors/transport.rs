@@ -49,7 +49,8 @@ const BUSY_ACCEPT_DELAY: Duration = Duration::from_millis(1);
 pub(crate) struct TransportShared {
     pub(crate) env: Env,
     pub(crate) transport: Arc<dyn Transport>,
-    /// The configured transport, or `None` with TLS, whose handshake fails before the transports can be compared.
+    /// The configured transport, used to detect peers with the other transport. `None` with TLS, because the handshake
+    /// fails before such a mismatch can be detected.
     pub(crate) plaintext: Option<TransportKind>,
     pub(crate) queue: Arc<PacketQueue>,
     pub(crate) wire: Arc<WireOptions>,
@@ -203,8 +204,10 @@ async fn serve(
     let (label, message) = match read {
         Ok(request) => request,
         Err(unread) => {
-            // No request of the transport `udp` starts with this byte, so the decoding error would mislead.
-            if shared.plaintext == Some(TransportKind::Udp) && unread.first_byte == Some(Connection::Stream.byte()) {
+            // The transport `tcp` starts its streams and packets with bytes that start no `udp` request. Report the
+            // mismatch instead of a misleading decoding error.
+            let is_framed = unread.first_byte.is_some_and(|first| Connection::by(first).is_ok());
+            if shared.plaintext == Some(TransportKind::Udp) && is_framed {
                 shared.rejected_peers.uses_tcp(from);
             } else if let Some(error) = unread.error.wire() {
                 if let WireError::WrongLabel { got } = error {

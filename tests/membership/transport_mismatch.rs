@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use annulus::Node;
 use annulus::config::{MemberlistConfig, Secret, TransportKind};
+use annulus_core::wire::grafana::encode_packet;
 use annulus_testkit::checks::problems::{problem, wait_for_problem};
 use annulus_testkit::cluster::fleet::{config, until_with_state};
 use annulus_testkit::cluster::with_dskit::dskit;
 use annulus_testkit::peers::loopback::Loopback;
 use annulus_testkit::peers::memberlist::{GoPeer, Library, Settings};
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
 
 type Change = fn(&mut MemberlistConfig);
 
@@ -54,6 +57,18 @@ async fn both_directions_are_reported_with_and_without_a_label_or_keys() {
         }
     };
     tokio::join!(case(PLAIN), case(LABELLED), case(ENCRYPTED));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_packet_of_the_transport_tcp_is_not_reported_as_another_label_or_key() {
+    for change in [LABELLED, ENCRYPTED] {
+        let seed = start(TransportKind::Udp, None, change).await;
+        let mut stream = TcpStream::connect(seed.gossip_addr().unwrap()).await.unwrap();
+        stream.write_all(&encode_packet("127.0.0.1:7946", b"packet").unwrap()).await.unwrap();
+        wait_for_problem(&seed, "foreign_transport").await;
+        assert_eq!(problem(&seed, "foreign_label").or_else(|| problem(&seed, "foreign_keys")), None);
+        seed.leave().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

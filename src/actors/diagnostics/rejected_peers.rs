@@ -68,7 +68,7 @@ impl RejectedPeers {
         }
     }
 
-    /// Records that `from` opened a stream of the transport `tcp`, while this node uses `udp`.
+    /// Records that `from` opened a connection of the transport `tcp`, while this node uses `udp`.
     pub(crate) fn uses_tcp(&self, from: SocketAddr) {
         let ip = from.ip().to_canonical();
         if self.tcp_peers.lock().should_report(self.events.env().instant(), ip, ()) {
