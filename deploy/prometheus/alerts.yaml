@@ -14,7 +14,7 @@
 groups:
   - name: annulus-nodes
     rules:
-      # Without targets, none of the other alerts can fire.
+      # Without targets, none of the other alerts can fire. No node is known either, so only `--runbooks` sets the link.
       - alert: AnnulusNotScraped
         expr: absent(up{job=~"annulus"})
         for: 10m
@@ -23,7 +23,7 @@ groups:
           summary: Prometheus is not scraping any Annulus node.
           description: The job has no targets, so no other Annulus alert can fire.
           runbook: annulus explain AnnulusNotScraped
-          runbook_url: '{{ with query `up{job=~"annulus"} == 1` }}http://{{ sortByLabel "instance" . | first | label "instance" }}/explain/AnnulusNotScraped{{ end }}'
+          runbook_url: ''
 
       # The average also catches a node that keeps restarting. `and up` excludes targets that were removed, as in a
       # scale-down.
@@ -227,9 +227,12 @@ groups:
 
   - name: annulus-gossip
     rules:
-      # Every node that was running at the time reports the problem, so the alert is aggregated over the fleet.
+      # After a merge, every node that was running reports the problem. After a healed split, only the nodes that started
+      # during the split can report it. The alert therefore requires a majority of the nodes that have a verdict.
       - alert: AnnulusSuspectedMerge
-        expr: max by (cluster, namespace, job) (annulus_problems{job=~"annulus", code="suspected_merge"}) > 0
+        expr: >-
+          count by (cluster, namespace, job) (annulus_problems{job=~"annulus", code="suspected_merge"} > 0)
+          > count by (cluster, namespace, job) (annulus_health{job=~"annulus", health="healthy"}) / 2
         for: 1m
         labels: { severity: critical }
         annotations:

@@ -28,6 +28,8 @@ pub(super) struct FleetCache {
     pub(super) cached: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
     /// The name and verdict of the other node with the worst verdict in that query.
     pub(super) worst_peer: Arc<ArcSwapOption<(String, crate::node::Verdict)>>,
+    /// The worst verdict of each ring that another node in that query did not find healthy.
+    pub(super) peer_rings: Arc<arc_swap::ArcSwap<Vec<crate::node::RingVerdict>>>,
     /// The names of the custom stores of the other nodes in that query, by node.
     pub(super) store_names: Arc<arc_swap::ArcSwap<std::collections::BTreeMap<String, annulus_core::kv::StoreNames>>>,
     /// Held while a query is running.

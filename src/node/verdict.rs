@@ -1,5 +1,7 @@
 //! A node's health verdict, combined from its rings, its problems and its readiness.
 
+use std::time::Duration;
+
 use annulus_core::escape::shell_command;
 pub use annulus_core::ring::health::verdict::{DeadInstance, Health, RingVerdict};
 use annulus_core::ring::health::verdict::{RingFault, list_names, rounded_duration};
@@ -7,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Node, NotReady, Problem, readiness};
 use crate::actors::diagnostics::problem_code::ProblemCode;
-use crate::actors::ring::watcher::verdict::code;
+use crate::actors::ring::watcher::verdict::{code, earlier_merge};
 use crate::actors::system::System;
 
 /// The codes of the problems that make keys of a partition ring unavailable.
@@ -15,6 +17,9 @@ const PARTITION_FAILURES: [ProblemCode; 2] = [ProblemCode::NoActivePartition, Pr
 
 /// Maximum problem codes named in a summary.
 const MAX_NAMED_CODES: usize = 3;
+
+/// How long a node that is not ready counts as starting. The alert `AnnulusRolloutStuck` waits equally long.
+const MAX_STARTUP: Duration = Duration::from_secs(15 * 60);
 
 /// The health of a node's rings and of the node itself. See [`Node::verdict`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -38,7 +43,7 @@ pub struct Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Notice {
-    /// The kind of notice, such as `no_cluster_label`.
+    /// The kind of notice, such as `no_cluster_label` or `suspected_merge`.
     pub code: String,
     /// The risk and how to remove it.
     pub text: String,
@@ -118,11 +123,16 @@ fn of_problems(problems: &[Problem]) -> Option<Finding> {
 
 /// Describes why the node is not ready, unless the reason is a problem.
 fn of_readiness(system: &System) -> Option<Finding> {
-    let uptime = rounded_duration(system.env.instant().saturating_duration_since(system.started));
+    let uptime = system.env.instant().saturating_duration_since(system.started);
+    let (is_new, uptime) = (uptime < MAX_STARTUP, rounded_duration(uptime));
     let reason = readiness::missing(system).into_iter().find(|reason| !matches!(reason, NotReady::Problem(_)))?;
     let (starting, text, command) = match &reason {
-        NotReady::Ring { reason, .. } => (true, format!("Starting for {uptime}: {reason}."), "wait --for ready"),
-        NotReady::Joining => (true, format!("Starting for {uptime}: waiting for a seed to respond."), "members"),
+        NotReady::Ring { reason, .. } if is_new => {
+            (true, format!("Starting for {uptime}: {reason}."), "wait --for ready")
+        }
+        NotReady::Joining if is_new => {
+            (true, format!("Starting for {uptime}: waiting for a seed to respond."), "members")
+        }
         _ => (false, format!("This node is not ready: {reason}."), "status"),
     };
     Some(Finding { health: Health::Degraded, starting, text, command: format!("annulus {command}") })
@@ -136,5 +146,7 @@ fn notices(system: &System) -> Vec<Notice> {
                addresses. To add a label without downtime, run `annulus label plan --all --to LABEL`."
             .to_owned(),
     };
-    is_unlabelled.then(notice).into_iter().collect()
+    let merges = system.rings.iter().filter_map(|ring| earlier_merge(&ring.shared));
+    let merges = merges.map(|text| Notice { code: ProblemCode::SuspectedMerge.as_str().to_owned(), text });
+    merges.chain(is_unlabelled.then(notice)).collect()
 }

@@ -123,7 +123,9 @@ fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert() {
     assert_eq!(books.keys().collect::<BTreeSet<_>>(), names.iter().copied().collect(), "runbooks must match alerts");
     for (name, rule) in &alerts {
         let link = rule.lines().find_map(|line| line.trim().strip_prefix("runbook_url: ")).unwrap();
-        assert!(link.contains(&format!("/explain/{name}")) || link.contains("/explain/{{ $labels.code }}"), "{link}");
+        let explains = link.contains(&format!("/explain/{name}")) || link.contains("/explain/{{ $labels.code }}");
+        // Without targets, no node is known that could serve the runbook.
+        assert!(if name == "AnnulusNotScraped" { link == "''" } else { explains }, "{link}");
         assert!(rule.contains(&format!("runbook: annulus explain {name}\n")), "{name} does not name its runbook");
         let book = &books[name];
         assert!(!book.shown.is_empty() && !book.cure.is_empty(), "{name}: the runbook lacks a diagnosis or a fix");

@@ -86,7 +86,7 @@ fn a_name_is_the_same_in_every_output_and_a_reason_stays_on_its_log_line() {
                 break line;
             }
         };
-        let url = log_line("url=").rsplit("url=").next().unwrap().to_owned();
+        let url = log_line("url=").split_once("url=").unwrap().1.split(' ').next().unwrap().to_owned();
         let command = |arguments: &str| annulus(&format!("{arguments} --node {url}"));
 
         eventually(|| json_of(command("ring")), |rings| rings["rings"][0]["instances"][0]["id"] == *name);

@@ -133,6 +133,11 @@ async fn status_lists_a_dead_instance_first_and_exits_with_1() {
     assert_eq!((&ring["dead"][0]["id"], &ring["at_risk"]), (&json!(id(3)), &json!(1.0)));
     let (status, body) = page(&fleet.nodes[0], "/ready").await;
     assert!(status == 200 && !body.contains("ring_degraded"), "{body}");
+
+    fleet.take(&id(2)).stop().await;
+    until("the quorum is lost", async || run("problems").await.1.contains("too_few_instances")).await;
+    let (status, body) = page(&fleet.nodes[0], "/ready").await;
+    assert!(status == 200 && !body.contains("too_few_instances"), "{body}");
     fleet.stop().await;
 }
 
@@ -148,6 +153,34 @@ async fn status_states_what_another_node_waits_for() {
         status.status.code() == Some(1)
             && text.starts_with("degraded: On node-2: Starting for ")
             && text.contains("1h (min_ready_duration)")
+    })
+    .await;
+    until("the overview shows the same verdict", async || {
+        let html = page(&fleet.nodes[0], "/").await.1;
+        html.contains("<title>Starting") && html.contains("On node-2: ") && !html.contains("No action is needed")
+    })
+    .await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_lists_the_dead_instances_of_a_ring_that_the_queried_node_lacks() {
+    let mut fleet = Fleet::empty(|number, config| {
+        config.rings[0].replication_factor = 1;
+        if number == 1 {
+            config.rings.clear();
+        }
+    });
+    serve(&mut fleet, 1, |_| {}).await;
+    let second = serve(&mut fleet, 2, |_| {}).await;
+    serve(&mut fleet, 3, |_| {}).await;
+    until("both instances are in the ring", async || ring_ids(&second).len() == 2).await;
+    let url = api(&second, &id(1)).await;
+    fleet.take(&id(3)).stop().await;
+    until("the status lists the dead instance", async || {
+        let status = annulus(&["status", "--node", &url]).await;
+        let is_row = |line: &str| line.split_whitespace().take(3).eq(["node-3", "dead", RING]);
+        status.status.code() == Some(1) && String::from_utf8_lossy(&status.stdout).lines().any(is_row)
     })
     .await;
     fleet.stop().await;

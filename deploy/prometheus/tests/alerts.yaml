@@ -81,11 +81,14 @@ tests:
       - { expr: *firing, eval_time: 40m, exp_samples: [{ labels: '{alertname="AnnulusInstanceUnhealthy"}', value: 1 }] }
       - { expr: *firing, eval_time: 85m, exp_samples: [{ labels: '{alertname="AnnulusStoreFailure"}', value: 1 }] }
 
-  - name: AnnulusSuspectedMerge, once however many nodes report it
+  - name: AnnulusSuspectedMerge, once if most nodes report it; not if only one of three does
     input_series:
       - { series: 'up{job="annulus", instance="a"}', values: '1x90' }
       - { series: 'annulus_problems{job="annulus", instance="a", code="suspected_merge"}', values: '0x5 1x30 0x30' }
-      - { series: 'annulus_problems{job="annulus", instance="b", code="suspected_merge"}', values: '0x5 1x30 0x30' }
+      - { series: 'annulus_problems{job="annulus", instance="b", code="suspected_merge"}', values: '0x5 1x60' }
+      - { series: 'annulus_health{job="annulus", instance="a", health="healthy"}', values: '1x5 0x30 1x30' }
+      - { series: 'annulus_health{job="annulus", instance="b", health="healthy"}', values: '1x5 0x60' }
+      - { series: 'annulus_health{job="annulus", instance="c", health="healthy"}', values: '1x66' }
     promql_expr_test:
       - { expr: *firing, eval_time: 5m }
       - { expr: *firing, eval_time: 20m, exp_samples: [{ labels: '{alertname="AnnulusSuspectedMerge"}', value: 1 }] }

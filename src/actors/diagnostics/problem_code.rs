@@ -385,7 +385,8 @@ problem_codes! {
     }
     RingDegraded = "ring_degraded" {
         explanation: "Instances of the ring are dead, but every key can still be written and read. The message names \
-            them, and gives the share of writes that one more failure would stop.",
+            them, and gives the share of writes that one more failure would stop. An instance that stopped \
+            gracefully gets one heartbeat timeout to return.",
         remedy: "Restart the instances. If they will not return, remove them with `annulus ring forget`.",
         alert: "AnnulusInstanceUnhealthy",
     }
@@ -393,7 +394,7 @@ problem_codes! {
         explanation: "Some keys have too few healthy replicas for a quorum, so their writes or reads fail. The message \
             gives the cause and the share of the keys.",
         remedy: "Restart the dead instances, or remove them with `annulus ring forget`. If no instance is dead, let \
-            fewer instances join or leave at a time.",
+            fewer instances join, leave or be read-only at a time.",
         alert: "AnnulusLookupsFail",
     }
     RuntimeConfigCached = "runtime_config_cached" {
@@ -473,7 +474,7 @@ problem_codes! {
     SuspectedMerge = "suspected_merge" {
         explanation: "The instances in the message appeared long after they registered, and without any member that \
             this node has known. They may belong to [another cluster](labels.md#detecting-a-merge). The problem lasts \
-            for an hour, or until they leave the ring.",
+            until they leave the ring, and becomes a notice after an hour.",
         remedy: "If the instances are not yours, give each cluster its own `memberlist.cluster_label`, then remove \
             them with `annulus ring forget`.",
         alert: "AnnulusSuspectedMerge",
@@ -507,10 +508,10 @@ problem_codes! {
         remedy: "Find out how the tokens file was copied, for example in an image or a volume snapshot.",
     }
     TooFewInstances = "too_few_instances" {
-        explanation: "The ring has too few healthy instances for a write quorum, so all writes fail. A ring that is \
-            [starting](operations.md#the-verdict) gets one heartbeat timeout to fill.",
-        remedy: "Start more instances, or lower `replication_factor`. If enough nodes are already running, check that \
-            all have the same `kv.prefix` and `rings[].key`.",
+        explanation: "The ring has too few healthy instances for a write quorum, so all writes fail. Unless an \
+            instance has crashed, the ring gets [one heartbeat timeout](operations.md#the-verdict) to fill.",
+        remedy: "Restart the dead instances. If none is dead, start more instances, or lower `replication_factor`. If \
+            enough nodes are already running, check that all have the same `kv.prefix` and `rings[].key`.",
         alert: "AnnulusLookupsFail",
     }
     TooFewZones = "too_few_zones" {

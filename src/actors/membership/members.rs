@@ -57,10 +57,14 @@ pub struct Members {
 }
 
 impl Members {
+    /// Returns the member with this name.
+    pub(crate) fn find(&self, name: &str) -> Option<&Member> {
+        self.list.binary_search_by(|member| member.name.as_str().cmp(name)).ok().map(|at| &*self.list[at])
+    }
+
     /// Returns the liveness of the member whose name is the instance id `id`.
     pub(crate) fn verdict(&self, id: &str) -> MemberVerdict {
-        let found = self.list.binary_search_by(|member| member.name.as_str().cmp(id));
-        found.map_or(MemberVerdict::Unknown, |at| match self.list[at].is_live() {
+        self.find(id).map_or(MemberVerdict::Unknown, |member| match member.is_live() {
             true => MemberVerdict::Live,
             false => MemberVerdict::Gone,
         })

@@ -15,7 +15,7 @@ use crate::http::error::ApiError;
 use crate::http::response::{Response, add_store_names, json, json_with_names};
 use crate::http::state::FleetCache;
 use crate::http::types::{Fleet, FleetNode, Health, MemberState, RingSummary, Summary, Verdict};
-use crate::node::{Node, RingHandle};
+use crate::node::{Node, RingHandle, RingVerdict};
 use crate::task;
 
 /// Overall timeout for querying all nodes.
@@ -29,6 +29,12 @@ const MAX_CONCURRENT: usize = 32;
 
 /// How long a result is cached. Many pages may be open, and each one refreshes repeatedly.
 const CACHE_TTL: Duration = Duration::from_secs(2);
+
+/// Maximum age of the previous result that a page shows while a query is slow.
+const MAX_STALE: Duration = Duration::from_secs(30);
+
+/// The only finding of a result that stands in for a slow query.
+const PENDING: &str = "still waiting for the other nodes to respond";
 
 /// The path requested from each node.
 const PATH: &str = "/api/v1/summary";
@@ -98,6 +104,7 @@ impl FleetCache {
         self.store_names.store(Arc::new(responses.iter().map(|(one, _, names)| (one.name.clone(), *names)).collect()));
         let (mut nodes, verdicts): (Vec<FleetNode>, Vec<Option<(String, Verdict)>>) =
             responses.into_iter().map(|(one, verdict, _)| (one, verdict)).unzip();
+        self.peer_rings.store(Arc::new(unhealthy_rings(verdicts.iter().flatten().map(|(_, verdict)| verdict))));
         let worst = verdicts.into_iter().flatten().max_by_key(|(name, verdict)| (rank(verdict), Reverse(name.clone())));
         self.worst_peer.store(worst.map(Arc::new));
         let own = summary_of(node);
@@ -109,7 +116,7 @@ impl FleetCache {
         fleet
     }
 
-    /// Like `look`, but returns the previous result if the query is slow, so that a slow node does not delay a page.
+    /// Like `query`, but returns the previous result if the query is slow, so that a slow node does not delay a page.
     pub(crate) async fn query_or_cached(&self, node: &Node) -> Arc<Fleet> {
         if let Some(fleet) = self.fresh(node) {
             return fleet;
@@ -120,32 +127,30 @@ impl FleetCache {
         if let Ok(Ok(fleet)) = tokio::time::timeout(PAGE_WAIT, looked).await {
             return fleet;
         }
-        let before = self.cached.load_full().map(|said| said.1.clone());
-        before.unwrap_or_else(|| {
+        self.younger_than(MAX_STALE, node).unwrap_or_else(|| {
             let own = summary_of(node);
             let own = FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None };
-            Arc::new(Fleet {
-                nodes: vec![own],
-                wrong: vec!["still waiting for the other nodes to respond".to_owned()],
-                unseen: None,
-            })
+            Arc::new(Fleet { nodes: vec![own], wrong: vec![PENDING.to_owned()], unseen: None })
         })
     }
 
     /// Returns the verdict of the whole fleet: this node's verdict, unless the query that produced `fleet` found worse.
     pub(crate) fn verdict(&self, node: &Node, fleet: &Fleet) -> Verdict {
         let mut verdict = node.verdict();
+        if fleet.wrong == [PENDING] {
+            return verdict;
+        }
+        let peer_rings = self.peer_rings.load();
+        verdict
+            .rings
+            .extend(peer_rings.iter().filter(|one| node.rings().iter().all(|own| own.name() != one.ring)).cloned());
         if let Some((name, worse)) = self.worst_peer.load().as_deref().filter(|(_, peer)| rank(peer) > rank(&verdict)) {
             (verdict.health, verdict.starting) = (worse.health, worse.starting);
             verdict.summary = format!("On {name}: {}", worse.summary);
             verdict.next_command = Some("annulus status".to_owned());
         }
         // Older nodes report no verdict.
-        let unwell = fleet.nodes.iter().find_map(|peer| match peer.summary.as_ref()? {
-            own if own.node == node.id() => None,
-            summary if summary.state != "ready" => Some(format!("{} is {}", peer.name, summary.state)),
-            summary => Some(format!("{} reports the problem {}", peer.name, summary.problems.first()?.code)),
-        });
+        let unwell = fleet.nodes.iter().filter(|peer| peer.name != node.id()).find_map(describe_fault);
         if let Some(cause) = fleet.wrong.first().cloned().or(unwell).filter(|_| verdict.health == Health::Healthy) {
             verdict.health = Health::Degraded;
             verdict.summary = format!("This node is healthy, but {cause}.");
@@ -154,7 +159,8 @@ impl FleetCache {
         verdict
     }
 
-    /// Returns the table that translates the stores in the summary of the fleet's node `name`.
+    /// Returns the store name table of the node `name`. It maps the placeholder `StoreKind` values in that node's
+    /// summary to the names of custom stores.
     pub(crate) fn names_of(&self, own: &Node, name: &str) -> StoreNames {
         if name == own.id() {
             own.store_names()
@@ -164,10 +170,36 @@ impl FleetCache {
     }
 
     fn fresh(&self, node: &Node) -> Option<Arc<Fleet>> {
+        self.younger_than(CACHE_TTL, node)
+    }
+
+    fn younger_than(&self, age: Duration, node: &Node) -> Option<Arc<Fleet>> {
         let said = self.cached.load();
         let (at, fleet) = &**said.as_ref()?;
-        (node.env().instant().saturating_duration_since(*at) < CACHE_TTL).then(|| fleet.clone())
+        (node.env().instant().saturating_duration_since(*at) < age).then(|| fleet.clone())
     }
+}
+
+/// Returns the worst verdict of each ring that is not healthy, by name.
+fn unhealthy_rings<'a>(verdicts: impl Iterator<Item = &'a Verdict>) -> Vec<RingVerdict> {
+    let mut rings: Vec<_> =
+        verdicts.flat_map(|verdict| &verdict.rings).filter(|ring| ring.health != Health::Healthy).collect();
+    rings.sort_by_key(|&ring| (&ring.ring, Reverse((ring.health, ring.dead_instances))));
+    rings.dedup_by(|later, first| later.ring == first.ring);
+    rings.into_iter().cloned().collect()
+}
+
+/// Describes the first fault in a node's summary.
+fn describe_fault(peer: &FleetNode) -> Option<String> {
+    let (name, summary) = (&peer.name, peer.summary.as_ref()?);
+    if summary.state != "ready" {
+        return Some(format!("{name} is {}", summary.state));
+    }
+    if let Some(problem) = summary.problems.first() {
+        return Some(format!("{name} reports the problem {}", problem.code));
+    }
+    let ring = summary.rings.iter().find(|ring| ring.healthy < ring.instances)?;
+    Some(format!("{name} sees only {} of {} instances of ring {} alive", ring.healthy, ring.instances, ring.name))
 }
 
 /// Orders verdicts from best to worst.
@@ -239,6 +271,14 @@ mod tests {
             preflight: None,
         };
         FleetNode { name: name.to_owned(), api: None, summary: Some(summary), error: None }
+    }
+
+    #[test]
+    fn dead_instance_is_a_fault_even_if_the_node_reports_no_problem() {
+        let mut peer = node("a", "1", StoreKind::Consul);
+        assert_eq!(describe_fault(&peer), None);
+        peer.summary.iter_mut().for_each(|summary| summary.rings[0].healthy = 1);
+        assert_eq!(describe_fault(&peer).as_deref(), Some("a sees only 1 of 2 instances of ring r alive"));
     }
 
     #[test]

@@ -55,7 +55,9 @@ pub(crate) async fn ready(call: Call) -> Result<Response, ApiError> {
     // Problems of severity `not_ready` are already among the reasons.
     let warnings = call.node().problems().into_iter().filter(|problem| problem.severity == Severity::Warning);
     // The response must not change because other instances died.
-    let of_ring = [ProblemCode::RingDegraded, ProblemCode::RingFailing].map(ProblemCode::as_str);
+    let of_ring =
+        [ProblemCode::RingDegraded, ProblemCode::RingFailing, ProblemCode::TooFewInstances, ProblemCode::TooFewZones]
+            .map(ProblemCode::as_str);
     let warnings = warnings.filter(|problem| !of_ring.contains(&&*problem.code));
     let warnings: String = warnings.map(|problem| format!("\nwarning: {problem}")).collect();
     // Scripts read the first line, so warnings go after it.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::ring::Snapshot;
 
-/// How long a suspect is reported while it stays in the ring, in seconds.
+/// How long a suspect counts as recent, in seconds. The suspicion may be wrong, so the problem must end by itself.
 const REPORT_FOR: i64 = 3600;
 
 /// Lower bound of the age at which a registration counts as old, in seconds.
@@ -29,7 +29,8 @@ pub struct MergeDetector {
     observed: Option<i64>,
     /// When this node first saw another instance. The instances that it finds soon afterwards are its own cluster.
     joined: Option<i64>,
-    /// By the time of a recent reunion: since when the returning peers had been out of reach.
+    /// Recent reunions, in which peers returned after being out of reach. Maps the time of each reunion to the time at
+    /// which those peers became unreachable.
     reunions: BTreeMap<i64, i64>,
     arrivals: BTreeMap<Arc<str>, Arrival>,
 }
@@ -47,8 +48,10 @@ struct Peer {
 struct Arrival {
     at: i64,
     registered: i64,
-    /// Whether the wait for a reunion has ended without one.
+    /// Whether the instance is suspected to come from another cluster, because no returning peer explained its arrival
+    /// in time.
     is_suspect: bool,
+    is_recent: bool,
 }
 
 impl MergeDetector {
@@ -68,7 +71,8 @@ impl MergeDetector {
         let timeout = i64::try_from(ring.options().heartbeat_timeout.as_secs()).unwrap_or(i64::MAX);
         let old = timeout.saturating_mul(2).max(MIN_AGE);
         if now - previous > timeout.max(MIN_AGE / 2) {
-            // This node was suspended or had no store, so it was out of reach itself.
+            // This node was suspended or could not reach the store. Treat the gap like a network split that has just
+            // healed.
             self.record_reunion(previous, now);
         }
         for (one, heartbeat) in ring.heartbeats().filter(|(one, _)| own != Some(&*one.id)) {
@@ -80,7 +84,8 @@ impl MergeDetector {
             let registered = now.saturating_sub(heartbeat.timestamp.saturating_sub(one.registered_timestamp));
             let is_old = one.registered_timestamp > 0 && peer.first_seen.saturating_sub(registered) > old;
             if is_new && is_old && heartbeat.fresh && peer.first_seen - joined > old {
-                self.arrivals.insert(one.id.clone(), Arrival { at: now, registered, is_suspect: false });
+                self.arrivals
+                    .insert(one.id.clone(), Arrival { at: now, registered, is_suspect: false, is_recent: true });
             }
         }
         for name in members.filter(|name| ring.instance(name).is_none()) {
@@ -93,14 +98,21 @@ impl MergeDetector {
         self.arrivals.retain(|id, arrival| {
             let is_explained = !arrival.is_suspect && split_since.is_some_and(|since| arrival.registered >= since);
             arrival.is_suspect |= now - arrival.at >= timeout;
-            !is_explained && now - arrival.at < REPORT_FOR.saturating_add(timeout) && ring.instance(id).is_some()
+            arrival.is_recent = now - arrival.at < REPORT_FOR.saturating_add(timeout);
+            !is_explained && ring.instance(id).is_some()
         });
         self.limit_peers(now);
     }
 
-    /// Iterates over the ids of the instances that are suspected to come from another cluster.
+    /// Iterates over the ids of the instances that came under suspicion of belonging to another cluster in the last
+    /// hour.
     pub fn suspects(&self) -> impl Iterator<Item = &str> {
-        self.arrivals.iter().filter(|(_, arrival)| arrival.is_suspect).map(|(id, _)| &**id)
+        self.arrivals.iter().filter(|(_, arrival)| arrival.is_suspect && arrival.is_recent).map(|(id, _)| &**id)
+    }
+
+    /// Iterates over the ids of the earlier suspects that are still in the ring.
+    pub fn earlier_suspects(&self) -> impl Iterator<Item = &str> {
+        self.arrivals.iter().filter(|(_, arrival)| arrival.is_suspect && !arrival.is_recent).map(|(id, _)| &**id)
     }
 
     /// Updates a peer's history. A peer that is live now, but was not at the `previous` observation, has returned.
@@ -192,7 +204,12 @@ mod tests {
         assert_eq!(view.run(40), "x y");
         view.instances.remove("x");
         assert_eq!(view.run(3000), "y");
+        assert_eq!(view.detector.earlier_suspects().count(), 0);
         assert_eq!(view.run(700), "");
+        assert_eq!(view.detector.earlier_suspects().collect::<Vec<_>>(), ["y"]);
+        view.instances.remove("y");
+        view.run(5);
+        assert_eq!(view.detector.earlier_suspects().count(), 0);
     }
 
     #[test]

@@ -5,14 +5,16 @@ mod summary;
 mod tests;
 
 use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
 pub use self::summary::{list_names, rounded_duration};
 use crate::clock::Now;
-use crate::ring::{Heartbeat, InstanceState, Operation, RingInstance, Snapshot};
+use crate::ring::{Heartbeat, InstanceState, MemberVerdict, Operation, RingInstance, Snapshot};
 
 /// Maximum entries in [`RingVerdict::dead`].
 const MAX_LISTED_DEAD: usize = 100;
@@ -25,7 +27,7 @@ pub enum Health {
     Healthy,
     /// An instance is dead, redundancy is lower than configured, health cannot be checked, or the fleet is starting.
     Degraded,
-    /// Some keys cannot be written or read.
+    /// Some keys cannot be written or read, in the whole ring or in every tenant's shard.
     Failing,
 }
 
@@ -93,7 +95,7 @@ pub struct DeadInstance {
 /// A fault of a ring that a node reports as a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RingFault {
-    /// Instances are dead, but every key has a quorum.
+    /// Instances are dead, but lookups find a quorum for every key.
     Degraded,
     /// Some keys have no quorum.
     Failing,
@@ -120,14 +122,55 @@ pub struct HealthMonitor {
     latest: Now,
     /// Whether the ring has been healthy. Such a ring never counts as starting again.
     was_healthy: bool,
+    /// Since when the ring has been failing or starting.
+    failing_since: Option<Instant>,
+    /// Whether the current failure has become a fault. It stays one until the ring recovers.
+    failure_is_fault: bool,
     few_zones_since: Option<Instant>,
+    /// The instances that gossip has declared dead. A heartbeat after this Unix time shows that the instance is alive.
+    gossip_deaths: BTreeMap<Arc<str>, i64>,
 }
 
 impl HealthMonitor {
     /// Creates a monitor for the ring with this name and store key. `own` is the id of this node's instance.
     #[must_use]
     pub fn new(ring: String, key: String, own: Option<String>, now: Now) -> Self {
-        Self { ring, key, own, started: now.mono, latest: now, was_healthy: false, few_zones_since: None }
+        Self {
+            ring,
+            key,
+            own,
+            started: now.mono,
+            latest: now,
+            was_healthy: false,
+            failing_since: Some(now.mono),
+            failure_is_fault: false,
+            few_zones_since: None,
+            gossip_deaths: BTreeMap::new(),
+        }
+    }
+
+    /// Records the instances that gossip has declared dead. Lookups may use them until their heartbeats expire, but the
+    /// ring is not healthy meanwhile. `member` must return [`MemberVerdict::Gone`] only for a member that failed.
+    pub fn observe_members(&mut self, snapshot: &Snapshot, member: impl Fn(&str) -> MemberVerdict, now: Now) {
+        let death = |(one, last): (&RingInstance, Heartbeat)| {
+            let known = self.gossip_deaths.get(&one.id).copied();
+            let since = match member(&one.id) {
+                MemberVerdict::Gone => known.or_else(|| Some(now.unix_secs().max(last.timestamp))),
+                // Gossip can forget a dead member before its heartbeat expires.
+                MemberVerdict::Unknown => known.filter(|since| last.timestamp <= *since),
+                MemberVerdict::Live | MemberVerdict::NoGossip => None,
+            };
+            since.map(|since| (one.id.clone(), since))
+        };
+        self.gossip_deaths = snapshot.heartbeats().filter_map(death).collect();
+    }
+
+    /// Returns the instances that gossip has declared dead, but that lookups still use.
+    fn unreachable<'a>(&self, snapshot: &'a Snapshot) -> Vec<&'a str> {
+        let is_unreachable = |(one, last): &(&RingInstance, Heartbeat)| {
+            last.fresh && self.gossip_deaths.get(&one.id).is_some_and(|since| last.timestamp <= *since)
+        };
+        snapshot.heartbeats().filter(is_unreachable).map(|(one, _)| &*one.id).collect()
     }
 
     /// Returns the verdict. `outage` is whether the store delivers no heartbeats, so that deaths go unnoticed.
@@ -139,10 +182,10 @@ impl HealthMonitor {
         dead.sort_by_key(|(_, heartbeat)| Reverse(heartbeat.timestamp));
         // With one or two replicas, every failure stops some writes by design.
         let lacks_redundancy = shares.at_risk > 0.0 && options.replication_factor > 2;
-        let blocks_shards = options.replication_factor > 1 && shards_lack_quorum(snapshot);
-        let health = if shares.unwritable > 0.0 || shares.unreadable > 0.0 {
+        let (blocks_shards, unreachable) = (shards_lack_quorum(snapshot), self.unreachable(snapshot));
+        let health = if shares.unwritable > 0.0 || shares.unreadable > 0.0 || blocks_shards {
             Health::Failing
-        } else if outage || !dead.is_empty() || lacks_redundancy || blocks_shards {
+        } else if outage || !dead.is_empty() || !unreachable.is_empty() || lacks_redundancy {
             Health::Degraded
         } else {
             Health::Healthy
@@ -156,6 +199,7 @@ impl HealthMonitor {
         let starting = !self.was_healthy
             && !outage
             && !blocks_shards
+            && unreachable.is_empty()
             && waited <= options.heartbeat_timeout
             && dead.iter().all(|(one, _)| is_expected(one));
         let mut verdict = RingVerdict {
@@ -172,18 +216,27 @@ impl HealthMonitor {
         };
         verdict.summary = match starting {
             true => summary::starting(&verdict, snapshot, waited),
-            false => summary::running(&verdict, snapshot, outage),
+            false => summary::running(&verdict, snapshot, &unreachable, outage),
         };
         verdict
     }
 
     /// Returns the faults to report, each with its effect and remedy. A starting ring has none.
+    ///
+    /// A crash is a fault at once. Planned changes, such as a rolling restart or the shutdown of the fleet, get one
+    /// heartbeat timeout to finish.
     pub fn faults(&mut self, snapshot: &Snapshot, outage: bool, now: Now) -> Vec<(RingFault, String)> {
         let verdict = self.verdict(snapshot, outage, now);
-        let has_dead = verdict.dead_instances > 0;
+        let timeout = snapshot.options().heartbeat_timeout;
+        let has_dead = !self.unreachable(snapshot).is_empty()
+            || snapshot.heartbeats().any(|(one, last)| !last.fresh && !has_just_stopped(one, last, timeout, now));
+        let is_failing = verdict.starting || verdict.health == Health::Failing;
+        let has_lasted = has_held_for(&mut self.failing_since, is_failing, timeout, now.mono);
+        self.failure_is_fault = verdict.health == Health::Failing && (self.failure_is_fault || has_dead || has_lasted);
         let fault = match verdict.health {
             // A store outage has its own problem, and explains why instances are missing.
             _ if verdict.starting || (outage && !has_dead) => None,
+            Health::Failing if !self.failure_is_fault => None,
             Health::Failing if snapshot.healthy_count(Operation::Write) < majority(snapshot) => {
                 Some(RingFault::TooFewInstances)
             }
@@ -192,17 +245,21 @@ impl HealthMonitor {
             Health::Degraded | Health::Healthy => None,
         };
         // Allow one heartbeat timeout for zones that start or restart one by one.
-        let few_zones = self.few_zones_for(snapshot, now.mono);
-        let few_zones = few_zones.is_some_and(|time| time >= snapshot.options().heartbeat_timeout);
+        let few_zones = has_held_for(&mut self.few_zones_since, has_too_few_zones(snapshot), timeout, now.mono);
         let faults = fault.into_iter().chain(few_zones.then_some(RingFault::TooFewZones));
         faults.map(|fault| (fault, summary::problem(fault, &verdict, snapshot, &self.key))).collect()
     }
+}
 
-    /// Returns for how long the ring has had too few zones, or `None` if it has enough.
-    fn few_zones_for(&mut self, snapshot: &Snapshot, now: Instant) -> Option<Duration> {
-        self.few_zones_since = has_too_few_zones(snapshot).then(|| self.few_zones_since.unwrap_or(now));
-        self.few_zones_since.map(|since| now.saturating_duration_since(since))
-    }
+/// Updates the time `since` which a condition holds, and returns whether it has held for `duration`.
+fn has_held_for(since: &mut Option<Instant>, holds: bool, duration: Duration, now: Instant) -> bool {
+    *since = holds.then(|| since.unwrap_or(now));
+    since.is_some_and(|since| now.saturating_duration_since(since) >= duration)
+}
+
+/// Returns whether a dead instance stopped gracefully within the heartbeat timeout, and so may be restarting.
+fn has_just_stopped(one: &RingInstance, last: Heartbeat, timeout: Duration, now: Now) -> bool {
+    one.state == InstanceState::Leaving && now.unix_secs().abs_diff(last.timestamp) <= timeout.as_secs()
 }
 
 fn dead_instance(one: &RingInstance, last: Heartbeat, now: Now) -> DeadInstance {
@@ -224,7 +281,7 @@ fn majority(snapshot: &Snapshot) -> usize {
     replicas(snapshot) / 2 + 1
 }
 
-/// Returns whether a zone-aware ring has fewer zones than replicas, and none to spare for a quorum.
+/// Returns whether a zone-aware ring has fewer zones than replicas, and so few that losing one would prevent a quorum.
 fn has_too_few_zones(snapshot: &Snapshot) -> bool {
     let zones = snapshot.zones();
     snapshot.options().zone_awareness
@@ -236,6 +293,18 @@ fn has_too_few_zones(snapshot: &Snapshot) -> bool {
 
 /// Returns whether so many instances are read-only that no tenant's shard has a write quorum.
 fn shards_lack_quorum(snapshot: &Snapshot) -> bool {
-    let counts = snapshot.counts();
-    counts.writable < majority(snapshot) && counts.with_tokens >= majority(snapshot)
+    // Returns the most healthy replicas that a key can have. A zone holds one, and so does an instance without a zone.
+    let replicas = |with_read_only: bool| {
+        let serves = |one: &&RingInstance| {
+            (with_read_only || !one.read_only)
+                && !one.tokens.is_empty()
+                && snapshot.is_healthy(&one.id, Operation::Write)
+        };
+        let (mut zones, zone_awareness) = (BTreeSet::new(), snapshot.options().zone_awareness);
+        let serving = snapshot.instances().iter().filter(serves);
+        serving.filter(|one| !zone_awareness || one.zone.is_empty() || zones.insert(one.zone.clone())).count()
+    };
+    snapshot.instances().iter().any(|one| one.read_only)
+        && replicas(false) < majority(snapshot)
+        && replicas(true) >= majority(snapshot)
 }

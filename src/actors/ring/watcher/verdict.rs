@@ -3,8 +3,9 @@
 use std::time::{Duration, Instant};
 
 use annulus_core::clock::Now;
-use annulus_core::ring::Snapshot;
 use annulus_core::ring::health::verdict::{RingFault, list_names};
+use annulus_core::ring::{MemberVerdict, Snapshot};
+use annulus_core::wire::message::MemberState;
 
 use super::shared::RingShared;
 use crate::actors::diagnostics::problem_code::ProblemCode;
@@ -30,6 +31,7 @@ impl VerdictReports {
         }
         self.checked = Some(now.mono);
         let outage = ring.has_outage(now);
+        observe_members(ring, snapshot, now);
         let faults = ring.monitor.lock().faults(snapshot, outage, now);
         for fault in RingFault::ALL {
             match faults.iter().find(|(found, _)| *found == fault) {
@@ -51,6 +53,31 @@ pub(crate) const fn code(fault: RingFault) -> ProblemCode {
         RingFault::TooFewInstances => ProblemCode::TooFewInstances,
         RingFault::TooFewZones => ProblemCode::TooFewZones,
     }
+}
+
+fn observe_members(ring: &RingShared, snapshot: &Snapshot, now: Now) {
+    let Some(members) = ring.members.as_ref().map(|members| members.load()) else { return };
+    let member = |id: &str| match members.find(id).map(|member| member.state) {
+        Some(MemberState::Dead) => MemberVerdict::Gone,
+        // A member that left has not failed, and its instance shows whether it still serves.
+        Some(_) => MemberVerdict::Live,
+        None => MemberVerdict::Unknown,
+    };
+    ring.monitor.lock().observe_members(snapshot, member, now);
+}
+
+/// Describes the suspected merge of a ring after its problem has ended, while the instances remain in the ring.
+pub(crate) fn earlier_merge(ring: &RingShared) -> Option<String> {
+    let detector = ring.merge_detector.lock();
+    let count = detector.earlier_suspects().count();
+    (count > 0).then(|| {
+        format!(
+            "Ring {} still contains {}, which appeared over an hour ago and may belong to another cluster. Run \
+             `annulus explain suspected_merge`.",
+            ring.name,
+            list_names(detector.earlier_suspects(), count, MAX_LISTED_INSTANCES)
+        )
+    })
 }
 
 fn check_merge(ring: &RingShared, snapshot: &Snapshot, now: Now) {

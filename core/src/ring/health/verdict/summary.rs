@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Health, RingFault, RingVerdict, has_too_few_zones, majority, replicas, shards_lack_quorum};
+use super::{RingFault, RingVerdict, has_too_few_zones, majority, replicas, shards_lack_quorum};
 use crate::escape::shell_command;
 use crate::plural::count;
 use crate::ring::{InstanceState, Operation, Snapshot};
@@ -29,27 +29,47 @@ pub(super) fn starting(verdict: &RingVerdict, snapshot: &Snapshot, waited: Durat
     format!("Starting: waiting for {goal}, for {waited} so far and up to {left} more. {}", impact(verdict))
 }
 
-/// Describes the state of a ring that is not starting, and its effect on lookups.
-pub(super) fn running(verdict: &RingVerdict, snapshot: &Snapshot, outage: bool) -> String {
+/// Describes the state of a ring that is not starting, and its effect on lookups. `unreachable` lists the instances
+/// that gossip has declared dead, but that lookups still use.
+pub(super) fn running(verdict: &RingVerdict, snapshot: &Snapshot, unreachable: &[&str], outage: bool) -> String {
     let mut sentences = Vec::new();
     if outage {
         sentences.push("The store is unreachable or rejects heartbeats, so failures go unnoticed.".to_owned());
     }
-    sentences.extend(deaths(verdict).or_else(|| shortage(verdict, snapshot, outage)));
-    sentences.push(match outage {
-        true if verdict.health != Health::Failing => "Lookups use the last known ring.".to_owned(),
-        _ => impact(verdict),
-    });
-    if shards_lack_quorum(snapshot) {
-        sentences.push("Writes to tenants' shards fail, because too many instances are read-only.".to_owned());
+    sentences.extend(deaths(verdict, snapshot));
+    if !unreachable.is_empty() {
+        sentences.push(format!(
+            "Gossip has declared {} dead, unless this node is cut off. Lookups still return {}, so requests may fail.",
+            list_names(unreachable.iter().copied(), unreachable.len(), MAX_NAMED),
+            if unreachable.len() == 1 { "that instance" } else { "those instances" }
+        ));
+    } else if verdict.dead_instances == 0 {
+        sentences.extend(shortage(verdict, snapshot, outage));
+    }
+    let blocks_shards = shards_lack_quorum(snapshot);
+    if blocks_shards {
+        sentences.push("All writes to tenants' shards fail, because too many instances are read-only.".to_owned());
+    }
+    match (lookups_fail(verdict), outage) {
+        (false, true) => sentences.push("Lookups use the last known ring.".to_owned()),
+        // The shares would wrongly suggest that writes work.
+        (false, false) if blocks_shards || !unreachable.is_empty() => {}
+        _ => sentences.push(impact(verdict)),
     }
     sentences.join(" ")
 }
 
-fn deaths(verdict: &RingVerdict) -> Option<String> {
+fn lookups_fail(verdict: &RingVerdict) -> bool {
+    verdict.unwritable > 0.0 || verdict.unreadable > 0.0
+}
+
+fn deaths(verdict: &RingVerdict, snapshot: &Snapshot) -> Option<String> {
     let latest = verdict.dead.first()?.dead_for_s.map(|seconds| rounded_duration(Duration::from_secs(seconds)));
     let names = list_names(verdict.dead.iter().map(|one| &*one.id), verdict.dead_instances, MAX_NAMED);
+    let stopped = snapshot.heartbeats().all(|(one, last)| last.fresh || one.state == InstanceState::Leaving);
     Some(match (verdict.dead_instances, latest) {
+        (1, Some(time)) if stopped => format!("{names} stopped {time} ago."),
+        (_, Some(time)) if stopped => format!("{names} stopped at least {time} ago."),
         (1, Some(time)) => format!("{names} has been dead for {time}."),
         (1, None) => format!("{names} counts as dead, because its heartbeat has an invalid time."),
         (_, Some(time)) => format!("{names} have been dead for at least {time}."),
@@ -61,7 +81,7 @@ fn deaths(verdict: &RingVerdict) -> Option<String> {
 fn shortage(verdict: &RingVerdict, snapshot: &Snapshot, outage: bool) -> Option<String> {
     let changing = || snapshot.instances().iter().filter(|one| one.state != InstanceState::Active);
     let (owners, replicas) = (snapshot.counts().with_tokens, replicas(snapshot));
-    let is_short = verdict.health == Health::Failing || (verdict.at_risk > 0.0 && replicas > 2);
+    let is_short = lookups_fail(verdict) || (verdict.at_risk > 0.0 && replicas > 2);
     Some(match (changing().next(), changing().count()) {
         _ if verdict.instances == 0 => "The ring is empty.".to_owned(),
         _ if outage => return None,
@@ -97,15 +117,29 @@ fn impact(verdict: &RingVerdict) -> String {
 pub(super) fn problem(fault: RingFault, verdict: &RingVerdict, snapshot: &Snapshot, key: &str) -> String {
     let (summary, replicas, needed) = (&verdict.summary, replicas(snapshot), majority(snapshot));
     let forget = |arguments: &[&str]| shell_command("annulus ring forget", arguments);
-    match (fault, verdict.dead.as_slice()) {
-        (RingFault::TooFewInstances, _) => format!(
+    let remedy = match (fault, verdict.dead.as_slice()) {
+        _ if shards_lack_quorum(snapshot) => "Make more instances writable, or add instances".to_owned(),
+        (RingFault::TooFewInstances, []) => format!(
+            "Start more instances, or lower replication_factor. If the instances are running, check that they use the \
+             ring key {key:?} (kv.prefix and rings[].key)"
+        ),
+        (RingFault::Degraded, []) => "Restart the dead instances. If they are running, check the network".to_owned(),
+        (_, []) => "Add ACTIVE instances or zones, and let fewer instances join or leave at a time".to_owned(),
+        (_, [one]) => format!("Restart it. If it will not return, run `{}`", forget(&[&verdict.ring, &one.id])),
+        _ => format!(
+            "Restart them. If they will not return, run `{}`",
+            shell_command("annulus ring forget --unhealthy", &[&verdict.ring])
+        ),
+    };
+    match fault {
+        RingFault::Degraded | RingFault::Failing => format!("{summary} {remedy}"),
+        RingFault::TooFewInstances => format!(
             "{} of {} instances are healthy, and a lookup needs {needed} (replication_factor {replicas}). {summary} \
-             Start more instances, or lower replication_factor. If the instances are running, check that they use the \
-             ring key {key:?} (kv.prefix and rings[].key)",
+             {remedy}",
             snapshot.healthy_count(Operation::Write),
             verdict.instances
         ),
-        (RingFault::TooFewZones, _) => {
+        RingFault::TooFewZones => {
             let effect = match snapshot.zones() < needed {
                 true => "every lookup fails",
                 false => "a single instance failure makes lookups of its keys fail",
@@ -116,14 +150,6 @@ pub(super) fn problem(fault: RingFault, verdict: &RingVerdict, snapshot: &Snapsh
                 count(snapshot.zones(), "zone")
             )
         }
-        (_, []) => format!("{summary} Add ACTIVE instances or zones, and let fewer instances join or leave at a time"),
-        (_, [one]) => {
-            format!("{summary} Restart it. If it will not return, run `{}`", forget(&[&verdict.ring, &one.id]))
-        }
-        _ => format!(
-            "{summary} Restart them. If they will not return, run `{}`",
-            shell_command("annulus ring forget --unhealthy", &[&verdict.ring])
-        ),
     }
 }
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::ring::{Desc, Instance, RingOptions};
+use crate::ring::{Desc, Instance, RingOptions, Sightings};
 
 const START: i64 = 1_000_000;
 
@@ -11,6 +11,10 @@ struct Scenario {
     start: Now,
     elapsed: u64,
     outage: bool,
+    /// The gossip status of the instances that are not live members.
+    members: BTreeMap<&'static str, MemberVerdict>,
+    /// Whether lookups skip the instances that gossip has declared dead.
+    uses_gossip_deaths: bool,
 }
 
 impl Scenario {
@@ -24,6 +28,8 @@ impl Scenario {
             start,
             elapsed: 0,
             outage: false,
+            members: BTreeMap::new(),
+            uses_gossip_deaths: false,
         }
     }
 
@@ -39,7 +45,13 @@ impl Scenario {
             let timestamp = if one.timestamp == 0 { now.unix_secs() } else { one.timestamp };
             desc.instances.insert(format!("n{}", index + 1).into(), Instance { timestamp, ..one.clone() });
         }
-        let snapshot = Snapshot::build(&desc, &self.options, now.unix);
+        let member = |id: &str| self.members.get(id).copied().unwrap_or(MemberVerdict::Live);
+        let mut sightings =
+            if self.uses_gossip_deaths { Sightings::with_gossip_deaths() } else { Sightings::default() };
+        sightings.update(&desc, now, member);
+        let empty = Snapshot::build(&Desc::default(), &self.options, now.unix);
+        let snapshot = empty.with_times(&desc, now.unix, now.unix, &sightings);
+        self.monitor.observe_members(&snapshot, member, now);
         (self.monitor.verdict(&snapshot, self.outage, now), self.monitor.faults(&snapshot, self.outage, now))
     }
 
@@ -64,7 +76,8 @@ fn each_death_worsens_the_verdict() {
     let summary = "n2 and n3 have been dead for at least 70 s. All writes and reads fail.";
     ring.expect(Health::Failing, &[RingFault::TooFewInstances], summary);
     let (_, text) = &ring.check().1[0];
-    assert!(text.starts_with("1 of 3 instances are healthy, and a lookup needs 2") && text.contains("\"rings/r\""));
+    assert!(text.starts_with("1 of 3 instances are healthy, and a lookup needs 2"), "{text}");
+    assert!(text.ends_with("Restart them. If they will not return, run `annulus ring forget --unhealthy r`"), "{text}");
 }
 
 #[test]
@@ -110,6 +123,75 @@ fn starting_ring_waits_for_one_heartbeat_timeout() {
     ring.elapsed = 61;
     let summary = "The ring has only 1 instance with tokens for 3 replicas. All writes and reads fail.";
     ring.expect(Health::Failing, &[RingFault::TooFewInstances], summary);
+    assert!(ring.check().1[0].1.contains("ring key \"rings/r\""));
+}
+
+#[test]
+fn dead_majority_is_never_healthy_although_lookups_still_use_it() {
+    let mut ring = Scenario::new(5, 3);
+    ring.uses_gossip_deaths = true;
+    (3..=5).for_each(|number| ring.kill(number, 5));
+    ring.members.extend(["n3", "n4"].map(|id| (id, MemberVerdict::Gone)));
+    assert_eq!(ring.check().1[0].0, RingFault::Failing);
+    ring.members.insert("n5", MemberVerdict::Gone);
+    let summary = "Gossip has declared n3, n4 and n5 dead, unless this node is cut off. Lookups still return those \
+                   instances, so requests may fail.";
+    ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
+    ring.members.values_mut().for_each(|member| *member = MemberVerdict::Unknown);
+    ring.elapsed = 50;
+    ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
+    ring.elapsed = 60;
+    assert_eq!(ring.check().0.health, Health::Failing);
+}
+
+#[test]
+fn later_heartbeat_overrides_a_death_in_gossip() {
+    let mut ring = Scenario::new(3, 3);
+    ring.members.insert("n3", MemberVerdict::Gone);
+    assert_eq!(ring.check().1[0].0, RingFault::Degraded);
+    for elapsed in [5, 10] {
+        ring.elapsed = elapsed;
+        assert_eq!(ring.check().0.health, Health::Healthy);
+    }
+}
+
+#[test]
+fn graceful_stop_is_no_fault_for_one_heartbeat_timeout() {
+    let mut ring = Scenario::new(3, 3);
+    ring.uses_gossip_deaths = true;
+    ring.check();
+    ring.kill(3, 2);
+    ring.instances[2].state = InstanceState::Leaving;
+    ring.members.insert("n3", MemberVerdict::Gone);
+    ring.expect(Health::Degraded, &[], "n3 stopped 2 s ago. Writes work; one more failure stops 100 % of them.");
+    ring.elapsed = 60;
+    let summary = "n3 stopped 62 s ago. Writes work; one more failure stops 100 % of them.";
+    ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
+}
+
+#[test]
+fn quorum_lost_without_a_crash_is_no_fault_for_one_heartbeat_timeout() {
+    let mut ring = Scenario::new(1, 1);
+    ring.elapsed = 600;
+    ring.check();
+    ring.instances[0].state = InstanceState::Leaving;
+    let (verdict, faults) = ring.check();
+    assert_eq!((verdict.health, faults), (Health::Failing, vec![]));
+    ring.instances.clear();
+    ring.elapsed = 659;
+    ring.expect(Health::Failing, &[], "The ring is empty. All writes and reads fail.");
+    ring.elapsed = 660;
+    ring.expect(Health::Failing, &[RingFault::TooFewInstances], "The ring is empty. All writes and reads fail.");
+}
+
+#[test]
+fn forgetting_the_dead_does_not_clear_the_fault_of_a_ring_that_still_fails() {
+    let mut ring = Scenario::new(3, 3);
+    ring.check();
+    (2..=3).for_each(|number| ring.kill(number, 70));
+    ring.check();
+    ring.instances.truncate(1);
+    assert_eq!(ring.check().1[0].0, RingFault::TooFewInstances);
 }
 
 #[test]
@@ -149,13 +231,35 @@ fn too_few_zones_become_a_fault_after_one_heartbeat_timeout() {
 }
 
 #[test]
-fn read_only_instances_degrade_the_ring_once_shards_lack_a_quorum() {
+fn read_only_instances_fail_the_ring_once_shards_lack_a_quorum() {
+    // The instances of a zone are adjacent, so the last read-only instance completes the second zone.
+    for (count, replicas, zone_awareness, read_only) in [(3, 3, false, 2), (9, 3, true, 6), (2, 1, false, 2)] {
+        let mut ring = Scenario::new(count, replicas);
+        ring.options.zone_awareness = zone_awareness;
+        for (index, one) in ring.instances.iter_mut().enumerate() {
+            (one.zone, one.read_only) = (format!("zone-{}", index / 3).into(), index < read_only - 1);
+        }
+        assert_eq!(ring.check().0.health, Health::Healthy);
+        ring.instances[read_only - 1].read_only = true;
+        let summary = format!(
+            "All {count} instances are alive. All writes to tenants' shards fail, because too many instances are \
+             read-only."
+        );
+        ring.expect(Health::Failing, &[], &summary);
+        ring.elapsed = 60;
+        ring.expect(Health::Failing, &[RingFault::Failing], &summary);
+        assert!(ring.check().1[0].1.ends_with("Make more instances writable, or add instances"));
+    }
+}
+
+#[test]
+fn dead_instance_does_not_count_towards_the_quorum_of_shards() {
     let mut ring = Scenario::new(3, 3);
     ring.instances[0].read_only = true;
-    assert_eq!(ring.check().0.health, Health::Healthy);
-    ring.instances[1].read_only = true;
-    let (verdict, _) = ring.check();
-    assert!(verdict.health == Health::Degraded && verdict.summary.ends_with("are read-only."), "{verdict:?}");
+    ring.kill(3, 100);
+    let summary =
+        "n3 has been dead for 100 s. All writes to tenants' shards fail, because too many instances are read-only.";
+    ring.expect(Health::Failing, &[RingFault::Failing], summary);
 }
 
 #[test]
