@@ -29,7 +29,8 @@
 //!
 //! Run the test's asynchronous code in [`Cluster::run`]. It may sleep and spawn local tasks there. Start your service
 //! on each node with [`ClusterBuilder::service`], so that it is paused, killed and restarted with the node. Services
-//! reach each other through their [`Host`], and the routing layers do so automatically.
+//! reach each other through their [`Host`], and the routing layers do so automatically. They use real sockets only if
+//! the cluster has no service and their node's `node.address` is a loopback address.
 //!
 //! Take the time for last-writer-wins values from [`Node::now`]. `Now::read` returns the real time, which has no
 //! relation to the cluster's clock.
@@ -150,8 +151,10 @@ impl ClusterBuilder {
 
     /// Registers a custom store on every node, like [`NodeBuilder::backend`].
     ///
-    /// The first store that is registered holds the rings, unless [`ClusterBuilder::configure`] selects other stores.
-    /// The backend runs in virtual time, so it must not wait for real I/O.
+    /// The first store that is registered holds the rings, unless [`ClusterBuilder::configure`] selects other stores
+    /// with [`KvConfig::set_store`](crate::config::KvConfig::set_store) or
+    /// [`KvConfig::set_multi`](crate::config::KvConfig::set_multi). The backend runs in virtual time, so it must not
+    /// wait for real I/O.
     pub fn backend(mut self, name: impl Into<String>, backend: impl Backend) -> Self {
         self.backends.push((name.into(), Arc::new(backend)));
         self
@@ -347,7 +350,9 @@ impl Cluster {
         let host =
             Host::new(number, config.node.address.clone(), gossip(number), network, directory, service.gate.clone());
         #[cfg(feature = "routing")]
-        env.set_service_network(dial_from(host.clone()));
+        if !self.setup.services.is_empty() || !is_loopback(host.address()) {
+            env.set_service_network(dial_from(host.clone()));
+        }
         let transport = Arc::new(self.network.endpoint(gossip(number)));
         let builder = Node::builder(config).env(env).transport(transport.clone());
         let backends = self.setup.backends.iter().cloned();
@@ -435,6 +440,11 @@ impl std::fmt::Debug for Cluster {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_set().entries(self.nodes().map(Node::id)).finish()
     }
+}
+
+#[cfg(feature = "routing")]
+fn is_loopback(address: &str) -> bool {
+    address.starts_with("localhost:") || address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
 }
 
 #[cfg(feature = "routing")]

@@ -25,13 +25,14 @@ use crate::actors::ring::watcher::route_counts::RouteOutcome;
 use crate::connector::BoxError;
 use crate::sharding::{Location, Peer, ShardError, ShardGuard, ShardRouter};
 
-/// A request that has been forwarded this often is refused. It needs one hop, plus one for each move that it follows.
+/// Maximum number of times that a request is forwarded before it is refused. A request normally needs one hop, plus one
+/// each time its shard moves.
 const MAX_HOPS: u32 = 8;
 
 /// How long to wait for a new owner before an unreachable owner is tried again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often an idempotent request is sent again after an owner has received it without responding.
+/// Maximum resends of an idempotent request after an owner has received it without responding.
 const MAX_REPEATS: u32 = 2;
 
 /// A layer that serves each request on the node that runs the shard of its key. Created by [`ShardRouter::route`].
@@ -128,8 +129,8 @@ impl TableRouter {
         Admission::Local(guard)
     }
 
-    /// Waits until the key's shard runs somewhere. Returns its guard if it runs locally, and otherwise the argument
-    /// for [`Self::respond`].
+    /// Waits until some node runs the key's shard. Returns the shard's guard if that is this node. Otherwise `Err`
+    /// holds the remote owner or a refusal, to pass to [`Self::respond`].
     pub(super) async fn locate(&self, key: u32) -> Result<ShardGuard, Result<Peer, Refusal>> {
         match self.table.locate(key).await {
             Ok(Location::Local(guard)) => {
@@ -209,7 +210,7 @@ impl TableRouter {
         };
         Ok(match location {
             Location::Remote(owner) => Some(owner),
-            Location::Local(_) => self.table.owner(key),
+            Location::Local(_) => self.table.owner(key).as_deref().cloned(),
         })
     }
 
@@ -278,8 +279,9 @@ where
             Admission::Local(guard) => return serve(&mut self.inner, guard, head, body),
             Admission::Elsewhere(key) => key,
         };
-        // A fresh clone, so that a waiting request holds none of the inner service's capacity.
         let (router, mut inner) = (self.router.clone(), self.inner.clone());
+        // Release the capacity that `poll_ready` has reserved. Otherwise `inner` could wait for it forever.
+        self.inner = inner.clone();
         Box::pin(async move {
             match router.locate(key).await {
                 Ok(guard) => {

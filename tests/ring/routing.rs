@@ -1,5 +1,6 @@
 //! Checks that requests are routed to their key's owner from any node, including after a node dies.
 
+mod edge_cases;
 mod modes;
 mod protocols;
 mod shards;

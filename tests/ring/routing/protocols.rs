@@ -36,10 +36,10 @@ use tonic::transport::{Channel, Endpoint, Server};
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-type Layer = RouteLayer<fn(&Parts) -> Option<u32>>;
+pub(super) type Layer = RouteLayer<fn(&Parts) -> Option<u32>>;
 
 /// Starts an instance at `address` and a gateway that owns no keys. Returns the nodes and the gateway's layer.
-async fn owner_and_gateway(address: &str) -> ([Node; 2], Layer) {
+pub(super) async fn owner_and_gateway(address: &str) -> ([Node; 2], Layer) {
     let memory = Memory::new();
     let start = async |id: &str, join: bool| {
         let ring = RingConfig::named("users").with(|ring| (ring.join, ring.replication_factor) = (join, 1));
@@ -57,7 +57,7 @@ fn layer_of(node: &Node) -> Layer {
     Layer::new(node.ring("users").unwrap(), |request| Some(key_hash(request.uri.path())))
 }
 
-async fn listen() -> (TcpListener, String) {
+pub(super) async fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)
