@@ -155,8 +155,10 @@ async fn status_states_what_another_node_waits_for() {
             && text.contains("1h (min_ready_duration)")
     })
     .await;
+    let http = annulus_testkit::http_client().build().unwrap();
     until("the overview shows the same verdict", async || {
-        let html = page(&fleet.nodes[0], "/").await.1;
+        let overview = http.get(format!("{url}/")).header("accept", "text/html");
+        let html = overview.send().await.unwrap().text().await.unwrap();
         html.contains("<title>Starting") && html.contains("On node-2: ") && !html.contains("No action is needed")
     })
     .await;
