@@ -1,5 +1,6 @@
 //! Tests of loading and validating configuration, and of the certificate files that it names.
 
 mod certificates;
+mod convert;
 mod loading;
 mod yaml_files;

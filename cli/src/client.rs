@@ -79,7 +79,7 @@ pub(crate) struct ApiResponse<T> {
 }
 
 impl<T> ApiResponse<T> {
-    /// Returns the table that translates the placeholders of custom stores in this response.
+    /// Returns the table that maps this response's placeholder `StoreKind` values to the names of custom stores.
     pub(crate) fn store_names(&self) -> annulus::kv::StoreNames {
         self.store_names_in("")
     }
@@ -106,12 +106,17 @@ impl<T> Serialize for ApiResponse<T> {
 }
 
 impl NodeArgs {
+    /// Returns the file given with `--ca-cert`.
+    pub(crate) fn ca_cert(&self) -> Option<&std::path::Path> {
+        self.ca_cert.as_deref()
+    }
+
     /// Returns the client for a command that queries exactly one node.
     pub(crate) fn client(&self) -> anyhow::Result<Client> {
         static WARNED: std::sync::Once = std::sync::Once::new();
         if self.all {
             WARNED.call_once(|| {
-                crate::output::log::print_stderr("annulus: --all is ignored: this command queries one node")
+                crate::output::log::print_stderr("annulus: --all is ignored: this command queries one node");
             });
         }
         match self.node.as_slice() {

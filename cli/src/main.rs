@@ -142,7 +142,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
     match command {
         Command::Agent(agent) => agent.run(),
         Command::Dev(dev) => dev.run(output),
-        Command::Config(command) => command.run(output),
+        Command::Config(command) => command.run(target.ca_cert(), output),
         Command::Decode(decode) => decode.run(output),
         Command::Deploy(command) => command.run(output),
         Command::Status(view) => block_on_with_code(view.show(&target, output, commands::status::run)),

@@ -1,4 +1,4 @@
-//! Conversion of Mimir, Loki and Tempo configurations.
+//! Conversion of Cortex, Mimir, Loki and Tempo configurations.
 //!
 //! These programs use Grafana's dskit library, so they share the `memberlist`, `kvstore` and ring blocks. One table
 //! maps each setting in these blocks to its Annulus equivalent. The table drives the [`Converter`], the "dskit" column
@@ -18,18 +18,23 @@
 //
 // | file | content |
 // |---|---|
-// | `table.rs` | every dskit setting and its Annulus equivalent |
-// | `rings.rs` | the rings of each program |
-// | `flags.rs` | command-line parsing |
+// | `mapping.rs` | every dskit setting and its Annulus equivalent |
+// | `programs.rs`, `rings.rs` | the targets, rings and defaults of each program |
+// | `input.rs`, `arguments.rs`, `flags.rs`, `settings.rs` | reading files and command lines |
 // | `values.rs` | value conversion |
-// | `convert.rs`, `translate.rs`, `draft.rs` | file conversion |
+// | `convert.rs`, `translate.rs`, `draft.rs`, `check.rs` | building and validating the output |
 
+mod arguments;
+mod check;
 mod convert;
 mod converted;
 mod draft;
 mod flags;
+mod input;
 mod mapping;
+mod programs;
 mod rings;
+mod settings;
 mod translate;
 mod values;
 
@@ -38,7 +43,7 @@ use std::fmt::Write as _;
 pub use self::convert::Converter;
 pub use self::converted::Converted;
 use self::mapping::{BLOCKS, DskitSetting, LIFECYCLER, MEMBERLIST, Mapping, PARTITION_RING, RING, STORE};
-pub use self::rings::Program;
+pub use self::programs::Program;
 
 /// Top-level sections that identify a Mimir, Loki or Tempo file.
 const SECTIONS: &[&str] = &[
@@ -90,7 +95,7 @@ pub(super) fn instead(path: &str) -> Option<String> {
         "multi_kv_config" => Some("move it to the runtime file, and set runtime_config.file to that file".to_owned()),
         key if ring.is_some() => of(RING, key).or_else(|| of(LIFECYCLER, key)).or_else(|| of(PARTITION_RING, key)),
         section if SECTIONS.contains(&section) => {
-            Some("convert this file with `annulus config convert --from mimir|loki|tempo`".to_owned())
+            Some("convert this file with `annulus config convert --from cortex|mimir|loki|tempo`".to_owned())
         }
         _ => None,
     }

@@ -65,7 +65,7 @@ pub(super) fn parse(text: &str, format: FileFormat, warnings: &mut Vec<ConfigPro
         return Ok(TopLevel::new());
     }
     match format {
-        FileFormat::Yaml => return merge::merged(tree::build(text, warnings)?),
+        FileFormat::Yaml => return merge::merged(tree::build(text, false, warnings)?),
         FileFormat::Toml => check_dots(text)?,
         // serde_json stops at 128 levels by itself.
         _ => check_repeated_keys(text, warnings)?,
@@ -76,6 +76,11 @@ pub(super) fn parse(text: &str, format: FileFormat, warnings: &mut Vec<ConfigPro
         return Err(format!("nested deeper than {MAX_DEPTH} levels"));
     }
     Ok(table)
+}
+
+/// Parses a YAML document in which every scalar but null is a string, so that `007` and `2.10` keep their text.
+pub(super) fn parse_verbatim(text: &str) -> Result<TopLevel, String> {
+    merge::merged(tree::build(text, true, &mut Vec::new())?)
 }
 
 /// Converts the line ends to LF if any of them is a lone CR, which `str::lines` does not recognise.

@@ -1,15 +1,17 @@
 //! `annulus config`: checks, prints and converts configuration files. Needs no running node.
 
-use std::path::PathBuf;
+mod convert;
+
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use annulus::config::dskit::{Converted, Converter, Program};
 use annulus::config::{Config as Settings, ConfigError, ConfigProblem, Loaded, reference};
 use annulus::http::Server;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 
+use self::convert::ConvertArgs;
 use crate::output::log::print_stderr;
 use crate::output::{Format, escape};
 
@@ -27,35 +29,12 @@ pub(crate) enum ConfigCommand {
     /// Print every configuration key with its type, default and description, as Markdown.
     #[command(after_help = "Example:\n  annulus config reference > configuration.md")]
     Reference,
-    /// Convert a Mimir, Loki or Tempo configuration to an Annulus configuration.
+    /// Convert a Cortex, Mimir, Loki or Tempo configuration to an Annulus configuration.
     ///
-    /// The output includes secrets. Comments in it explain the settings that were not converted.
-    #[command(after_help = "Example:\n  annulus config convert --from mimir mimir.yaml > annulus.yaml")]
+    /// The node joins the rings that the process's -target joins, and standard error lists them. The output includes
+    /// secrets. Comments in it explain the settings that were not converted.
+    #[command(after_help = "Example:\n  annulus config convert --from mimir http://querier:8080/config > annulus.yaml")]
     Convert(ConvertArgs),
-}
-
-/// The configuration to convert.
-#[derive(Debug, Args)]
-pub(crate) struct ConvertArgs {
-    /// The program that the configuration belongs to.
-    #[arg(long, value_name = "PROGRAM", value_parser = parse_program)]
-    from: Program,
-
-    /// The program's YAML file, or a file with its command-line arguments, one per line.
-    #[arg(value_name = "FILE", required_unless_present = "flags")]
-    file: Option<PathBuf>,
-
-    /// Replace ${NAME} with environment variables during conversion. By default the references stay in the output.
-    #[arg(long, alias = "config.expand-env")]
-    expand_env: bool,
-
-    /// The program's command-line flags, which override the file: -- -memberlist.join=gossip-ring:7946
-    #[arg(last = true, value_name = "FLAG", allow_hyphen_values = true)]
-    flags: Vec<String>,
-}
-
-fn parse_program(text: &str) -> Result<Program, String> {
-    text.parse().map_err(|_| format!("expected one of {}", Program::ALL.map(|one| one.to_string()).join(", ")))
 }
 
 /// Configuration sources. Environment variables (ANNULUS__SECTION__KEY) override files, and --set overrides both.
@@ -90,7 +69,7 @@ impl ConfigSource {
 }
 
 impl ConfigCommand {
-    pub(crate) fn run(self, output: Format) -> anyhow::Result<ExitCode> {
+    pub(crate) fn run(self, ca_cert: Option<&Path>, output: Format) -> anyhow::Result<ExitCode> {
         match self {
             Self::Check(source) => return check(&source, output),
             Self::Print(source) => {
@@ -101,28 +80,9 @@ impl ConfigCommand {
                 let text = reference::markdown();
                 output.print(&json!({ "markdown": text }), || text.clone())?;
             }
-            Self::Convert(theirs) => {
-                let converted = theirs.convert()?;
-                // Standard output is usually redirected to a file, so remaining work goes to standard error.
-                for problem in &converted.problems {
-                    eprintln!("still to do: {}: {}", escape(&problem.key), escape(&problem.reason));
-                }
-                let (yaml, problems) = (&converted.yaml, &converted.problems);
-                output.print(&json!({ "yaml": yaml, "problems": problems }), || yaml.trim_end().to_owned())?;
-            }
+            Self::Convert(arguments) => arguments.run(ca_cert, output)?,
         }
         Ok(ExitCode::SUCCESS)
-    }
-}
-
-impl ConvertArgs {
-    fn convert(self) -> Result<Converted, ConfigError> {
-        let converter = Converter::new(self.from).flags(self.flags);
-        let converter = if self.expand_env { converter.expand_env() } else { converter };
-        match self.file {
-            Some(file) => converter.file(file)?.convert(),
-            None => converter.convert(),
-        }
     }
 }
 

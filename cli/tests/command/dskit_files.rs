@@ -8,6 +8,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
@@ -74,7 +76,7 @@ fn assert_known(program: Program, key: &str, flag: &str, kind: &str) {
         let made = way.convert().unwrap_or_else(|error| panic!("{program} {key} {flag}: {error}")).yaml;
         assert!(!FORGOTTEN.iter().any(|said| made.contains(said)), "{program}: {key} {flag} is not handled in {made}");
         let without = Converter::new(program).convert().unwrap().yaml;
-        let default = ["memberlist", "consul", "random"].contains(&value);
+        let default = ["memberlist", "consul", "random"].contains(&value) || key.ends_with("auto_forget_enabled");
         assert!(made.lines().count() > without.lines().count() || made != without || default, "{key} {flag}: {made}");
     }
 }
@@ -149,7 +151,7 @@ async fn upstream_example_configs_convert_and_run_alongside_dskit() {
         let name = file.file_stem().unwrap().to_str().unwrap().to_owned();
         let program = name.split('-').next().unwrap();
         let output = annulus(&["config", "convert", "--from", program]).arg(file).output().unwrap();
-        assert!(output.stderr.is_empty(), "{name} converted with warnings: {output:?}");
+        assert!(!String::from_utf8_lossy(&output.stderr).contains("still to do"), "{name} has problems: {output:?}");
         let yaml = directory.path().join(format!("{name}.yaml"));
         fs::write(&yaml, text(&output)).unwrap();
         // Start one dskit cluster per label in the files.
@@ -202,9 +204,48 @@ fn config_convert_lists_omitted_settings_and_accepts_flags() {
         ["config", "convert", "--from", "tempo", "--output", "json", "--", "-memberlist.host-port=a:1", "-target=all"];
     let answer: Value = serde_json::from_str(&text(&annulus(&flags).output().unwrap())).unwrap();
     let yaml = answer["yaml"].as_str().unwrap();
-    assert!(yaml.contains("join_members: [\"a:1\"]") && yaml.contains("-target"), "{yaml}");
+    assert!(yaml.contains("join_members: [\"a:1\"]") && yaml.contains("store: inmemory"), "{yaml}");
     assert_eq!(answer["problems"], serde_json::json!([]));
-    let wrong = annulus(&["config", "convert", "--from", "cortex", "x.yaml"]).output().unwrap();
+    let wrong = annulus(&["config", "convert", "--from", "thanos", "x.yaml"]).output().unwrap();
     assert_eq!(wrong.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&wrong.stderr).contains("mimir, loki, tempo"), "{wrong:?}");
+}
+
+/// Converts the response of a server that handles one request. Returns the request line and the command's output.
+fn convert_url(program: &str, path: &str, status: &'static str, body: String) -> (String, Output) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://user:hunter2@{}{path}", listener.local_addr().unwrap());
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = listener.accept().unwrap();
+        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        // The command closes the connection early if the body is too large.
+        let _ = write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        head[0].clone()
+    });
+    let output = annulus(&["config", "convert", "--from", program, &url]).output().unwrap();
+    assert!(!format!("{output:?}").contains("hunter2"), "{output:?}");
+    (server.join().unwrap(), output)
+}
+
+#[test]
+fn config_convert_reads_a_config_url() {
+    let cortex = fs::read_to_string(data().join("../cortex/config.yaml")).unwrap();
+    let (request, output) = convert_url("cortex", "/config?mode=diff", "200 OK", cortex);
+    assert_eq!(request, "GET /config HTTP/1.1");
+    assert!(text(&output).contains("store: multi") && !text(&output).contains("cx1"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("the node will join: collectors/ring\n"), "{output:?}");
+
+    let (request, output) = convert_url("tempo", "", "200 OK", "GET /status/config\n---\ntarget: querier\n".to_owned());
+    assert_eq!(request, "GET /status/config HTTP/1.1");
+    assert!(text(&output).contains("join: false"), "{output:?}");
+
+    for (status, body, reason) in [
+        ("404 Not Found", String::new(), "404 Not Found"),
+        ("200 OK", String::new(), "not a /config page"),
+        ("200 OK", "#".repeat(2 << 20), "larger than 1 MiB"),
+    ] {
+        let (_, output) = convert_url("mimir", "/config", status, body);
+        assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
+    }
 }

@@ -1,30 +1,47 @@
 //! Converts a dskit file or command line to an Annulus file, with comments for the settings that were not carried over.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use ::config::{FileFormat, Value, ValueKind};
+use ::config::Value;
 
 use super::converted::Converted;
-use super::flags;
-use super::mapping::RUNTIME_CONFIG;
-use super::rings::Program;
+use super::flags::{self, Flags};
+use super::input::{self, Input};
+use super::programs::{CORTEX, Dialect, Program};
+use super::settings::Settings;
 use super::translate::Translator;
 use super::values::items;
 use crate::config::error::ConfigError;
 use crate::config::load::expand_env::Variables;
-use crate::config::load::{parse_text, read_file};
-use crate::config::text::{self, TopLevel};
+use crate::config::load::read_file;
+use crate::config::text;
 use crate::config::units::split_list;
 
-/// Converts a Mimir, Loki or Tempo configuration to an Annulus configuration.
+/// Endings of the keys that identify one process.
+const IDENTITY: &[&str] = &[
+    ".instance_id",
+    ".instance_addr",
+    ".lifecycler.id",
+    ".lifecycler.address",
+    "memberlist.node_name",
+    "memberlist.advertise_addr",
+    "memberlist.bind_addr",
+    ".tokens_file_path",
+];
+
+/// Converts a Cortex, Mimir, Loki or Tempo configuration to an Annulus configuration.
+///
+/// The resulting node joins the rings that the configured process joins, and reads those that it reads.
 #[derive(Clone)]
 #[must_use = "a converter does nothing until `convert` is called"]
 pub struct Converter {
-    program: Program,
+    /// `None` stands for Cortex.
+    program: Option<Program>,
     text: Option<String>,
     file: PathBuf,
+    /// The text describes a running process.
+    is_response: bool,
     flags: Vec<String>,
     expand: Option<Variables>,
 }
@@ -32,18 +49,37 @@ pub struct Converter {
 /// Omits the input, which may contain secrets.
 impl fmt::Debug for Converter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { program, file, .. } = self;
-        f.debug_struct("Converter").field("program", program).field("file", file).finish_non_exhaustive()
+        let (program, file) = (self.dialect().name, &self.file);
+        f.debug_struct("Converter").field("program", &program).field("file", file).finish_non_exhaustive()
     }
 }
 
 impl Converter {
     /// Creates a converter for the given program's configuration.
     pub fn new(program: Program) -> Self {
-        Self { program, text: None, file: "theirs.yaml".into(), flags: Vec::new(), expand: None }
+        Self { program: Some(program), ..Self::cortex() }
     }
 
-    /// Reads the input from a file that contains either YAML or command-line arguments, one per line.
+    /// Creates a converter for Cortex's configuration.
+    pub fn cortex() -> Self {
+        Self {
+            program: None,
+            text: None,
+            file: "theirs.yaml".into(),
+            is_response: false,
+            flags: Vec::new(),
+            expand: None,
+        }
+    }
+
+    /// Uses the `/config` response of a running process as the input. `url` names the source in the output.
+    ///
+    /// The process's ID, addresses and tokens files are left out, so that the node does not take over its instances.
+    pub fn response(self, url: &str, body: impl Into<String>) -> Self {
+        Self { file: url.into(), is_response: true, ..self.text(body) }
+    }
+
+    /// Reads the input from a file: the program's YAML, a ConfigMap that contains it, or command-line arguments.
     ///
     /// # Errors
     /// Returns an error if the file cannot be read or is not text.
@@ -55,7 +91,7 @@ impl Converter {
 
     /// Uses a string as the input instead of a file.
     pub fn text(self, text: impl Into<String>) -> Self {
-        Self { text: Some(text.into()), ..self }
+        Self { text: Some(text.into()), is_response: false, ..self }
     }
 
     /// Adds command-line arguments. As in dskit, they override the file.
@@ -73,38 +109,73 @@ impl Converter {
     /// Runs the conversion.
     ///
     /// # Errors
-    /// Returns [`ConfigError::Syntax`] if the input cannot be parsed.
+    /// Returns [`ConfigError::Syntax`] if the input cannot be parsed, or is not a configuration of these programs.
     pub fn convert(self) -> Result<Converted, ConfigError> {
-        let text = text::with_line_feeds(self.text.as_deref().unwrap_or_default());
-        let (mut table, mut arguments) = (TopLevel::new(), self.flags);
-        match flags::in_file(&text) {
-            Some(in_file) => arguments.splice(..0, in_file).for_each(drop),
-            None => {
-                table =
-                    parse_text(text.as_bytes(), FileFormat::Yaml, &self.file, self.expand.as_ref(), &mut Vec::new())?;
+        let syntax = |reason: String| ConfigError::Syntax { file: self.file.clone(), reason };
+        let text = text::decode(self.text.as_deref().unwrap_or_default().as_bytes()).map_err(syntax)?;
+        let input = match self.expand.as_ref().filter(|_| !self.is_response) {
+            None => input::read(&text),
+            Some(variables) => input::read(&variables.expand(&text).map_err(syntax)?).map_err(|reason| {
+                variables.find_breaking_variable(&text, |text| input::read(text).is_ok()).unwrap_or(reason)
+            }),
+        };
+        let (mut settings, mut arguments) = (Settings::default(), Vec::new());
+        match input.map_err(syntax)? {
+            Input::Settings(values) => settings.values = values,
+            Input::Arguments(in_file) => arguments = in_file,
+        }
+        let has_yaml = !settings.values.is_empty();
+        if self.is_response {
+            if !settings.values.contains_key("target") {
+                return Err(syntax("the response names no target, so it is not a /config page".to_owned()));
+            }
+            settings.values.retain(|key, _| !IDENTITY.iter().any(|end| key.ends_with(end)));
+        }
+        arguments.extend_from_slice(&self.flags);
+        let is_cortex = self.program == Some(Program::Mimir) && is_cortex(&settings, &arguments);
+        let dialect = if is_cortex { &CORTEX } else { self.dialect() };
+        let flags = flags::read(dialect, &arguments);
+        apply_flags(&flags, &mut settings);
+        let mut translator = Translator::new(dialect, settings, &self.file);
+        for (applies, note) in [
+            (is_cortex, "Mimir has no ingester.lifecycler block, so the input is converted as Cortex's."),
+            (self.is_response, "The ID, addresses and tokens files of the running process are left out."),
+            (
+                !has_yaml && flags.others.iter().any(|flag| flag == "-config.file"),
+                "The file named by -config.file is not read. Pass it as the input, and the flags after `--`.",
+            ),
+        ] {
+            if applies {
+                translator.note(note.to_owned());
             }
         }
-        let mut work = Translator::new(self.program);
-        flatten("", &table, &mut work.given);
-        let flags = flags::read(self.program, &arguments);
-        for (key, values) in flags.values {
-            // As in dskit, a repeatable flag appends to the file's list. For other flags, the last value wins.
-            let value = if is_repeatable(&key) {
-                let in_file = work.given.get(&key).and_then(items).unwrap_or_default();
-                let given = values.iter().flat_map(|value| split_list(value)).map(str::to_owned);
-                Value::from(in_file.into_iter().chain(given).collect::<Vec<String>>())
-            } else {
-                values.last().cloned().unwrap_or_default().into()
-            };
-            work.given.insert(key, value);
-        }
-        work.add_header(&self.file, &flags.others);
-        work.gossip();
-        work.rings();
-        work.node();
-        work.apply(RUNTIME_CONFIG, "runtime_config", "runtime_config", "", false);
-        work.comment_unused();
-        Ok(work.finish(&self.file))
+        Ok(translator.run(&flags, &self.file))
+    }
+
+    fn dialect(&self) -> &'static Dialect {
+        self.program.map_or(&CORTEX, Program::dialect)
+    }
+}
+
+/// Returns `true` if the input configures the ingester ring only in Cortex's way.
+fn is_cortex(settings: &Settings, arguments: &[String]) -> bool {
+    let configures = |dialect: &Dialect, block: &str| {
+        settings.has_section(block) || flags::read(dialect, arguments).values.keys().any(|key| key.starts_with(block))
+    };
+    configures(&CORTEX, "ingester.lifecycler") && !configures(Program::Mimir.dialect(), "ingester.ring")
+}
+
+/// As in dskit, a repeatable flag appends to the file's list. For other flags, the last value wins.
+fn apply_flags(flags: &Flags, settings: &mut Settings) {
+    for (key, values) in &flags.values {
+        let value = if is_repeatable(key) {
+            let in_file = settings.values.get(key).and_then(items).unwrap_or_default();
+            let given = values.iter().flat_map(|value| split_list(value)).map(str::to_owned);
+            Value::from(in_file.into_iter().chain(given).collect::<Vec<String>>())
+        } else {
+            values.last().cloned().unwrap_or_default().into()
+        };
+        settings.values.insert(key.clone(), value);
     }
 }
 
@@ -113,16 +184,4 @@ fn is_repeatable(key: &str) -> bool {
     ["join_members", "rejoin_seed_nodes", "bind_addr", "endpoints", "interface_names"]
         .iter()
         .any(|end| key.ends_with(end))
-}
-
-/// Collects all values under their full dotted keys.
-fn flatten(path: &str, table: &TopLevel, into: &mut BTreeMap<String, Value>) {
-    for (name, value) in table {
-        let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-        match &value.kind {
-            ValueKind::Nil => {}
-            ValueKind::Table(table) => flatten(&path, table, into),
-            _ => drop(into.insert(path, value.clone())),
-        }
-    }
 }

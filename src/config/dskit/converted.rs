@@ -10,9 +10,26 @@ use crate::config::error::ConfigProblem;
 pub struct Converted {
     /// The Annulus configuration as YAML. Comments explain the settings that have no counterpart.
     pub yaml: String,
-    /// Problems to fix before a node can start with this configuration. Also empty if unexpanded variables prevent
-    /// validation.
+    /// Problems to fix before a node uses this configuration. Values that contain variables are not validated.
     pub problems: Vec<ConfigProblem>,
+    /// The store keys of the rings that the node joins, and therefore owns a share of.
+    pub joined_rings: Vec<String>,
+    /// The store keys of the rings that the node only reads.
+    pub read_rings: Vec<String>,
+    /// Assumptions and omissions to review.
+    pub notes: Vec<String>,
+}
+
+impl Converted {
+    pub(super) fn empty() -> Self {
+        Self {
+            yaml: String::new(),
+            problems: Vec::new(),
+            joined_rings: Vec::new(),
+            read_rings: Vec::new(),
+            notes: Vec::new(),
+        }
+    }
 }
 
 /// Omits the YAML, which may contain secrets.

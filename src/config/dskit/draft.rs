@@ -2,28 +2,34 @@
 
 use std::collections::BTreeMap;
 
+use yaml_rust2::{Yaml, YamlEmitter};
+
 use crate::config::schema;
 use crate::config::yaml_writer::{self, Line};
 
-/// Keys with their values as YAML, and comments.
+/// Keys with their values, and comments.
 #[derive(Debug, Default)]
 pub(super) struct Draft {
     /// Values by dotted key, including ring indexes.
-    values: BTreeMap<String, String>,
+    values: BTreeMap<String, Yaml>,
     /// Pairs of section and comment.
     comments: Vec<(String, String)>,
 }
 
 impl Draft {
     /// Sets a key unless it is already set. Returns the existing value if it differs.
-    pub(super) fn set(&mut self, key: &str, value: String) -> Option<&str> {
+    pub(super) fn set(&mut self, key: &str, value: Yaml) -> Option<&Yaml> {
         let known = self.values.entry(key.to_owned()).or_insert_with(|| value.clone());
-        (*known != value).then_some(known.as_str())
+        (*known != value).then_some(&*known)
     }
 
     /// Sets a key, replacing any existing value.
-    pub(super) fn put(&mut self, key: &str, value: impl Into<String>) {
-        self.values.insert(key.to_owned(), value.into());
+    pub(super) fn put(&mut self, key: &str, value: Yaml) {
+        self.values.insert(key.to_owned(), value);
+    }
+
+    pub(super) fn values(&self) -> impl Iterator<Item = (&str, &Yaml)> {
+        self.values.iter().map(|(key, value)| (key.as_str(), value))
     }
 
     /// Removes a key. Returns `true` if it was set.
@@ -31,8 +37,12 @@ impl Draft {
         self.values.remove(key).is_some()
     }
 
+    /// Returns the text of a string or variable.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
-        self.values.get(key).map(String::as_str)
+        match self.values.get(key)? {
+            Yaml::String(text) | Yaml::Real(text) => Some(text),
+            _ => None,
+        }
     }
 
     /// Adds a comment to a section such as `memberlist` or `rings[0]`. An empty section means the top of the file.
@@ -44,12 +54,14 @@ impl Draft {
 
     /// Renders the file, with keys in the order of the reference.
     pub(super) fn yaml(&self) -> String {
+        let values: BTreeMap<String, String> =
+            self.values().map(|(key, value)| (key.to_owned(), render(value))).collect();
         let mut lines: Vec<Line<'_>> = Vec::new();
         self.push_comments("", &mut lines);
         for section in schema::children("") {
             if !schema::LISTS.contains(&section) {
                 for key in schema::KEYS.iter().filter(|key| below(&key.path, section)) {
-                    lines.extend(self.values.get_key_value(&key.path).map(|(key, value)| Line::Key(key, value, "")));
+                    lines.extend(values.get_key_value(&key.path).map(|(key, value)| Line::Key(key, value, "")));
                 }
                 self.push_comments(section, &mut lines);
                 continue;
@@ -58,7 +70,7 @@ impl Draft {
                 let item = format!("{section}[{index}]");
                 let keys = schema::KEYS.iter().filter_map(|key| {
                     let name = key.path.strip_prefix(section)?.strip_prefix("[].")?;
-                    self.values.get_key_value(&format!("{item}.{name}"))
+                    values.get_key_value(&format!("{item}.{name}"))
                 });
                 let before = lines.len();
                 lines.extend(keys.map(|(key, value)| Line::Key(key, value, "")));
@@ -74,6 +86,23 @@ impl Draft {
     fn push_comments<'a>(&'a self, section: &str, lines: &mut Vec<Line<'a>>) {
         let of_section = self.comments.iter().filter(|(of, _)| of == section);
         lines.extend(of_section.map(|(section, text)| Line::Comment(section, text)));
+    }
+}
+
+/// Serialises a value on one line.
+pub(super) fn render(value: &Yaml) -> String {
+    match value {
+        Yaml::Array(items) => format!("[{}]", items.iter().map(render).collect::<Vec<_>>().join(", ")),
+        // The emitter does not quote some strings that need it, such as `0o17`. A JSON string is valid YAML.
+        Yaml::String(text) if text.contains(char::is_control) || Yaml::from_str(text) != *value => {
+            serde_json::Value::from(text.as_str()).to_string()
+        }
+        _ => {
+            let mut document = String::new();
+            // Writing to a string cannot fail.
+            let _ = YamlEmitter::new(&mut document).dump(value);
+            document.trim_start_matches("---\n").to_owned()
+        }
     }
 }
 

@@ -2,82 +2,100 @@
 
 use std::collections::BTreeMap;
 
-use super::mapping::{DskitSetting, MEMBERLIST, RUNTIME_CONFIG, STORE};
-use super::rings::{Program, Ring, RingKind};
+use super::mapping::{DskitSetting, MEMBERLIST, Mapping, RUNTIME_CONFIG, STORE};
+use super::programs::Dialect;
+use super::rings::{Ring, RingKind};
+use crate::config::schema::{self, Kind};
 
-/// A parsed command line: each key's values in the order given, and the arguments that match no key.
+/// A parsed command line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Flags {
+    /// Each key's values, in the order given.
     pub(super) values: BTreeMap<String, Vec<String>>,
+    /// The flags that match no key, without their values.
     pub(super) others: Vec<String>,
+    /// The flags that are followed by an argument that is neither their value nor a flag.
+    pub(super) before_stray: Vec<String>,
 }
 
-/// Parses a command line. Accepts `-name=value`, `--name=value`, `-name value`, and `-name` for a boolean.
-pub(super) fn read(program: Program, arguments: &[String]) -> Flags {
-    let (keys, mut flags) = (keys(program), Flags::default());
+/// Flags outside the dskit blocks whose values are converted or inherited, and their keys.
+const OTHER_FLAGS: &[(&str, &str)] = &[
+    ("target", "target"),
+    ("server.grpc-listen-port", "server.grpc_listen_port"),
+    // Loki.
+    ("common.replication-factor", "common.replication_factor"),
+    ("common.instance-addr", "common.instance_addr"),
+    ("common.instance-interface-names", "common.instance_interface_names"),
+    ("common.path-prefix", "common.path_prefix"),
+    ("querier.frontend-address", "frontend_worker.frontend_address"),
+    ("querier.scheduler-address", "frontend_worker.scheduler_address"),
+    ("frontend.downstream-url", "frontend.downstream_url"),
+    ("frontend.scheduler-address", "frontend.scheduler_address"),
+    // Tempo.
+    ("memberlist.host-port", "memberlist.join_members"),
+    ("ingester.lifecycler.ID", "ingester.lifecycler.id"),
+];
+
+/// Parses a command line. Accepts `-name=value`, `--name=value`, `-name value`, and `-name` for a boolean. As in Go, a
+/// boolean flag never takes the next argument as its value.
+pub(super) fn read(dialect: &Dialect, arguments: &[String]) -> Flags {
+    let (keys, mut flags) = (keys(dialect), Flags::default());
     let mut arguments = arguments.iter().map(|argument| argument.trim()).peekable();
+    let mut previous = "";
     while let Some(argument) = arguments.next() {
         let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
-            flags.others.push(argument.to_owned());
+            let name = format!("-{previous}");
+            if !previous.is_empty() && !argument.is_empty() && flags.before_stray.last() != Some(&name) {
+                flags.before_stray.push(name);
+            }
             continue;
         };
-        let (name, value) = match flag.split_once('=') {
-            Some((name, value)) => (name, value.to_owned()),
-            None => (flag, arguments.next_if(|next| !next.starts_with('-')).unwrap_or("true").to_owned()),
-        };
+        let (name, value) = flag.split_once('=').unwrap_or_else(|| {
+            let takes_value = keys.get(flag).is_none_or(|(_, is_boolean)| !is_boolean);
+            (flag, arguments.next_if(|next| takes_value && !next.starts_with('-')).unwrap_or("true"))
+        });
         match keys.get(name) {
-            Some(key) => flags.values.entry(key.clone()).or_default().push(value),
+            Some((key, _)) => flags.values.entry(key.clone()).or_default().push(value.to_owned()),
             None => flags.others.push(format!("-{name}")),
         }
+        previous = name;
     }
     flags
 }
 
-/// Parses a file with one argument per line, in shell or container manifest style. Returns `None` for other files.
-pub(super) fn in_file(text: &str) -> Option<Vec<String>> {
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let argument = |line: &str| {
-        let line = line.strip_prefix("- ").unwrap_or(line).trim_end_matches(['\\', ',']).trim();
-        let line = line.trim_matches(['"', '\'']);
-        let name = line.strip_prefix("--").or_else(|| line.strip_prefix('-'))?;
-        name.starts_with(|c: char| c.is_ascii_alphabetic()).then(|| line.to_owned())
-    };
-    let arguments: Vec<String> = lines.map(argument).collect::<Option<_>>()?;
-    (!arguments.is_empty()).then_some(arguments)
+/// Returns `true` if the name of a key that has no Annulus equivalent marks it as a boolean.
+pub(super) fn is_boolean(key: &str) -> bool {
+    ["enabled", "enable_sharding", "_scheduler_ring", "_unhealthy", "persist_tokens", "_on_shutdown", "_ring_health"]
+        .iter()
+        .any(|end| key.ends_with(end))
 }
 
-/// Returns a map from flag name to key.
-fn keys(program: Program) -> BTreeMap<String, String> {
+/// Returns each flag's key, and whether the flag is a boolean.
+fn keys(dialect: &Dialect) -> BTreeMap<String, (String, bool)> {
     let mut keys = BTreeMap::new();
-    let mut add = |settings: &[DskitSetting], path: &str, flag: &dyn Fn(&str) -> String| {
-        for setting in settings.iter().filter(|setting| !setting.flag.is_empty()) {
+    let mut add = |tables: [&[DskitSetting]; 2], path: &str, flag: &dyn Fn(&str) -> String| {
+        for setting in tables.into_iter().flatten().filter(|setting| !setting.flag.is_empty()) {
             let key = if setting.key.is_empty() { setting.flag } else { setting.key };
-            keys.entry(flag(setting.flag)).or_insert_with(|| format!("{path}.{key}"));
+            let boolean = match setting.mapping {
+                Mapping::Key(ours) => schema::find(ours).is_some_and(|known| known.kind == Kind::Bool),
+                _ => is_boolean(key),
+            };
+            keys.entry(flag(setting.flag)).or_insert_with(|| (format!("{path}.{key}"), boolean));
         }
     };
-    add(MEMBERLIST, "memberlist", &|flag| format!("memberlist.{flag}"));
-    add(RUNTIME_CONFIG, "runtime_config", &|flag| format!("runtime-config.{flag}"));
-    for ring in program.rings() {
+    add([MEMBERLIST, dialect.extra.memberlist], "memberlist", &|flag| format!("memberlist.{flag}"));
+    add([RUNTIME_CONFIG, &[]], "runtime_config", &|flag| format!("runtime-config.{flag}"));
+    for ring in dialect.rings {
         let Some(prefix) = ring.flags else { continue };
-        add(ring.form.settings(), ring.path, &|flag| ring_flag(ring, prefix, flag));
+        add([ring.form.settings(), dialect.extra.ring], ring.path, &|flag| ring_flag(ring, prefix, flag));
         // Without a prefix, the `store` and `prefix` flags are named `ring.store` and `ring.prefix`.
-        add(STORE, &ring.store(), &|flag| match flag {
+        add([STORE, dialect.extra.store], &ring.store(), &|flag| match flag {
             "store" | "prefix" if prefix.is_empty() => format!("ring.{flag}"),
             _ => format!("{prefix}{flag}"),
         });
     }
-    let others: &[(&str, &str)] = match program {
-        Program::Mimir => &[],
-        Program::Loki => &[
-            ("common.replication-factor", "common.replication_factor"),
-            ("common.instance-addr", "common.instance_addr"),
-            ("common.instance-interface-names", "common.instance_interface_names"),
-            ("common.path-prefix", "common.path_prefix"),
-        ],
-        Program::Tempo => &[("memberlist.host-port", "memberlist.join_members")],
-    };
-    let others = others.iter().chain(&[("server.grpc-listen-port", "server.grpc_listen_port")]);
-    keys.extend(others.map(|(flag, key)| ((*flag).to_owned(), (*key).to_owned())));
+    let others = OTHER_FLAGS.iter().chain(dialect.switches).filter(|(flag, _)| !flag.is_empty());
+    keys.extend(others.map(|&(flag, key)| (flag.to_owned(), (key.to_owned(), is_boolean(key)))));
     keys
 }
 
@@ -94,9 +112,10 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+    use crate::config::dskit::Program;
 
     fn values(program: Program, line: &str) -> Flags {
-        read(program, &line.split(' ').map(str::to_owned).collect::<Vec<_>>())
+        read(program.dialect(), &line.split(' ').map(str::to_owned).collect::<Vec<_>>())
     }
 
     #[test]
@@ -120,17 +139,7 @@ mod tests {
             assert_eq!(flags.values.get(key).unwrap(), &found, "{line}");
             assert_eq!(flags.others, Vec::<String>::new());
         }
-        assert_eq!(values(Program::Mimir, "-target=all x").others, ["-target", "x"]);
-    }
-
-    #[test]
-    fn flags_file_is_distinguished_from_a_yaml_config() {
-        let found = ["-a.b=c".to_owned(), "--d".to_owned()];
-        for text in ["-a.b=c\n--d\n", "# x\n- -a.b=c\n- \"--d\"\n", "  -a.b=c \\\n  --d\n"] {
-            assert_eq!(in_file(text).unwrap(), found, "{text}");
-        }
-        for text in ["", "a: 1\n", "- a\n", "-a\nb: 1\n", "---\na: 1\n"] {
-            assert_eq!(in_file(text), None, "{text}");
-        }
+        let flags = values(Program::Mimir, "-log.level=info x");
+        assert_eq!((flags.others, flags.before_stray), (vec!["-log.level".to_owned()], vec!["-log.level".to_owned()]));
     }
 }

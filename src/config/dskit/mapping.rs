@@ -27,7 +27,7 @@ pub(in crate::config) enum Mapping {
     Nothing(&'static str),
 }
 
-const fn row(key: &'static str, flag: &'static str, mapping: Mapping) -> DskitSetting {
+pub(super) const fn row(key: &'static str, flag: &'static str, mapping: Mapping) -> DskitSetting {
     DskitSetting { key, flag, mapping }
 }
 

@@ -62,7 +62,7 @@ fn ring_in_another_store_is_omitted_with_a_note() {
 
 #[test]
 fn rings_below_several_prefixes_have_them_in_their_keys() {
-    let made = mimir("ingester: {ring: {num_tokens: 9}}\nruler: {ring: {num_tokens: 9}}\n");
+    let made = mimir("target: ingester,ruler\n");
     for part in ["prefix: \"\"", "key: collectors/ring", "key: rulers/ring"] {
         assert!(made.yaml.contains(part), "{}", made.yaml);
     }
@@ -73,7 +73,7 @@ fn repeatable_flags_append_to_the_file_and_other_flags_override_it() {
     let theirs = "memberlist: {join_members: [a], bind_port: 1}";
     let flags = ["-memberlist.join=b,c", "-memberlist.join=d", "-memberlist.bind-port=2"];
     let made = Converter::new(Program::Mimir).text(theirs).flags(flags).convert().unwrap();
-    for part in [r#"join_members: ["a", "b", "c", "d"]"#, "bind_port: 2"] {
+    for part in ["join_members: [a, b, c, d]", "bind_port: 2"] {
         assert!(made.yaml.contains(part), "{}", made.yaml);
     }
 }
@@ -92,17 +92,18 @@ fn invalid_and_unknown_settings_are_reported_without_leaking_secrets() {
          memberlist: {bind_port: 99999}\ndistributor: {ring: {kvstore: {consul: {acl_token: hunter3}}}}\n",
     );
     for part in [
-        "num_tokens = many is left out: the value must be a whole number",
+        "num_tokens: `many` is left out: the value must be a whole number",
         "ingester.ring.nmu_tokens is left out: unknown key",
-        "memberlist.bind_port = 99999",
+        "memberlist.bind_port: `99999`",
         "TO DO: rings[0].heartbeat_timeout",
-        "acl_token: \"hunter2\"",
+        "acl_token: hunter2",
     ] {
         assert!(made.yaml.contains(part), "{part}: {}", made.yaml);
     }
     assert!(!format!("{made:?}").contains("hunter"), "Debug output must not contain secrets");
     assert!(!made.yaml.contains("hunter3") && made.yaml.matches("hunter2").count() == 1, "{}", made.yaml);
-    assert_eq!(made.problems[0].key, "rings[0].heartbeat_timeout");
+    let keys: Vec<&str> = made.problems.iter().map(|problem| problem.key.as_str()).collect();
+    assert_eq!(keys, ["ingester.ring.num_tokens", "memberlist.bind_port", "rings[0].heartbeat_timeout"]);
 }
 
 #[test]

@@ -1,367 +1,357 @@
 //! Translates each dskit setting to an Annulus key, a comment, or both.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod selection;
+mod unused;
+
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use ::config::Value;
+use yaml_rust2::Yaml;
 
+use self::selection::Selected;
+use super::check;
 use super::converted::Converted;
-use super::draft::Draft;
-use super::mapping::{DskitSetting, MEMBERLIST, MULTI_KV_CONFIG, Mapping, RING, STORE};
-use super::rings::{Program, Ring, RingKind};
-use super::values::{boolean, items, plain, quoted, to_yaml};
-use crate::config::error::{ConfigError, ConfigProblem};
-use crate::config::load::check_text;
-use crate::config::load::expand_env::Variables;
+use super::draft::{Draft, render};
+use super::flags::Flags;
+use super::mapping::{DskitSetting, MEMBERLIST, Mapping, RUNTIME_CONFIG, STORE};
+use super::programs::Dialect;
+use super::rings::{Ring, RingKind};
+use super::settings::Settings;
+use super::values::{boolean, integer, items, plain, string, to_yaml};
+use crate::config::error::ConfigProblem;
 use crate::config::schema;
 
 /// The default gRPC port, which dskit registers in a ring unless another port is configured.
 const DEFAULT_GRPC_PORT: &str = "9095";
 
+/// The values that a `/config` response shows instead of a secret.
+const HIDDEN_SECRETS: [&str; 2] = ["********", "<secret>"];
+
 /// The state of a conversion.
 pub(super) struct Translator {
-    program: Program,
-    pub(super) given: BTreeMap<String, Value>,
+    dialect: &'static Dialect,
+    settings: Settings,
+    /// The keys of the input, as opposed to those that the program derives.
+    written: BTreeSet<String>,
     /// Keys that have been handled, even if they only produced a comment.
     used: BTreeSet<String>,
     /// Keys with special handling, for which the mapping table is skipped.
     done: BTreeSet<String>,
+    /// Settings of rings, stores or gossip that are unknown, or that conflict with another ring's.
+    omitted: BTreeSet<String>,
     draft: Draft,
     /// The instance's host and port, if configured.
     address: (Option<String>, Option<String>),
+    result: Converted,
 }
 
 impl Translator {
-    pub(super) fn new(program: Program) -> Self {
-        let (given, used, done) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
-        Self { program, given, used, done, draft: Draft::default(), address: (None, None) }
+    pub(super) fn new(dialect: &'static Dialect, settings: Settings, source: &Path) -> Self {
+        let mut translator = Self {
+            dialect,
+            written: settings.values.keys().cloned().collect(),
+            settings,
+            used: BTreeSet::new(),
+            done: BTreeSet::new(),
+            omitted: BTreeSet::new(),
+            draft: Draft::default(),
+            address: (None, None),
+            result: Converted::empty(),
+        };
+        let header = format!(
+            "Converted from {} ({}) by `annulus config convert`. `annulus config reference` lists all keys.",
+            source.display(),
+            dialect.name
+        );
+        translator.add_comment("", header);
+        translator
     }
 
-    pub(super) fn add_header(&mut self, file: &Path, other_flags: &[String]) {
-        let (program, file) = (self.program, file.display().to_string());
-        self.add_comment(
-            "",
-            format!(
-                "Converted from {file} ({program}) by `annulus config convert`. `annulus config reference` lists all \
-                 keys."
-            ),
-        );
-        if !other_flags.is_empty() {
-            self.add_comment(
-                "",
-                format!("Flags unrelated to gossip, stores or rings are left out: {}", other_flags.join(", ")),
-            );
+    pub(super) fn run(mut self, flags: &Flags, source: &Path) -> Converted {
+        self.targets();
+        self.switches();
+        for text in (self.dialect.derive)(&mut self.settings) {
+            self.note(format!("{text}."));
         }
+        self.rings();
+        self.gossip();
+        self.node();
+        self.apply(RUNTIME_CONFIG, "runtime_config", "runtime_config");
+        self.unused_flags(flags);
+        self.unused_keys();
+        if !self.omitted.is_empty() {
+            let names: Vec<&str> = self.omitted.iter().map(String::as_str).collect();
+            let text = format!("These ring, store or gossip settings are not converted: {}", names.join(", "));
+            self.note(text);
+        }
+        for ConfigProblem { key, reason } in check::problems(&self.draft, source) {
+            self.problem(&key, reason);
+        }
+        Converted { yaml: self.draft.yaml(), ..self.result }
     }
 
     fn add_comment(&mut self, section: &str, text: String) {
         self.draft.add_comment(section, text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect());
     }
 
-    /// Marks a key as used and returns its scalar value, unless that is missing or empty.
-    fn text(&mut self, path: &str) -> Option<String> {
-        let text = plain(self.given.get(path)?);
-        self.used.insert(path.to_owned());
-        text.filter(|text| !text.is_empty())
+    /// Records an assumption or omission that the user should review.
+    pub(super) fn note(&mut self, text: String) {
+        self.add_comment("", text.clone());
+        self.result.notes.push(text);
     }
 
-    /// Converts the dskit block at `path`. Ring keys are written under `item`. Keys that are already set keep their
-    /// values. If `above` is true, the block only holds shared defaults, so such conflicts are not reported.
-    pub(super) fn apply(&mut self, settings: &[DskitSetting], path: &str, section: &str, item: &str, above: bool) {
+    /// Records something that the user must fix.
+    fn problem(&mut self, key: &str, reason: String) {
+        self.add_comment("", format!("TO DO: {key}: {reason}"));
+        self.result.problems.push(ConfigProblem { key: key.to_owned(), reason });
+    }
+
+    /// Marks a key as used and returns its scalar value, unless that is missing or empty.
+    fn text(&mut self, path: &str) -> Option<String> {
+        self.used.insert(path.to_owned());
+        self.settings.text(path)
+    }
+
+    /// Like [`text`](Self::text), and also excludes the key from the mapping table.
+    fn take(&mut self, path: &str) -> Option<String> {
+        self.done.insert(path.to_owned());
+        self.text(path)
+    }
+
+    /// Takes a boolean that has no Annulus key of its own, and therefore cannot remain a variable.
+    fn take_boolean(&mut self, path: &str) -> Option<bool> {
+        let text = self.take(path)?;
+        let value = boolean(&text);
+        if value.is_none() {
+            let advice = if text.contains("${") { "; use --expand-env" } else { "" };
+            self.problem(path, format!("`{text}` is left out: the value must be true or false{advice}"));
+        }
+        value
+    }
+
+    /// Converts the dskit block at `path`. Comments and ring keys are written under `section`.
+    fn apply(&mut self, settings: &[DskitSetting], path: &str, section: &str) {
         for setting in settings {
             let path = format!("{path}.{}", if setting.key.is_empty() { setting.flag } else { setting.key });
-            let Some(value) = self.given.get(&path).cloned() else { continue };
+            let Some(value) = self.settings.values.get(&path).cloned() else { continue };
             self.used.insert(path.clone());
             if self.done.contains(&path) {
                 continue;
             }
             let shown = items(&value).unwrap_or_default().join(", ");
             match setting.mapping {
-                Mapping::Key(ours) => self.key(&path, &value, ours, section, item, above),
+                Mapping::Key(ours) => self.key(&path, &value, ours, section),
+                // dskit uses an empty string for an unset value.
+                _ if shown.is_empty() => {}
                 Mapping::Part(_, text) | Mapping::Instead(text) => {
-                    self.add_comment(section, format!("{path} = {shown}: {text}"))
+                    self.add_comment(section, format!("{path} = {shown}: {text}"));
                 }
                 Mapping::Nothing(why) => self.add_comment(section, format!("{path} = {shown} is left out: {why}")),
             }
         }
     }
 
-    fn key(&mut self, path: &str, value: &Value, ours: &str, section: &str, item: &str, above: bool) {
+    /// Converts one value. A key that is already set keeps its value.
+    fn key(&mut self, path: &str, value: &Value, ours: &str, section: &str) {
         let Some(known) = schema::find(ours) else {
-            return self.add_comment(section, format!("{path} is left out: this version does not support {ours}"));
+            return self.problem(path, format!("is left out: this version does not support {ours}"));
         };
-        let shown = items(value).unwrap_or_default().join(", ");
-        // dskit uses an empty string for an unset value.
+        let shown = items(value).map_or_else(|| "…".to_owned(), |items| items.join(", "));
         if shown.is_empty() {
             return;
         }
-        let shown = if known.kind.is_secret() { "…".to_owned() } else { shown };
-        let ours = ours.split_once("[].").map_or(ours.to_owned(), |(_, name)| format!("{item}.{name}"));
+        let ours = in_section(ours, section);
+        let is_secret = known.kind.is_secret();
+        if is_secret && HIDDEN_SECRETS.contains(&shown.as_str()) {
+            if self.result.problems.iter().all(|problem| problem.key != ours) {
+                self.problem(&ours, "is hidden in the input; set it in the converted file".to_owned());
+            }
+            return;
+        }
+        let shown = if is_secret { "…".to_owned() } else { shown };
         match to_yaml(known.kind, value) {
-            Err(reason) => self.add_comment(section, format!("{path} = {shown} is left out: {reason}")),
+            Err(reason) => self.problem(path, format!("`{shown}` is left out: {reason}")),
             Ok(value) => {
-                if let Some(other) = self.draft.set(&ours, value).map(str::to_owned).filter(|_| !above) {
-                    let other = if known.kind.is_secret() { "another value".to_owned() } else { other };
-                    let text = format!(
-                        "{path} = {shown} is left out: {ours} applies to the whole node and is already set to {other}"
-                    );
-                    self.add_comment(section, text);
-                }
+                let Some(other) = self.draft.set(&ours, value).map(render) else { return };
+                let other = if is_secret { "another value".to_owned() } else { other };
+                let text = format!(
+                    "{path} = {shown} is left out: {ours} applies to the whole node and is already set to {other}"
+                );
+                self.add_comment(section, text);
+                self.omitted.insert(path.to_owned());
             }
         }
     }
 
-    pub(super) fn gossip(&mut self) {
-        let [enabled, algorithm] = ["memberlist.compression_enabled", "memberlist.compression_algorithm"];
-        if self.given.contains_key(enabled) || self.given.contains_key(algorithm) {
-            self.done.extend([enabled.to_owned(), algorithm.to_owned()]);
-            let enabled = self.text(enabled).map_or(self.program != Program::Tempo, |on| boolean(&on) != Some(false));
-            let algorithm = self.text(algorithm).unwrap_or_else(|| "lzw".to_owned());
-            self.draft.put("memberlist.compression", if enabled { algorithm } else { "none".to_owned() });
+    /// Sets an Annulus key to the program's default, unless the input sets it.
+    fn set_default(&mut self, ours: &str, section: &str, value: &str) {
+        if let Some(value) = schema::find(ours).and_then(|known| to_yaml(known.kind, &value.into()).ok()) {
+            self.draft.set(&in_section(ours, section), value);
+        }
+    }
+
+    /// Returns `true` if the node uses this store, or may do so because a variable names its store.
+    fn may_use(&self, store: &str) -> bool {
+        let matches = |key: &str| self.draft.get(key).is_some_and(|name| name == store || name.contains("${"));
+        matches("kv.store") || (self.draft.get("kv.store") == Some("multi") && MULTI.into_iter().any(matches))
+    }
+
+    fn gossip(&mut self) {
+        let compresses = self.dialect.gossip.iter().any(|(key, _)| *key == "memberlist.compression");
+        let enabled = self.take_boolean("memberlist.compression_enabled");
+        let path = "memberlist.compression_algorithm";
+        let algorithm = self.take(path);
+        if enabled.is_some() || algorithm.is_some() {
+            let name = if enabled.unwrap_or(compresses) { algorithm.as_deref().unwrap_or("lzw") } else { "none" };
+            self.key(path, &name.into(), "memberlist.compression", "memberlist");
         }
         // A full configuration dump always contains this key.
         let port = "memberlist.advertise_port";
         if self.text("memberlist.advertise_addr").is_none()
-            && let Some(shown) = self.text(port)
+            && let Some(shown) = self.take(port)
         {
-            self.done.insert(port.to_owned());
             let text = format!("{port} = {shown} is left out: dskit ignores it unless advertise_addr is set");
             self.add_comment("memberlist", text);
         }
-        self.apply(MEMBERLIST, "memberlist", "memberlist", "", false);
+        self.apply(MEMBERLIST, "memberlist", "memberlist");
+        self.apply(self.dialect.extra.memberlist, "memberlist", "memberlist");
+        if self.may_use("memberlist") {
+            self.draft.put("memberlist.transport", string("tcp"));
+            self.draft.put("memberlist.profile", string("grafana"));
+            for &(key, value) in self.dialect.gossip {
+                self.set_default(key, "", value);
+            }
+        }
     }
 
-    /// Converts the rings that the input mentions, or the ingester ring if it mentions none.
-    pub(super) fn rings(&mut self) {
-        let spoken_of = |ring: &&Ring| {
-            self.given.keys().any(|key| key.strip_prefix(ring.path).is_some_and(|rest| rest.starts_with('.')))
-        };
-        let mut rings: Vec<Ring> = self.program.rings().iter().filter(spoken_of).copied().collect();
-        if rings.is_empty() {
-            rings.extend(self.program.rings().first());
-        }
-        let (mut stored, mut counts) = (Vec::new(), [0, 0]);
-        for ring in rings {
-            let store = self.store(&ring);
-            if let Some(other) = self.draft.set("kv.store", store.clone()).map(str::to_owned) {
-                let text = format!(
-                    "{} is left out: it is kept in {store}, but a node uses one store for all rings, here {other}",
-                    ring.path
-                );
-                self.add_comment("", text);
-                let below: Vec<_> = self.given.keys().filter(|key| key.starts_with(ring.path)).cloned().collect();
-                self.used.extend(below);
-                continue;
-            }
+    fn rings(&mut self) {
+        let selected = self.select();
+        let prefixes: Vec<String> = selected.iter().map(|one| self.prefix(one.ring)).collect();
+        // If the rings' prefixes differ, each prefix becomes part of its ring's key.
+        let common = prefixes.first().filter(|first| prefixes.iter().all(|prefix| prefix == *first));
+        self.draft.put("kv.prefix", string(common.map_or("", String::as_str)));
+        let (mut items, mut counts) = (Vec::new(), [0, 0]);
+        for (&Selected { ring, join }, prefix) in selected.iter().zip(&prefixes) {
             let (list, count) = match ring.form {
                 RingKind::Partitions => ("partition_rings", &mut counts[1]),
                 RingKind::Own | RingKind::Lifecycler => ("rings", &mut counts[0]),
             };
             let item = format!("{list}[{count}]");
             *count += 1;
-            stored.push((item.clone(), self.prefix(&ring), ring.key));
-            self.ring(&ring, &item);
+            let key = self.ring_key(ring);
+            let full = format!("{prefix}{key}");
+            self.draft.put(&format!("{item}.name"), string(ring.name()));
+            self.draft.put(&format!("{item}.key"), string(if common.is_some() { &key } else { &full }));
+            self.draft.put(&format!("{item}.join"), Yaml::Boolean(join));
+            if join { &mut self.result.joined_rings } else { &mut self.result.read_rings }.push(full);
+            items.push((ring, join, item));
         }
-        self.keys(&stored);
-        // A store that is given by a variable may turn out to be Consul.
-        let may_be_consul = |key| self.draft.get(key).is_some_and(|store| store == "consul" || store.contains("${"));
-        if ["kv.store", "kv.multi.primary", "kv.multi.secondary"].into_iter().any(may_be_consul) {
-            self.draft.put("kv.consul.use_environment", "true");
+        // The joined rings come first, so that they determine the node's ID, zone and address.
+        items.sort_by_key(|(_, join, _)| !*join);
+        for (ring, _, item) in items {
+            self.ring(ring, &item);
         }
-        let gossips = |key| self.draft.get(key) == Some("memberlist");
-        if gossips("kv.store") || gossips("kv.multi.primary") || gossips("kv.multi.secondary") {
-            self.draft.put("memberlist.transport", "tcp");
-            self.draft.put("memberlist.profile", "grafana");
+        if self.may_use("consul") {
+            self.draft.put("kv.consul.use_environment", Yaml::Boolean(true));
         }
-    }
-
-    /// Returns the store that holds a ring, applying the program's own defaults.
-    fn store(&mut self, ring: &Ring) -> String {
-        let mut places = vec![format!("{}.store", ring.store())];
-        if self.program == Program::Loki {
-            places.extend(["common.ring.kvstore.store", "ingester.lifecycler.ring.kvstore.store"].map(str::to_owned));
-        }
-        let said = places.iter().find_map(|path| self.text(path));
-        let has_seeds = self.given.contains_key("memberlist.join_members");
-        said.unwrap_or_else(|| {
-            if self.program == Program::Loki && !has_seeds { "consul" } else { "memberlist" }.to_owned()
-        })
     }
 
     fn prefix(&mut self, ring: &Ring) -> String {
-        let places = [format!("{}.prefix", ring.store()), "common.ring.kvstore.prefix".to_owned()];
-        self.used.extend(places.clone());
+        let path = format!("{}.prefix", ring.store());
+        self.take(&path);
         // An explicitly empty prefix overrides the default.
-        places.iter().find_map(|path| plain(self.given.get(path)?)).unwrap_or_else(|| ring.prefix.to_owned())
+        self.settings.values.get(&path).and_then(plain).unwrap_or_else(|| ring.prefix.to_owned())
+    }
+
+    /// Returns a ring's key without the prefix. Tempo lets each component override it.
+    fn ring_key(&mut self, ring: &Ring) -> String {
+        let key = (ring.form != RingKind::Partitions).then(|| self.take(&ring.override_key()));
+        key.flatten().unwrap_or_else(|| ring.key.to_owned())
     }
 
     fn ring(&mut self, ring: &Ring, item: &str) {
-        self.draft.put(&format!("{item}.name"), ring.name);
-        if let Some(enabled) = self.text(&format!("{}.enabled", ring.path)) {
-            self.done.insert(format!("{}.enabled", ring.path));
-            self.draft.put(&format!("{item}.join"), boolean(&enabled).map_or(enabled, |on| on.to_string()));
-        }
-        if let Some(forgets) = self.text(&format!("{}.auto_forget_enabled", ring.path)) {
-            self.done.insert(format!("{}.auto_forget_enabled", ring.path));
-            // The programs' default is ten periods.
-            let periods = if boolean(&forgets) == Some(false) { "0" } else { "10" };
-            self.draft.put(&format!("{item}.auto_forget_unhealthy_periods"), periods);
+        let at = |key: &str| format!("{}.{key}", ring.path);
+        let (store, name) = (ring.store(), self.store(ring));
+        self.take(&format!("{store}.store"));
+        // An unsupported store stays in the file, so that the node does not start on the default one.
+        self.draft.set("kv.store", if name.contains("${") { variable(&name) } else { string(&name) });
+        self.take(&at("enabled"));
+        let periods = at("auto_forget_unhealthy_periods");
+        let forgets = self.take_boolean(&at("auto_forget_enabled"));
+        if let Some(value) = self.take(&periods).filter(|_| forgets != Some(false)) {
+            self.key(&periods, &value.into(), "rings[].auto_forget_unhealthy_periods", item);
+        } else if forgets == Some(false) {
+            self.set_default("rings[].auto_forget_unhealthy_periods", item, "0");
         }
         self.address_at(ring.path);
-        let store = ring.store();
-        self.done.extend([format!("{store}.store"), format!("{store}.prefix")]);
-        self.apply(ring.form.settings(), ring.path, item, item, false);
-        self.apply(STORE, &store, "kv", "", false);
-        for (key, defaults) in [("num_tokens", ring.defaults.0), ("replication_factor", ring.defaults.1)] {
-            if defaults > 0 {
-                let _ = self.draft.set(&format!("{item}.{key}"), defaults.to_string());
-            }
+        self.apply(ring.form.settings(), ring.path, item);
+        self.apply(self.dialect.extra.ring, ring.path, item);
+        self.apply(STORE, &store, "kv");
+        self.apply(self.dialect.extra.store, &store, "kv");
+        for (key, value) in ring.defaults {
+            self.set_default(&format!("rings[].{key}"), item, value);
         }
-        if self.program == Program::Loki && ring.form != RingKind::Partitions {
-            self.common(ring, item);
+        let is_numbered = ring.form == RingKind::Partitions
+            || self.draft.get(&format!("{item}.token_generation_strategy")) == Some("spread-minimizing");
+        if is_numbered && self.settings.runs(ring.component) && self.draft.get("node.id").is_none_or(is_variable) {
+            self.note(format!("The ring {} needs a node.id that ends with a hyphen and a number.", ring.name()));
         }
-    }
-
-    /// Applies Loki's `common` section, which holds defaults for all rings.
-    fn common(&mut self, ring: &Ring, item: &str) {
-        self.done.extend(["common.ring.kvstore.store", "common.ring.kvstore.prefix"].map(str::to_owned));
-        self.address_at("common");
-        self.address_at("common.ring");
-        self.apply(RING, "common.ring", item, item, true);
-        self.apply(STORE, "common.ring.kvstore", "kv", "", true);
-        let owners = self.given.get("common.replication_factor").cloned();
-        if let Some(owners) = owners.filter(|_| ["ingester", "index-gateway"].contains(&ring.name)) {
-            self.key("common.replication_factor", &owners, "rings[].replication_factor", item, item, true);
-        }
-        if let Some(interfaces) = self.given.get("common.instance_interface_names").cloned() {
-            self.key("common.instance_interface_names", &interfaces, "node.instance_interface_names", item, item, true);
-        }
-        if let Some(path) = self.text("common.path_prefix")
-            && self.text("common.persist_tokens").is_some_and(|on| boolean(&on) == Some(true))
-        {
-            let file = quoted(&format!("{}/{}.tokens", path.trim_end_matches('/'), ring.name));
-            self.draft.set(&format!("{item}.tokens_file_path"), file);
-        }
-        let common = ["replication_factor", "instance_interface_names", "path_prefix", "persist_tokens"];
-        self.used.extend(common.map(|key| format!("common.{key}")));
     }
 
     /// Records the instance's host and port, which are separate settings in dskit.
     fn address_at(&mut self, path: &str) {
         for (key, port) in [("instance_addr", false), ("address", false), ("instance_port", true), ("port", true)] {
             let path = format!("{path}.{key}");
-            let Some(text) = self.text(&path).filter(|text| text != "0") else { continue };
-            self.done.insert(path.clone());
+            let Some(text) = self.take(&path).filter(|text| text != "0") else { continue };
             let known = if port { &mut self.address.1 } else { &mut self.address.0 };
             if *known.get_or_insert_with(|| text.clone()) != text {
-                self.add_comment(
-                    "node",
-                    format!("{path} = {text} is left out: a node announces one address in all of its rings"),
-                );
+                let text = format!("{path} = {text} is left out: a node announces one address in all of its rings");
+                self.add_comment("node", text);
+                self.omitted.insert(path);
             }
         }
     }
 
-    /// Sets `kv.prefix` and the ring keys. If the rings' prefixes differ, each prefix becomes part of its ring's key.
-    fn keys(&mut self, stored: &[(String, String, &str)]) {
-        let common = stored.first().map(|(_, prefix, _)| prefix.clone()).unwrap_or_default();
-        let is_common = stored.iter().all(|(_, prefix, _)| *prefix == common);
-        self.draft.put("kv.prefix", quoted(if is_common { &common } else { "" }));
-        for (item, prefix, key) in stored {
-            let key = if is_common { (*key).to_owned() } else { format!("{prefix}{key}") };
-            self.draft.put(&format!("{item}.key"), key);
-        }
-    }
-
-    pub(super) fn node(&mut self) {
-        if self.draft.get("node.id").is_none() {
-            self.draft.put("node.id", quoted("${HOSTNAME}"));
-            self.add_comment(
-                "node",
-                "dskit uses the host name as the instance ID. Start the node with --expand-env, or set a unique ID \
-                 here."
-                    .to_owned(),
-            );
+    fn node(&mut self) {
+        match self.draft.get("node.id").map(str::to_owned) {
+            None => {
+                self.draft.put("node.id", string("${HOSTNAME}"));
+                let text = "dskit uses the host name as the instance ID. Start the node with --expand-env, or set a \
+                            unique ID here.";
+                self.add_comment("node", text.to_owned());
+            }
+            Some(id) if is_variable(&id) => {}
+            Some(id) => {
+                self.note(format!("node.id is {id}, as in the input. Change it if a running process has this ID."))
+            }
         }
         let listened = self.text("server.grpc_listen_port");
         let (host, port) = std::mem::take(&mut self.address);
         let port = port.or(listened).unwrap_or_else(|| DEFAULT_GRPC_PORT.to_owned());
-        match host {
-            None => self.draft.put("node.address", quoted(&format!(":{port}"))),
-            Some(host) => {
-                let host = if host.contains(':') && !host.contains("${") { format!("[{host}]") } else { host };
-                self.draft.put("node.address", quoted(&format!("{host}:{port}")));
-                if self.draft.drop("node.instance_interface_names") {
-                    self.add_comment(
-                        "node",
-                        "The interface names are left out, because the address is set explicitly.".to_owned(),
-                    );
-                }
-            }
+        let port = integer(&port).map_or(port, |number| number.to_string());
+        let host = host.unwrap_or_default();
+        let host = if host.contains(':') && !is_variable(&host) { format!("[{host}]") } else { host };
+        self.draft.put("node.address", string(&format!("{host}:{port}")));
+        if !host.is_empty() && self.draft.drop("node.instance_interface_names") {
+            let text = "The interface names are left out, because the address is set explicitly.";
+            self.add_comment("node", text.to_owned());
         }
     }
+}
 
-    /// Adds comments for the keys that no other step used.
-    pub(super) fn comment_unused(&mut self) {
-        let rest: Vec<String> = self.given.keys().filter(|key| !self.used.contains(*key)).cloned().collect();
-        let known =
-            self.program.rings().iter().map(|ring| ring.path).chain(["memberlist", "runtime_config", "common.ring"]);
-        let known: Vec<String> = known.map(|path| format!("{path}.")).collect();
-        let mut others = BTreeSet::new();
-        for path in rest {
-            if path.strip_prefix("multi_kv_config.").is_some_and(|key| MULTI_KV_CONFIG.contains(&key)) {
-                self.add_comment(
-                    "",
-                    format!(
-                        "{path}: this is the runtime file, which needs no conversion; add it to runtime_config.file"
-                    ),
-                );
-            } else if known.iter().any(|known| path.starts_with(known)) {
-                self.add_comment(
-                    "",
-                    format!("{path} is left out: unknown key. It may be mistyped, or newer than this version."),
-                );
-            } else if let Some((owner, _)) = path.split_once(".kvstore.") {
-                self.add_comment("", format!("{owner} is left out: it has a kvstore block, but is not a known ring"));
-            } else if !path.starts_with("x-") {
-                others.insert(self.outermost_unused(&path).to_owned());
-            }
-        }
-        if !others.is_empty() {
-            let others: Vec<String> = others.into_iter().collect();
-            self.add_comment(
-                "",
-                format!("Settings unrelated to gossip, stores or rings are left out: {}", others.join(", ")),
-            );
-        }
-    }
+const MULTI: [&str; 2] = ["kv.multi.primary", "kv.multi.secondary"];
 
-    /// Returns the outermost section of `path` from which no key was used.
-    fn outermost_unused<'a>(&self, path: &'a str) -> &'a str {
-        let ends = path.match_indices('.').map(|(at, _)| at).chain([path.len()]);
-        let mut sections = ends.filter_map(|at| path.get(..at));
-        let is_used = |section: &str| {
-            self.used.iter().any(|used| {
-                used.strip_prefix(section).is_some_and(|rest| rest.starts_with('.')) && self.given.contains_key(used)
-            })
-        };
-        sections.find(|section| !is_used(section)).unwrap_or(path)
-    }
+fn is_variable(text: &str) -> bool {
+    text.contains("${")
+}
 
-    pub(super) fn finish(mut self, file: &Path) -> Converted {
-        // Variables in the input get their values only when the node starts, so validation errors may be spurious.
-        let hidden = self.given.values().filter_map(items).flatten().any(|text| text.contains("${"));
-        let mut variables = Variables::default();
-        variables.extend([("HOSTNAME".to_owned(), "host".to_owned())]);
-        let problems = match check_text(&self.draft.yaml(), file, Some(&variables)) {
-            Ok(_) => Vec::new(),
-            Err(_) if hidden => Vec::new(),
-            Err(ConfigError::Invalid(problems)) => problems,
-            Err(error) => vec![ConfigProblem { key: String::new(), reason: error.to_string() }],
-        };
-        for ConfigProblem { key, reason } in &problems {
-            self.add_comment("", format!("TO DO: {key}: {reason}"));
-        }
-        Converted { yaml: self.draft.yaml(), problems }
-    }
+/// Returns the value for a store that is named by a variable.
+fn variable(name: &str) -> Yaml {
+    to_yaml(schema::Kind::Store, &name.into()).unwrap_or_else(|_| string(name))
+}
+
+/// Replaces the list in a key such as `rings[].name` with one of its items.
+fn in_section(key: &str, item: &str) -> String {
+    key.split_once("[].").map_or_else(|| key.to_owned(), |(_, name)| format!("{item}.{name}"))
 }

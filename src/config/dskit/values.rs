@@ -3,45 +3,73 @@
 use std::time::Duration;
 
 use ::config::{Value, ValueKind};
+use yaml_rust2::Yaml;
 
 use crate::config::schema::Kind;
 use crate::config::text::yaml::boolean_word;
 use crate::config::units::{format_duration, split_list};
 
-/// Formats the value as YAML for a key of this kind.
+/// Converts the value for a key of this kind.
 ///
 /// # Errors
 /// Returns a message if the key does not accept the value.
-pub(super) fn to_yaml(kind: Kind, value: &Value) -> Result<String, String> {
+pub(super) fn to_yaml(kind: Kind, value: &Value) -> Result<Yaml, String> {
     // dskit has no custom stores.
     let expected = || if kind == Kind::Store { crate::config::store_names::expected("", &[]) } else { kind.describe() };
     let refused = || Err(format!("the value must be {}", expected()));
+    let scalar = plain(value);
     if let Kind::TextList | Kind::SecretList | Kind::AddressList | Kind::IntegerList(_) = kind {
-        return match items(value) {
-            Some(items) => Ok(format!("[{}]", items.iter().map(|item| quoted(item)).collect::<Vec<_>>().join(", "))),
-            None => refused(),
+        // A variable may hold several items. An address cannot be validated while it contains one.
+        let item = |text: &str| match kind {
+            Kind::AddressList if text.contains("${") => unquoted(text),
+            _ => Some(string(text)),
         };
+        let list = match scalar.filter(|text| text.contains("${")) {
+            Some(text) => item(&text),
+            None => items(value)
+                .and_then(|items| items.iter().map(|text| item(text)).collect::<Option<_>>())
+                .map(Yaml::Array),
+        };
+        return list.map_or_else(refused, Ok);
     }
-    let Some(text) = plain(value) else { return refused() };
+    let Some(text) = scalar else { return refused() };
+    if let Kind::Text | Kind::Secret = kind {
+        return Ok(Yaml::String(text));
+    }
     let text = text.trim();
-    // A placeholder's type is unknown until it is expanded.
-    if text.contains("${") {
-        let is_text = matches!(kind, Kind::Text | Kind::Secret);
-        return Ok(if is_text { quoted(text) } else { text.to_owned() });
-    }
+    let whole = |low: u64, high: u64| {
+        let number = integer(text).filter(|number| (low..=high).contains(number))?;
+        i64::try_from(number).ok().map(Yaml::Integer)
+    };
     let made = match kind {
-        Kind::Bool => boolean(text).map(|on| on.to_string()),
-        Kind::Integer(low, high) => {
-            text.parse().ok().filter(|number: &u64| (low..=high).contains(number)).map(|number| number.to_string())
+        _ if text.contains("${") => unquoted(text),
+        Kind::Bool => boolean(text).map(Yaml::Boolean),
+        Kind::Integer(low, high) => whole(low, high),
+        Kind::Size => whole(0, u64::MAX),
+        Kind::Number => {
+            text.parse().ok().filter(|number: &f64| number.is_finite()).map(|number| Yaml::Real(number.to_string()))
         }
-        Kind::Number => text.parse().ok().filter(|number: &f64| number.is_finite()).map(|number| number.to_string()),
-        Kind::Size => text.parse::<u64>().ok().map(|bytes| bytes.to_string()),
-        Kind::Duration => duration(text).map(format_duration),
-        Kind::Store => text.parse::<crate::config::StoreKind>().ok().map(|_| text.to_owned()),
-        Kind::Choice(words) => words.contains(&text).then(|| text.to_owned()),
-        _ => Some(quoted(text)),
+        Kind::Duration => duration(text).map(format_duration).map(Yaml::String),
+        Kind::Store => text.parse::<crate::config::StoreKind>().ok().map(|_| string(text)),
+        Kind::Choice(words) => words.contains(&text).then(|| string(text)),
+        _ => Some(string(text)),
     };
     made.map_or_else(refused, Ok)
+}
+
+/// Returns a value that is written without quotes, so that a variable in it can expand to a number or boolean.
+fn unquoted(text: &str) -> Option<Yaml> {
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "${}:-_.".contains(c);
+    text.chars().all(is_safe).then(|| Yaml::Real(text.to_owned()))
+}
+
+/// Parses a Go integer, such as `1_000`, `0x10` or the octal `010`. Go's YAML parser also accepts `1e3`.
+pub(super) fn integer(text: &str) -> Option<u64> {
+    let text = text.replace('_', "").to_ascii_lowercase();
+    let prefixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8), ("", 10)];
+    let exact =
+        prefixes.iter().find_map(|&(prefix, radix)| u64::from_str_radix(text.strip_prefix(prefix)?, radix).ok());
+    exact.or_else(|| text.parse::<f64>().ok()?.to_string().parse().ok())
 }
 
 /// Parses the value of a boolean flag or YAML key.
@@ -57,10 +85,6 @@ pub(super) fn boolean(text: &str) -> Option<bool> {
 pub(super) fn plain(value: &Value) -> Option<String> {
     match &value.kind {
         ValueKind::String(text) => Some(text.clone()),
-        ValueKind::Boolean(value) => Some(value.to_string()),
-        ValueKind::I64(number) => Some(number.to_string()),
-        ValueKind::U64(number) => Some(number.to_string()),
-        ValueKind::Float(number) => Some(number.to_string()),
         _ => None,
     }
 }
@@ -73,8 +97,8 @@ pub(super) fn items(value: &Value) -> Option<Vec<String>> {
     }
 }
 
-pub(super) fn quoted(text: &str) -> String {
-    serde_json::Value::from(text).to_string()
+pub(super) fn string(text: &str) -> Yaml {
+    Yaml::String(text.to_owned())
 }
 
 /// Parses a Go duration such as `1m0s` or `1.5h`. A bare number means nanoseconds.
@@ -106,6 +130,7 @@ pub(super) fn duration(text: &str) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::dskit::draft::render;
 
     #[test]
     fn durations_of_go_are_understood() {
@@ -130,13 +155,13 @@ mod tests {
 
     #[test]
     fn values_are_formatted_for_the_type_of_the_target_key() {
-        let of = |kind, value: Value| to_yaml(kind, &value).map_err(|_| ());
+        let of = |kind, value: Value| to_yaml(kind, &value).map(|value| render(&value)).map_err(|_| ());
         assert_eq!(of(Kind::Integer(0, 9), "7".into()), Ok("7".to_owned()));
-        assert_eq!(of(Kind::Integer(0, 9), 70_i64.into()), Err(()));
-        assert_eq!(of(Kind::Bool, true.into()), Ok("true".to_owned()));
-        assert_eq!(of(Kind::Text, 5_i64.into()), Ok("\"5\"".to_owned()));
+        assert_eq!(of(Kind::Integer(0, 9), "70".into()), Err(()));
+        assert_eq!(of(Kind::Bool, "yes".into()), Ok("true".to_owned()));
+        assert_eq!(of(Kind::Text, "5".into()), Ok("\"5\"".to_owned()));
         assert_eq!(of(Kind::Text, "a\"b: #".into()), Ok("\"a\\\"b: #\"".to_owned()));
-        assert_eq!(of(Kind::TextList, "a, b".into()), Ok("[\"a\", \"b\"]".to_owned()));
+        assert_eq!(of(Kind::TextList, "a, b".into()), Ok("[a, b]".to_owned()));
         assert_eq!(of(Kind::Integer(0, 9), "${X}".into()), Ok("${X}".to_owned()));
         assert_eq!(of(Kind::Choice(&["a"]), "b".into()), Err(()));
     }

@@ -35,6 +35,7 @@ struct Open {
 
 #[derive(Default)]
 struct Builder {
+    verbatim: bool,
     open: Vec<Open>,
     anchors: HashMap<usize, Node>,
     copied: usize,
@@ -42,9 +43,10 @@ struct Builder {
     warnings: Vec<ConfigProblem>,
 }
 
-/// Parses a file with at most one document that is not empty. Merge keys are left in the tree.
-pub(super) fn build(text: &str, warnings: &mut Vec<ConfigProblem>) -> Result<TopLevel, String> {
-    let mut builder = Builder::default();
+/// Parses a file with at most one document that is not empty. Merge keys are left in the tree. With `verbatim`,
+/// numbers and booleans remain strings.
+pub(super) fn build(text: &str, verbatim: bool, warnings: &mut Vec<ConfigProblem>) -> Result<TopLevel, String> {
+    let mut builder = Builder { verbatim, ..Builder::default() };
     yaml::read(text, |event| builder.event(event))?;
     warnings.append(&mut builder.warnings);
     Ok(builder.root.unwrap_or_default())
@@ -58,6 +60,7 @@ impl Builder {
                 let typed =
                     |tag: &Tag| tag.handle == CORE_TAG && ["bool", "int", "float", "null"].contains(&&*tag.suffix);
                 let is_typed = style == TScalarStyle::Plain && tag.as_ref().is_none_or(typed) && !self.expects_key();
+                let is_typed = is_typed && (!self.verbatim || ["", "~", "null"].contains(&&*text));
                 let bytes = NODE_BYTES + text.len();
                 let kind = if is_typed { resolve(text) } else { ValueKind::String(text) };
                 self.finish(Node { kind, bytes, height: 0 }, anchor)

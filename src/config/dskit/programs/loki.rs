@@ -1,0 +1,226 @@
+//! Grafana Loki 2.4 and later.
+
+use super::{
+    Dialect, FAST_HEARTBEAT, FORGET, INGESTER_CLIENTS, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, REPLICAS,
+    Ring, Settings, TOKENS,
+};
+use crate::config::dskit::rings::RingKind;
+
+pub(super) const LOKI: Dialect = Dialect {
+    name: "loki",
+    rings: &[
+        Ring::lifecycler("ingester", INGESTER)
+            .flags("")
+            .key("ring")
+            .read_by(INGESTER_CLIENTS)
+            .defaults(&[FAST_HEARTBEAT]),
+        Ring::partitions("ingester", "ingester.kafka_ingestion.partition_ring")
+            .flags("ingester.partition-ring.")
+            .key("ingester-partitions-key")
+            .read_by(INGESTER_CLIENTS)
+            .only_if(|settings| {
+                settings.is_on("ingester.kafka_ingestion.enabled") || settings.is_on("distributor.kafka_writes_enabled")
+            }),
+        Ring::new("distributor", "distributor.ring")
+            .flags("distributor.ring.")
+            .only_if(|settings| !settings.is("limits_config.ingestion_rate_strategy", "local"))
+            .defaults(&[ONE_TOKEN, ONE_REPLICA, FAST_HEARTBEAT, (FORGET, "2")]),
+        Ring::new("compactor", "compactor.compactor_ring")
+            .flags("compactor.ring.")
+            .only_if(|settings| !settings.is("compactor.horizontal_scaling_mode", "worker"))
+            .defaults(&[ONE_TOKEN, ONE_REPLICA, (FORGET, "10")]),
+        Ring::new("query-scheduler", "query_scheduler.scheduler_ring")
+            .flags("query-scheduler.ring.")
+            .key("scheduler")
+            .read_by(&["querier", "query-frontend"])
+            .only_if(uses_scheduler_ring)
+            .defaults(&[ONE_TOKEN, (REPLICAS, "2"), (FORGET, "10")]),
+        Ring::new("index-gateway", "index_gateway.ring")
+            .flags("index-gateway.ring.")
+            .read_by(&["querier", "ruler"])
+            .only_if(|settings| settings.is("index_gateway.mode", "ring"))
+            .defaults(&[(FORGET, "10")]),
+        Ring::new("ruler", "ruler.ring")
+            .flags("ruler.ring.")
+            .prefix("rulers/")
+            .key("rulers")
+            .only_if(|settings| settings.is_on("ruler.enable_sharding"))
+            .defaults(&[ONE_REPLICA, FAST_HEARTBEAT, (FORGET, "2")]),
+        Ring::lifecycler("pattern-ingester", "pattern_ingester.lifecycler")
+            .flags("pattern-ingester.")
+            .key("pattern-ring")
+            .read_by(&["distributor", "querier"])
+            .only_if(|settings| settings.is_on("pattern_ingester.enabled"))
+            .defaults(&[ONE_REPLICA, FAST_HEARTBEAT]),
+        Ring::lifecycler("ingest-limits", "ingest_limits.lifecycler")
+            .flags("ingest-limits.")
+            .read_by(&["ingest-limits-frontend"])
+            .only_if(|settings| settings.is_on("ingest_limits.enabled"))
+            .defaults(&[FAST_HEARTBEAT]),
+        Ring::lifecycler("ingest-limits-frontend", "ingest_limits_frontend.lifecycler")
+            .flags("ingest-limits-frontend.")
+            .read_by(&["distributor"])
+            .only_if(|settings| settings.is_on("ingest_limits.enabled"))
+            .defaults(&[FAST_HEARTBEAT]),
+    ],
+    groups: &[
+        (
+            "all",
+            &[
+                "distributor",
+                "ingester",
+                "pattern-ingester",
+                "querier",
+                "query-frontend",
+                "query-scheduler",
+                "ruler",
+                "compactor",
+                "ingest-limits",
+                "ingest-limits-frontend",
+            ],
+        ),
+        ("write", &["distributor", "ingester", "pattern-ingester"]),
+        ("read", &["querier", "query-frontend"]),
+        ("backend", &["query-scheduler", "ruler", "compactor", "index-gateway"]),
+    ],
+    other_targets: &["bloom-builder", "bloom-gateway", "bloom-planner", "overrides-exporter", "table-manager", "ui"],
+    switches: &[
+        ("ingester.autoforget-unhealthy", "ingester.autoforget_unhealthy"),
+        ("ingester.kafka-ingestion-enabled", "ingester.kafka_ingestion.enabled"),
+        ("distributor.kafka-writes-enabled", "distributor.kafka_writes_enabled"),
+        ("distributor.ingestion-rate-limit-strategy", "limits_config.ingestion_rate_strategy"),
+        ("compactor.horizontal-scaling-mode", "compactor.horizontal_scaling_mode"),
+        ("query-scheduler.use-scheduler-ring", "query_scheduler.use_scheduler_ring"),
+        ("index-gateway.mode", "index_gateway.mode"),
+        ("ruler.enable-sharding", "ruler.enable_sharding"),
+        ("pattern-ingester.enabled", "pattern_ingester.enabled"),
+        ("ingest-limits.enabled", "ingest_limits.enabled"),
+        ("", "common.persist_tokens"),
+    ],
+    store: "consul",
+    gossip: &[RANDOM_NAME, LZW],
+    extra: NO_EXTRA,
+    default_target: |_| "all",
+    derive,
+};
+
+const INGESTER: &str = "ingester.lifecycler";
+const COMMON: &str = "common.ring";
+
+/// The inherited settings: their keys in a ring block, and in a lifecycler block.
+const INHERITED: &[(&str, &str)] = &[
+    ("heartbeat_period", "heartbeat_period"),
+    ("heartbeat_timeout", "ring.heartbeat_timeout"),
+    ("instance_id", "id"),
+    ("instance_interface_names", "interface_names"),
+    ("instance_addr", "address"),
+    ("instance_port", "port"),
+    ("instance_enable_ipv6", "enable_inet6"),
+    ("instance_availability_zone", "availability_zone"),
+    ("zone_awareness_enabled", "ring.zone_awareness_enabled"),
+];
+
+/// Schedulers use their ring unless a frontend or scheduler address is configured.
+fn uses_scheduler_ring(settings: &Settings) -> bool {
+    let addresses = [
+        "frontend_worker.frontend_address",
+        "frontend_worker.scheduler_address",
+        "frontend.downstream_url",
+        "frontend.scheduler_address",
+    ];
+    let explicit = settings.switch("query_scheduler.use_scheduler_ring");
+    explicit.unwrap_or_else(|| !addresses.iter().any(|key| settings.is_set(key)))
+}
+
+/// Fills each ring's unset keys from the first of these that is configured: `common.ring`, `memberlist.join_members`,
+/// and the ingester ring.
+fn derive(settings: &mut Settings) -> Vec<String> {
+    if settings.is_set("common.instance_addr") {
+        settings.inherit("memberlist.advertise_addr", "common.instance_addr");
+    }
+    for key in ["instance_addr", "instance_interface_names"] {
+        settings.inherit(&format!("{COMMON}.{key}"), &format!("common.{key}"));
+    }
+    let is_default = |key: &String| {
+        let defaults = [("kvstore.store", "consul"), ("kvstore.prefix", "collectors/")];
+        defaults.iter().any(|(name, value)| key.ends_with(name) && settings.text(key).as_deref() == Some(*value))
+    };
+    let has_common = !settings.keys_under(COMMON).iter().all(is_default);
+    for ring in LOKI.rings {
+        // A `/config` response shows 0 for the counts that Loki does not let users set.
+        for key in [TOKENS, REPLICAS].map(|key| format!("{}.{key}", ring.path)) {
+            if settings.is(&key, "0") {
+                settings.values.remove(&key);
+            }
+        }
+        let store = format!("{}.store", ring.store());
+        if has_common {
+            inherit(settings, ring, &Ring::new("", COMMON), "15s");
+        } else if settings.is_set("memberlist.join_members") || ring.form == RingKind::Partitions {
+            settings.set_default(&store, "memberlist");
+        } else if !["ingester", "pattern-ingester"].contains(&ring.component) && !settings.has_section(ring.path) {
+            inherit(settings, ring, &Ring::lifecycler("", INGESTER), "5s");
+        }
+    }
+    settings.inherit("ingester.lifecycler.ring.replication_factor", "common.replication_factor");
+    settings.inherit("index_gateway.ring.replication_factor", "common.replication_factor");
+    if settings.is_on("ingester.autoforget_unhealthy") {
+        settings.set_default(&format!("{INGESTER}.{FORGET}"), "1");
+    }
+    persist_tokens(settings);
+    consume_common(settings)
+}
+
+/// Copies the store and the instance's settings from `source`, whose default heartbeat period is `period`.
+fn inherit(settings: &mut Settings, ring: &Ring, source: &Ring, period: &str) {
+    let (store, source_store) = (ring.store(), source.store());
+    for key in settings.keys_under(&source_store) {
+        settings.inherit(&key.replacen(&source_store, &store, 1), &key);
+    }
+    settings.set_default(&format!("{store}.prefix"), source.prefix);
+    if ring.form == RingKind::Partitions {
+        return;
+    }
+    for &(own, lifecycler) in INHERITED {
+        let at = |ring: &Ring| format!("{}.{}", ring.path, if ring.form == RingKind::Own { own } else { lifecycler });
+        if !(own.contains("zone") && ["distributor", "ruler"].contains(&ring.component)) {
+            settings.inherit(&at(ring), &at(source));
+        }
+    }
+    settings.set_default(&format!("{}.heartbeat_period", ring.path), period);
+}
+
+fn persist_tokens(settings: &mut Settings) {
+    let Some(directory) = settings.text("common.path_prefix").filter(|_| settings.is_on("common.persist_tokens"))
+    else {
+        return;
+    };
+    for ring in LOKI.rings.iter().filter(|ring| ring.form != RingKind::Partitions) {
+        let name = match ring.component {
+            "distributor" | "ruler" => continue,
+            "query-scheduler" => "scheduler".to_owned(),
+            "pattern-ingester" => "pattern".to_owned(),
+            other => other.replace('-', ""),
+        };
+        let file = format!("{}/{name}.tokens", directory.trim_end_matches('/'));
+        settings.set_default(&format!("{}.tokens_file_path", ring.path), file);
+    }
+}
+
+/// Removes the `common` keys that have been passed on. Returns comments on those that Loki itself ignores.
+fn consume_common(settings: &mut Settings) -> Vec<String> {
+    let mut comments = Vec::new();
+    for key in [TOKENS, REPLICAS, "tokens_file_path"].map(|key| format!("{COMMON}.{key}")) {
+        if settings.is_set(&key) {
+            comments.push(format!("{key} is left out: Loki does not apply it to any ring"));
+        }
+        settings.values.remove(&key);
+    }
+    let inherited = INHERITED.iter().map(|(key, _)| format!("{COMMON}.{key}"));
+    let direct =
+        [REPLICAS, "instance_addr", "instance_interface_names", "path_prefix"].map(|key| format!("common.{key}"));
+    for key in inherited.chain(direct).chain(settings.keys_under("common.ring.kvstore")) {
+        settings.values.remove(&key);
+    }
+    comments
+}

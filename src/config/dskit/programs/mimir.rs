@@ -1,0 +1,98 @@
+//! Grafana Mimir 2 and 3.
+
+use super::{
+    Dialect, FORGET, INGESTER_CLIENTS, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, Ring, Settings, TOKENS,
+};
+
+pub(super) const MIMIR: Dialect = Dialect {
+    name: "mimir",
+    rings: &[
+        Ring::new("ingester", "ingester.ring").flags("ingester.ring.").key("ring").read_by(INGESTER_CLIENTS),
+        Ring::partitions("ingester", "ingester.partition_ring")
+            .flags("ingester.partition-ring.")
+            .key("ingester-partitions")
+            .read_by(&["distributor", "querier", "ruler", "query-frontend"])
+            .only_if(|settings| settings.is_on("ingest_storage.enabled")),
+        Ring::new("distributor", "distributor.ring").flags("distributor.ring.").defaults(DISCOVERY),
+        Ring::new("store-gateway", "store_gateway.sharding_ring")
+            .flags("store-gateway.sharding-ring.")
+            .read_by(&["querier", "ruler"])
+            .defaults(&[(TOKENS, "512"), (FORGET, "10")]),
+        Ring::new("compactor", "compactor.sharding_ring").flags("compactor.ring.").defaults(&[
+            (TOKENS, "512"),
+            ONE_REPLICA,
+            (FORGET, "10"),
+        ]),
+        Ring::new("ruler", "ruler.ring")
+            .flags("ruler.ring.")
+            .prefix("rulers/")
+            .key("ring")
+            .only_if(starts_ruler)
+            .defaults(&[ONE_REPLICA, (FORGET, "2")]),
+        Ring::new("alertmanager", "alertmanager.sharding_ring")
+            .flags("alertmanager.sharding-ring.")
+            .prefix("alertmanagers/")
+            .defaults(&[(FORGET, "5")]),
+        Ring::new("query-scheduler", "query_scheduler.ring")
+            .flags("query-scheduler.ring.")
+            .read_by(&["querier", "query-frontend"])
+            .only_if(|settings| settings.is("query_scheduler.service_discovery_mode", "ring"))
+            .defaults(DISCOVERY),
+        Ring::new("overrides-exporter", "overrides_exporter.ring")
+            .flags("overrides-exporter.ring.")
+            .only_if(|settings| settings.is_on("overrides_exporter.ring.enabled"))
+            .defaults(&[ONE_TOKEN, ONE_REPLICA, (FORGET, "4")]),
+        // Only recent versions have this ring, and its block is the only sign of the version.
+        Ring::new("querier", "querier.ring")
+            .flags("querier.ring.")
+            .read_by(&["query-frontend"])
+            .only_if(|settings| settings.has_section("querier.ring"))
+            .defaults(DISCOVERY),
+    ],
+    groups: &[
+        (
+            "all",
+            &[
+                "distributor",
+                "ingester",
+                "querier",
+                "query-frontend",
+                "query-scheduler",
+                "store-gateway",
+                "ruler",
+                "compactor",
+            ],
+        ),
+        ("write", &["distributor", "ingester"]),
+        ("read", &["querier", "query-frontend"]),
+        ("backend", &["query-scheduler", "ruler", "store-gateway", "compactor", "alertmanager", "overrides-exporter"]),
+    ],
+    other_targets: &["block-builder", "block-builder-scheduler", "continuous-test", "flusher", "memberlist-kv"],
+    switches: &[
+        ("ingest-storage.enabled", "ingest_storage.enabled"),
+        ("query-scheduler.service-discovery-mode", "query_scheduler.service_discovery_mode"),
+        ("overrides-exporter.ring.enabled", "overrides_exporter.ring.enabled"),
+        ("ruler-storage.backend", "ruler_storage.backend"),
+        ("ruler-storage.filesystem.dir", "ruler_storage.filesystem.dir"),
+        ("common.storage.backend", "common.storage.backend"),
+        ("common.storage.filesystem.dir", "common.storage.filesystem.dir"),
+    ],
+    store: "memberlist",
+    gossip: &[RANDOM_NAME, LZW],
+    extra: NO_EXTRA,
+    default_target: |_| "all",
+    derive: |_| Vec::new(),
+};
+
+/// The defaults of a ring that only lists its instances.
+const DISCOVERY: &[(&str, &str)] = &[ONE_TOKEN, ONE_REPLICA, (FORGET, "10")];
+
+/// The targets `all` and `backend` start the ruler only if its storage is configured.
+fn starts_ruler(settings: &Settings) -> bool {
+    let differs = |key: &str, default: &str| settings.text(key).is_some_and(|text| text != default);
+    !(settings.runs("all") || settings.runs("backend"))
+        || differs("ruler_storage.backend", "filesystem")
+        || differs("ruler_storage.filesystem.dir", "ruler")
+        || differs("common.storage.backend", "filesystem")
+        || differs("common.storage.filesystem.dir", "")
+}

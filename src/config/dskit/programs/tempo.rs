@@ -1,0 +1,108 @@
+//! Grafana Tempo. Version 2 has ingesters and compactors, which version 3 replaces with live stores and workers.
+
+use super::{Dialect, FAST_HEARTBEAT, FORGET, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, Ring, Settings, TOKENS};
+
+pub(super) const TEMPO: Dialect = Dialect {
+    name: "tempo",
+    rings: &[
+        Ring::lifecycler("ingester", "ingester.lifecycler")
+            .key("ring")
+            .read_by(&["distributor", "querier"])
+            .only_if(|settings| !is_version_3(settings))
+            .defaults(&[ONE_REPLICA, FAST_HEARTBEAT, LONG_TIMEOUT]),
+        Ring::new("live-store", "live_store.ring").read_by(PARTITION_READERS).only_if(is_version_3).defaults(&[
+            ONE_TOKEN,
+            ONE_REPLICA,
+            FAST_HEARTBEAT,
+            (FORGET, "2"),
+        ]),
+        Ring::partitions("ingester", "ingester.partition_ring")
+            .key("ingester-partitions")
+            .read_by(&["distributor", "block-builder", "metrics-generator"])
+            .only_if(|settings| !is_version_3(settings) && settings.is_on("ingest.enabled")),
+        Ring::partitions("live-store", "live_store.partition_ring")
+            .flags("live-store.partition-ring.")
+            .key("livestore-partitions")
+            .read_by(PARTITION_READERS)
+            .only_if(is_version_3),
+        Ring::new("distributor", "distributor.ring")
+            .flags("distributor.ring.")
+            .only_if(|settings| settings.is(RATE_STRATEGY, "global") || settings.is(OLD_RATE_STRATEGY, "global"))
+            .defaults(&[ONE_TOKEN, ONE_REPLICA, FAST_HEARTBEAT, LONG_TIMEOUT]),
+        Ring::new("compactor", "compactor.ring")
+            .flags("compactor.ring.")
+            .only_if(|settings| settings.is_set("compactor.ring.kvstore.store"))
+            .defaults(COMPACTOR),
+        Ring::new("metrics-generator", "metrics_generator.ring")
+            .read_by(&["distributor", "querier"])
+            .only_if(|settings| !is_version_3(settings) && settings.is_set("metrics_generator.storage.path"))
+            .defaults(&[(TOKENS, "256"), ONE_REPLICA, FAST_HEARTBEAT, (FORGET, "2")]),
+        Ring::new("backend-worker", "backend_worker.ring")
+            .flags("worker.ring.")
+            .only_if(|settings| {
+                let store = settings.text("backend_worker.ring.kvstore.store");
+                !settings.runs("all") && store.is_some_and(|store| store != "inmemory")
+            })
+            .defaults(COMPACTOR),
+    ],
+    groups: &[("all", COMPONENTS), (SCALABLE, COMPONENTS)],
+    other_targets: &["backend-scheduler", "metrics-generator-no-local-blocks", "query-frontend"],
+    switches: &[("distributor.rate-limit-strategy", RATE_STRATEGY), ("", OLD_RATE_STRATEGY), ("", "ingest.enabled")],
+    store: "memberlist",
+    gossip: &[
+        RANDOM_NAME,
+        ("memberlist.retransmit_factor", "2"),
+        ("memberlist.gossip_interval", "1s"),
+        ("memberlist.gossip_nodes", "2"),
+    ],
+    extra: NO_EXTRA,
+    // The target `all` keeps its rings in memory, so a file that configures a shared store is meant for other targets.
+    default_target: |settings| if has_shared_store(settings) { SCALABLE } else { "all" },
+    derive,
+};
+
+const SCALABLE: &str = "scalable-single-binary";
+const COMPONENTS: &[&str] =
+    &["distributor", "ingester", "live-store", "querier", "compactor", "backend-worker", "metrics-generator"];
+const PARTITION_READERS: &[&str] = &["distributor", "querier", "block-builder", "metrics-generator"];
+const COMPACTOR: &[(&str, &str)] = &[(TOKENS, "512"), ONE_REPLICA, FAST_HEARTBEAT, (FORGET, "2")];
+const LONG_TIMEOUT: (&str, &str) = ("heartbeat_timeout", "5m");
+const RATE_STRATEGY: &str = "overrides.defaults.ingestion.rate_strategy";
+const OLD_RATE_STRATEGY: &str = "overrides.ingestion_rate_strategy";
+
+/// Infers the version from the target and from the sections that only one version has.
+fn is_version_3(settings: &Settings) -> bool {
+    if settings.runs("live-store") != settings.runs("ingester") {
+        return settings.runs("live-store");
+    }
+    let has = |sections: &[&str]| sections.iter().any(|section| settings.has_section(section));
+    !has(&["ingester", "compactor"]) && has(&["live_store", "backend_worker", "ingest"])
+}
+
+fn has_shared_store(settings: &Settings) -> bool {
+    let is_shared =
+        |ring: &Ring| settings.text(&format!("{}.store", ring.store())).is_some_and(|store| store != "inmemory");
+    settings.is_set("memberlist.join_members") || TEMPO.rings.iter().any(is_shared)
+}
+
+/// Applies the values that the targets with several components impose.
+fn derive(settings: &mut Settings) -> Vec<String> {
+    let version_3 = is_version_3(settings);
+    if settings.runs(SCALABLE) && !version_3 && !settings.is_set("compactor.ring.kvstore.store") {
+        settings.values.insert("compactor.ring.kvstore.store".to_owned(), "memberlist".into());
+    }
+    if !settings.runs("all") {
+        return Vec::new();
+    }
+    let imposed: &[(&str, &str)] = if version_3 {
+        &[("live_store.ring.kvstore.store", "inmemory"), ("live_store.partition_ring.kvstore.store", "inmemory")]
+    } else {
+        &[
+            ("ingester.lifecycler.ring.kvstore.store", "inmemory"),
+            ("ingester.lifecycler.ring.replication_factor", "1"),
+            ("metrics_generator.ring.kvstore.store", "inmemory"),
+        ]
+    };
+    settings.values.extend(imposed.iter().map(|&(key, value)| (key.to_owned(), value.into())));
+    vec!["With the target all, Tempo keeps its rings in memory, so the node cannot share them with Tempo".to_owned()]
+}

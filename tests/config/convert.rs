@@ -1,0 +1,198 @@
+//! Converted Cortex, Mimir, Loki and Tempo configurations have the rings and values that those programs would use.
+
+use std::time::Duration;
+
+use annulus::config::dskit::{Converted, Converter, Program};
+use annulus::config::{Compression, Config, RingConfig, StoreKind, TransportKind};
+
+const SEEDS: &str = "memberlist: {join_members: [seed]}\n";
+
+fn convert(program: Program, text: &str) -> Converted {
+    Converter::new(program).text(text).convert().unwrap()
+}
+
+#[track_caller]
+fn load(converted: &Converted) -> Config {
+    assert_eq!(converted.problems, [], "{}", converted.yaml);
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("annulus.yaml");
+    std::fs::write(&file, &converted.yaml).unwrap();
+    let variables = [("HOSTNAME", "pod-0"), ("STORE", "memberlist"), ("SEED", "seed"), ("PORT", "7000")];
+    let loaded = Config::loader().file(file).expand_env_from(variables).load();
+    loaded.unwrap_or_else(|error| panic!("{error}\n{}", converted.yaml)).config
+}
+
+fn ring(converted: &Converted, name: &str) -> RingConfig {
+    load(converted).rings.into_iter().find(|ring| ring.name == name).unwrap()
+}
+
+fn problem_keys(converted: &Converted) -> Vec<&str> {
+    converted.problems.iter().map(|problem| problem.key.as_str()).collect()
+}
+
+#[test]
+fn rings_follow_from_the_target_and_switches() {
+    let [mimir, loki, tempo] = Program::ALL.map(Converter::new);
+    let cortex = Converter::cortex();
+    for (converter, text, joined, read) in [
+        (&mimir, "compactor: {data_dir: /d}", "ring distributor store-gateway compactor", ""),
+        (&mimir, "target: querier\ningester: {ring: {num_tokens: 8}}", "", "ring store-gateway"),
+        (&mimir, "target: write\ningest_storage: {enabled: yes}", "ring ingester-partitions distributor", ""),
+        (&mimir, "-target=distributor -ingest-storage.enabled", "distributor", "ring ingester-partitions"),
+        (&mimir, "target: query-frontend", "", "ring"),
+        (&loki, "target: all", "ring distributor compactor scheduler", ""),
+        (&loki, "target: read\nindex_gateway: {mode: ring}", "", "ring scheduler index-gateway"),
+        (&loki, "target: backend\nfrontend: {scheduler_address: 's:1'}", "compactor", "ring"),
+        (&tempo, "target: distributor", "", "ring"),
+        (&tempo, "target: ingester\ningester: {override_ring_key: east}", "east", ""),
+        (&tempo, "target: live-store", "live-store livestore-partitions", ""),
+        (&cortex, "target: all", "ring", ""),
+        (&cortex, "-target=querier -store-gateway.sharding-enabled", "", "ring store-gateway"),
+    ] {
+        let converted = converter.clone().text(text).convert().unwrap();
+        let keys = |keys: &[String]| keys.join(" ").replace("collectors/", "");
+        assert_eq!([keys(&converted.joined_rings), keys(&converted.read_rings)], [joined, read], "{text}");
+        let config = load(&converted);
+        let joins =
+            config.rings.iter().map(|ring| ring.join).chain(config.partition_rings.iter().map(|ring| ring.join));
+        assert_eq!(joins.filter(|join| *join).count(), converted.joined_rings.len(), "{text}");
+    }
+}
+
+#[test]
+fn unknown_targets_join_no_ring() {
+    for text in ["target: ingestor", "target: ${TARGET}"] {
+        let converted = convert(Program::Mimir, text);
+        assert_eq!((problem_keys(&converted), converted.joined_rings.len()), (vec!["target"], 0));
+    }
+}
+
+#[test]
+fn the_programs_defaults_apply() {
+    let tempo = convert(Program::Tempo, SEEDS);
+    let ingester = ring(&tempo, "ingester");
+    assert_eq!((ingester.replication_factor, ingester.heartbeat_timeout), (1, Duration::from_secs(300)));
+    assert_eq!(load(&tempo).memberlist.gossip_nodes, Some(2));
+    assert_eq!(load(&convert(Program::Tempo, "target: all")).kv.store, StoreKind::InMemory);
+    assert_eq!(load(&Converter::cortex().convert().unwrap()).kv.store, StoreKind::Consul);
+
+    let config = load(&convert(Program::Mimir, "target: ingester\ningester: {ring: {kvstore: {store: ${STORE}}}}"));
+    assert_eq!((config.memberlist.transport, config.memberlist.compression), (TransportKind::Tcp, Compression::Lzw));
+}
+
+#[test]
+fn loki_rings_inherit_as_in_loki() {
+    let loki = |text: &str| convert(Program::Loki, text);
+    let common = loki("common: {replication_factor: 2, ring: {replication_factor: 1, num_tokens: 16}}");
+    let ingester = ring(&common, "ingester");
+    assert_eq!((ingester.replication_factor, ingester.num_tokens, ingester.heartbeat_period.as_secs()), (2, 128, 15));
+    assert_eq!(ring(&loki(SEEDS), "ingester").heartbeat_period.as_secs(), 5);
+    assert_eq!(load(&loki(SEEDS)).kv.store, StoreKind::Memberlist);
+    assert_eq!(load(&loki(&format!("{SEEDS}common: {{ring: {{heartbeat_timeout: 2m}}}}"))).kv.store, StoreKind::Consul);
+    let from_ingester = loki("ingester: {lifecycler: {ring: {heartbeat_timeout: 3m, kvstore: {prefix: logs/}}}}");
+    assert_eq!(ring(&from_ingester, "compactor").heartbeat_timeout.as_secs(), 180);
+    assert!(from_ingester.joined_rings.contains(&"logs/compactor".to_owned()));
+    assert_eq!(ring(&loki("ingester: {autoforget_unhealthy: on}"), "ingester").auto_forget_unhealthy_periods, 1);
+}
+
+#[test]
+fn strings_keep_their_text() {
+    for text in ["007", "2.10", "1e3", "0o17", "0x1F", "no", "True"] {
+        let input = format!("ingester: {{ring: {{instance_id: {text}, num_tokens: 010}}}}");
+        let config = load(&convert(Program::Mimir, &input));
+        assert_eq!((&*config.node.id, config.rings[0].num_tokens), (text, 8));
+    }
+    for prefix in ["a #b/", "a: b/", "*a/", "[a/"] {
+        let flags = [format!("-ingester.ring.prefix={prefix}")];
+        let config = load(&Converter::new(Program::Mimir).flags(flags).convert().unwrap());
+        assert_eq!(config.rings[0].key, format!("{prefix}ring"));
+    }
+}
+
+#[test]
+fn booleans_follow_go() {
+    let gateway = |keys: &str| convert(Program::Mimir, &format!("store_gateway: {{sharding_ring: {{{keys}}}}}"));
+    for (keys, periods) in [
+        ("auto_forget_enabled: no, auto_forget_unhealthy_periods: 3", 0),
+        ("auto_forget_enabled: on, auto_forget_unhealthy_periods: 3", 3),
+        ("auto_forget_enabled: true", 10),
+    ] {
+        assert_eq!(ring(&gateway(keys), "store-gateway").auto_forget_unhealthy_periods, periods, "{keys}");
+    }
+    assert_eq!(
+        problem_keys(&gateway("auto_forget_enabled: nope")),
+        ["store_gateway.sharding_ring.auto_forget_enabled"]
+    );
+    let separate_value = convert(Program::Mimir, "-memberlist.compression-enabled false");
+    assert_eq!(problem_keys(&separate_value), ["-memberlist.compression-enabled"]);
+}
+
+#[test]
+fn arguments_and_config_maps_are_unwrapped() {
+    for text in [
+        "-memberlist.cluster-label=\"a b\" \\\r\n  -target=ingester # comment\r\n",
+        "-target ingester -memberlist.cluster-label 'a b'",
+        "\"-target=ingester\",\n\"-memberlist.cluster-label=a b\",\n",
+        "#!/bin/sh\nset -e\nexec mimir -target=ingester \\\n  -memberlist.cluster-label=a\\ b\n",
+        "- -target=ingester\n- -memberlist.cluster-label=a b  # comment\n",
+        "args: [-target=ingester, '-memberlist.cluster-label=a b']",
+        "apiVersion: v1\nkind: ConfigMap\ndata:\n  runtime.yaml: 'overrides: {}'\n  mimir.yaml: |\n    target: ingester\n    \
+         memberlist: {cluster_label: a b}\n",
+    ] {
+        let config = load(&convert(Program::Mimir, text));
+        assert_eq!((&*config.memberlist.cluster_label, config.rings.len()), ("a b", 1), "{text}");
+    }
+}
+
+#[test]
+fn other_files_are_refused_with_the_reason() {
+    for (text, reason) in [
+        ("mimir: {structuredConfig: {memberlist: {cluster_label: a}}}", "Helm values"),
+        ("ingester: {replicas: 3}", "Helm values"),
+        ("apiVersion: apps/v1\nkind: StatefulSet", "not a ConfigMap"),
+        (
+            "apiVersion: v1\nkind: ConfigMap\ndata: {a: 'target: all', b: 'target: all'}",
+            "several configurations (a, b)",
+        ),
+        ("services: {mimir: {}}", "found no section"),
+        ("-memberlist.cluster-label='a", "not closed"),
+    ] {
+        let error = Converter::new(Program::Mimir).text(text).convert().unwrap_err().to_string();
+        assert!(error.contains(reason), "{text}: {error}");
+    }
+}
+
+#[test]
+fn ring_settings_that_are_not_converted_are_named() {
+    let text = "ingester: {ring: {nmu_tokens: 1}}\nnew: {ring: {kvstore: {store: etcd}}}\n\
+                compactor: {sharding_ring: {kvstore: {store: consul}}}";
+    let converted = Converter::new(Program::Mimir).text(text).flags(["-ingester.ring.typo=1"]).convert().unwrap();
+    for name in ["ingester.ring.nmu_tokens", "new.ring", "-ingester.ring.typo", "compactor.sharding_ring"] {
+        assert!(converted.notes.iter().any(|note| note.contains(name)), "{name}: {:?}", converted.notes);
+    }
+}
+
+#[test]
+fn variables_neither_hide_nor_cause_problems() {
+    let variables = "memberlist: {join_members: [${SEED}], bind_port: ${PORT}}\n";
+    let mistake = convert(Program::Mimir, &format!("{variables}ingester: {{ring: {{heartbeat_timeout: 1s}}}}"));
+    assert_eq!(problem_keys(&mistake), ["rings[0].heartbeat_timeout"]);
+    let spread = "ingester: {ring: {token_generation_strategy: spread-minimizing}}";
+    let config = load(&convert(Program::Mimir, &format!("{variables}{spread}")));
+    assert_eq!((config.memberlist.bind_port, config.memberlist.join_members), (7000, vec!["seed".to_owned()]));
+}
+
+#[test]
+fn a_cortex_response_converts_without_the_identity_of_its_process() {
+    let body = include_str!("../data/cortex/config.yaml");
+    let converted = Converter::cortex().response("http://cortex/config", body).convert().unwrap();
+    assert_eq!(converted.joined_rings, ["collectors/ring"]);
+    assert_eq!(converted.notes.len(), 1, "{:?}", converted.notes);
+    let config = load(&converted);
+    assert_eq!((&*config.node.id, &*config.node.address, &*config.memberlist.node_name), ("pod-0", ":9095", ""));
+    assert_eq!((config.kv.store, &*config.kv.consul.host), (StoreKind::Multi, "127.23.4.100:8500"));
+
+    let hidden = body.replace("acl_token: \"\"", "acl_token: '********'");
+    assert_eq!(problem_keys(&Converter::cortex().text(hidden).convert().unwrap()), ["kv.consul.acl_token"]);
+    assert_eq!(convert(Program::Mimir, body).joined_rings, ["collectors/ring"]);
+}
