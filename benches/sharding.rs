@@ -1,9 +1,9 @@
-//! Measures shard tables against their aims: balance, moves, the pause of a handoff, failover, lookups and the time to
-//! place shards. Fails if an aim is missed. The cases with leases need etcd: run `scripts/fetch-peers` first.
+//! Benchmarks shard tables: balance, shards moved, handoff pause, failover time, lookup time and placement time. Fails
+//! if a result exceeds its target. The lease benchmarks need etcd, so run `scripts/fetch-peers` first.
 //!
 //! ```text
 //! cargo bench --bench sharding
-//! cargo bench --bench sharding -- --quick    # few samples, and no aims for times
+//! cargo bench --bench sharding -- --quick    # fewer samples; timing targets are not enforced
 //! ```
 
 use std::collections::BTreeMap;

@@ -26,6 +26,7 @@ pub(crate) mod membership;
 pub(crate) mod migration;
 pub(crate) mod protocol;
 pub(crate) mod ring;
+pub(crate) mod sharding;
 pub(crate) mod supervision;
 pub(crate) mod system;
 pub(crate) mod transport;

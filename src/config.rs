@@ -24,12 +24,12 @@
 //
 // | file | content |
 // |---|---|
-// | `memberlist.rs`, `kv.rs`, `rings.rs`, `partitions.rs` | the sections, as plain data |
+// | `sections/` | the sections, as plain data |
 // | `profile.rs` | membership profiles |
 // | `units.rs` | durations, sizes, secrets, lists |
 // | `schema.rs`, `reference.rs` | the `section!` macro, the table of all keys, and its Markdown form |
 // | `text.rs` | file parsing, with resource limits |
-// | `layer.rs` | one source of values, checked against the table of keys |
+// | `load/layer.rs` | one source of values, checked against the table of keys |
 // | `load.rs`, `validate.rs` | merging layers into a `Config`, and checking combinations |
 // | `validate/duplicates.rs` | checks for keys, files and ports that are used twice |
 // | `load/expand_env.rs`, `validate/placeholders.rs` | `${NAME}` expansion, and detection of unexpanded placeholders |
@@ -44,7 +44,7 @@
 // | `validate/addresses.rs` | checks for unreachable addresses |
 // | `builder.rs` | building a `Config` in code |
 // | `runtime/` | the runtime files and the cache of the last good configuration |
-// | `durable.rs` | crash-safe state files |
+// | `state_file.rs` | crash-safe state files |
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -110,6 +110,19 @@ impl Env {
         Instant::now()
     }
 
+    /// Returns the time since boot, including the time in which the machine was suspended. Returns `None` in a
+    /// simulation, and on platforms without such a clock.
+    pub(crate) fn boot_time(&self) -> Option<Duration> {
+        match &self.0 {
+            #[cfg(any(target_os = "linux", target_os = "android"))]
+            None => {
+                let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+                Some(Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32))
+            }
+            _ => None,
+        }
+    }
+
     /// Runs an application future on the blocking thread pool, so that it cannot stall the node. In a simulation, the
     /// future runs on the current thread.
     pub(crate) fn spawn_off_thread(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {

@@ -29,17 +29,16 @@
 // |---|---|
 // | `types.rs` | request and response bodies |
 // | `route.rs`, `api.rs` | the route table and request dispatch |
-// | `health.rs`, `members.rs`, `rings.rs`, `partitions.rs`, `kv.rs`, `keys.rs`, `labels.rs` | handlers |
-// | `migration.rs`, `actors.rs`, `settings.rs`, `events.rs`, `messages.rs` | more handlers |
-// | `shared.rs` | state shared by all requests |
-// | `fleet.rs`, `other_node.rs` | queries to other nodes |
-// | `call.rs`, `response.rs`, `error.rs` | handler input and output |
-// | `admin.rs`, `token.rs`, `session.rs`, `caller.rs`, `hosts.rs` | access control |
+// | `handlers/` | the JSON API, metrics and probes, with one file per resource |
 // | `pages/` | HTML pages |
-// | `stream.rs` | server-sent events |
+// | `auth/` | access control |
+// | `server.rs`, `server/` | the agent's server |
+// | `call.rs`, `response.rs`, `error.rs`, `sse.rs` | handler input and output; server-sent events |
+// | `state.rs` | state shared by all requests |
+// | `peer_client.rs` | queries to other nodes |
 // | `axum.rs`, `actix.rs`, `until_ready.rs` | integration with an application's server |
-// | `server.rs`, `connection.rs`, `places.rs`, `security.rs` | the built-in server, its limits and TLS |
-// | `serve_node.rs` | `NodeBuilder::serve` |
+// | `server/connection.rs`, `server/slots.rs`, `server/tls.rs` | the built-in server's limits and TLS |
+// | `server/with_node.rs` | `NodeBuilder::serve` |
 
 #[cfg(feature = "actix-web")]
 pub mod actix;

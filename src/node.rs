@@ -293,7 +293,8 @@ impl Node {
     /// [`Node::wait_for_migration`] to wait for it.
     pub async fn reload_runtime_config(&self) -> Option<Arc<RuntimeView>> {
         let watcher = self.system.read_runtime_config.clone()?;
-        // The error can be ignored: a restarted watcher reloads the files, and a stopped node no longer changes.
+        // Ignoring the error is safe. If the watcher crashed, it reloads the files when it restarts. If the node has
+        // stopped, there is no need to reload.
         let _ = ask(watcher, MAX_RELOAD_ATTEMPTS, || ReloadConfig).await;
         self.runtime_config()
     }
@@ -376,7 +377,7 @@ impl Node {
     pub fn drill(&self, actor: &str, fault: Fault) -> Result<(), UnknownActor> {
         let drills = self.system.drills.lock();
         let current = match actor.split_once('/') {
-            // The names of these actors in 47145ca.
+            // Also accept the names that these actors had in release 47145ca.
             Some(("ring-keeper", ring)) => format!("ring-watcher/{ring}"),
             Some(("shadow-keeper", ring)) => format!("shadow-watcher/{ring}"),
             _ => actor.to_owned(),

@@ -25,6 +25,7 @@ pub use self::error::{ShardError, ShardingError};
 pub use self::lease_store::LeaseStore;
 pub use self::router::{Location, ShardOwner, ShardRouter};
 pub use self::shard::{Local, OwnedShard, ShardGuard};
+use crate::actors::sharding::run::Entry;
 use crate::node::RingHandle;
 
 /// The lease duration of [`Sharding::singleton`].
@@ -107,7 +108,7 @@ impl<T> Sharding<T> {
     pub fn local(&self, key: u32) -> Result<Local<T>, ShardError> {
         let shard = self.shard_of(key);
         let not_local = || ShardError::NotLocal { shard, owner: self.router.remote_owner(shard) };
-        self.router.enter(shard, true).map(Local::new).ok_or_else(not_local)
+        self.router.enter(shard, Entry::Handle).map(Local::new).ok_or_else(not_local)
     }
 
     /// Returns the table without the type of its handles.

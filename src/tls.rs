@@ -10,7 +10,7 @@
 //! | `connector.rs` | TLS client |
 //! | `acceptor.rs` | TLS server |
 //! | `members.rs` | mutual TLS between cluster members |
-//! | `fault.rs` | classification of handshake failures |
+//! | `handshake_error.rs` | classification of handshake failures |
 
 #![cfg_attr(
     not(all(feature = "consul-tls", feature = "etcd-tls")),

@@ -14,5 +14,6 @@ mod migration;
 mod node;
 mod repo;
 mod ring;
+mod sharding;
 mod stores;
 mod wire;

@@ -39,7 +39,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("swim", &["wire", "clock", "hash"]),
             ("kv", &["wire", "clock"]),
             ("ring", &["kv", "wire", "clock"]),
-            ("sharding", &["kv", "clock"]),
+            ("sharding", &["ring", "kv", "clock"]),
             ("migration", &["swim", "kv", "ring", "wire", "clock"]),
             ("guide", &["migration", "swim", "ring", "wire", "kv", "clock"]),
         ],

@@ -20,7 +20,7 @@
 //! |---|---|
 //! | `fleet` | the process with N Annulus nodes and the observers |
 //! | `process` | starts and controls one side's process |
-//! | `scenes` | the scenarios |
+//! | `scenarios` | the scenarios |
 //! | `report` | the table |
 
 mod fleet;

@@ -66,7 +66,8 @@ pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
     })
 }
 
-/// Starts all nodes with the ring in their store, and readers of it.
+/// Starts the nodes and waits until each has the ring in its store. Every node watches the ring: as a configured ring
+/// if `options.rings` is set, and otherwise through a plain key watch.
 async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
     let mut nodes: Vec<Node> = Vec::new();
     for index in 0..options.nodes {

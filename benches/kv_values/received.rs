@@ -43,7 +43,8 @@ pub(crate) fn nanos(instances: usize, form: Form) -> Result<f64> {
 
     let (mut sent, mut newest) = (0, begin.unix_secs() + 1);
     let mut heartbeat = || {
-        // All instances in turn, neighbours far apart, and each round newer than the one before.
+        // Each round sends one heartbeat per instance, timestamped one second after the previous round. The prime
+        // stride (7919) keeps consecutive heartbeats far apart in the instance list.
         newest += i64::from(sent % instances == 0);
         sent += 1;
         large_ring::heartbeat(&ring, sent * 7919 % instances, newest)

@@ -3,7 +3,7 @@
 //! - [`store`]: the trait that all stores implement.
 //! - [`value`], [`codec`]: stored values and their encoding. [`cbor`] is a codec for any serde type.
 //! - [`LwwMap`], [`LwwSet`], [`LwwRegister`], [`Counter`], [`MergeMap`]: ready-made mergeable values.
-//! - `fault`: catches panics in application codecs and types, and reports them as [`Panicked`].
+//! - `panic_guard`: catches panics in application codecs and types, and reports them as [`Panicked`].
 //! - [`beacons`]: measures gossip propagation delay.
 //! - [`json`]: keeps JSON values encoded in memory, and checks JSON input.
 //! - [`laws`]: checks the merge laws for application types.

@@ -9,6 +9,7 @@
 //! | [`kv`] | the store contract, mergeable values, the gossip store |
 //! | [`migration`] | the multi store: mirroring, backfill, flip |
 //! | [`guide`] | guided migration: decisions, followers, the leader |
+//! | [`sharding`] | shard tables: placement, handoff, leases |
 //! | [`swim`] | membership: probes, suspicion, gossip, push/pull |
 //! | [`wire`] | encoding and decoding of memberlist's wire format |
 //! | [`clock`] | the time input of the state machines |
@@ -35,6 +36,7 @@ pub mod plural;
 mod prefetch;
 pub mod rate;
 pub mod ring;
+pub mod sharding;
 pub mod shared_map;
 pub mod swim;
 #[cfg(any(test, feature = "test-support"))]

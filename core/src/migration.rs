@@ -15,9 +15,9 @@
 //!
 //! # Layout
 //!
-//! [`MultiCore`] (`core`) owns a set of state machines, routes inputs to them and runs them in a fixed order.
-//! The machines do not call each other. They borrow `shared`, which holds the values known to readers and writers and
-//! the state that survives a crash, and they use one queue of store `requests`.
+//! [`MultiCore`] (`core`) owns a set of state machines, routes inputs to them and runs them in a fixed order. The state
+//! machines do not call each other. They borrow `shared`, which holds the values known to readers and writers and the
+//! state that survives a crash, and they use one queue of store `requests`.
 //!
 //! - `write_path`: runs user operations on the primary, and mirrors their changes through the outbox
 //! - `flip`: changes the primary, and switches mirroring on and off

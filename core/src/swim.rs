@@ -49,8 +49,8 @@
 //!
 //! # Layout
 //!
-//! [`Swim`] owns several independent state machines. Start with `router`, which dispatches inputs to them. Each machine
-//! can then be read on its own, together with the shared state that all of them borrow.
+//! [`Swim`] owns several independent state machines. Start with `router`, which dispatches inputs to them. Each state
+//! machine can then be read on its own, together with the shared state that all of them borrow.
 //!
 //! | module | subject |
 //! |---|---|

@@ -40,8 +40,8 @@ pub struct RuntimeView {
     pub last_error: Option<String>,
     /// Number of successful loads that changed the configuration.
     pub reloads: u64,
-    /// Set if the node started with a configuration that names no primary, although an earlier one named a store other
-    /// than the static primary. Cleared by the next change.
+    /// A warning that the runtime configuration no longer names a primary store. Set at startup if an earlier
+    /// configuration named a store other than the static primary. Cleared by the next configuration change.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct ConfigShared {
     pub(crate) mirror: Option<Recipient<Runtime>>,
     /// The primary in the static configuration, if the node has two stores.
     pub(crate) static_primary: Option<StoreName>,
-    /// Translates the placeholders of custom stores.
+    /// Maps placeholder `StoreKind` values to the names of custom stores.
     pub(crate) names: StoreNames,
     /// Directory in which the last good configuration is saved for the next start.
     pub(crate) cache: Option<PathBuf>,
@@ -228,7 +228,7 @@ struct PollResult {
     hash: String,
     /// The copy cached by an earlier run. Loaded only if the files are unusable and no configuration is in effect yet.
     cached_config: Option<Result<CachedConfig, CacheError>>,
-    /// The last named primary, as cached before this poll.
+    /// The primary store that a runtime configuration last named, according to the on-disk cache before this poll.
     named: Option<StoreKind>,
     /// The warning about ignored keys that look as if they were meant for this node.
     misnamed: Option<String>,
@@ -262,10 +262,11 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
         let cached_config = cache
             .filter(|_| matches!(poll, Poll::Failed(_)))
             .and_then(|directory| CachedConfig::load(directory, shared.names));
-        // Read this after the cached copy, or it could miss the primary that the copy names. A corrupt copy is ignored
-        // here and reported by the code that needs it.
+        // Read the last named primary after loading `cached_config`, or it could miss the primary in that copy. A
+        // corrupt cache is ignored here and reported by the code that needs it.
         let named = cache.and_then(|directory| last_named_primary_with(directory, shared.names).ok().flatten());
-        // Save before the configuration takes effect, so that a copy that cannot be replaced is moved aside first.
+        // Save before the new configuration takes effect. If the save fails, the stale cache file is then moved aside
+        // in time.
         if matches!(poll, Poll::Changed(_)) || shared.unsaved.load(Ordering::Relaxed) {
             save(&shared, loader.last_good());
         }

@@ -73,7 +73,7 @@ pub(crate) struct Membership {
     addresses: AddressReports,
     /// Problems about zones without a bridge.
     zones: ZoneReports,
-    /// Whether a process that had this node's name first may still be running.
+    /// Whether another process that used this node's name before this one may still be running.
     has_duplicate: bool,
 }
 
@@ -164,7 +164,7 @@ impl Membership {
     fn execute(&mut self, output: Output, ctx: &mut Context<Self>) {
         match output {
             Output::OpenStream { exchange, to, bytes, expect_reply, timeout } => {
-                // Streams that expect a reply are probes and push/pulls, whose outcome is not known yet.
+                // Count only one-way streams. The others are probes and push/pulls, whose outcome is not known yet.
                 self.handed_over += u64::from(!expect_reply);
                 let request = self.shared.streams.send(OpenStream { to, bytes, expect_reply, timeout });
                 ctx.spawn(request.into_actor(self).map(move |answer, this, ctx| {
@@ -187,8 +187,8 @@ impl Membership {
                 if permit.try_grow(bytes.len()) {
                     self.shared.store.remote_states.do_send(RemoteState { bytes, join, permit });
                 } else {
-                    // The store's memory budget is exhausted, and the stream's budget no longer covers this state. The
-                    // next push/pull delivers it again.
+                    // Drop the peer's state: the store's memory budget is exhausted, and the stream's budget no longer
+                    // covers these bytes. The next push/pull delivers the state again.
                     self.publisher.states_dropped += 1;
                 }
             }
@@ -264,7 +264,8 @@ impl Membership {
         self.raise_name_taken(&theirs);
     }
 
-    /// Raises the problem about the node at the address `theirs`. The later of the two nodes is not ready.
+    /// Raises `name_taken` because the node at the address `theirs` uses this node's name. The problem blocks readiness
+    /// only if the other node had the name first.
     fn raise_name_taken(&self, theirs: &str) {
         let severity = if self.has_duplicate { Severity::NotReady } else { Severity::Warning };
         let text = format!(

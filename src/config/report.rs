@@ -39,7 +39,7 @@ impl ConfigReport {
         let is_complete = files.len() == config.runtime_config.file.len();
         let mut loader = RuntimeLoader::new(files).for_node(&config.kv);
         if !is_complete {
-            // An absent file may override the primary that the others name.
+            // A file that is absent here may override the primary named in the other files, so accept any store.
             loader = loader.with_stores(Vec::new());
         }
         if let Poll::Failed(error) = loader.poll() {
@@ -62,12 +62,14 @@ impl ConfigReport {
         self.unchecked.push(ConfigProblem { key: key.to_owned(), reason });
     }
 
-    /// Takes settings and their paths, and returns `true` unless a file is absent or forbidden. Such a file is recorded
-    /// as unchecked, because the node may run on another machine or as another user. Empty paths are skipped.
+    /// Returns `true` unless one of the files is absent or access to it is denied. `files` holds pairs of a setting's
+    /// key and its path; empty paths are skipped. An inaccessible file is recorded as unchecked, because the node may
+    /// run on another machine or as another user.
     pub(crate) fn can_read(&mut self, files: &[(&str, &str)]) -> bool {
         let before = self.unchecked.len();
         for (key, path) in files.iter().filter(|(_, path)| !path.is_empty()) {
-            // Opening a pipe would wait for a writer, and reading it would take the content from the node.
+            // Do not open a pipe: opening would wait for a writer, and reading would consume content that the node
+            // needs.
             let opened = std::fs::metadata(path).and_then(|file| match file.is_file() {
                 true => std::fs::File::open(path).map(|_| true),
                 false => Ok(file.is_dir()),

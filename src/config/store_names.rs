@@ -1,4 +1,4 @@
-//! Checks the names of stores against those that the program has.
+//! Builds the list of accepted store names, built-in and custom, for error messages.
 
 use strum::VariantNames as _;
 

@@ -55,11 +55,12 @@ pub(super) fn json_with_names(value: &impl Serialize, names: StoreNames) -> Resp
     json(&object)
 }
 
-/// If a node has custom stores, adds `store_names` to an object that it reports. That field translates all placeholders
-/// in the object. Also adds the translation of each top-level store field, such as `primary_name` for `primary`.
+/// Adds the names of custom stores to a JSON object, if the node has any. The new field `store_names` maps each
+/// placeholder `StoreKind` in the object to a name. Each top-level store field also gets a field with the name, such as
+/// `primary_name` for `primary`.
 pub(super) fn add_store_names(value: &mut serde_json::Value, names: StoreNames) {
     let Some(object) = value.as_object_mut().filter(|_| !names.is_empty()) else { return };
-    // Next to `secondary`, the `multi` in `store` is not a placeholder.
+    // If the object has `secondary`, then `store: multi` means the real multi store and must not be translated.
     let store = (!object.contains_key("secondary")).then_some("store");
     for field in ["primary", "secondary", "to"].into_iter().chain(store) {
         if let Some(kind) = object.get(field).and_then(|kind| kind.as_str()?.parse().ok()) {

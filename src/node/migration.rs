@@ -75,7 +75,7 @@ fn stores_reason(node: &Preflight) -> String {
     node.gates.iter().find(|gate| gate.name == STORES_GATE).map(|gate| gate.reason.clone()).unwrap_or_default()
 }
 
-/// The gate that closes when the nodes would not flip alike.
+/// The gate that closes when the nodes differ in their stores, rings or runtime configuration.
 const AGREEMENT_GATE: &str = "agreement";
 
 impl Preflight {
@@ -123,8 +123,10 @@ impl Node {
         self.migration().map_or_else(|| kv.store_name(), |status| kv.store_names().of(status.primary))
     }
 
-    /// Returns the table that translates each [`StoreKind`] that this node reports to the store's name. It matters only
-    /// with custom stores, for which status types and events hold placeholders.
+    /// Returns the table for converting a [`StoreKind`] reported by this node to the store's name.
+    ///
+    /// The table is needed only with custom stores. `StoreKind` has no variant for them, so status types and events use
+    /// another variant, such as `Multi`, as a placeholder.
     #[must_use]
     pub fn store_names(&self) -> StoreNames {
         self.system.config.kv.store_names()

@@ -13,9 +13,9 @@ use crate::task;
 impl Node {
     /// Shuts the node down gracefully.
     ///
-    /// The node leaves every ring, flushes pending mirror writes to the secondary store, and sends a leave message to
-    /// the gossip cluster. Each step has a timeout, and the report lists the steps that did not finish. Calling this
-    /// again waits for the shutdown and returns the same report.
+    /// The node hands over its [shards](crate::sharding), leaves every ring, flushes pending mirror writes to the
+    /// secondary store, and sends a leave message to the gossip cluster. Each step has a timeout, and the report lists
+    /// the steps that did not finish. Calling this again waits for the shutdown and returns the same report.
     pub async fn leave(&self) -> LeaveReport {
         self.system.leaving.store(true, Ordering::Relaxed);
         let (done, left) = oneshot::channel();

@@ -4,8 +4,9 @@ use std::fmt::Display;
 use std::rc::Rc;
 
 use actix::dev::ContextFut;
-use actix::{Actor, ActorContext as _, Addr, Context, Handler, Message};
+use actix::{Actor, ActorContext as _, Addr, Context, Handler, MailboxError, Message};
 use annulus_core::sharding::StopReason;
+use futures_util::future::LocalBoxFuture;
 
 use super::builder::checked;
 use super::{OwnedShard, Sharding, ShardingBuilder, ShardingError};
@@ -14,9 +15,11 @@ use crate::task;
 
 /// The message that a shard's actor receives before it is stopped, after the shard's requests have finished.
 ///
-/// Save the shard's state in the handler. Return a `ResponseFuture<()>` or an `AtomicResponse` to do so asynchronously:
-/// the shard is released when the response completes. The message is not sent if the shard is
-/// [lost](StopReason::Lost).
+/// Save the shard's state in the handler. Return an `AtomicResponse` to do so asynchronously: the shard is released when
+/// the response completes. The message is not sent if the shard is [lost](StopReason::Lost).
+///
+/// Avoid `ResponseFuture` and spawned tasks in all of the actor's handlers. They run outside the actor, so they are not
+/// cancelled with it and can write after the next owner has started.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct StopShard {
@@ -53,11 +56,16 @@ impl ShardingBuilder {
         task::spawn_local(driver.drive(move |ticket| {
             let load = load.clone();
             task::spawn_local(async move {
+                let mut reply = None;
                 let work = async {
                     let loaded = load(OwnedShard(ticket.run.clone())).await;
-                    run_actor(&ticket, loaded.map_err(|error| format!("failed to load: {error}"))?).await
+                    run_actor(&ticket, loaded.map_err(|error| format!("failed to load: {error}"))?, &mut reply).await
                 };
                 let clean = ticket.supervise(work).await;
+                // A response that runs outside the actor survives the cancellation. The shard has not ended before it.
+                if let Some(reply) = reply {
+                    let _ = reply.await;
+                }
                 ticket.finish(clean);
             });
         }));
@@ -65,8 +73,11 @@ impl ShardingBuilder {
     }
 }
 
+/// The unfinished response to [`StopShard`].
+type Reply = Option<LocalBoxFuture<'static, Result<(), MailboxError>>>;
+
 /// Runs the actor inside the shard's task, so that cancelling the task also ends the actor.
-async fn run_actor<A>(ticket: &Ticket, actor: A) -> Result<(), String>
+async fn run_actor<A>(ticket: &Ticket, actor: A, reply: &mut Reply) -> Result<(), String>
 where
     A: Actor<Context = Context<A>> + Handler<StopShard>,
 {
@@ -75,7 +86,9 @@ where
     ticket.serve(address.clone());
     let stop = async {
         let reason = ticket.run.stopping().await;
-        address.send(StopShard { reason }).await
+        let stopped = reply.insert(Box::pin(address.send(StopShard { reason }))).await;
+        *reply = None;
+        stopped
     };
     let mut stop = std::pin::pin!(stop);
     let stopped = tokio::select! {

@@ -1,5 +1,7 @@
 //! Configures and starts a shard table.
 
+use std::convert::Infallible;
+use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +81,8 @@ impl ShardingBuilder {
         Self { stop_in_minority: true, ..self }
     }
 
-    /// Sets how long a request waits for a shard in transit. Default: 10 s.
+    /// Sets how long a request waits for a shard in transit. Default: 10 s. Requests fail during a planned move if
+    /// the shard's stop and load together take longer.
     pub fn max_wait(self, time: Duration) -> Self {
         Self { limits: WaitLimits { time, ..self.limits }, ..self }
     }
@@ -90,6 +93,8 @@ impl ShardingBuilder {
     }
 
     /// Joins the table, and spawns `run` on the current tokio runtime for each shard that this node gets.
+    ///
+    /// Requests do not wait for the task to load its state. Use [`ShardingBuilder::start_with`] if they must.
     ///
     /// The task should wait for [`OwnedShard::stopping`], save its state and return. If it ends earlier or panics, it
     /// starts again after a second. Shards begin to arrive about a second after this call; see [`ShardRouter::settled`].
@@ -103,29 +108,35 @@ impl ShardingBuilder {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        self.start_with(move |shard| ((), run(shard))).await
+        self.start_with(move |shard| std::future::ready(Ok::<_, Infallible>(((), run(shard))))).await
     }
 
-    /// Like [`ShardingBuilder::start`], but `run` also returns a handle to the task, such as the sender of a channel.
-    /// Requests get the handle from [`Sharding::local`].
+    /// Like [`ShardingBuilder::start`], for shards that serve requests. `load` loads the shard's state, and returns a
+    /// handle, such as the sender of a channel, and the shard's task.
+    ///
+    /// Requests wait until `load` has finished, and then get the handle from [`Sharding::local`]. If `load` fails, the
+    /// shard starts again after a second.
     ///
     /// # Errors
     /// As [`ShardingBuilder::start`].
-    pub async fn start_with<T, F>(
+    pub async fn start_with<T, F, E, L>(
         self,
-        run: impl Fn(OwnedShard) -> (T, F) + Send + Sync + 'static,
+        load: impl Fn(OwnedShard) -> L + Send + Sync + 'static,
     ) -> Result<Sharding<T>, ShardingError>
     where
+        L: Future<Output = Result<(T, F), E>> + Send + 'static,
+        E: Display + 'static,
         T: Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
         let (router, driver) = self.register(true)?;
-        let run = Arc::new(run);
+        let load = Arc::new(load);
         task::spawn(driver.drive(move |ticket| {
-            let run = run.clone();
+            let load = load.clone();
             task::spawn(async move {
                 let work = async {
-                    let (handle, task) = run(OwnedShard(ticket.run.clone()));
+                    let failed = |error: E| format!("failed to load: {error}");
+                    let (handle, task) = load(OwnedShard(ticket.run.clone())).await.map_err(failed)?;
                     ticket.serve(handle);
                     task.await;
                     Ok(())

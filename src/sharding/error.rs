@@ -79,8 +79,8 @@ pub enum ShardError {
     /// This node cannot take part in the table, for this reason.
     #[error("{0}")]
     Refused(String),
-    /// The node has ended.
-    #[error("the node has ended")]
+    /// The node has ended, or the table was started again and has a new handle.
+    #[error("the node has ended, or this handle belongs to a table that was stopped and started again")]
     Closed,
 }
 

@@ -10,6 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::broadcast::error::RecvError;
 
 use super::{ShardError, ShardGuard};
+use crate::actors::sharding::run::Entry;
 use crate::actors::sharding::table::Table;
 use crate::node::{Node, RingHandle};
 
@@ -97,7 +98,7 @@ impl ShardRouter {
     #[must_use]
     pub fn try_locate(&self, key: u32) -> Option<Location> {
         let shard = self.shard_of(key);
-        self.enter(shard, false).map(Location::Local).or_else(|| self.remote_owner(shard).map(Location::Remote))
+        self.enter(shard, Entry::Routed).map(Location::Local).or_else(|| self.remote_owner(shard).map(Location::Remote))
     }
 
     /// Returns where a request for a key must be served. Waits while the key's shard is in transit.
@@ -133,8 +134,8 @@ impl ShardRouter {
         }
     }
 
-    pub(super) fn enter(&self, shard: u32, nested: bool) -> Option<ShardGuard> {
-        ShardGuard::enter(self.table.served[shard as usize].load_full()?, nested)
+    pub(super) fn enter(&self, shard: u32, entry: Entry) -> Option<ShardGuard> {
+        ShardGuard::enter(self.table.served[shard as usize].load_full()?, entry)
     }
 
     pub(super) fn remote_owner(&self, shard: u32) -> Option<Peer> {
@@ -184,8 +185,8 @@ impl ShardRouter {
         self.table.send(Input::Drain(false));
     }
 
-    /// Hands over or stops this node's shards, and leaves the table. The handle keeps routing requests, and the table can
-    /// be started again.
+    /// Hands over or stops this node's shards, and leaves the table. The handle keeps routing requests
+    /// until the table is started again on this node. It then returns [`ShardError::Closed`]; use the new handle.
     ///
     /// # Errors
     /// Returns [`ShardError::HandoffTimeout`] if that took longer than the handoff timeout, and [`ShardError::Closed`]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use annulus_core::sharding::{Origin, StopReason};
 
-use crate::actors::sharding::run::{Run, Served};
+use crate::actors::sharding::run::{Entry, Run, Served};
 
 /// One run of a shard on this node, passed to the shard's task or actor. Clones are cheap.
 #[derive(Clone)]
@@ -56,11 +56,11 @@ impl fmt::Debug for OwnedShard {
 
 /// A request in progress on a local shard. A planned move waits for all guards, for up to a quarter of the handoff
 /// timeout.
-pub struct ShardGuard(Arc<Served>);
+pub struct ShardGuard(Arc<Served>, Entry);
 
 impl ShardGuard {
-    pub(super) fn enter(served: Arc<Served>, nested: bool) -> Option<Self> {
-        served.run.enter(nested).then(|| Self(served))
+    pub(super) fn enter(served: Arc<Served>, entry: Entry) -> Option<Self> {
+        served.run.enter(entry).then(|| Self(served, entry))
     }
 
     /// Returns the shard's number.
@@ -78,14 +78,14 @@ impl ShardGuard {
 
 impl Clone for ShardGuard {
     fn clone(&self) -> Self {
-        self.0.run.enter_again();
-        Self(self.0.clone())
+        self.0.run.enter_again(self.1);
+        Self(self.0.clone(), self.1)
     }
 }
 
 impl Drop for ShardGuard {
     fn drop(&mut self) {
-        self.0.run.exit();
+        self.0.run.exit(self.1);
     }
 }
 

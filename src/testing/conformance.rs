@@ -193,6 +193,15 @@ async fn read_after_write(a: Client<'_>, b: Client<'_>, key: &str) -> Checked {
         let written = a.put(key, &value, version).await?;
         b.expect(key, Some(&written)).await?;
         a.expect(key, Some(&written)).await?;
+        let deadline = Instant::now() + TIMEOUT;
+        for consistency in [Consistency::Leader, Consistency::Stale] {
+            while call("get", || b.backend.get(key, consistency)).await?.as_ref() != Some(&written) {
+                if Instant::now() >= deadline {
+                    return Err(format!("`get` with {consistency:?} consistency missed a write for {TIMEOUT:?}"));
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
         version = Some(written.version);
     }
     Ok(())
@@ -246,12 +255,25 @@ async fn listing(a: Client<'_>, b: Client<'_>, base: &str) -> Checked {
         let version = a.put(&key, name.as_bytes(), None).await?.version;
         stored.push((key, version));
     }
+    // Polling skips a key whose listed version is unchanged, so the listing must follow updates.
+    stored[0].1 = a.put(&stored[0].0, b"updated", Some(stored[0].1)).await?.version;
+    a.delete(&stored[2].0).await?;
+    stored[2].1 = a.put(&stored[2].0, b"again", None).await?.version;
     let (deleted, _) = stored.remove(1);
     a.delete(&deleted).await?;
     for name in names.into_iter().chain(["", "a/", "z"]) {
         let prefix = format!("{base}/{name}");
         let expected: Vec<_> = stored.iter().filter(|(key, _)| key.starts_with(&prefix)).cloned().collect();
         b.expect_listing(&prefix, &expected).await?;
+    }
+    let (key, deadline) = (&stored[0].0, Instant::now() + TIMEOUT);
+    for consistency in [Consistency::Leader, Consistency::Stale] {
+        while !call("list", || b.backend.list("", consistency)).await?.iter().any(|(name, _)| name == key) {
+            if Instant::now() >= deadline {
+                return Err(format!("`list` of the empty prefix with {consistency:?} consistency omits {key:?}"));
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
     }
     Ok(())
 }

@@ -56,9 +56,9 @@ pub struct MemoryNetwork {
 struct Hub {
     endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
     down: HashSet<SocketAddr>,
-    /// Pairs that cannot reach each other, in both orders.
+    /// Address pairs that cannot reach each other. Each pair is stored as both `(a, b)` and `(b, a)`.
     cut: HashSet<(SocketAddr, SocketAddr)>,
-    /// One-way delays by pair, in both orders.
+    /// One-way delays by address pair. Each pair is stored as both `(a, b)` and `(b, a)`.
     delays: HashMap<(SocketAddr, SocketAddr), Duration>,
     loss: Option<Loss>,
     ports_given: u16,

@@ -143,7 +143,7 @@ fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record()
     for stores @ [from, to] in [["redis", "memberlist"], ["redis", "postgres"]] {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().to_owned();
-        let (builder, [redis, _]) = migrating(3, stores, move |number, config| {
+        let (builder, [redis, postgres]) = migrating(3, stores, move |number, config| {
             config.migration.enabled = true;
             config.node.data_dir = root.join(number.to_string()).display().to_string();
             config.rings[0].unregister_on_shutdown = false;
@@ -167,7 +167,8 @@ fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record()
         assert_no_placeholder(&get(&cluster, "/migration", "text/html"));
 
         // Earlier releases read only `annulus-migration/decisions`, `annulus-migration/answers/` and `migration.json`.
-        let keys = cluster.run(redis.list("collectors/annulus-migration/", Consistency::Linearizable)).unwrap();
+        let server = if to == "postgres" { &postgres } else { &redis };
+        let keys = cluster.run(server.list("collectors/annulus-migration/", Consistency::Linearizable)).unwrap();
         let keys: Vec<_> = keys.into_iter().map(|(key, _)| key).collect();
         assert_eq!(keys, [format!("collectors/annulus-migration/{to}.redis/decisions")]);
         let is_saved = |file: &str| directory.path().join("0").join(file).exists();
@@ -220,6 +221,8 @@ fn the_loader_accepts_only_declared_names_and_suggests_the_closest() {
     assert_eq!(config.kv.names(), ["consul", "postgres"].map(name));
     let single = load("kv: { store: redis }", &both).unwrap().kv;
     assert_eq!((single.is_multi(), single.uses_gossip(), single.names()), (false, false, vec![name("redis")]));
+    let unused = load("kv: { store: redis, multi: { primary: redis, secondary: postgres } }", &both).unwrap();
+    assert!(unused.warnings().iter().any(|warning| warning.key == "kv.multi"), "{:?}", unused.warnings());
 
     for (text, custom, expected) in [
         ("kv: { store: redis }", &[][..], "one of memberlist, consul, etcd, inmemory, multi"),

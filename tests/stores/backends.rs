@@ -277,6 +277,20 @@ fn a_failing_backend_gives_errors_and_a_problem_while_lookups_continue() {
 }
 
 #[test]
+fn lookups_keep_their_owners_when_the_server_restarts_empty() {
+    let backend = Faulty::default();
+    let cluster = cluster(3, backend.clone());
+    backend.set(Fault::Panics);
+    cluster.advance(2 * SECOND);
+    backend.values.lock().clear();
+    backend.set(Fault::None);
+    for _ in 0..300 {
+        cluster.advance(SECOND / 10);
+        assert!(cluster.nodes().all(|node| owners(node) == 3));
+    }
+}
+
+#[test]
 fn limits_and_listings_are_checked() {
     let backend = Faulty::default();
     let cluster = cluster(1, backend.clone());

@@ -74,7 +74,7 @@ impl Systemd {
             manager.notify(&states).await;
             node.reload_runtime_config().await;
             if !manager.notify(&[NotifyState::Ready]).await {
-                // The next status check resends it.
+                // The next status check resends `READY=1`.
                 manager.ready_sent.store(false, Ordering::Relaxed);
             }
         });

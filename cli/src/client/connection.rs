@@ -1,12 +1,14 @@
 //! Configures reqwest for one HTTP API, and explains its errors.
 
+use std::net::ToSocketAddrs as _;
 use std::path::Path;
 use std::time::Duration;
 
 use annulus_core::certificate_advice;
 use annulus_core::escape::hide_password;
 use anyhow::{Context, anyhow, bail};
-use http::Uri;
+use http::header::HOST;
+use http::{HeaderMap, Uri};
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, ClientBuilder, Method, RequestBuilder, Response, Url};
 use rustls::pki_types::pem::PemObject as _;
@@ -17,6 +19,9 @@ use crate::output::log::print_stderr;
 
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Stands in for an IPv6 address with a zone, which reqwest's URL parser rejects.
+const SCOPED_HOST: &str = "scoped-address.invalid";
 
 /// The address of an HTTP API, and a client for it.
 pub(crate) struct Endpoint {
@@ -73,6 +78,14 @@ impl Endpoint {
         }
         let host = uri.host().with_context(invalid)?.trim_matches(['[', ']']);
         let scheme = uri.scheme_str().unwrap_or_default();
+        if scheme == "http" && host.contains('%') {
+            let port = uri.port_u16().unwrap_or(80);
+            let client = scoped_client(host, port, host_port).with_context(invalid)?;
+            return Ok(Self {
+                base: format!("http://{SCOPED_HOST}:{port}{}", uri.path().trim_end_matches('/')),
+                client,
+            });
+        }
         let client = match scheme {
             // An empty trust store lets plain HTTP work on a system without CA certificates.
             "http" => builder().tls_certs_only([]).build()?,
@@ -120,6 +133,13 @@ fn builder() -> ClientBuilder {
         .pool_max_idle_per_host(0)
         .http1_only()
         .connect_timeout(CONNECT_TIMEOUT)
+}
+
+/// Returns a client that reaches an IPv6 address with a zone, such as `fe80::1%eth0`, as [`SCOPED_HOST`].
+fn scoped_client(host: &str, port: u16, authority: &str) -> anyhow::Result<reqwest::Client> {
+    let addresses: Vec<_> = (host, port).to_socket_addrs()?.collect();
+    let headers = HeaderMap::from_iter([(HOST, authority.parse()?)]);
+    Ok(builder().tls_certs_only([]).resolve_to_addrs(SCOPED_HOST, &addresses).default_headers(headers).build()?)
 }
 
 /// Returns a client that trusts the CAs in `ca_cert`, or else those of the system.

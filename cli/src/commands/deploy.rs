@@ -24,7 +24,8 @@ const SELECTOR: &str = "{job=~";
 const JOB: &str = r#"{job=~"annulus""#;
 /// The labels that identify a fleet.
 const FLEET: &str = "cluster, namespace, job";
-/// The released default of `--runbooks`. That page does not exist, so this value selects the pages that nodes serve.
+/// The default of `--runbooks`, kept from an earlier release. No page exists at this URL, so the value is only a
+/// marker: alerts then link to the runbooks that the nodes serve.
 const NODE_RUNBOOKS: &str = "https://docs.rs/annulus/latest/annulus/runbooks/index.html";
 /// Metrics that Prometheus generates itself.
 const BUILTIN_METRICS: [&str; 2] = ["ALERTS", "up"];

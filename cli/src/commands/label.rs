@@ -85,7 +85,8 @@ impl FleetPlan {
             plan.in_the_way.extend(behind.in_the_way.clone());
         }
         let not_checked: BTreeSet<String> = members.into_iter().filter(|name| !plans.contains_key(name)).collect();
-        // Probes show whether other members are ready for a step, but not whether they have taken the last one.
+        // Probes show whether other members are ready for a step. They cannot show whether a member has completed the
+        // final step, which is to stop accepting other labels.
         if plan.step == LabelStep::Done && target.is_fleet() {
             let reason = "not checked, so it may still accept other labels; check its configuration";
             plan.in_the_way.extend(not_checked.iter().map(|name| (name.clone(), reason.to_owned())));

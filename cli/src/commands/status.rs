@@ -45,7 +45,8 @@ fn add_dead(table: &mut Table, verdict: &Verdict) -> usize {
     verdict.rings.iter().map(|ring| ring.dead_instances.saturating_sub(MAX_DEAD_ROWS)).sum()
 }
 
-/// Returns whether a node's problem only repeats the verdict. Every node reports the same dead instances.
+/// Returns whether a node's problem only repeats the dead instances that the verdict already shows. Every node reports
+/// the same dead instances.
 fn repeats(problem: &Problem, verdict: &Verdict) -> bool {
     let health = match ProblemCode::from_name(&problem.code) {
         Some(ProblemCode::RingDegraded) => Health::Degraded,

@@ -79,3 +79,19 @@ fn system_certificates_are_needed_only_for_https_and_tls_errors_are_explained() 
     let unrelated = MemberFiles::of(&Authority::new("unrelated"));
     assert_fails(trusting(&ca, "https", &secure).arg("--ca-cert").arg(unrelated.path("ca")), "UnknownIssuer");
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn an_ipv6_address_may_name_a_zone() {
+    let Ok(node) = TcpListener::bind("[::1]:0") else { return eprintln!("SKIPPED: this machine has no IPv6") };
+    let authority = format!("[::1%1]:{}", node.local_addr().unwrap().port());
+    let server = std::thread::spawn(move || {
+        let (mut stream, _) = node.accept().unwrap();
+        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
+        write!(stream, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").unwrap();
+        head
+    });
+    assert_fails(&mut members(&format!("http://{authority}")), "404");
+    assert!(server.join().unwrap().contains(&format!("host: {authority}")));
+}

@@ -329,7 +329,8 @@ async fn labelled_clusters_stay_isolated_and_the_migration_completes_without_los
     a.is_clean_of(&b).await;
     b.is_clean_of(&a).await;
 
-    // The migration continues. The stores are equal, so neither has foreign data, and the flip changes no owner.
+    // Cluster A continues its migration. Check that Consul and gossip hold the same instances and keys, which shows
+    // that no data leaked in from cluster B. Then check that making gossip the primary store changes no owner.
     a.fleet.mirrored().await;
     for node in &a.fleet.nodes {
         until("both stores have the same instances and keys", async || {

@@ -29,15 +29,15 @@ async fn every_alert_fires_on_a_real_fault_and_resolves_with_its_runbook() {
         return println!("the short share of this is cli/tests/command/alerts.rs");
     }
     let Some(watched) = MonitoredFleet::start(PROGRAM, "0.0167").await else { return };
-    let mut duty = Duty { watched, told: BTreeSet::new(), page: read_page() };
-    duty.of_nodes().await;
-    duty.of_rings().await;
-    duty.of_gossip().await;
-    duty.of_the_move().await;
-    let all: BTreeSet<_> = duty.watched.runbooks.keys().cloned().collect();
-    assert_eq!(duty.told, all, "every alert must have fired");
+    let mut on_call = OnCall { watched, fired: BTreeSet::new(), page: read_page() };
+    on_call.node_alerts().await;
+    on_call.ring_alerts().await;
+    on_call.gossip_alerts().await;
+    on_call.migration_alerts().await;
+    let all: BTreeSet<_> = on_call.watched.runbooks.keys().cloned().collect();
+    assert_eq!(on_call.fired, all, "every alert must have fired");
     if is_writing() {
-        std::fs::write(annulus_testkit::root().join("docs/runbooks.md"), &duty.page).unwrap();
+        std::fs::write(annulus_testkit::root().join("docs/runbooks.md"), &on_call.page).unwrap();
     }
     println!("SOAK alerts: each of {} alerts fired for its cause, and ended by its runbook", all.len());
 }
@@ -51,15 +51,15 @@ fn is_writing() -> bool {
 }
 
 /// A simulated on-call engineer.
-struct Duty {
+struct OnCall {
     watched: MonitoredFleet,
     /// The alerts that fired so far.
-    told: BTreeSet<String>,
+    fired: BTreeSet<String>,
     /// The text of the runbooks, with updated outputs.
     page: String,
 }
 
-impl Duty {
+impl OnCall {
     /// Waits until an alert fires, then runs its runbook's diagnostic commands on `host` and checks their output.
     async fn fires(&mut self, alert: &str, host: &str) {
         self.watched.prometheus.fires(alert).await;
@@ -75,13 +75,13 @@ impl Duty {
             };
             let agrees = annulus_testkit::wait_until(Duration::from_secs(30), says).await;
             assert!(agrees, "{alert}, {command}: {missing:?}, it printed\n{printed}");
-            self.write_down(alert, &command, &self.watched.fleet.with_example_addresses(&printed));
+            self.record_output(alert, &command, &self.watched.fleet.with_example_addresses(&printed));
         }
-        self.told.insert(alert.to_owned());
+        self.fired.insert(alert.to_owned());
     }
 
     /// Replaces a command's example output in the runbook.
-    fn write_down(&mut self, alert: &str, command: &str, printed: &str) {
+    fn record_output(&mut self, alert: &str, command: &str, printed: &str) {
         let section = self.page.find(&format!("\n## {alert}\n")).unwrap();
         let typed = format!("\n$ {command}\n");
         let start = section + self.page[section..].find(&typed).unwrap() + typed.len();
@@ -91,7 +91,7 @@ impl Duty {
     }
 
     /// Checks one alert, resolves it, and waits until the fleet is healthy.
-    async fn scene(&mut self, alert: &str, host: &str) {
+    async fn fire_and_resolve(&mut self, alert: &str, host: &str) {
         self.fires(alert, host).await;
         self.watched.cure(alert, host).await;
         self.watched.wait_until_healthy().await;
@@ -103,9 +103,9 @@ impl Duty {
         }
     }
 
-    async fn of_nodes(&mut self) {
+    async fn node_alerts(&mut self) {
         self.watched.prometheus.scrape(&[]);
-        self.scene("AnnulusNotScraped", "ingester-1").await;
+        self.fire_and_resolve("AnnulusNotScraped", "ingester-1").await;
 
         self.watched.fleet.host("ingester-5").kill();
         self.fires("AnnulusNodeDown", "ingester-1").await;
@@ -121,12 +121,12 @@ impl Duty {
         std::fs::remove_dir_all(host.file("data")).unwrap();
         std::fs::create_dir(host.file("data")).unwrap();
         self.watched.fleet.start("ingester-5").await;
-        self.scene("AnnulusRolloutStuck", "ingester-5").await;
+        self.fire_and_resolve("AnnulusRolloutStuck", "ingester-5").await;
 
         let url = self.watched.fleet.host("ingester-2").url();
         let drill = client().post(format!("{url}/api/v1/drills/gossip?fault=panic")).send().await.unwrap();
         assert!(drill.status().is_success(), "{drill:?}");
-        self.scene("AnnulusActorRestarts", "ingester-2").await;
+        self.fire_and_resolve("AnnulusActorRestarts", "ingester-2").await;
 
         let Some(library) = libfaketime() else { panic!("there is no libfaketime") };
         self.watched.fleet.stop("ingester-5").await;
@@ -139,17 +139,20 @@ impl Duty {
             ("FAKETIME_CACHE_DURATION".into(), "1".into()),
         ];
         self.watched.fleet.start("ingester-5").await;
-        self.scene("AnnulusClockSkew", "ingester-5").await;
+        self.fire_and_resolve("AnnulusClockSkew", "ingester-5").await;
         self.watched.fleet.host("ingester-5").environment.clear();
 
         let gone = format!(":7946', '{}:7946']", self.watched.fleet.ip(99));
         self.watched.restart_with("ingester-5", ":7946']", &gone).await;
-        self.scene("AnnulusProblem", "ingester-5").await;
+        self.fire_and_resolve("AnnulusProblem", "ingester-5").await;
     }
 
-    async fn of_rings(&mut self) {
+    async fn ring_alerts(&mut self) {
         self.watched.restart_with("ingester-5", "key: ring", "key: rnig").await;
-        self.scene("AnnulusRingMembersMismatch", "ingester-5").await;
+        self.fires("AnnulusRingMembersMismatch", "ingester-5").await;
+        self.watched.cure("AnnulusRingMembersMismatch", "ingester-5").await;
+        self.watched.consul.request("DELETE", "/v1/kv/collectors/rnig", b"");
+        self.watched.wait_until_healthy().await;
 
         let dead = ["ingester-2", "ingester-3", "ingester-4", "ingester-5"];
         dead.iter().for_each(|name| self.watched.fleet.host(name).kill());
@@ -192,7 +195,7 @@ impl Duty {
 
         let deactivate = "annulus partitions state ingest 1 inactive";
         self.watched.fleet.run_shell("ingester-1", deactivate, async |asked| panic!("{asked}")).await;
-        self.scene("AnnulusPartitionUnavailable", "ingester-1").await;
+        self.fire_and_resolve("AnnulusPartitionUnavailable", "ingester-1").await;
 
         self.watched.add_with("ingester-7", |_| {}).await;
         self.watched.restart_with("ingester-7", "id: ingester-7", "id: ingester-5").await;
@@ -201,7 +204,7 @@ impl Duty {
         self.watched.wait_until_healthy().await;
     }
 
-    async fn of_gossip(&mut self) {
+    async fn gossip_alerts(&mut self) {
         self.watched.add_with("stranger-1", |_| {}).await;
         self.fires("AnnulusGossipMembersTooHigh", "ingester-1").await;
         self.watched.cure("AnnulusGossipMembersTooHigh", "stranger-1").await;
@@ -209,7 +212,7 @@ impl Duty {
 
         let seeds = self.watched.seeds();
         self.watched.restart_with("ingester-5", &seeds, "[]").await;
-        self.scene("AnnulusGossipMembersTooLow", "ingester-5").await;
+        self.fire_and_resolve("AnnulusGossipMembersTooLow", "ingester-5").await;
 
         for alert in ["AnnulusGossipMembersOutOfSync", "AnnulusForeignLabel"] {
             self.watched.restart_with("ingester-5", "cluster_label: prod", "cluster_label: prodd").await;
@@ -244,17 +247,17 @@ impl Duty {
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }));
-        self.scene("AnnulusIncarnationJumps", "ingester-1").await;
+        self.fire_and_resolve("AnnulusIncarnationJumps", "ingester-1").await;
     }
 
-    async fn of_the_move(&mut self) {
+    async fn migration_alerts(&mut self) {
         let seeds = self.watched.seeds();
         self.watched.fleet.host("ingester-5").write("runtime.yaml", "multi_kv_config: { mirror_enabled: ");
-        self.scene("AnnulusBadRuntimeConfig", "ingester-5").await;
+        self.fire_and_resolve("AnnulusBadRuntimeConfig", "ingester-5").await;
         for alert in ["AnnulusInconsistentRuntimeConfig", "AnnulusPhasesDisagree"] {
             let behind = "multi_kv_config: { mirror_enabled: false, primary: consul }\n";
             self.watched.fleet.host("ingester-5").write("runtime.yaml", behind);
-            self.scene(alert, "ingester-5").await;
+            self.fire_and_resolve(alert, "ingester-5").await;
         }
 
         self.watched.restart_with("ingester-5", "cluster_label: prod", "cluster_label: prodd").await;
@@ -337,7 +340,7 @@ impl Duty {
 
         let large = serde_json::json!({ "a": "x".repeat(480_000) }).to_string();
         self.put("annulus/kv/large", large).await;
-        self.scene("AnnulusValueTooLarge", "ingester-1").await;
+        self.fire_and_resolve("AnnulusValueTooLarge", "ingester-1").await;
 
         self.watched.consul.pause();
         self.write_runtime(RUNTIME).await;

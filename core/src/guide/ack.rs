@@ -21,8 +21,8 @@ pub struct Ack {
     pub epoch: EpochId,
     /// The stage that the node has reached.
     pub stage: Stage,
-    /// Whether the node found this commit without a record of earlier decisions, and therefore does not apply it. See
-    /// [`Follower`](super::Follower).
+    /// Whether the decision is a commit that the node does not apply, because it has no record of earlier decisions.
+    /// See [`Follower`](super::Follower).
     pub fresh: bool,
     /// The closed gates that block the node's next stage, by gate name.
     pub closed: BTreeMap<String, Objection>,
@@ -165,7 +165,8 @@ impl Ack {
         let is_ours = [stores, (stores.1, stores.0)].contains(&(epoch.from, epoch.to));
         ack.stage = match follower.target(own).filter(|_| is_ours) {
             Some(target) => reached_under(epoch, status, target),
-            // The runtime file applies again, whichever stage it selects.
+            // The migration was cancelled or concerns other stores. The runtime file applies, whichever stage it
+            // selects.
             None => epoch.stage,
         };
         let next = match &epoch.step {

@@ -78,7 +78,8 @@ pub fn advance(
                 false => stage_mismatch(ack, stage),
             };
             let mut waits = fleet.blockers(id, missing);
-            // If only `fresh` nodes are missing, the commit is reissued under a new number so that they apply it.
+            // If the only blockers are `fresh` nodes, which do not apply the first commit that they see, the commit is
+            // reissued under a new number so that they apply it.
             let mut but_fresh =
                 fleet.blockers(id, |node, ack| missing(node, ack).filter(|_| !(is_included(node) && ack.fresh)));
             waits.extend(gone.iter().cloned());
@@ -109,8 +110,9 @@ pub fn advance(
     }
 }
 
-/// Returns the manual step required for members that do not follow decisions. Without it they would be two stages
-/// behind after this step, and one group would write only to a store that the other does not read.
+/// Returns instructions for the operator to reconfigure the members that do not follow decisions, if moving to `next`
+/// requires it. Otherwise those members would end up two stages behind, and one group of nodes would write only to a
+/// store that the other group does not read.
 fn manual_step(latest: &Epoch, next: Stage, others: &BTreeSet<String>, names: StoreNames) -> Option<String> {
     let leaves_behind = matches!(
         (latest.stage, next),

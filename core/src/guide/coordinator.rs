@@ -32,8 +32,8 @@ pub struct CoordinatorConfig {
     pub own: String,
     /// The old store and the new one.
     pub stores: (StoreKind, StoreKind),
-    /// The names of the custom stores. All decisions and acknowledgements passed in must belong to the same pair of
-    /// stores then, because they hold only placeholders.
+    /// The names of the custom stores. Decisions and acknowledgements hold only placeholders for custom stores. If
+    /// there is a custom store, all those passed in must therefore belong to the same pair of stores.
     pub names: StoreNames,
     /// The node's Annulus version.
     pub version: &'static str,
@@ -84,9 +84,10 @@ pub struct Coordinator {
     leader: Leader,
     /// The conditions that the migration is waiting for, if this node leads.
     waits: Vec<String>,
-    /// The last decision that this node sent directly to all others as leader, and when.
+    /// The last decision that this node, as leader, sent directly to all other nodes, and when it was sent.
     announced: Option<(EpochId, Instant)>,
-    /// Lower bound on how far each node's clock was ahead at that time, in milliseconds.
+    /// Lower bound on each node's clock offset when the `announced` decision was sent, in milliseconds. Positive means
+    /// ahead.
     clocks: BTreeMap<String, i64>,
 }
 
@@ -207,8 +208,9 @@ impl Coordinator {
         self.loaded && !self.leaving && !status.waiting_for_runtime
     }
 
-    /// Updates this node's acknowledgement and returns whether it must be published. Figures inside blockers change
-    /// constantly and do not count as a change. `extra_blockers` lists the closed gates that are not part of `status`.
+    /// Updates this node's acknowledgement and returns whether it must be published. The counts and durations inside
+    /// blockers vary constantly, so they do not count as a change. `extra_blockers` lists the closed gates that are not
+    /// part of `status`.
     pub fn acknowledge(&mut self, status: &MigrationStatus, extra_blockers: &[(&str, Objection)], now: Now) -> bool {
         if !self.acknowledges(status) {
             return false;

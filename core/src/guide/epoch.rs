@@ -130,8 +130,8 @@ pub enum Step {
 
 /// One decision in a guided migration. It stays in effect until a later one replaces it.
 ///
-/// Each pair of stores with a custom store has a decision log of its own. Its decisions hold placeholders, which
-/// [`StoreNames`](crate::kv::StoreNames) translates.
+/// Each pair of stores that includes a custom store has its own decision log. The decisions in that log hold
+/// placeholders for custom stores, which [`StoreNames`](crate::kv::StoreNames) translates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Epoch {
     /// The sequence number: the previous decision's number plus one.

@@ -51,7 +51,7 @@ const GATES: &[(&str, &[Transition])] = {
         ("primary", &[Soak]),
         ("members", &[Mirror, Shadow, Flip, Soak, Seal]),
         ("propagation", &[Mirror, Shadow, Flip, Soak, Seal]),
-        // A flip discards the evidence for these three, so they cannot apply to the soak.
+        // A flip discards the evidence for the next three gates, so they cannot apply while the canaries are observed.
         ("heartbeats", &[Flip]),
         ("mirroring", &[Flip]),
         ("prefix", &[Flip]),

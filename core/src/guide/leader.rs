@@ -59,7 +59,8 @@ struct StepTimers {
     changed: Instant,
     /// Whether all canaries have flipped.
     arrived: bool,
-    /// Since when a canary has been unhealthy or not flipped. Reset once, when all canaries have flipped.
+    /// Since when any canary has been unhealthy or has not yet flipped. This timer is reset once, when the last canary
+    /// flips.
     unhealthy_since: Option<Instant>,
     /// Since when the step has been blocked.
     waits: Option<Instant>,

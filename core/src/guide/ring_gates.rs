@@ -74,8 +74,9 @@ impl RingGates {
         gates.into_iter().filter_map(|(gate, objection)| Some((gate, objection?))).collect()
     }
 
-    /// Detects a gossip partition, which Consul hides because all sides write heartbeats to it. An instance with fresh
-    /// heartbeats that is not a member here is on another side. However small that side is, it would miss the decision.
+    /// Detects a gossip partition, which Consul hides because all sides of the partition write heartbeats to it. An
+    /// instance that has fresh heartbeats but is not in this node's member list is on another side. However small that
+    /// side is, it would miss the decision.
     fn islands(&self, observation: &RingObservation<'_>, now: Now) -> Option<Objection> {
         let beating =
             observation.ring.heartbeats().filter(|(_, beat)| beat.fresh && age(beat.timestamp, now) <= self.overdue);
@@ -94,7 +95,8 @@ impl RingGates {
         self.steady_for.saturating_sub(self.digest.map_or(Duration::ZERO, |(_, at)| now.saturating_duration_since(at)))
     }
 
-    /// Closed during a rollout or resize. The node's own start counts as a sign of one.
+    /// Evaluates the `steady` gate, which is closed until the ring has been unchanged for `steady_for`. This detects a
+    /// rollout or resize. The node's own start counts as a change, because it may be part of one.
     fn steady(&mut self, ring: &Snapshot, now: Instant) -> Option<Objection> {
         let digest = ring.digest();
         let since = self.digest.filter(|(known, _)| *known == digest).map_or(now, |(_, since)| since);
@@ -121,8 +123,8 @@ impl RingGates {
         })
     }
 
-    /// Tolerates one more unhealthy instance, or 1 % of the ring if that is larger: instances fail for other reasons
-    /// too.
+    /// Evaluates the `health` gate. It tolerates one more unhealthy instance than before the flip, or 1 % of the ring
+    /// if that is larger, because instances fail for other reasons too.
     fn health(&self, ring: &Snapshot, before: HeartbeatSummary, now: HeartbeatSummary) -> Option<Objection> {
         let (before, unhealthy) = (before.unhealthy, now.unhealthy);
         (unhealthy > before + (ring.instances().len() / 100).max(1)).then(|| Objection::MoreUnhealthy {
@@ -132,7 +134,8 @@ impl RingGates {
         })
     }
 
-    /// Closed if other instances' heartbeats arrived from the old store but do not arrive from the new one.
+    /// Evaluates the `watch` gate, which is closed if other instances' heartbeats arrived from the old store but do not
+    /// arrive from the new one.
     fn watch(&self, before: HeartbeatSummary, now: HeartbeatSummary) -> Option<Objection> {
         let (before, age) = (before.newest?, now.newest?);
         (before <= self.overdue && age > self.overdue)

@@ -203,7 +203,8 @@ impl Codecs {
         self.guests.write().codecs.push(codec);
     }
 
-    /// Registers an unknown key if a guest codec with this id exists.
+    /// Assigns the fallback codec named `id` (see [`Codecs::register_guest`]) to a key that has no codec, and returns
+    /// the key's route. Returns `None` if there is no such codec or `MAX_GUEST_KEYS` has been reached.
     fn register_as_guest(&self, key: &str, id: &str) -> Option<Arc<Route>> {
         let mut guests = self.guests.write();
         let codec = guests.codecs.iter().find(|codec| codec.id() == id).cloned()?;

@@ -90,7 +90,7 @@ impl GossipStore {
         Self::resume(config, codecs, Contents::default())
     }
 
-    /// Creates a store from the contents of one whose actor died.
+    /// Creates a store from the `contents` of a previous store whose actor died.
     #[must_use]
     pub fn resume(config: GossipConfig, codecs: Arc<Codecs>, contents: Contents) -> Self {
         let stats = contents.lock().stats;

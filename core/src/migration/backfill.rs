@@ -267,8 +267,8 @@ impl Backfill {
         let all = all.map_or_else(|| wanted.clone(), |all| all.value);
         let too_large = sizes.too_large(shared, key, &all);
         if seen.is_empty() {
-            // Only tombstones of absent entries are missing. In a store that keeps them, they block older writes of
-            // those entries.
+            // The secondary lacks only tombstones, for entries that it does not have. Send them anyway: a store that
+            // keeps tombstones uses them to block older writes of those entries.
             if too_large.is_none() {
                 shared.enqueue(other, key, &delta, Reason::Owed, now);
             }

@@ -176,7 +176,8 @@ impl MultiCore {
             None => found,
         });
         let value = value.map(|value| self.shared.durable.corrections.applied(key, &value).unwrap_or(value));
-        // Only a ring's watch shows its removals and its deletion: unlike a read, it can tell them from a wiped store.
+        // Do not record an absent ring. A read cannot distinguish a deleted ring from a wiped store, so only the ring's
+        // watch reports its deletion and the removal of its entries.
         if !self.closed && (value.is_some() || !self.shared.config.rings.contains_key(&**key)) {
             self.shared.delivered(key, side, value.clone(), now);
             self.handle(now, Input::Tick);
@@ -253,13 +254,14 @@ impl MultiCore {
     /// Runs every state machine. The order matters:
     ///
     /// 1. *Operations* time out first, because they may add outbox entries and unconfirmed deletes. *Removals* then
-    ///    correct the known values, on which the other machines rely.
+    ///    correct the known values, on which the other state machines rely.
     /// 2. *Restore* decides whether operations and the store checks below must wait.
     /// 3. *Backfill, parity and sizes* run before the flip, because finishing may open a gate that blocks it.
-    /// 4. The *flip* may switch the primary, which restarts the machines above in the other direction.
+    /// 4. The *flip* may switch the primary, which restarts the state machines above in the other direction.
     /// 5. *Backfill, parity and sizes* run again, to handle that restart and each other's signals.
-    /// 6. *After-crash*, *elsewhere* and *heartbeats* check the secondary, which is settled only now.
-    /// 7. *Requests and writes* are sent once every machine has queued its own.
+    /// 6. *After-crash*, *store mismatch* and *heartbeats* check the secondary. They run after the flip, which may
+    ///    change which store that is.
+    /// 7. *Requests and writes* are sent once every state machine has queued its own.
     /// 8. The *rollback state* and *events* reflect the results.
     /// 9. The *shutdown* completes if nothing is pending.
     fn pump(&mut self, now: Now) {
@@ -296,7 +298,7 @@ impl MultiCore {
         self.drain_until.is_none() && !self.shared.restoring
     }
 
-    /// Runs the machines that inspect the stores, dispatching signals after each.
+    /// Runs the backfill, the parity check and the size check, dispatching signals after each.
     fn inspect_stores(&mut self, now: Now) {
         self.backfill.step(&mut self.shared);
         self.dispatch_signals(now);

@@ -27,7 +27,8 @@ pub(super) const MIRROR: &str = "mirror";
 /// The gate that closes when a live instance is not a gossip member.
 pub(super) const MEMBERS: &str = "members";
 
-/// The gate that closes when a member runs a version whose flip can restore departed instances.
+/// The gate that closes when a member runs an old Annulus version whose flip can bring back instances that have left
+/// the ring.
 pub(super) const VERSIONS: &str = "versions";
 
 /// The gate that closes when a live instance's heartbeats do not reach the secondary.
@@ -36,10 +37,11 @@ pub(super) const HEARTBEATS: &str = "heartbeats";
 /// The gate that closes when a live instance reports that it does not mirror.
 pub(super) const MIRRORING: &str = "mirroring";
 
-/// The gate that is unknown while the primary has keys that this node does not mirror.
+/// The gate that checks whether this node mirrors every key under `shared_prefix` in the primary. Its state is
+/// `Unknown` if some keys are not mirrored, or if no listing of the keys has succeeded yet.
 pub(super) const PREFIX: &str = "prefix";
 
-/// The fleet's gate that is unknown while some members have not been checked.
+/// The fleet-wide gate that checks whether every member has been checked. Its state is `Unknown` while some have not.
 pub(super) const OTHERS: &str = "others";
 
 /// The gate that closes when gossip is slow or does not arrive.
@@ -48,7 +50,7 @@ const PROPAGATION: &str = "propagation";
 /// Upper limit on beacon delay, however long the heartbeat timeout is.
 const MAX_BEACON_DELAY: Duration = Duration::from_secs(5);
 
-/// Resolution of the time at which rollback was last safe.
+/// Minimum interval between checks of whether a rollback is safe.
 const ROLLBACK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 impl MultiCore {
@@ -87,8 +89,8 @@ impl MultiCore {
 
     /// Returns the gates that a flip waits for if `require_parity` is set.
     ///
-    /// The runtime file cannot override a gate, so the flip skips those that only an operator can resolve. `heartbeats`
-    /// still holds it back until every live instance writes to the secondary.
+    /// The runtime file cannot override a gate, so the flip ignores the gates that only an operator can resolve. The
+    /// `heartbeats` gate still blocks the flip until every live instance writes to the secondary.
     pub(super) fn closed_gates(&self, now: Now) -> Vec<Gate> {
         let waits_for = |gate: &Gate| match (&*gate.name, &gate.objection) {
             // A failing primary is a reason to flip. Outdated members flip regardless, so waiting would split the fleet.

@@ -163,7 +163,8 @@ impl Parity {
     fn end(&mut self, shared: &mut Shared, now: Now) {
         let Some(mut run) = self.run.take() else { return };
         let grace = shared.grace();
-        // Judge what the secondary would hold after a flip. A continuous comparison starts from the known values.
+        // Compare against the values that the secondary would hold after a flip. Only a thorough comparison needs this
+        // adjustment, because a continuous one starts from the known values.
         for (key, readings) in run.keys.iter_mut().filter(|_| run.thorough.is_some()) {
             if let Some(carried) = shared.durable.absences.carried_into(key, readings.secondary.as_ref(), now) {
                 readings.secondary = Some(carried);

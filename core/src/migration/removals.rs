@@ -1,20 +1,20 @@
-//! Makes this node show the rings that a plain reader of its primary shows.
+//! Keeps this node's rings equal to those of a plain reader: a node that reads only the primary and does not merge.
 //!
 //! A node with a single Consul or etcd store, and every dskit node, removes a ring entry by writing the ring without
 //! it. It may also write two states within one second. Merging undoes both: the old entry survives in the known values
 //! and in every watch, and a flip would copy it into the new primary.
 //!
-//! When a watch delivers a ring that the merge overrules, this machine reads the primary with the consistency of a
-//! write, which rules out a stale answer. If that read confirms the difference, it publishes a correction, which
+//! When merging would undo a change that a watch delivered, this state machine reads the primary with the consistency
+//! of a write, which rules out a stale answer. If that read confirms the difference, it publishes a correction, which
 //! readers, the carry-over, the backfill and the outbox all obey.
 //!
 //! An absent entry is then followed in the other store (see `absence`). It stays visible while its heartbeats advance
 //! there, because a dskit node that has flipped overwrites the old store with rings that can lack a live instance.
 //! After a heartbeat timeout without any, the other store gets a tombstone. Until then the parity gate is closed.
 //!
-//! Absence removes nothing if the entry's write to the primary is still queued, as it is after a flip, or if other
-//! heartbeats went back, as they do after a restore or an overwrite. If the store's version went back, its watch
-//! already retains the lost entries.
+//! An absent entry does not count as removed if its write to the primary is still queued, as it is after a flip. Nor
+//! does it if other entries reverted to older heartbeats, as they do after a restore or an overwrite. If the store's
+//! version decreased, the store's watch already retains the lost entries.
 
 mod absence;
 mod corrections;
@@ -67,7 +67,8 @@ struct Check {
     reading: Option<Reading>,
     /// The earliest time for the next read, after one failed.
     retry_at: Option<Instant>,
-    /// Entries that the last read showed to have gone back. They need no further read while the known one is recent.
+    /// Entries for which the last read found an older version than the known one. They need no further read while the
+    /// known version's heartbeat is recent.
     reverted: BTreeMap<Id, Entry>,
 }
 
@@ -107,7 +108,7 @@ impl Removals {
         shared.durable.corrections.remove_where(|of, _, _| of == &**key);
     }
 
-    /// Drops the corrections that described the old primary. Absent entries stay hidden until the new one agrees.
+    /// Drops the corrections that described the old primary. Absent entries stay hidden until the new primary agrees.
     pub(super) fn flipped(&mut self, shared: &mut Shared) {
         self.checks.retain(|_, check| check.reading.is_some());
         let absences = &shared.durable.absences.0;
@@ -116,7 +117,7 @@ impl Removals {
         self.publish(shared);
     }
 
-    /// Returns whether a removal may be about to be confirmed. A flip waits for that.
+    /// Returns whether a read that may confirm a removal is in progress. A flip waits for such reads.
     pub(super) fn is_confirming(&self) -> bool {
         self.checks.values().any(|check| check.reading.is_some())
     }
@@ -302,7 +303,8 @@ impl Check {
         for (id, local, remote) in differences.into_iter().filter(|(id, local, _)| known.get(id) == *local) {
             let corrected = shared.durable.corrections.get(key, &id).map(|correction| correction.up_to);
             match (local, remote) {
-                // The watch must lack the entry too. It retains entries after the store's version went back.
+                // The ring that the watch delivered must lack the entry too. A watch retains lost entries after the
+                // store's version has decreased.
                 (Some(local), None) if local.is_live() && reading.delivered.get(&id).is_none() => {
                     let cause = if went_back && !local.is_leaving() { Cause::Lost } else { Cause::Removed };
                     let absence = Absence::new(reading.side, local, cause, shared.durable.mirror, timing, now);
@@ -312,7 +314,7 @@ impl Check {
                     if local.same_content(&remote) {
                         continue;
                     }
-                    // An older version wins once the newer one has had a heartbeat timeout to come back.
+                    // Accept the store's older version once the newer one has had a heartbeat timeout to reappear.
                     let lasts = !is_recent(&local, timing, now) && reading.delivered.get(&id).as_ref() == Some(&remote);
                     if lasts || remote.timestamp() == local.timestamp() || remote.is_restart_of(&local) {
                         correct(shared, key, &id, local.timestamp(), Some(remote), now);
@@ -331,7 +333,7 @@ impl Check {
     }
 }
 
-/// Takes the ring that `side` has, for the entries that the opposite store lacks.
+/// Updates the tracked entries that the opposite store lacks, from the ring that was read from `side`.
 fn observe(shared: &mut Shared, key: &Arc<str>, side: Side, found: Option<&Ring>, now: Now) {
     let timing = timing(&shared.config, key);
     let is_primary = side == shared.durable.primary;

@@ -1,9 +1,9 @@
 //! The queue of store requests that all state machines share.
 //!
-//! A machine submits a request and later receives its result. The queue handles concurrency limits, ordering,
-//! cancellation and retries during an outage.
+//! A state machine (a requester) submits a request and later receives its result. The queue handles concurrency limits,
+//! ordering, cancellation and retries during an outage.
 //!
-//! Each machine has its own share of the concurrency, so none waits behind another's thousands of keys.
+//! Each requester has its own concurrency limit, so none waits behind another's thousands of keys.
 
 pub(super) mod backoff;
 pub(super) mod job;
@@ -26,7 +26,7 @@ pub(super) struct Requests {
     in_flight: BTreeMap<TaskId, Job>,
 }
 
-/// One machine's requests.
+/// The requests of one requester.
 #[derive(Debug, Default)]
 struct Queue {
     open: BTreeMap<Job, Request>,
@@ -95,7 +95,7 @@ impl Requests {
         }
     }
 
-    /// Cancels all requests of one machine.
+    /// Cancels all requests of one requester.
     pub(super) fn cancel_all(&mut self, requester: Requester) {
         if self.queues.remove(&requester).is_some() {
             self.in_flight.retain(|_, job| job.requester() != requester);
@@ -107,12 +107,12 @@ impl Requests {
         self.queues.get(&job.requester()).is_some_and(|queue| queue.open.contains_key(job))
     }
 
-    /// Returns whether the machine has no outstanding requests.
+    /// Returns whether the requester has no outstanding requests.
     pub(super) fn is_idle(&self, requester: Requester) -> bool {
         self.queues.get(&requester).is_none_or(|queue| queue.open.is_empty())
     }
 
-    /// Starts the next ready request of a machine that `allowed` accepts, under the task ID `id`.
+    /// Starts the next ready request under the task ID `id`. Considers only the requesters that `allowed` accepts.
     pub(super) fn next(
         &mut self,
         id: TaskId,
@@ -136,7 +136,7 @@ impl Requests {
     }
 
     /// Handles a task's result and returns its job, unless it was cancelled. After an outage error, requeues the
-    /// request if its machine insists (see `Requester::retries_outages`).
+    /// request if its requester retries outages (see `Requester::retries_outages`).
     pub(super) fn on_result(
         &mut self,
         id: TaskId,

@@ -103,8 +103,9 @@ impl Run {
         self.last_error.clone().unwrap_or_else(|| "no response".to_owned())
     }
 
-    /// Returns when the rings stop waiting for slow keys, so that they are in place before operations are released.
-    /// They do not wait at all in a restore that holds no operations.
+    /// Returns the deadline for writing the rings, or `None` if no ring is waiting. Rings are normally written after
+    /// all other keys, but must be in place before held operations are released. If the restore holds no operations,
+    /// the rings are due immediately.
     fn rings_due(&self, shared: &Shared) -> Option<Instant> {
         let early = |until: Instant| until.checked_sub(shared.config.restore_timeout / 2);
         (!self.rings.is_empty()).then(|| self.until.and_then(early).unwrap_or(self.since))
@@ -151,8 +152,8 @@ fn own_instance(shared: &Shared, key: &str, value: &Value) -> Option<Value> {
     Some(Value::new(Desc { instances: [(id.clone(), instance.clone())].into_iter().collect(), ..Desc::default() }))
 }
 
-/// Returns whether a ring that only the secondary has is still in use: it has this node's instance, or a heartbeat so
-/// recent that gossip would still have the tombstone if that instance had left.
+/// Returns whether a ring that only the secondary has is still in use. It is if it contains this node's instance. It
+/// also is if some instance's heartbeat is so recent that gossip would still have the tombstone had that instance left.
 fn in_use(shared: &Shared, key: &str, value: &Value, now: Now) -> bool {
     let ttl = shared.config.tombstone_ttl.as_secs();
     let recent = |timestamp: i64| ttl == 0 || timestamp.abs_diff(now.unix_secs()) < ttl;
@@ -250,7 +251,7 @@ impl Restore {
             let complete = run.found.is_empty() && run.rings.is_empty();
             match std::mem::replace(&mut run.stage, Stage::Copying) {
                 Stage::CheckingRings { .. } if complete => return self.cancel(shared),
-                // The other keys were restored before the ring that the primary has.
+                // The primary has a ring, and a restore writes rings last, so the other keys are already restored.
                 Stage::CheckingRings { found: true } => {}
                 Stage::CheckingRings { .. } if run.rings_are_new(shared, now) => {}
                 _ => {

@@ -1,7 +1,7 @@
 //! State shared by all the state machines, including the durable state and the actor's output queue.
 //!
-//! The core lends it to one machine at a time. State that only one machine needs lives in that machine. Machines do not
-//! call each other: they emit a [`Signal`], which the core dispatches.
+//! The core lends this state to one state machine at a time. Data that only one state machine needs is kept there
+//! instead. State machines do not call each other: they emit a [`Signal`], which the core dispatches.
 
 pub(super) mod durable;
 pub(super) mod known_values;
@@ -169,7 +169,7 @@ impl Shared {
         self.signals.push_back(signal);
     }
 
-    /// Sends the ready requests of the machines that `allowed` accepts.
+    /// Sends the ready requests of the requesters that `allowed` accepts.
     pub(super) fn send_requests(&mut self, now: Now, allowed: impl Fn(Requester) -> bool) {
         loop {
             let id = TaskId(self.durable.last_task + 1);

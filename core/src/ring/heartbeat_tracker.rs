@@ -21,7 +21,7 @@ pub(super) struct RingHeartbeatTracker {
     key: u64,
     /// A cheap clone of the last ring seen.
     seen: Desc,
-    /// Instance fingerprints, keyed by the [`id_hash`] their ids.
+    /// Instance fingerprints, keyed by the [`id_hash`] of their ids.
     prints: BTreeMap<u128, u64>,
     /// The estimated heartbeat period in sixteenths of a second, or 0 before the first heartbeat.
     period: i64,

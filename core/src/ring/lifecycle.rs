@@ -385,8 +385,8 @@ impl Lifecycle {
         self.rng.random_range(MIN_BACKOFF..=bound)
     }
 
-    /// Returns how long a shutdown retries one write. There are two, LEAVING and the removal. They share the leave
-    /// timeout, less a second in which the node can report the write that failed.
+    /// Returns how long a shutdown retries one write. A shutdown makes two writes: the LEAVING state and the removal.
+    /// They share the leave timeout, minus one second in which the node can report a failed write.
     fn shutdown_write_timeout(&self) -> Duration {
         let share = self.config.leave_timeout.saturating_sub(Duration::from_secs(1)) / 2;
         self.config.heartbeat_period.max(MIN_SHUTDOWN_WRITE_TIMEOUT).max(share)

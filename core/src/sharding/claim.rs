@@ -31,11 +31,17 @@ pub struct Claim {
     pub(super) left: bool,
     /// `None` while the participant is still listening.
     pub(super) view: Option<View>,
+    /// Whether the participant waits for shards and has agreement on `view`, so that it can start them as soon as they
+    /// are released. Unused with leases, which need no agreement.
+    pub(super) ready: bool,
     /// The shards that the participant runs or is stopping, in order.
     pub(super) held: Vec<Held>,
     /// The shards whose last run on this participant ended without an orderly stop, in order.
     pub(super) unclean: Vec<u32>,
     pub(super) session: Option<Session>,
+    /// The sum of the epochs in the latest lease table that the participant accepted. It lets a new process recognise
+    /// an older table, even if no participant runs a shard.
+    pub(super) epoch_sum: u64,
     /// The ids of other claims' sessions that are known to be revoked.
     pub(super) revoked: Vec<u64>,
 }

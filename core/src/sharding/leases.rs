@@ -34,8 +34,8 @@ pub(super) struct Goal {
     pub(super) keep: BTreeSet<u32>,
     /// Sessions to watch, in addition to the owners of the shards to start.
     pub(super) watch: BTreeSet<Session>,
-    /// The epoch of each shard that peers are known to hold. A table with a lower epoch is refused.
-    pub(super) floors: Vec<u64>,
+    /// The lowest value that peers allow for the sum of the table's epochs.
+    pub(super) floor: u64,
     /// Whether the application is responsive.
     pub(super) renew: bool,
     /// Whether to delete the session once all shards are released.
@@ -56,9 +56,9 @@ pub(super) enum LeaseEvent {
 enum Transaction {
     #[default]
     Idle,
-    /// The floors are those known when the read was sent. Later ones may be newer than its result.
+    /// The floor is the one known when the read was sent. A later one may be newer than its result.
     Reading {
-        floors: Vec<u64>,
+        floor: u64,
     },
     Read {
         version: Option<u64>,
@@ -149,6 +149,10 @@ impl Leases {
         self.own.is_none() && self.cleanups == 0
     }
 
+    pub(super) fn epoch_sum(&self) -> u64 {
+        self.table.epoch_sum()
+    }
+
     pub(super) fn error(&self) -> Option<&str> {
         self.errors.iter().flatten().next().map(String::as_str)
     }
@@ -201,13 +205,18 @@ impl Leases {
         (self.lease / 4).min(MAX_POLL_INTERVAL)
     }
 
+    fn lease_ms(&self) -> u32 {
+        u32::try_from(self.lease.as_millis()).unwrap_or(u32::MAX)
+    }
+
     fn send(&mut self, lane: Lane, operation: Operation) {
         self.cleanups += u32::from(operation == Operation::Delete);
         self.requests.push_back(Request { lane, operation });
     }
 
     fn write_session(&mut self, lane: Lane, renewals: u64, revoked: bool, expected: Option<u64>) {
-        let record = Record(Content::Session(SessionRecord { writer: self.instance.clone(), renewals, revoked }));
+        let (writer, lease_ms) = (self.instance.clone(), self.lease_ms());
+        let record = Record(Content::Session(SessionRecord { writer, lease_ms, renewals, revoked }));
         self.send(lane, Operation::Write { record, expected });
     }
 
@@ -237,7 +246,7 @@ impl Leases {
             self.owned().any(|shard| !goal.keep.contains(&shard)) || self.watches.values().any(|watch| watch.revoked);
         if self.dirty || must_free || (!self.requested.is_empty() && now >= self.poll_at) {
             self.dirty = false;
-            self.transaction = Transaction::Reading { floors: goal.floors.clone() };
+            self.transaction = Transaction::Reading { floor: goal.floor };
             self.send(Lane::Table, Operation::Read);
         }
     }
@@ -272,11 +281,11 @@ impl Leases {
     fn on_table_response(&mut self, now: Duration, response: Response) {
         self.checked = true;
         match (std::mem::take(&mut self.transaction), response) {
-            (Transaction::Reading { floors }, Response::Found(Record(Content::Table(table)), version)) => {
-                self.accept_table(now, table, Some(version), &floors);
+            (Transaction::Reading { floor }, Response::Found(Record(Content::Table(table)), version)) => {
+                self.accept_table(now, table, Some(version), floor);
             }
-            (Transaction::Reading { floors }, Response::Absent) => {
-                self.accept_table(now, LeaseTable::empty(self.table.epochs.len() as u32), None, &floors);
+            (Transaction::Reading { floor }, Response::Absent) => {
+                self.accept_table(now, LeaseTable::empty(self.table.epochs.len() as u32), None, floor);
             }
             (Transaction::Writing { table, grants }, Response::Written(_)) => {
                 self.table = table;
@@ -284,8 +293,9 @@ impl Leases {
                 self.finish_transaction();
             }
             (_, Response::Conflict) => {
-                // Retry the first conflict at once, and later ones after a random delay that doubles up to 1 s.
-                let window = if self.conflicts == 0 { 1 } else { 4 << self.conflicts.min(8) };
+                // Each round has a winner, and shards are paused until the last node has won. So the random delay starts
+                // at zero and doubles only every second conflict, up to 1 s.
+                let window = 1 << (self.conflicts / 2).min(10);
                 let delay = mix(self.last_id ^ now.as_nanos() as u64) % window;
                 (self.dirty, self.retry_at) = (true, now + Duration::from_millis(delay));
                 self.conflicts = self.conflicts.saturating_add(1);
@@ -301,8 +311,8 @@ impl Leases {
         }
     }
 
-    fn accept_table(&mut self, now: Duration, table: LeaseTable, version: Option<u64>, floors: &[u64]) {
-        self.refusal = self.refusal_of(&table, floors);
+    fn accept_table(&mut self, now: Duration, table: LeaseTable, version: Option<u64>, floor: u64) {
+        self.refusal = self.refusal_of(&table, floor);
         if self.refusal.is_some() {
             self.abandon();
             (self.dirty, self.retry_at) = (true, now + self.poll_interval());
@@ -312,7 +322,7 @@ impl Leases {
         }
     }
 
-    fn refusal_of(&self, table: &LeaseTable, floors: &[u64]) -> Option<String> {
+    fn refusal_of(&self, table: &LeaseTable, floor: u64) -> Option<String> {
         let (stored, configured) = (table.epochs.len(), self.table.epochs.len());
         if stored != configured {
             return Some(format!(
@@ -320,9 +330,9 @@ impl Leases {
                  number of shards cannot change: configure {stored}, or use another table name"
             ));
         }
-        let is_lower = |known: &[u64]| table.epochs.iter().zip(known).any(|(stored, known)| stored < known);
+        let is_lower = table.epochs.iter().zip(&self.table.epochs).any(|(stored, known)| stored < known);
         let is_another = self.table.creator.is_some() && self.table.creator != table.creator;
-        (is_another || is_lower(&self.table.epochs) || is_lower(floors)).then(|| {
+        (is_another || is_lower || table.epoch_sum() < floor).then(|| {
             "the lease table is older than one that was already in use, so the store was wiped or restored from a \
              backup. No shard runs here, because epochs would repeat. Put the latest table back, or stop all \
              instances, reset the epochs stored with your data, and start them again"

@@ -169,6 +169,11 @@ impl ShardMachine {
                 }
             }
             Input::Stopped { shard, clean } => self.on_stopped(now, shard, clean),
+            Input::Serving(shard) => {
+                if let Some(run) = self.slots.get_mut(shard as usize).and_then(|slot| slot.run.as_mut()) {
+                    run.serving_since = Some(now);
+                }
+            }
             Input::Alive => self.alive_at = now,
             Input::Drain(draining) => self.draining = draining,
             Input::Leave => _ = self.leaving_since.get_or_insert(now),
@@ -298,7 +303,8 @@ impl ShardMachine {
             mix(hash_name(digest ^ incarnation, &peer.id) ^ u64::from(*weight))
         });
         let is_changed = self.view.is_none_or(|view| view.digest != digest);
-        let own_term = self.view.map_or(0, |view| view.term).saturating_add(is_changed.into());
+        let is_new_term = is_changed && self.rules.has(Rule::Terms);
+        let own_term = self.view.map_or(0, |view| view.term).saturating_add(is_new_term.into());
         let same = self.roster.live().filter_map(|member| member.claim.view).filter(|view| view.digest == digest);
         self.view = Some(View { term: same.map(|view| view.term).fold(own_term, u64::max), digest });
         if !is_changed {

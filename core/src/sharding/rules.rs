@@ -7,6 +7,8 @@ pub(super) enum Rule {
     Settle,
     /// A shard starts only when all live participants have published the same view.
     Agreement,
+    /// A view that returns to an earlier membership has a new term.
+    Terms,
     /// A shard starts only when no live participant claims it.
     AwaitRelease,
     /// An owner uses only nine tenths of its lease.

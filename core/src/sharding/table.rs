@@ -28,7 +28,9 @@ pub struct ShardTable {
 }
 
 impl ShardTable {
-    pub(super) fn empty(shards: u32) -> Self {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn empty(shards: u32) -> Self {
         Self { owners: vec![None; shards as usize] }
     }
 

@@ -6,27 +6,26 @@ mod histories;
 mod model;
 mod placement;
 mod scenarios;
+mod terms;
 mod world;
 
 use std::collections::BTreeMap;
 
 use super::{Lane, Operation, Record, Request, Response};
 
-/// A linearizable store of encoded records and their versions.
+/// A linearizable store of records and their versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Store(BTreeMap<String, (Vec<u8>, u64)>);
+struct Store(BTreeMap<String, (Record, u64)>);
 
 impl Store {
     fn apply(&mut self, Request { lane, operation }: Request) -> Response {
         let key = lane.key();
         match (operation, self.0.get(&key)) {
-            (Operation::Read, Some((bytes, version))) => {
-                Response::Found(Record::decode(lane, bytes).unwrap(), *version)
-            }
+            (Operation::Read, Some((record, version))) => Response::Found(record.clone(), *version),
             (Operation::Read, None) => Response::Absent,
             (Operation::Write { record, expected }, found) if expected == found.map(|(_, version)| *version) => {
                 let version = expected.unwrap_or(0) + 1;
-                self.0.insert(key, (record.encode(), version));
+                self.0.insert(key, (record, version));
                 Response::Written(version)
             }
             (Operation::Write { .. }, _) => Response::Conflict,

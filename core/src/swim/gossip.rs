@@ -68,7 +68,8 @@ impl GossipRounds {
     /// Handles [`Timer::Gossip`] by running a round.
     pub(super) fn due(&mut self, now: Instant, due: Instant, shared: &mut Shared) {
         *self = Self::Idle { last: due };
-        // Heartbeats are always queued, and sending them is most of the work when every packet is a connection.
+        // Skip every other round while only heartbeats are queued. Some always are, and sending them is most of the
+        // work when every packet needs its own connection.
         if !shared.broadcasts.should_skip_round() {
             gossip(now, shared);
         }
@@ -197,8 +198,8 @@ fn beats(readers: usize, room: usize, shared: &mut Shared) -> Vec<Bytes> {
     let from = &shared.local.name;
     let fit = |room: usize| (room.saturating_sub(from.as_str().len() + BEATS_OVERHEAD) / BEAT_LEN).max(1);
     let (half, whole) = (fit(room / 2), fit(room));
-    // The limit does not grow with the cluster: each member's chance of missing a beat stays the same, and it gets the
-    // next one.
+    // The transmit limit does not grow with the cluster. Each member's chance of missing a heartbeat stays the same,
+    // and a member that misses one gets the next.
     let beats = shared.broadcasts.beats.fetch(half + MAX_BEAT_PACKETS * whole, times, MIN_TRANSMITS);
     let (first, rest) = beats.split_at(half.min(beats.len()));
     let message = |beats: &[Beat]| {

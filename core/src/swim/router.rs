@@ -1,7 +1,7 @@
 //! Dispatches inputs and timers to the state machines.
 //!
-//! The machines do not reference each other. Each returns its results, and this module passes them to the others.
-//! [`Swim::handle`] defines the order of the steps, and the functions below it select the machines.
+//! The state machines do not reference each other. Each returns its results, and this module passes them to the others.
+//! [`Swim::handle`] defines the order of the steps, and the functions below it select the state machines.
 
 use std::net::SocketAddr;
 use std::time::Instant;
@@ -172,7 +172,8 @@ impl Swim {
         }
     }
 
-    /// Routes an ack. Four machines send pings, but they share one sequence, so at most one recognizes the number.
+    /// Routes an ack to the state machine that sent the ping. Four of them send pings, but they take their sequence
+    /// numbers from one counter, so at most one recognizes the ack.
     fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack) {
         let shared = &mut self.shared;
         if !self.probing.ack(now, from, ack, shared)
@@ -204,8 +205,8 @@ impl Swim {
         self.on_change(now, change);
     }
 
-    /// Passes a membership change to the machines that track members by name. If the last live peer is gone, schedules
-    /// an early rejoin.
+    /// Passes a membership change to the state machines that track members by name. If the last live peer is gone,
+    /// schedules an early rejoin.
     fn on_change(&mut self, now: Instant, change: Option<MemberChange>) {
         let shared = &mut self.shared;
         let gone = match change {
@@ -366,7 +367,7 @@ impl Swim {
         self.contact(now, targets, Purpose::Join(id));
     }
 
-    /// Reports the end of an outgoing push/pull to the machine that started it.
+    /// Reports the end of an outgoing push/pull to the state machine that started it.
     fn on_push_pull_end(&mut self, now: Instant, dialed: DialedPushPull, contact: Contact) {
         let DialedPushPull { to, purpose } = dialed;
         let has_failed = matches!(contact, Contact::Failed(_));

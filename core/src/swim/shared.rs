@@ -1,8 +1,8 @@
 //! The state that [`Swim`](super::Swim) shares with its state machines: the local identity, the member table, the
 //! broadcast queues and the pending effects.
 //!
-//! Each machine owns its private state and is called with the time and this struct, so it can be read and tested on its
-//! own.
+//! Each state machine owns its private data and is called with the time and this struct, so it can be read and tested
+//! on its own.
 
 use std::net::SocketAddr;
 use std::time::Instant;

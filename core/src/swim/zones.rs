@@ -67,7 +67,7 @@ impl Traffic {
         }
     }
 
-    /// Returns whether this errand repairs updates that gossip missed.
+    /// Returns whether this kind of traffic repairs updates that gossip missed.
     fn repairs(self) -> bool {
         matches!(self, Self::Comparison | Self::State)
     }
@@ -129,7 +129,7 @@ impl Zones {
     }
 }
 
-/// The cached candidates for one errand.
+/// The cached candidate targets for one kind of traffic.
 #[derive(Debug, Default)]
 struct Candidates {
     /// The table's change count when the cache was built.

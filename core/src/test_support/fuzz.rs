@@ -27,7 +27,8 @@ use rand::rngs::StdRng;
 /// The documented limit on the bytes that all layers of one packet may produce: 512 KiB.
 const PACKET_BYTES: usize = 512 << 10;
 
-/// The lengths of the keys of every target that has some. Their bytes count up from 0, as in the golden bytes.
+/// The lengths of the encryption keys, for the fuzz targets that use keys. Each key's bytes count up from 0, as in the
+/// golden test data.
 const KEYS: [u8; 3] = [16, 24, 32];
 
 fn nonces() -> StdRng {
@@ -209,7 +210,7 @@ pub fn grafana_frame(data: &[u8]) {
     } else if let Some(Ok(Connection::Stream)) = bytes.first().copied().map(Connection::by) {
         let _ = check_stream(&bytes[1..], &options, StreamSide::Accepted, 0);
     }
-    // With the digest put right, the packet gets through.
+    // With a correct digest, the packet must be accepted.
     if let [1, len, rest @ ..] = bytes
         && let Some((from, packet)) = rest.split_at_checked(usize::from(*len))
         && let Ok(from) = std::str::from_utf8(from)

@@ -338,7 +338,7 @@ fn number_of(state: Option<MemberState>) -> usize {
         Some(MemberState::Suspect) => 1,
         Some(MemberState::Dead) => 2,
         Some(MemberState::Left) => 3,
-        // The lowest undefined state. Every receiver ignores it, as this node did.
+        // An unknown state is sent as the lowest undefined number. Every receiver ignores it, as this node did.
         None => 4,
     }
 }

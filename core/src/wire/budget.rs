@@ -14,10 +14,11 @@ pub(super) const MAX_DEPTH: usize = 8;
 
 /// Default allocation limit for one datagram.
 pub(super) const PACKET_BYTES: usize = 512 << 10;
-/// For comparison, 255 parts of the largest message contain about 4,000 values.
+/// Maximum items decoded per packet. For comparison, 255 parts of the largest message contain about 4,000 values.
 const PACKET_ITEMS: usize = 1 << 14;
 const STREAM_BYTES: usize = 64 << 20;
-/// 65,536 members are about a million values. A stream visits each twice: to find its end, then to read it.
+/// Maximum items decoded per stream. 65,536 members are about a million values. The decoder visits each value twice: to
+/// find its end, then to read it.
 const STREAM_ITEMS: usize = 1 << 22;
 
 /// The remaining decoding allowance.

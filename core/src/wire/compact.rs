@@ -151,7 +151,7 @@ impl Compact {
         match &self.body {
             CompactMessage::Beats(beats) => put_beats(&mut out, beats),
             CompactMessage::Request(fingerprints) => {
-                fingerprints.iter().for_each(|fingerprint| out.put_u64_le(*fingerprint))
+                fingerprints.iter().for_each(|fingerprint| out.put_u64_le(*fingerprint));
             }
             CompactMessage::Entries { is_response, pairs } => {
                 out.put_u8(u8::from(*is_response));

@@ -23,10 +23,16 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Config, Error, NoTls, Row};
 
-/// The lock serialises nodes that start together, because concurrent `CREATE TABLE IF NOT EXISTS` statements can fail.
+/// Keeps a blocked statement from stalling the connection, and makes acknowledged writes durable.
+const SESSION: &str = "
+    SET statement_timeout = '5s';
+    SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
+/// The lock serialises nodes that start together. `CREATE TABLE IF NOT EXISTS` would always need the CREATE privilege.
 const SCHEMA: &str = r#"
     SELECT pg_advisory_xact_lock(hashtext('annulus_kv'));
-    CREATE TABLE IF NOT EXISTS annulus_kv (key text COLLATE "C" PRIMARY KEY, value bytea, version bigint NOT NULL);
+    DO $$ BEGIN IF to_regclass('annulus_kv') IS NULL THEN
+        CREATE TABLE annulus_kv (key text COLLATE "C" PRIMARY KEY, value bytea, version bigint NOT NULL);
+    END IF; END $$;
 "#;
 const GET: &str = "SELECT value, version FROM annulus_kv WHERE key = $1 AND value IS NOT NULL";
 const LIST: &str = "SELECT key, version FROM annulus_kv WHERE starts_with(key, $1) AND value IS NOT NULL";
@@ -68,12 +74,13 @@ impl PostgresBackend {
         let (client, connection) = self.config.connect(NoTls).await?;
         // If the connection fails, the client's requests fail too.
         tokio::spawn(connection);
+        client.batch_execute(SESSION).await?;
         client.batch_execute(SCHEMA).await?;
         Ok(current.insert(Arc::new(client)).clone())
     }
 
     async fn query(&self, statement: &str, parameters: &[&(dyn ToSql + Sync)]) -> Result<Vec<Row>, BackendError> {
-        self.client().await?.query(statement, parameters).await.map_err(classify)
+        self.client().await.map_err(classify)?.query(statement, parameters).await.map_err(classify)
     }
 }
 

@@ -66,8 +66,12 @@ impl RedisBackend {
     /// # Errors
     /// Fails if the URL is invalid.
     pub fn new(url: &str) -> Result<Self, RedisError> {
+        let info = redis::IntoConnectionInfo::into_connection_info(url)?;
+        // Without this, the connection to a host that lost power stays open for about 15 minutes.
+        #[cfg(target_os = "linux")]
+        let info = info.set_tcp_settings(redis::io::tcp::TcpSettings::default().set_user_timeout(TIMEOUT));
         let (write, delete) = (Script::new(WRITE), Script::new(DELETE));
-        Ok(Self { client: Client::open(url)?, connection: OnceCell::new(), write, delete })
+        Ok(Self { client: Client::open(info)?, connection: OnceCell::new(), write, delete })
     }
 
     /// Returns the shared connection, which reconnects after an error.

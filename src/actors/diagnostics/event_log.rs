@@ -5,7 +5,8 @@ use annulus_core::escape::printable;
 use super::events::NodeEvent;
 use super::problem_code::ProblemCode;
 
-/// The target of these lines. Log filters name it, so it does not follow the module's path.
+/// The `tracing` target of event and problem lines. It differs from the module path because existing log filters use
+/// this name.
 const TARGET: &str = "annulus::actors::events";
 
 /// Logs an event. `unlogged` is the number of member events that the rate limit suppressed before this one.

@@ -243,7 +243,7 @@ impl EventHub {
         }
     }
 
-    /// Returns the problem board, after removing expired problems.
+    /// Returns the problem registry, after removing expired problems.
     pub(crate) fn problems(&self) -> &ProblemRegistry {
         self.expire(self.0.env.instant());
         &self.0.problems

@@ -79,7 +79,7 @@ impl History {
                 }
                 return;
             }
-            // Joining an older entry would put this subject's changes out of order.
+            // Stop searching: merging into an older entry would put this subject's changes out of order.
             if is_named || subject.is_empty() {
                 break;
             }

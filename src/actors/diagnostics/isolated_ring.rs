@@ -28,7 +28,8 @@ const MAX_LISTED_KEYS: usize = 8;
 /// A ring that this node has joined.
 pub(crate) struct JoinedRing {
     pub(crate) shared: Arc<RingShared>,
-    /// How long the ring may contain only this node while the other instances' heartbeats arrive.
+    /// How long this node may be the ring's only instance before that is reported. It gives the other instances'
+    /// heartbeats time to arrive.
     pub(crate) patience: Duration,
 }
 

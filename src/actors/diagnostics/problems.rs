@@ -83,7 +83,7 @@ struct Registry {
     current: BTreeMap<(&'static str, String), ActiveProblem>,
     /// Number of times that a problem began, by code.
     begun: BTreeMap<&'static str, u64>,
-    /// Number of problems dropped because the board was full.
+    /// Number of problems dropped because the registry was full.
     unlisted: u64,
 }
 
@@ -182,7 +182,7 @@ impl ProblemRegistry {
             .collect()
     }
 
-    /// Returns how often a problem began, by code, and the number of problems dropped because the board was full.
+    /// Returns how often a problem began, by code, and the number of problems dropped because the registry was full.
     pub(crate) fn begun(&self) -> (BTreeMap<&'static str, u64>, u64) {
         let registry = self.0.lock();
         (registry.begun.clone(), registry.unlisted)

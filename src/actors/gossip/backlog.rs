@@ -92,7 +92,8 @@ impl Backlog {
                     if ours {
                         shared.left_out.report(&shared.events, store, &state.left_out, room);
                     }
-                    // The periodic size check drops its receiver, so its state does not count as sent.
+                    // The periodic size check also requests the state, but drops its receiver. The send then fails, so
+                    // the state is not counted as sent to a peer.
                     if answer.send(state.bytes.clone()).is_ok() {
                         store.state_sent(now, &state.bytes);
                     }

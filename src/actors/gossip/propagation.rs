@@ -46,8 +46,10 @@ impl Propagation {
         is_measured.then(|| self.tracker.lock().arrival(now))
     }
 
-    /// Sets the beacon interval that a guided migration needs, or resets it with `None`. Other programs may not support
-    /// beacons, so if any are members (`beside_others`), beacons are written only if the configuration enables them.
+    /// Sets the beacon interval that a guided migration needs, or resets it with `None`.
+    ///
+    /// `beside_others` is whether some members run other software, which may not support beacons. If so, beacons are
+    /// written only if the configuration enables them.
     pub(crate) fn set_migration_interval(&self, wanted: Option<Duration>, beside_others: bool) {
         let configured = self.config.enabled.then_some(self.config.beacon_interval);
         let interval = wanted.filter(|_| self.config.enabled || !beside_others).into_iter().chain(configured).min();

@@ -31,7 +31,7 @@ pub(crate) struct GossipShared {
     config: GossipConfig,
     codecs: Arc<Codecs>,
     store: Mutex<GossipStore>,
-    /// A live handle: the store writes through it, so it is always current.
+    /// A shared handle to the store's contents. The store writes through the same handle, so it is always current.
     pub(crate) contents: Contents,
     pub(crate) hub: Arc<WatchHub>,
     pub(crate) events: EventHub,
@@ -133,7 +133,7 @@ impl GossipShared {
                 Output::Broadcast(broadcast) => broadcasts.push(broadcast),
                 Output::Send(outbound) => self.send_compact(outbound),
                 Output::Kept { id, by, unix_millis } => {
-                    self.confirmations.confirm(id, Confirmation { by, unix_millis })
+                    self.confirmations.confirm(id, Confirmation { by, unix_millis });
                 }
             }
         }

@@ -71,8 +71,9 @@ impl Attempt {
         self.joined == 0 && self.problems.is_empty()
     }
 
-    /// Returns whether at least `min_seeds` seeds were joined. This node counts as one, as in dskit, unless all other seeds
-    /// failed: that would hide the very failure that the minimum is meant to detect.
+    /// Returns whether at least `min_seeds` seeds were joined. If this node is itself a seed, it counts as one, as in
+    /// dskit. Returns `false` if all other seeds failed, because counting this node would hide the failure that the
+    /// minimum is meant to detect.
     fn reaches(&self, min_seeds: u32) -> bool {
         (self.joined > 0 || self.problems.is_empty()) && self.joined + u32::from(self.is_seed) >= min_seeds
     }
@@ -232,7 +233,7 @@ impl Joiner {
         attempt
     }
 
-    /// Passes the seeds' addresses to the seed book and the membership actor. `complete` is whether all lookups have
+    /// Passes the seeds' addresses to the seed tracker and the membership actor. `complete` is whether all lookups have
     /// finished.
     async fn publish_seeds(&self, complete: bool) {
         if complete {

@@ -113,7 +113,8 @@ impl Publisher {
             let previously_read = std::mem::replace(&mut self.peers_read_own_types, peers_read_own_types);
             let is_news = peers_read_own_types && !previously_read;
             if is_news {
-                // Values of Annulus's own types have not been sent to any peer so far.
+                // Until now no peer could decode Annulus's own value types, so such values were not sent. Send them
+                // now.
                 self.shared.store.rebroadcast.do_send(RebroadcastOwn);
             }
             let live = self.list.iter().filter(|member| member.is_live());

@@ -294,8 +294,9 @@ fn others<'a>(context: &'a SeedContext<'_>) -> impl Iterator<Item = SocketAddr> 
     others.filter_map(|member| member.socket_addr())
 }
 
-/// Returns the outcome and most likely cause of a failed contact. A label received from that address is better evidence
-/// than the missing response, so it is used if known.
+/// Returns the outcome and likely cause of a failed contact. If the peer closed the connection and previously sent a
+/// cluster label that this node rejects, reports a label mismatch: that label is better evidence than the missing
+/// response.
 fn explain(error: &ContactError, address: SocketAddr, context: &SeedContext<'_>) -> (&'static str, Option<String>) {
     let own = describe_label(&context.options.label);
     let heard = context.members.heard_labels.of(address).filter(|label| !context.options.accepts(label)).cloned();

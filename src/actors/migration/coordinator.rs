@@ -163,7 +163,7 @@ drillable!(Guide);
 impl StreamHandler<KeyChange> for Guide {
     fn handle(&mut self, change: KeyChange, ctx: &mut Self::Context) {
         if change.entry.is_none() && *change.key != *self.shared.key {
-            // Another node considered this one gone and deleted its acknowledgement. The next turn rewrites it.
+            // Another node considered this node gone and deleted its acknowledgement. The next tick rewrites it.
             self.shared.state.lock().ack_lost();
         }
         if let Some(chain) = change.entry.as_ref().and_then(|entry| entry.value.downcast_ref::<Chain>()) {

@@ -182,8 +182,8 @@ impl Mirror {
         self.troubles = now;
     }
 
-    /// Runs an operation on `side`. With no side, runs its callback on the last delivered value instead, which yields a
-    /// delta for the other store when the primary cannot be read.
+    /// Runs an operation on the store `side`. If `side` is `None`, the primary cannot be read. The operation's callback
+    /// then runs on the last delivered value, which yields a delta for the other store.
     fn run(&mut self, id: OpId, side: Option<Side>, base: Option<Value>, ctx: &mut Context<Self>) {
         // Never rerun the callback of a caller that is gone: the caller may have written a newer value since, and the
         // rerun would get a later timestamp. A first run is allowed to outlive its caller, because that is how

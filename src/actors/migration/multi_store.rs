@@ -96,7 +96,8 @@ pub(crate) struct PrimaryWatch {
     open: Arc<OpenWatch>,
     views: watch::Receiver<View>,
     corrections: watch::Receiver<Corrections>,
-    /// The version and freshness of each ring's last delivery, which a corrected value repeats.
+    /// The version and freshness of the last value delivered for each ring. Values in `corrected` are delivered with
+    /// the same version and freshness.
     rings: BTreeMap<Arc<str>, (u64, bool)>,
     /// Corrected values that the reader has not received yet.
     corrected: Vec<(Arc<str>, Value)>,

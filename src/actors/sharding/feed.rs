@@ -67,10 +67,12 @@ fn read_ring(table: &Table, has_cluster: bool) -> RingView {
 }
 
 /// Returns `false` while a gossip node has reached none of its seeds and knows no peer. It then forms a cluster of its
-/// own, in which it would take every shard. A node that is one of its seeds may do so, in order to start a new cluster.
+/// own, in which it would take every shard. Only a node that is its only seed may do so.
 fn has_found_cluster(registry: &Registry) -> bool {
     let Some((_, membership)) = registry.primary_gossip() else { return true };
+    let seeds = membership.seed_status();
     registry.config.memberlist.join_members.is_empty()
         || registry.members.load().list.iter().filter(|member| member.is_live()).count() > 1
-        || membership.seed_status().iter().any(|seed| matches!(&*seed.outcome, "member" | "answered" | "ourselves"))
+        || seeds.iter().any(|seed| matches!(&*seed.outcome, "member" | "answered"))
+        || (!seeds.is_empty() && seeds.iter().all(|seed| seed.outcome == "ourselves"))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::{CborCodec, Codec, Codecs, SharedStore, StoreKind};
-use annulus_core::sharding::{BOARD_CODEC, Board, Input};
+use annulus_core::sharding::{BOARD_CODEC, Board, Input, ShardTable};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -71,7 +71,10 @@ impl Registry {
             if state.tables[at].summary.borrow().left.is_none() {
                 return Err(NotAdded::Duplicate);
             }
-            state.tables.remove(at).ended.cancel();
+            // The old handles must not route by a snapshot that no longer changes.
+            let old = state.tables.remove(at);
+            old.ended.cancel();
+            old.owners.store(Arc::new(ShardTable::empty(old.shards)));
         }
         self.codecs.register_key(&table.key, board_codec());
         state.tables.push(table);

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use annulus_core::sharding::{Input, Origin, StopReason};
@@ -13,7 +13,17 @@ use super::table::{LeaseClock, Table};
 use crate::actors::supervision::guard::panic_message;
 
 /// The bit of [`Run::gate`] that is set once the shard must stop. The other bits count the requests in progress.
-const CLOSING: usize = 1 << (usize::BITS - 1);
+const CLOSING: u64 = 1 << 63;
+
+/// The kind of a request in progress. Its value is its unit in [`Run::gate`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[repr(u64)]
+pub(crate) enum Entry {
+    /// A request that was routed to this node.
+    Routed = 1,
+    /// A use of the shard's handle.
+    Handle = 1 << 32,
+}
 
 /// The state of one run, shared by its task and its requests.
 pub(crate) struct Run {
@@ -21,7 +31,7 @@ pub(crate) struct Run {
     pub(crate) epoch: u64,
     pub(crate) origin: Origin,
     clock: Arc<LeaseClock>,
-    gate: AtomicUsize,
+    gate: AtomicU64,
     reason: OnceLock<StopReason>,
     /// Cancelled when the shard admits no new requests.
     closing: CancellationToken,
@@ -41,17 +51,7 @@ impl Run {
     ) -> Self {
         let ended = table.child_token();
         let (closing, stopping) = (ended.child_token(), ended.child_token());
-        Self {
-            shard,
-            epoch,
-            origin,
-            clock,
-            gate: AtomicUsize::new(0),
-            reason: OnceLock::new(),
-            closing,
-            stopping,
-            ended,
-        }
+        Self { shard, epoch, origin, clock, gate: AtomicU64::new(0), reason: OnceLock::new(), closing, stopping, ended }
     }
 
     pub(crate) fn is_held(&self) -> bool {
@@ -75,22 +75,24 @@ impl Run {
         self.closing.cancel();
     }
 
-    /// Admits a request. While the shard is closing, only the `nested` calls of requests in progress are admitted.
-    pub(crate) fn enter(&self, nested: bool) -> bool {
-        let admit = |gate: usize| {
-            let is_open = gate & CLOSING == 0 || (nested && gate != CLOSING && !self.stopping.is_cancelled());
-            is_open.then_some(gate + 1)
+    /// Admits a request. While the shard is closing, only the routed requests in progress may still use its handle.
+    pub(crate) fn enter(&self, entry: Entry) -> bool {
+        let admit = |gate: u64| {
+            let has_routed = !gate.is_multiple_of(Entry::Handle as u64);
+            let is_open =
+                gate & CLOSING == 0 || (entry == Entry::Handle && has_routed && !self.stopping.is_cancelled());
+            is_open.then_some(gate + entry as u64)
         };
         self.is_held() && self.gate.fetch_update(Ordering::AcqRel, Ordering::Acquire, admit).is_ok()
     }
 
     /// Counts another reference to a request that was already admitted.
-    pub(crate) fn enter_again(&self) {
-        self.gate.fetch_add(1, Ordering::AcqRel);
+    pub(crate) fn enter_again(&self, entry: Entry) {
+        self.gate.fetch_add(entry as u64, Ordering::AcqRel);
     }
 
-    pub(crate) fn exit(&self) {
-        if self.gate.fetch_sub(1, Ordering::AcqRel) == CLOSING + 1 {
+    pub(crate) fn exit(&self, entry: Entry) {
+        if self.gate.fetch_sub(entry as u64, Ordering::AcqRel) == CLOSING + entry as u64 {
             self.stopping.cancel();
         }
     }
@@ -119,6 +121,7 @@ impl Ticket {
         let served = Served { run: self.run.clone(), handle: Box::new(handle) };
         self.table.served[self.run.shard as usize].store(Some(Arc::new(served)));
         self.table.changed.send_replace(());
+        self.table.send(Input::Serving(self.run.shard));
     }
 
     /// Polls the shard's work until it ends or the shard is cancelled. Returns `true` if the work succeeded.

@@ -94,7 +94,9 @@ pub(super) fn start_guide(
     codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::new("annulus.migration.decisions")));
     codecs.register_prefix_apart(&ack_prefix, Arc::new(CborCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
     let mirror = &two_stores.shared;
-    let server = mirror.sides.iter().find(|side| side.name() != StoreKind::Memberlist).unwrap_or(&mirror.sides[0]);
+    // All nodes must pick the same server, in whichever order they list the two stores.
+    let servers = mirror.sides.iter().filter(|side| side.name() != StoreKind::Memberlist);
+    let server = servers.min_by_key(|side| side.name()).unwrap_or(&mirror.sides[0]);
     let state_file = GuideShared::state_file(config);
     let follower = GuideShared::load_follower(state_file.as_deref(), &mirror.events);
     let settings = CoordinatorConfig {

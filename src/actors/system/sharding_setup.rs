@@ -16,7 +16,7 @@ pub(super) fn start_on_demand(spawner: Spawner, registry: Arc<Registry>) {
             _ = ended(&mut exit) => {}
             () = registry.wake.notified() => drop(spawner.spawn("sharding", Sharder::new(registry.clone()))),
         }
-        // A table that is added while the node ends has no task that would end it.
+        // Cancel all tables when the node ends. A table that was added during shutdown has no other task to do that.
         ended(&mut exit).await;
         registry.tables().iter().for_each(|table| table.ended.cancel());
     });

@@ -18,7 +18,9 @@ const LEAVE_GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
 impl System {
     /// Runs all shutdown steps and reports those that did not finish.
     pub(super) async fn leave_gracefully(&self) -> LeaveReport {
-        let mut unfinished = self.leave_rings().await;
+        // Shards move while the instance is still in its rings, so that peers wait for them.
+        let mut unfinished = self.sharding.leave().await;
+        unfinished.extend(self.leave_rings().await);
         unfinished.extend(self.leave_partitions().await);
         unfinished.extend(self.drain_mirror().await);
         if let Some((guide, _)) = &self.guide {
@@ -127,8 +129,9 @@ impl System {
         unfinished
     }
 
-    /// Returns an error text if there are live peers but the transport's packet count is still `sent`. The core cannot
-    /// detect this, because it only counts the packets that it passes to the transport.
+    /// Returns an error text if the leave message could not be sent: there are live peers, but the transport's count of
+    /// sent packets still equals the earlier count `sent`. The membership core cannot detect this, because it only
+    /// counts the packets that it passes to the transport.
     fn unsent_leave_error(&self, sent: u64) -> Option<String> {
         let members = self.members.load();
         let others = members.list.iter().filter(|one| one.is_live() && one.name.as_str() != self.gossip_name()).count();

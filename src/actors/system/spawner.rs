@@ -15,6 +15,7 @@ use crate::env::Env;
 pub(crate) type Drills = Arc<Mutex<Vec<(String, Box<dyn Fn(Fault) + Send + Sync>)>>>;
 
 /// Spawns actors into a tree.
+#[derive(Clone)]
 pub(super) struct Spawner {
     env: Env,
     pub(super) tree: Arc<Tree>,

@@ -67,9 +67,9 @@ fn request_timeout(config: &Config, longest: Duration) -> Duration {
     longest.min(shortest.max(MIN_REQUEST_TIMEOUT))
 }
 
-/// Returns how long a watch may be idle before it probes the server, which is also the probe's timeout. Twice this time
-/// plus a margin must elapse before the first blocked heartbeat times out, so that the health clock is suspended in
-/// time. `pause` is the watch's delay between requests.
+/// Returns how long a watch may be idle before it probes the server. The probe has the same timeout, so detecting a
+/// hung server takes twice this time. Detection must finish, with a margin, before the first blocked heartbeat times
+/// out, so that the health clock is suspended in time. `pause` is the watch's delay between requests.
 fn watch_idle_timeout(config: &Config, longest: Duration, pause: Duration) -> Duration {
     // Heartbeats can be a tenth of their period late, and their timestamps have a resolution of one second.
     let beat = |ring: &RingConfig| ring.heartbeat_period.saturating_add(ring.heartbeat_period / 10);

@@ -29,7 +29,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Maximum size of the response to the ping, in bytes.
 const MAX_RESPONSE: usize = 4096;
 
-/// The first byte of a label header. The transport `udp` waits for the rest, and `tcp` closes the connection.
+/// The first byte of a label header. After receiving only this byte, a peer with the transport `udp` waits for the
+/// rest, while a peer with `tcp` closes the connection.
 const LABEL_HEADER: u8 = 244;
 
 /// Returns an error if an exchange with `peer` had this `result` because the peer uses the other transport.
@@ -65,7 +66,8 @@ pub(super) async fn check(
 
 /// Returns `Some` if the peer acknowledges a ping in dskit's framing.
 async fn uses_tcp(shared: &TransportShared, peer: SocketAddr, deadline: Instant) -> Option<()> {
-    // A `udp` peer would report that framing as a fault of this node, so rule out such a peer first.
+    // First rule out that the peer uses `udp`. Such a peer would report this node as misconfigured if it received
+    // dskit's framing.
     let start = Instant::now();
     let mut stream = shared.transport.connect(peer, deadline).await.ok()?;
     let wait = CLOSE_TIMEOUT + 2 * start.elapsed();

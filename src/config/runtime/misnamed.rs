@@ -17,7 +17,8 @@ use crate::config::text::yaml::{self, MERGE};
 /// Maximum number of keys reported per file.
 const MAX_REPORTED: usize = 8;
 
-/// Maximum number of suspicious keys kept until it is known which of them an alias uses.
+/// Maximum number of suspicious keys kept while parsing. Keys under an anchor that an alias uses are filtered out
+/// afterwards.
 const MAX_CANDIDATES: usize = 1024;
 
 /// The section's name, and the prefix of suspicious names, ignoring case and separators.
@@ -39,7 +40,7 @@ struct Finder {
     found: Vec<(String, usize)>,
     /// The depth of the current key whose content is skipped, because it is the section or was already reported.
     skipped: Option<usize>,
-    /// Whether the current top-level key is the section.
+    /// Whether the parser is inside the top-level `multi_kv_config` section.
     in_section: bool,
 }
 
@@ -65,7 +66,8 @@ impl Finder {
         self.skipped = (self.in_section || is_misnamed).then_some(entry.depth);
     }
 
-    /// Returns the keys found, except those under an anchor in `used`. They take effect where the alias is.
+    /// Returns the suspicious keys, except those under an anchor in `used`. Such keys are not misplaced, because they
+    /// take effect at the alias.
     fn places(self, used: &HashSet<usize>) -> Vec<String> {
         self.found
             .into_iter()
@@ -89,7 +91,7 @@ fn is_misnamed(entry: &Entry<'_>) -> bool {
     let name: String = entry.name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect();
     // The key alone, or at the end of a flag or variable such as `kv.multi.primary`.
     let is_key = |key: &str| name.strip_suffix(key).is_some_and(|rest| rest.is_empty() || rest.ends_with("multi"));
-    // Further down, `primary` may be the name of a tenant.
+    // Below the top level, `primary` may be the name of a tenant, so it counts only if its value is a store.
     let names_store = || entry.depth == 0 || entry.text.is_some_and(|text| text.parse::<StoreKind>().is_ok());
     name.starts_with(STEM)
         || is_key("mirrorenabled")

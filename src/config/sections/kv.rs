@@ -14,9 +14,12 @@ use crate::config::units::{self, ByteSize, Secret};
 section! {
     /// The `kv` section: the key-value store that holds the rings.
     ///
-    /// Select a custom store with [`KvConfig::set_store`] or [`KvConfig::set_multi`]. The field that selects it then
-    /// holds the placeholder [`StoreKind::Multi`], so read the selection with [`KvConfig::names`] and
-    /// [`KvConfig::is_multi`]. Assigning any other kind to that field deselects the custom store.
+    /// To use a custom store, call [`KvConfig::set_store`] or [`KvConfig::set_multi`]. [`StoreKind`] cannot name a
+    /// custom store, so these methods put [`StoreKind::Multi`] in `store`, `multi.primary` or `multi.secondary` as a
+    /// placeholder. Assigning any other kind to that field deselects the custom store.
+    ///
+    /// To find out which stores are selected, call [`KvConfig::names`] and [`KvConfig::is_multi`] instead of reading
+    /// those fields.
     #[serde(from = "KvSettings", into = "KvSettings")]
     pub struct KvConfig {
         /// Store that holds the rings. multi uses two stores, for a migration. etcd needs the etcd feature.

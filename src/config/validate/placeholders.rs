@@ -131,7 +131,8 @@ pub(crate) fn problems(config: &Config) -> Vec<ConfigProblem> {
     found
 }
 
-/// Returns a warning for each placeholder that is not rejected. A secret must consist of one, and is not shown.
+/// Returns a warning for each placeholder that is not rejected. A secret causes a warning only if its whole value is a
+/// placeholder, and the warning does not show the value.
 pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
     let refused = problems(config);
     let others =

@@ -49,7 +49,8 @@ fn in_name(text: &str, in_list: bool) -> Option<&'static str> {
     })
 }
 
-/// A secret may contain anything, so only the surest signs count.
+/// Describes the stray characters in a secret, if any. A secret may contain anything, so only surrounding whitespace
+/// and invisible characters count.
 fn in_secret(text: &str) -> Option<&'static str> {
     if text.trim() != text {
         Some("begins or ends with whitespace or a line break")

@@ -3,7 +3,7 @@
 use annulus_core::ring::tokens::SPREAD_TOKENS;
 
 use crate::config::error::ConfigProblem;
-use crate::config::{Config, MemberlistConfig, StoreKind, TlsMode, TokenStrategy};
+use crate::config::{Config, MemberlistConfig, StoreKind, TlsMode, TokenStrategy, TwoStores};
 
 /// Returns a warning for each such combination.
 pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
@@ -44,6 +44,11 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
              memberlist"
                 .to_owned(),
         );
+    }
+    let store = config.kv.store_name();
+    if store.is_custom() && config.kv.multi != TwoStores::default() {
+        let reason = format!("is not used: kv.store is {store}; set it to multi, or call KvConfig::set_multi");
+        warn("kv.multi", reason);
     }
     let routing = &m.zone_aware_routing;
     if let Some(place) = routing.place(&config.node.zone) {

@@ -27,7 +27,7 @@ const MAX_CONFIRM_WAIT_MS: u64 = 8000;
 
 type JsonMap = LwwMap<Json>;
 
-/// A [`StoreEntry`](crate::http::types::StoreEntry) whose value need not be a tree.
+/// Like [`StoreEntry`](crate::http::types::StoreEntry), but can serialise the value without building a JSON tree.
 #[derive(Serialize)]
 pub(crate) struct StoreEntry {
     key: String,
@@ -36,7 +36,7 @@ pub(crate) struct StoreEntry {
     pub(crate) value: JsonForm,
 }
 
-/// A [`StoreChange`](crate::http::types::StoreChange) whose value need not be a tree.
+/// Like [`StoreChange`](crate::http::types::StoreChange), but can serialise the value without building a JSON tree.
 #[derive(Serialize)]
 struct StoreChange {
     key: String,

@@ -41,7 +41,7 @@ fn to_response(message: &RecordedMessage) -> GossipedMessage {
     }
 }
 
-/// A message whose value need not be a tree.
+/// A gossip message with its value, which can be serialised without building a JSON tree.
 #[derive(Serialize)]
 struct WithValue {
     #[serde(flatten)]

@@ -203,7 +203,8 @@ fn summary(status: &RingStatus, agreement: &str) -> Markup {
     }
 }
 
-/// Describes how far the instances' shares are from an even share. Zones may differ in size, so each has its own.
+/// Describes how far the instances' shares of the key space are from an even split. The even share is computed per
+/// zone, because zones may differ in size.
 fn balance(instances: &[InstanceStatus]) -> String {
     let owners = || instances.iter().filter(|one| one.tokens > 0);
     let mut zone_sizes = BTreeMap::<&str, f64>::new();

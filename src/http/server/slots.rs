@@ -1,4 +1,4 @@
-//! Connection slots ("places"), and eviction when they run out.
+//! Connection slots, and eviction when they run out.
 //!
 //! Idle or slow clients must not delay a probe, because a node that fails its probes is taken out of service or killed.
 //! New connections therefore never wait for a slot. When all slots are in use, the longest idle connection is closed.

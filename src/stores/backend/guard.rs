@@ -26,7 +26,7 @@ const MAX_MESSAGE: usize = 512;
 /// Maximum number of causes included in an error message.
 const MAX_CAUSES: usize = 8;
 
-/// An error that the guard detected and that has a store error of its own.
+/// An error that the guard detected and that maps to a specific `StoreError` variant.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GuardError {
     #[error("the backend did not respond within {0:?}")]

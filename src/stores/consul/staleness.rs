@@ -13,8 +13,8 @@ const KNOWN_LEADER: &str = "x-consul-knownleader";
 /// Milliseconds since the server's last contact with a leader.
 const LAST_CONTACT: &str = "x-consul-lastcontact";
 
-/// Responses without a leader that are further apart than this may belong to different elections. It exceeds a watch's
-/// longest interval between retries.
+/// Maximum gap between two responses without a leader for them to count as one outage. After a longer gap they may
+/// belong to different elections. The value exceeds a watch's longest interval between retries.
 const MAX_GAP: Duration = Duration::from_secs(15);
 
 /// Tracks how long Consul has been without a leader, across all stale reads of one store.

@@ -12,7 +12,8 @@ use crate::stores::remote::feed::Feed;
 use crate::stores::remote::store::Remote;
 use crate::stores::target::Target;
 
-/// The declared key limit. etcd limits only the whole request, so the limit for values depends on this one.
+/// The key size limit that this backend declares. etcd limits only the size of the whole request, so the value size
+/// limit depends on this constant.
 const KEY_LIMIT: usize = 1024;
 
 /// A linearizable [`Backend`] for etcd. Use it for leases. For rings, `kv.store: etcd` is more efficient, because its

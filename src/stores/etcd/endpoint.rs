@@ -49,7 +49,8 @@ impl Dialer {
             #[cfg(not(feature = "etcd-tls"))]
             Some(_) => return Err(unavailable("TLS requires a build with the `etcd-tls` feature")),
         };
-        // The endpoint has the same timeout. This one is divided among a host's addresses, so that each is tried.
+        // The tonic endpoint has the same timeout. The TCP connector also needs it, to divide it among a host's
+        // addresses so that each is tried.
         connector.tcp_mut().set_connect_timeout(Some(config.dial_timeout));
         Ok(Self(connector))
     }

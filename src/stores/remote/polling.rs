@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus_core::backoff::Backoff;
+use annulus_core::rate::{Rate, TokenBucket};
 use futures_util::StreamExt as _;
 use futures_util::future::join;
 use tokio::sync::Notify;
@@ -21,6 +22,8 @@ use crate::stores::target::Target;
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of notifications in a batch.
 const MAX_BATCH: usize = 128;
+/// Limits the reads that notifications cause, because every node reads after every write.
+const READ_RATE: Rate = Rate { per_second: 4.0, burst: 10 };
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// The keys of a target, with their values and versions.
@@ -69,6 +72,7 @@ async fn poll(backend: &dyn Backend, mut feed: Feed, idle_timeout: Duration, cha
     let (mut last, mut backoff) = (Snapshot::new(), RETRY_BACKOFF);
     // A read that may have to connect first is limited only by the request timeout.
     let mut limit = None;
+    let mut reads = TokenBucket::default();
     loop {
         let current = match read(backend, &feed.target, &last, limit).await {
             Ok(current) => current,
@@ -80,14 +84,17 @@ async fn poll(backend: &dyn Backend, mut feed: Feed, idle_timeout: Duration, cha
                 continue;
             }
         };
-        if has_regressed(&last, &current) {
+        // A key that vanished during an outage was more likely lost in a restart than deleted.
+        let wiped = limit.is_none() && matches!(feed.target, Target::Key(_)) && current.len() < last.len();
+        if wiped || has_regressed(&last, &current) {
             feed.restored();
         }
         feed.snapshot(current.iter().map(|(key, stored)| Pair::new(key.clone(), stored.clone())).collect());
         (last, limit) = (current, Some(idle_timeout));
         backoff.reset();
-        sleep(MIN_INTERVAL).await;
-        let _ = timeout(interval.saturating_sub(MIN_INTERVAL), changed.notified()).await;
+        let delay = reads.acquire(Instant::now().into_std(), READ_RATE).min(interval).max(MIN_INTERVAL);
+        sleep(delay).await;
+        let _ = timeout(interval.saturating_sub(delay), changed.notified()).await;
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct MemoryStream {
 struct Transit {
     written: u64,
     read: u64,
-    /// Stream offsets, each with the time before which the reader may not pass it.
+    /// Pairs of a stream offset and a time. The reader may not read past the offset before that time.
     holds: VecDeque<(u64, Instant)>,
 }
 

@@ -32,12 +32,13 @@ async fn start_counts(ring: &RingHandle, database: Database) -> Counts {
     let start = move |shard: OwnedShard| {
         let count = Arc::new(Mutex::new(database.lock().get(&shard.id()).copied().unwrap_or(0)));
         let (database, saved) = (database.clone(), count.clone());
-        (count, async move {
+        let task = async move {
             shard.stopping().await;
             let count = *saved.lock();
             tokio::time::sleep(Duration::from_millis(30)).await;
             database.lock().insert(shard.id(), count);
-        })
+        };
+        std::future::ready(Ok::<_, String>((count, task)))
     };
     Sharding::builder(ring, "counts", SHARDS).start_with(start).await.unwrap()
 }

@@ -148,7 +148,8 @@ impl LeadArgs {
         if goal >= Stage::Sealed {
             let status: ApiResponse<Status> = client.get(PATH).await?;
             let stage = current_stage(&status);
-            // Dry runs and nodes of earlier releases depend on this check. Other nodes repeat it when they decide.
+            // Check the order of stages here, because dry runs and nodes of earlier releases have no other check. Newer
+            // nodes check it again when they make the decision.
             check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
             strict = status.accepts_strict;
             if self.confirms && !self.dry_run && stage < Stage::Sealed {
@@ -326,8 +327,8 @@ async fn roll_back(client: &Client, reason: &str) -> anyhow::Result<Stage> {
 
 async fn send_rollback(client: &Client, reason: &str) -> anyhow::Result<Stage> {
     let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
-    // A fleet that has not reached Shadow stays at its stage. A rollback to a later stage would be rejected, and the
-    // flip would continue.
+    // Roll back to Shadow, or keep the current stage if the fleet has not reached Shadow yet. The node would reject a
+    // rollback to a later stage, and the flip would continue.
     let goal = status.epoch.as_ref().map_or(Stage::Shadow, |epoch| epoch.stage.min(Stage::Shadow));
     let reason = format!("the check failed: {reason}");
     send_order(client, &GuideOrder { back: true, reason, ..GuideOrder::to(goal) }, false).await?;

@@ -65,7 +65,7 @@ pub(crate) struct MigrationPlan {
     cas_warning: Option<String>,
     /// Suggested next commands.
     next_steps: Vec<String>,
-    /// Translates the placeholders of custom stores in `objections`.
+    /// Maps the placeholder `StoreKind` values in `objections` to the names of custom stores.
     #[serde(skip_serializing_if = "StoreNames::is_empty")]
     store_names: StoreNames,
 }

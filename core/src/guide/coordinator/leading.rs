@@ -37,7 +37,8 @@ impl Proposal {
         self.seals
     }
 
-    /// Returns this proposal if the comparison shows that sealing loses no data, or else one to stay unsealed.
+    /// Returns this proposal if the comparison shows that sealing loses no data. Otherwise returns a proposal to stay
+    /// in the current stage.
     #[must_use]
     pub fn compared(self, result: Result<&ParityReport, &str>, names: StoreNames) -> Self {
         Self { epoch: seal_or_stay(self.epoch, result, names), seals: false, ..self }
@@ -90,8 +91,8 @@ impl Coordinator {
         self.leader.countdown(self.chain.latest().filter(|_| self.leads)?, self.config.patience, now)
     }
 
-    /// Makes this node the leader, once the decision for an order is recorded. Repeating an order restarts the
-    /// timeouts.
+    /// Makes this node the leader. Call it once the decision for an operator's order is recorded. Repeating an order
+    /// restarts the timeouts.
     pub fn take_lead(&mut self) {
         (self.leads, self.leader) = (true, Leader::default());
     }
@@ -168,8 +169,8 @@ impl Coordinator {
         is_due
     }
 
-    /// Records the clock reading with which `node` confirmed a decision. `sent_ms` is the local time of sending. Both
-    /// are in milliseconds since the Unix epoch.
+    /// Records the clock offset of `node`. `clock_ms` is that node's time when it confirmed a decision, and `sent_ms`
+    /// is the local time at which the decision was sent. Both are in milliseconds since the Unix epoch.
     pub fn confirmed(&mut self, node: &str, clock_ms: i64, sent_ms: i64, now: Now) {
         // A correct clock reads a time between sending and receiving, regardless of network delay.
         let nearest = clock_ms.min(now.unix_millis()).max(sent_ms);

@@ -131,7 +131,7 @@ impl GossipStore {
             }
             CompactMessage::Request(prints) => self.send_entries(now, &from, &prints, false),
             CompactMessage::Entries { is_response: is_answer, pairs } => {
-                self.handle_entries(now, &from, pairs, is_answer)
+                self.handle_entries(now, &from, pairs, is_answer);
             }
             CompactMessage::Compare { sum, stale } => self.compare(now, &from, sum, stale),
             CompactMessage::Sketch(symbols) => self.handle_sketch(now, &from, &symbols),
@@ -349,7 +349,8 @@ impl GossipStore {
         }
     }
 
-    /// Merges entries sent for repair. Unless they are themselves a reply, replies with any newer local versions.
+    /// Merges the entries that a peer sent for repair. Unless `is_answer` is set, sends back those for which this node
+    /// has a newer version.
     fn handle_entries(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
         let mut newer = Vec::new();
         for pair in read_state(pairs, self.config.max_keys) {

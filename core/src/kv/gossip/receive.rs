@@ -47,8 +47,8 @@ impl From<ValueError> for Rejection {
 }
 
 impl GossipStore {
-    /// Merges a broadcast pair. Seven in eight duplicate a pair that was just merged, and are skipped without decoding
-    /// unless the history is enabled.
+    /// Merges a key-value pair from a broadcast. Seven in eight broadcasts repeat a pair that was just merged. These
+    /// duplicates are skipped without decoding, unless the history is enabled.
     pub(super) fn merge_broadcast(&mut self, now: Now, message: Bytes) {
         let mark = message_marker(&message, now);
         if self.duplicates.has(&mark) && !self.history_enabled() {
@@ -137,7 +137,8 @@ impl GossipStore {
         self.merge_remote(now, &pair.key, codec, Update { value: &admitted, bytes, liveness }, stored, origin)
     }
 
-    /// Checks the timestamp of a pair's creation or delete. Rejects only deletes that can have no effect here.
+    /// Checks the timestamp of a pair's creation or delete, and returns whether to merge the pair. Rejects only deletes
+    /// that can have no effect on this node.
     fn check_timestamp(&mut self, now: Now, key: &str, liveness: Liveness) -> bool {
         let stored = self.contents.lock().entries.get(key).map(|stored| stored.liveness);
         if liveness.expired(now, self.config.obsolete_timeout) {
@@ -156,7 +157,7 @@ impl GossipStore {
             state.future_reported_at = Some(now.mono);
             state.outputs.push_back(Output::DatedAhead { key: key.into(), ahead });
         }
-        // For an unknown key, such a delete would be retained for as long as the clock error.
+        // Reject a future delete of an unknown key, because it would be retained for as long as the clock error.
         stored.is_some() || !liveness.deleted
     }
 

@@ -73,7 +73,8 @@ fn check(print: u64) -> u32 {
     (mix_bits(print ^ 0x6a09_e667_f3bc_c909) >> 32) as u32
 }
 
-/// Returns the symbols that contain a fingerprint: the first, then on average one in `1 + place / 2`.
+/// Iterates over the indices of the symbols that contain a fingerprint. Index 0 always does, and a later index `i` does
+/// with a probability of about `1 / (1 + i / 2)`.
 fn symbol_indices(print: u64, symbols: usize) -> impl Iterator<Item = usize> {
     let (mut state, mut place) = (mix_bits(print) | 1, 0_usize);
     std::iter::from_fn(move || {

@@ -111,7 +111,8 @@ pub(super) struct State {
     pub(super) last_version: u64,
     pub(super) outputs: VecDeque<Output>,
     pub(super) next_sweep: Option<Instant>,
-    /// Where the current sweep continues, and whether it has seen anything that expires later.
+    /// The key after which the current sweep continues. `sweep_again` is whether the sweep has seen anything that
+    /// expires later.
     pub(super) sweep_after: Option<Arc<str>>,
     pub(super) sweep_again: bool,
     pub(super) stats: GossipStats,

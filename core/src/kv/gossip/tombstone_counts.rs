@@ -31,7 +31,7 @@ impl TombstoneCounts {
         if self.0.len() >= MAX_NAMED_KEYS || self.0.contains_key(key) {
             return;
         }
-        // Until now they were counted under `OTHERS`.
+        // Until now this key's tombstones were counted under `OTHERS`.
         self.take_from_others(present);
         self.0.insert(key.clone(), TombstoneCount { present, removed: 0 });
     }

@@ -117,12 +117,12 @@ fn refusal(operation: &str, key: &str) -> String {
     format!("refused {operation} of key {key:?}")
 }
 
-/// Formats the message of an error with a `reason`, which is complete already if the store is a custom one.
+/// Formats the message of an error that has a `reason`. For a custom store, `reason` already holds the whole message.
 fn with_subject(store: StoreKind, failure: &str, reason: &str) -> String {
     if store == StoreKind::Multi { reason.to_owned() } else { format!("{store} {failure}: {reason}") }
 }
 
-/// Returns the field `reason` for a store's error.
+/// Returns the value for an error's `reason` field: the whole message for a custom store, or else `reason` unchanged.
 fn reason_field(store: StoreName, failure: &str, reason: String) -> String {
     if store.kind() == StoreKind::Multi { format!("{store} {failure}: {reason}") } else { reason }
 }

@@ -20,8 +20,8 @@ use crate::swim::Mirroring;
 /// Maximum number of names listed in a blocker.
 const MAX_LISTED_NAMES: usize = 10;
 
-/// The last result of `evidence_gates`, with the second and the rings' digest for which it holds. An evaluation visits
-/// every instance, which is too slow to repeat for each heartbeat.
+/// The cached result of `evidence_gates`, with the Unix second and the combined ring digest for which it is valid. An
+/// evaluation visits every instance, which is too slow to repeat for each heartbeat.
 #[derive(Debug, Default)]
 pub(crate) struct EvidenceCache(RefCell<Option<(i64, u128, Vec<Gate>)>>);
 
@@ -49,8 +49,8 @@ impl Live<'_> {
 }
 
 impl MultiCore {
-    /// Evaluates the gates of this module. Those about mirroring exist only while this node mirrors, and those about
-    /// members only if one store is gossip.
+    /// Evaluates the gates of this module. `heartbeats`, `mirroring` and `prefix` exist only while this node mirrors.
+    /// `members`, `versions` and `mirroring` exist only if one store is gossip.
     pub(crate) fn evidence_gates(&self, now: Now) -> Vec<Gate> {
         let rings = self.shared.durable.known.values().filter_map(|value| value.downcast_ref::<Desc>());
         let (second, digest) = (now.unix_secs(), rings.map(Desc::digest).fold(0, u128::wrapping_add));

@@ -245,7 +245,8 @@ impl Extra {
         let Some(before) = before else {
             return Self { timestamp, left, first_seen: now, active: is_new.then_some(now) };
         };
-        // Leaving is not activity. A tombstone that follows a tombstone is: a heartbeat revived the entry in between.
+        // Leaving the ring does not count as activity. A newer tombstone after a tombstone does, because a heartbeat
+        // must have revived the entry in between.
         let is_active = timestamp > before.timestamp && (before.left || !left);
         Self { timestamp, left, active: if is_active { Some(now) } else { before.active }, ..before }
     }
@@ -264,7 +265,8 @@ fn expiry(age: Duration, now: Now) -> i64 {
     now.unix_secs().saturating_sub(i64::try_from(age.as_secs()).unwrap_or(i64::MAX)).saturating_add(1)
 }
 
-/// Returns the oldest heartbeat of a live instance. Heartbeats do not age while the primary rejects writes.
+/// Returns the oldest heartbeat timestamp at which an instance still counts as live. Heartbeats do not age while the
+/// primary rejects writes.
 fn oldest_live(shared: &Shared, key: &str, now: Now) -> i64 {
     let outage = shared.refused(now).map(|refused| now.mono.saturating_duration_since(refused.since));
     expiry(timeout(shared, key).saturating_add(outage.unwrap_or_default()), now)

@@ -57,7 +57,8 @@ pub(super) fn report(
         if readings.ring() {
             let differing_since = differing_since.entry(key.clone()).or_default();
             let mut ring = compare_rings(config, key, readings, grace, now, differing_since);
-            // A truncated list cannot show which instances are already counted.
+            // Add the foreign instances only if the id list is complete. A truncated list cannot show which instances
+            // are already counted.
             if ring.only_secondary.count == ring.only_secondary.ids.len() {
                 for id in foreign.get(key).into_iter().flatten() {
                     if !ring.only_secondary.ids.iter().any(|listed| **listed == **id) {

@@ -25,7 +25,7 @@ pub(super) enum Cause {
     Lost,
 }
 
-/// What the other store has for an absent entry.
+/// The state, in the other store, of an entry that one store lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OtherStore {
     Unknown,
@@ -89,15 +89,17 @@ impl Absence {
         advanced
     }
 
-    /// Returns the tombstone for the other store, if it is due. It is due again after each further timeout.
+    /// Returns the tombstone to write to the other store, if one is due. Another is due after each further heartbeat
+    /// timeout.
     pub(super) fn take_tombstone(&mut self, timing: Timing, now: Now) -> Option<Entry> {
         let removed = self.cause == Cause::Removed && self.shown_until.is_none();
         if !removed || self.other != OtherStore::Live || self.quiet_for(now) < timing.heartbeat_timeout {
             return None;
         }
         self.quiet_since = now.mono;
-        // It has the time of the last heartbeat, so that any later one wins. For a long-dead instance that would be an
-        // expired tombstone, which gossip does not spread.
+        // The tombstone gets the timestamp of the last heartbeat, so that any later heartbeat wins. It is no older than
+        // `oldest`, because a long-dead instance would otherwise get an expired tombstone, which gossip does not
+        // spread.
         let oldest = match timing.tombstone_ttl {
             Duration::ZERO => i64::MIN,
             ttl => now.unix_secs().saturating_sub_unsigned((ttl / 2).max(timing.heartbeat_timeout).as_secs()),
@@ -110,7 +112,8 @@ impl Absence {
         self.shown_until.is_some() || self.other != OtherStore::Gone
     }
 
-    /// Returns whether nothing is left to do. A late copy of the entry could still reach the other store for a while.
+    /// Returns whether the entry no longer needs tracking. A removed entry is tracked for a further heartbeat timeout,
+    /// because a late copy of it could still reach the other store.
     pub(super) fn is_settled(&self, timing: Timing, now: Now) -> bool {
         let waited = self.other == OtherStore::Gone && self.quiet_for(now) >= timing.heartbeat_timeout;
         self.shown_until.is_none() && (self.cause == Cause::Lost || waited)

@@ -63,7 +63,8 @@ impl Corrections {
         self.apply_where(key, value, |_| true)
     }
 
-    /// Returns the value without its hidden entries, or `None` if it has none. Unlike `applied`, this suits a δ.
+    /// Returns the value without the entries that corrections hide, or `None` if it has no such entries. Unlike
+    /// `applied`, this is safe to use on a delta.
     pub(in crate::migration) fn without_hidden(&self, key: &str, value: &Value) -> Option<Value> {
         self.apply_where(key, value, |correction| correction.entry.is_none())
     }

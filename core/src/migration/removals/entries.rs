@@ -68,8 +68,9 @@ impl Entry {
         }
     }
 
-    /// Returns whether this entry was written by a restart after `earlier`. A process that finds no entry uses its
-    /// clock, so its timestamp can be lower than the last one of the previous run.
+    /// Returns whether the instance restarted between writing `earlier` and this entry. A restarted process that finds
+    /// no entry takes its timestamp from its own clock, so the timestamp can be lower than the last one of the previous
+    /// run.
     pub(super) fn is_restart_of(&self, earlier: &Self) -> bool {
         let (Self::Instance(new), Self::Instance(old)) = (self, earlier) else { return false };
         let just_left = earlier.is_leaving()

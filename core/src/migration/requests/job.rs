@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use crate::migration::config::side::Side;
 
-/// A state machine that makes store requests. Those that users or a flip wait for come first.
+/// A state machine that makes store requests. The variants are in priority order: requesters that block users or a flip
+/// come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Requester {
     Restore,
@@ -20,7 +21,7 @@ pub(crate) enum Requester {
 }
 
 impl Requester {
-    /// Returns the maximum number of concurrent requests for this machine.
+    /// Returns the maximum number of concurrent store requests for this requester.
     pub(crate) const fn limit(self) -> usize {
         match self {
             Self::Restore | Self::Backfill => 16,
@@ -31,8 +32,8 @@ impl Requester {
         }
     }
 
-    /// Returns whether the machine's requests are retried during an outage, one at a time and with backoff. Other
-    /// machines receive the error and continue without the result.
+    /// Returns whether this requester's store requests are retried during an outage, one at a time and with backoff.
+    /// Other requesters receive the error and continue without the result.
     pub(crate) const fn retries_outages(self) -> bool {
         matches!(self, Self::Restore | Self::Backfill)
     }
@@ -100,7 +101,7 @@ pub(crate) enum RestoreJob {
 pub(crate) enum RemovalsJob {
     /// Reads the primary, to confirm what a watch delivered.
     Confirm(Arc<str>),
-    /// Reads this store, to follow the entries that the other one lacks.
+    /// Reads the ring from the given side, to track the entries that the opposite side lacks.
     Follow(Side, Arc<str>),
 }
 

@@ -126,9 +126,9 @@ impl AfterCrash {
             (AfterCrashJob::List(side, _), Ok(TaskResult::Keys(keys))) => {
                 let keys = keys.into_iter().filter(|key| !shared.config.rings.contains_key(key));
                 if side == shared.durable.primary {
-                    check.primary_keys.extend(keys)
+                    check.primary_keys.extend(keys);
                 } else {
-                    check.secondary_keys.extend(keys)
+                    check.secondary_keys.extend(keys);
                 }
             }
             (AfterCrashJob::Read(key), Ok(TaskResult::Value(value))) if has_live_entries(value.as_ref()) => {

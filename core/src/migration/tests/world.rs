@@ -279,7 +279,7 @@ impl World {
                 }
             }
             SimEvent::Watch { node, generation, side, key, value } => {
-                self.watch_item(node, generation, side, key, value)
+                self.watch_item(node, generation, side, key, value);
             }
             SimEvent::Reread { node, generation, key } => self.reread(node, generation, key),
             SimEvent::GoWrite { node, index, value } => self.go_write(node, index, value),

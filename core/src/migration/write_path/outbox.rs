@@ -26,7 +26,8 @@ const MAX_IN_FLIGHT: usize = 64;
 /// Retry delay for a value that the store rejected as too large.
 const TOO_LARGE_RETRY: Duration = Duration::from_secs(300);
 
-/// The number of times that a key must fail again after another key succeeded before the fault counts as its own.
+/// How often a key must fail again, with another key succeeding in between, before its errors count as specific to that
+/// key and not as an outage.
 const LONE_FAILURES: u32 = 2;
 
 /// The position and time at which a write was queued.
@@ -82,7 +83,7 @@ struct Entry {
     refusal: Option<Arc<str>>,
     /// The outbox's `acknowledged` count at this key's last outage error.
     failed_at: Option<u64>,
-    /// The number of outage errors that followed an earlier one although another key succeeded in between.
+    /// How often this key had another outage error although a different key had succeeded since the previous one.
     lone_failures: u32,
 }
 
@@ -330,7 +331,7 @@ impl Outbox {
                         entry.probes = entry.probes.saturating_add(1);
                     } else {
                         entry.failures = entry.failures.saturating_add(1);
-                        // An oversized value fails until it changes, which `sizes` detects.
+                        // An oversized value fails until it changes, which `size_check` detects.
                         let delay = match error {
                             StoreError::TooLarge { .. } => TOO_LARGE_RETRY,
                             _ => backoff.delay(entry.failures),
@@ -341,7 +342,7 @@ impl Outbox {
             }
             Some(flight)
         })?;
-        // Such a failure neither shows nor rules out an outage.
+        // A failure that is specific to one key neither shows nor rules out an outage.
         if !alone {
             self.outage = error.filter(|_| outage).map(ToString::to_string);
         }

@@ -5,7 +5,8 @@ use crate::ring::lookup::replication::{RingError, SelectedReplicas};
 /// The keys of a batch grouped by instance, and each key's quorum.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// By call: the instance's number and the end of its key indices in `places`.
+    /// One element per call: the roster number of the instance to call, and the offset in `places` at which that call's
+    /// key indices end.
     ends: Vec<(u32, usize)>,
     places: Vec<usize>,
     /// By key: the number of replicas, and how many may fail.
@@ -13,7 +14,8 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    /// `instances` is an exclusive upper bound on instance numbers.
+    /// Groups `keys` by the instances that `choose` selects for them. `instances` is an exclusive upper bound on
+    /// instance numbers.
     pub(super) fn of(
         keys: impl ExactSizeIterator<Item = u32>,
         instances: usize,
@@ -50,12 +52,12 @@ impl Groups {
         Ok(Self { ends, places, replicas })
     }
 
-    /// Iterates over the instance numbers, by call.
+    /// Iterates over the roster numbers of the instances to call, in call order. Each instance gets one call.
     pub(super) fn instances(&self) -> impl ExactSizeIterator<Item = u32> {
         self.ends.iter().map(|(number, _)| *number)
     }
 
-    /// Returns the key indices of a call, in order.
+    /// Returns the indices of the batch's keys that call number `call` sends, in ascending order.
     pub(super) fn keys(&self, call: usize) -> &[usize] {
         let start = call.checked_sub(1).map_or(0, |before| self.ends[before].1);
         &self.places[start..self.ends[call].1]

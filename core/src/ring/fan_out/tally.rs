@@ -90,7 +90,8 @@ impl Key {
     fn has_failed(&self) -> bool {
         let [caller, instance] = self.faults;
         let most = caller.max(instance);
-        // Either one kind of error has prevailed, or the quorum is lost and neither kind can prevail.
+        // The key fails if one kind of error (client or instance) alone exceeds the tolerated failures. It also fails
+        // if both kinds together do, and the pending responses cannot take either kind over that limit.
         most > self.spare || (caller + instance > self.spare && most + self.waiting <= self.spare)
     }
 }

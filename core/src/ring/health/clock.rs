@@ -6,7 +6,7 @@
 //! time. Instances that were dead before the outage stay dead. One that dies during the outage is detected after the
 //! grace period.
 //!
-//! A store that serves reads but rejects writes counts as an outage; see `writes`.
+//! A store that serves reads but rejects writes counts as an outage; see `write_stall`.
 //!
 //! The same applies when this node was paused: the process was stopped, the machine was suspended, or the wall clock
 //! was set forward. No heartbeats were processed in that time, and the backlog takes a while to read.

@@ -143,13 +143,15 @@ impl Sightings {
         self.seen = desc.clone();
     }
 
-    /// Returns a counter that changes whenever an existing heartbeat's effective timestamp changes.
+    /// Returns a counter that increases when [`Self::judged`] changes its result for an unchanged heartbeat, for
+    /// example because gossip reported the instance dead.
     pub(crate) const fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Returns the effective timestamp of a heartbeat. This is `timestamp`, unless it is in the future with no other
-    /// sign of life, or gossip reported the instance dead and no later heartbeat has arrived.
+    /// Returns the timestamp by which to evaluate a heartbeat. This is normally `timestamp`. It is 0 if gossip reported
+    /// the instance dead and no later heartbeat has arrived. For a future timestamp that gossip membership does not
+    /// vouch for, it is the time of the instance's last sign of life.
     #[must_use]
     pub fn judged(&self, id: &str, timestamp: i64) -> i64 {
         if self.dead.get(id).is_some_and(|since| timestamp <= *since) {

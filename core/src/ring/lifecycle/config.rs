@@ -96,7 +96,8 @@ impl LifecycleConfig {
         (self.heartbeat_timeout + self.heartbeat_period).max(self.propagation_delay)
     }
 
-    /// Returns the time within which another process with this instance's id writes the entry again, if it is running.
+    /// Returns the longest expected gap between two heartbeats. If another process with this instance's id is running,
+    /// it writes the ring entry within this time.
     pub(super) fn rival_silence(&self) -> Duration {
         self.heartbeat_period.mul_f64(1.1) + Duration::from_secs(2)
     }

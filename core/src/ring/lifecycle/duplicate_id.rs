@@ -12,8 +12,8 @@ use crate::ring::desc::Instance;
 
 /// Number of distinct foreign entries that indicate a rival.
 const MIN_FOREIGN_WRITES: u32 = 2;
-/// For this many windows after registration, a writer at the previous entry's address counts as the earlier instance.
-/// More than one, because a new member's first updates may be delayed.
+/// How long after registration a writer at the replaced entry's address counts as the process that came first, in
+/// multiples of `window`. More than one, because a new member's first updates may be delayed.
 const FOUND_WINDOWS: u32 = 3;
 
 /// The conclusions from a foreign entry.
@@ -66,8 +66,11 @@ impl DuplicateIdDetector {
     }
 }
 
-/// Breaks the tie if neither process found the other at registration. Returns `true` if this one came later. Equal
-/// tokens mean that one process took over the other's entry.
+/// Returns `true` if this process registered after its rival. Used when this process did not find the rival's entry at
+/// registration.
+///
+/// If the registration times are equal, the process with the greater address counts as later. The exception is when the
+/// tokens are equal too: one process then inherited the other's entry, so this returns `false`.
 fn comes_later(own: &Instance, foreign: &Foreign) -> bool {
     match own.registered_timestamp.cmp(&foreign.registered_timestamp) {
         std::cmp::Ordering::Greater => true,

@@ -325,9 +325,10 @@ impl Edit {
 
     /// Returns a lower bound for the next timestamp, normally the last one written.
     ///
-    /// If the clock has gone back, it was either wrong before or is wrong now. Other instances' heartbeats decide: the
-    /// local heartbeat follows real elapsed time up to the newest of them, or peers would consider this instance dead.
-    /// If it is ahead of them all, it stays unchanged until the clock catches up.
+    /// If the clock has gone back, it was either wrong before or is wrong now. Other instances' heartbeats decide
+    /// which. The local heartbeat advances with real elapsed time, up to the newest of those heartbeats, because peers
+    /// would otherwise consider this instance dead. If the local heartbeat is ahead of all others, it stays unchanged
+    /// until the clock catches up.
     fn min_timestamp(&self, current: Option<&Desc>, now: Now) -> i64 {
         let written = self.entry.timestamp;
         if now.unix_secs() >= written {

@@ -138,8 +138,8 @@ impl ConflictTracker {
     }
 }
 
-/// Tracks the spread-minimizing tokens that this instance lacks. They follow from its number, so it cannot generate
-/// others while another instance holds them.
+/// Tracks the spread-minimizing tokens that this instance lacks. The tokens are determined by the instance's number, so
+/// it cannot generate replacements while another instance holds them.
 #[derive(Debug, Default)]
 pub(super) struct MissingTokens {
     /// An entry with all of the instance's tokens, cached because they are slow to compute.

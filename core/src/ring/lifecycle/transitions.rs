@@ -171,7 +171,8 @@ impl Lifecycle {
                 }
                 self.rivals.found(now.mono, foreign.addr);
             }
-            // Only after this state machine's first write, because the previous actor may have written other content.
+            // An entry counts as foreign only after this state machine's first write, because the previous actor may
+            // have written other content.
             Some(foreign) if self.wrote => self.foreign(now, &foreign),
             _ => {}
         }
@@ -259,8 +260,9 @@ impl Lifecycle {
         self.check_token_conflicts(now);
     }
 
-    /// Checks whether this instance owns any token, whether a live instance owns one that it claims, and whether one
-    /// that it lacks has become free.
+    /// Checks this instance's tokens against the last ring seen. Records whether other instances own all of them. While
+    /// ACTIVE, schedules a regeneration if a live instance owns one of them, or if a token that this instance lacks has
+    /// become free.
     fn check_token_conflicts(&mut self, now: Now) {
         let (own, Some(desc)) = (&self.life.own, &self.life.seen) else { return };
         let claims = self.conflicts.claims(desc, &self.id, own, self.config.heartbeat_timeout, now);

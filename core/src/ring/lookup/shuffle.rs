@@ -109,7 +109,8 @@ impl Entry {
 }
 
 impl ShardCache {
-    /// The ring's `digest` keys the hash. Crafting colliding tenant names would require it, and it changes.
+    /// Creates an empty cache whose hash keys derive from the ring's `digest`. To craft colliding tenant names, an
+    /// attacker would need that digest, which changes with the ring.
     pub(crate) fn new(digest: u128) -> Self {
         let keys = HashKeys::from_secret(digest);
         let known = Generations { young: Map::with_hasher(keys), old: Map::with_hasher(keys), bytes: 0 };

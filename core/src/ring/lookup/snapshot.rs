@@ -377,7 +377,8 @@ impl Snapshot {
         self.layout.topology.replicas(key, op)
     }
 
-    /// Returns the last key of the range starting at `key` in which both snapshots share their index, if any.
+    /// Returns the last key of the range, starting at `key`, for which both snapshots share the same index data and so
+    /// have the same replicas for `op`. Returns `None` if no such range is known.
     pub(crate) fn shared_until(&self, other: &Self, key: u32, op: Operation) -> Option<u32> {
         self.layout.topology.shared_until(&other.layout.topology, key, op)
     }

@@ -31,11 +31,11 @@ pub(crate) struct Topology {
     replication_factor: usize,
     zone_aware: bool,
     claims: Claims,
-    /// By number: the state and zone of an instance.
+    /// The state and the zone of each instance, indexed by instance number.
     states: Vec<InstanceState>,
     zone_of: Vec<u32>,
-    /// By number: the instance's placement, which is its zone under zone awareness and otherwise unique to it. The
-    /// replicas of a key have distinct placements.
+    /// Each instance's placement, indexed by instance number. Under zone awareness, the placement is the instance's
+    /// zone. Otherwise it is unique to the instance. The replicas of a key have distinct placements.
     places: Vec<u32>,
     /// The number of zones, including those without tokens.
     zone_count: usize,
@@ -178,19 +178,22 @@ impl Topology {
     /// Returns the replicas of a key regardless of health, including extras for joining and leaving instances.
     pub(crate) fn replicas(&self, key: u32, op: Operation) -> Members {
         let settled = self.settled(key);
-        // The settled replicas are correct unless one of them extends the set.
+        // The replicas from `settled`, which ignores states, are correct unless one of them extends the set.
         match settled.iter().any(|number| op.extends(self.states[*number as usize])) {
             true => self.walk(key, op.extension()),
             false => settled,
         }
     }
 
-    /// Iterates once around the ring over the owners of the tokens after a key. Owners may repeat.
+    /// Iterates over the owner of each token, starting after `key` and wrapping around the ring once. Owners may
+    /// repeat.
     pub(crate) fn owners_after(&self, key: u32) -> impl Iterator<Item = u32> {
         self.claims.owners_after(key)
     }
 
-    /// Returns the last key of the range starting at `key` in which both topologies share their index, if any.
+    /// Returns the last key of the range, starting at `key`, for which both topologies share the same index data and so
+    /// have the same replicas. Returns `None` if they share none at `key`, or if a token owner's state extends replica
+    /// sets for `op`.
     pub(crate) fn shared_until(&self, other: &Self, key: u32, op: Operation) -> Option<u32> {
         // A state that extends replica sets has effects that the index does not capture.
         let settled = |ring: &Self| ring.states_of_owners & op.extension() == 0;
@@ -249,8 +252,9 @@ impl Topology {
         members
     }
 
-    /// Returns `true` if the instance's whole zone is joining or leaving, so that it has no substitute. It then stays
-    /// the zone's only replica, because adding the rest would raise the quorum above the number of healthy replicas.
+    /// Returns `true` if the instance's whole zone is joining or leaving, so that no other instance there can
+    /// substitute for it. The instance then stays the zone's only replica, because adding the rest of the zone would
+    /// raise the quorum above the number of healthy replicas.
     fn has_no_substitute(&self, number: usize, extension: u32) -> bool {
         let states = self.states_in_zone.get(self.zone_of[number] as usize);
         self.zone_aware && !self.gathers_zones && states.is_some_and(|states| states & !extension == 0)
@@ -260,7 +264,8 @@ impl Topology {
     /// previous token in the same zone, so each zone sums to 2^32.
     pub(crate) fn owned_widths(&self) -> Vec<u64> {
         let mut widths = vec![0; self.states.len()];
-        // By zone: the first and the last token seen. `""` comes last.
+        // For each zone: the first token, its owner, and the last token seen. The final slot is for instances without a
+        // zone.
         let mut ends: Vec<Option<(u32, u32, u32)>> = vec![None; self.owners_in_zone.len() + 1];
         let slot = |owner: u32| (self.zone_of[owner as usize] as usize).min(self.owners_in_zone.len());
         for (token, owner) in self.claims.from(0) {

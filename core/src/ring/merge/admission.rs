@@ -132,8 +132,8 @@ pub fn admit(
     let mostly = |reason: Reason, quorum: usize, odd: &dyn Fn(i64) -> bool| {
         against.values().any(|found| *found == reason) && holds_for_majority(incoming, known, quorum, odd)
     };
-    // Two entries are enough if both are in the future, as in `ahead::Horizon`. Otherwise, after all clocks were ahead,
-    // a node that rejoins two peers with future timestamps would form its own ring.
+    // Two entries are enough if both are in the future, as in `future_timestamps::Horizon`. Otherwise, after all clocks
+    // were ahead, a node that rejoins two peers with future timestamps would form its own ring.
     let all_ahead = mostly(Reason::Future, 2, &|timestamp| dates.is_ahead(timestamp));
     let all_stale = mostly(Reason::Stale, QUORUM, &|timestamp| dates.is_stale(timestamp));
     let mut out = AdmittedRing::default();

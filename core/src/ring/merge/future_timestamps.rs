@@ -2,9 +2,9 @@
 //!
 //! The entry with the newer heartbeat wins a join. A clock that is briefly a year ahead would leave an entry that
 //! appears alive for a year and that its owner cannot replace in any store. Such a timestamp therefore does not count
-//! as a sign of life ([`crate::ring::lookup::snapshotokup::snapshot`]) and is not copied between stores. Before a join, future entries are removed
-//! from the update, and also from the stored ring if the update has a valid replacement. The join itself does not
-//! depend on clocks.
+//! as a sign of life ([`crate::ring::lookup::snapshot`]) and is not copied between stores. Before a join, future
+//! entries are removed from the update, and also from the stored ring if the update has a valid replacement. The join
+//! itself does not depend on clocks.
 //!
 //! These checks use the local clock, which may itself be wrong. They are skipped if most entries of a ring appear to be
 //! in the future.

@@ -2,7 +2,7 @@
 //!
 //! [`Instance::version_cmp`] is a total order, so the join is a maximum and therefore idempotent, commutative and
 //! associative. Replicas converge regardless of the order, repetition or grouping of updates. Readers resolve contested
-//! tokens ([`crate::ring::tokenstokens`]), because a join that edited token lists would depend on order.
+//! tokens ([`crate::ring::tokens`]), because a join that edited token lists would depend on order.
 //!
 //! Source: dskit de1ec7541c44, ring/model.go, `mergeWithTime`.
 

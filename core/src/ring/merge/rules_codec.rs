@@ -38,8 +38,8 @@ impl RingRules {
         }
     }
 
-    /// Joins `update` into a stored ring, excluding future entries; see [`ahead`]. `theirs` is the corrected local
-    /// time, in Unix seconds.
+    /// Joins `update` into a stored ring, excluding future entries; see [`future_timestamps`]. `theirs` is the
+    /// corrected local time, in Unix seconds.
     pub(crate) fn join(&self, stored: &Value, update: &Value, now: Now, theirs: i64) -> Result<Joined, ValueError> {
         let known = stored.downcast_ref::<Desc>().ok_or(TypeMismatch)?;
         let update = update.downcast_ref::<Desc>().ok_or(TypeMismatch)?;

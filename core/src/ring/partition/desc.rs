@@ -246,7 +246,7 @@ impl PartitionOwner {
     }
 }
 
-/// Returns the instance id in the id of an owner of `partition`.
+/// Extracts the instance id from an owner id, by removing the suffix `/<partition>` if there is one.
 pub(super) fn instance_of(owner: &str, partition: i32) -> &str {
     match owner.rsplit_once('/') {
         Some((instance, of)) if of.parse() == Ok(partition) => instance,

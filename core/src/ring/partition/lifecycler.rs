@@ -49,7 +49,7 @@ pub struct PartitionLifecycler {
 }
 
 impl PartitionLifecycler {
-    /// Creates a keeper and computes its partitions' tokens, which takes about 0.1 ms times the partition number.
+    /// Creates a lifecycler and computes its partitions' tokens, which takes about 0.1 ms times the partition number.
     #[must_use]
     pub fn new(config: PartitionConfig) -> Self {
         let fresh = config.partitions.iter().map(|number| (*number, Partition::new(*number, 0))).collect();

@@ -81,7 +81,8 @@ impl TieBreak {
         change
     }
 
-    /// Returns `true` if an unknown owner is accepted. dskit compares it with a zero-valued entry.
+    /// Returns `true` if a merge accepts an owner entry that the local ring lacks. dskit compares such an entry with a
+    /// zero-valued one.
     fn accepts(self, theirs: &PartitionOwner) -> bool {
         self == Self::Greater || theirs.updated_timestamp > 0 || (theirs.updated_timestamp == 0 && theirs.is_deleted())
     }

@@ -94,6 +94,8 @@ pub(in crate::sharding) struct LeaseTable {
 pub(in crate::sharding) struct SessionRecord {
     /// The instance that wrote the record, for operators.
     pub(super) writer: String,
+    /// The lease duration. Watchers do not rely on the one that they learned by gossip.
+    pub(super) lease_ms: u32,
     /// Makes every renewal differ, because some stores keep the version if the value is unchanged.
     pub(super) renewals: u64,
     pub(super) revoked: bool,
@@ -114,6 +116,11 @@ struct StoredOwner {
 }
 
 impl LeaseTable {
+    /// Returns a number that grows with every grant.
+    pub(super) fn epoch_sum(&self) -> u64 {
+        self.epochs.iter().copied().fold(0, u64::saturating_add)
+    }
+
     pub(super) fn empty(shards: u32) -> Self {
         Self { creator: None, epochs: vec![0; shards as usize], owners: vec![None; shards as usize] }
     }

@@ -29,8 +29,7 @@ impl Leases {
             }
         } else if self.own.is_none() && goal.renew && self.refusal.is_none() && now >= self.create_at {
             self.last_id = self.last_id.wrapping_add(1);
-            let lease_ms = u32::try_from(self.lease.as_millis()).unwrap_or(u32::MAX);
-            let session = Session { id: self.last_id, lease_ms };
+            let session = Session { id: self.last_id, lease_ms: self.lease_ms() };
             self.own = Some(Own { session, valid_until: None, next: now, version: None, renewals: 0, sent: None });
         }
         let Some(own) = self.own.as_mut().filter(|own| goal.renew && own.sent.is_none() && now >= own.next) else {

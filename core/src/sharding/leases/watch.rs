@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Leases;
-use super::record::{Content, Lane, Operation, Response};
+use super::record::{Content, Lane, Operation, Record, Response};
 use crate::sharding::claim::Session;
 use crate::sharding::rules::Rule;
 
@@ -35,12 +35,12 @@ impl Leases {
         let found = self.watches.iter_mut().find(|(session, watch)| session.id == id && watch.in_flight);
         let Some((session, watch)) = found else { return };
         watch.in_flight = false;
-        let version = match response {
-            Response::Found(record, version) if matches!(&record.0, Content::Session(found) if !found.revoked) => {
-                Some(version)
+        let (version, lease) = match response {
+            Response::Found(Record(Content::Session(found)), version) if !found.revoked => {
+                (Some(version), session.lease().max(Duration::from_millis(found.lease_ms.into())))
             }
             // The owner of a record that was deleted by hand believes in its lease until that ends.
-            Response::Absent => None,
+            Response::Absent => (None, session.lease()),
             Response::Found(..) | Response::Written(_) => {
                 watch.revoked = true;
                 return;
@@ -52,7 +52,7 @@ impl Leases {
             }
         };
         let since = watch.seen.filter(|(seen, _)| *seen == version).map_or(now, |(_, since)| since);
-        let expiry = since + if rules.has(Rule::WaitOutLease) { session.lease() } else { session.lease() / 2 };
+        let expiry = since + if rules.has(Rule::WaitOutLease) { lease } else { lease / 2 };
         (watch.seen, watch.next) = (Some((version, since)), poll.min(expiry));
         if now < expiry {
             return;

@@ -30,6 +30,8 @@ pub(super) struct Slot {
     pub(super) unclean: bool,
     /// Since when this node has been waiting to start or to stop the shard.
     pub(super) waiting_since: Option<Duration>,
+    /// The last time at which the shard ran somewhere, not counting its loading or a run that soon failed on this node.
+    pub(super) served_at: Duration,
     restart_at: Duration,
 }
 
@@ -38,6 +40,8 @@ pub(super) struct Slot {
 pub(super) struct Run {
     pub(super) held: Held,
     pub(super) phase: Phase,
+    /// When the task began to accept requests.
+    pub(super) serving_since: Option<Duration>,
     session: Option<Session>,
 }
 
@@ -144,6 +148,11 @@ impl ShardMachine {
         let mut wanted = Vec::new();
         for shard in 0..self.config.shards {
             let slot = &mut self.slots[shard as usize];
+            let serving_since = slot.run.as_ref().and_then(|run| run.serving_since);
+            let is_served = serving_since.is_some_and(|since| now >= since + RESTART_DELAY) || slot.holder.is_some();
+            if is_served || self.stage != Stage::Active {
+                slot.served_at = now;
+            }
             let is_target = slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
             let is_waiting = is_target != slot.run.is_some() && self.stage == Stage::Active;
             slot.waiting_since = is_waiting.then(|| slot.waiting_since.unwrap_or(now));
@@ -182,7 +191,9 @@ impl ShardMachine {
         let slot = &self.slots[shard as usize];
         let Some(target) = &slot.target else { return self.leaving_since.map(|_| StopReason::Shutdown) };
         // Stopping before the target can start would only lengthen the pause.
-        let target_agrees = self.roster.members.get(&target.id).is_some_and(|member| member.claim.view == self.view);
+        let target_agrees = self.roster.members.get(&target.id).is_some_and(|member| {
+            member.claim.view == self.view && (member.claim.ready || self.leases.is_some() || overdue)
+        });
         // A superseded owner must see this node's claim, or it would keep running with outdated state.
         let is_sole_owner = slot.holder.is_none() || overdue;
         let is_due = self.agreement > Agreement::Pending && target_agrees && is_sole_owner;
@@ -239,7 +250,7 @@ impl ShardMachine {
         let mut goal = Goal {
             acquire: wanted.into_iter().collect(),
             keep: runs.filter(|run| is_kept(run)).map(|run| run.held.shard).collect(),
-            floors: self.slots.iter().map(|slot| if slot.holder.is_some() { slot.epoch } else { 0 }).collect(),
+            floor: self.roster.live().map(|member| member.claim.epoch_sum).max().unwrap_or(0),
             renew: self.stage != Stage::Waiting && now <= self.alive_at + lease / 3,
             close: self.leaving_since.is_some(),
             ..Goal::default()
@@ -258,7 +269,12 @@ impl ShardMachine {
             slot.moves = slot.moves.saturating_add(1);
             self.urgent_for.insert(Arc::clone(&previous.id));
         }
-        slot.run = Some(Run { held: Held { shard, moves: slot.moves, epoch }, phase: Phase::Running, session });
+        slot.run = Some(Run {
+            held: Held { shard, moves: slot.moves, epoch },
+            phase: Phase::Running,
+            serving_since: None,
+            session,
+        });
         slot.last = Some((own.clone(), self.config.incarnation));
         (slot.epoch, slot.unclean, slot.waiting_since) = (epoch, false, None);
         self.counters.started += 1;

@@ -21,6 +21,8 @@ pub enum Input {
     Published(Result<(), String>),
     /// The response to an [`Output::Store`].
     Store(Lane, Response),
+    /// A shard's task has loaded its state and accepts requests.
+    Serving(u32),
     /// A shard's task has ended.
     Stopped {
         /// The shard.

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use super::handoff::Slot;
 use super::{Output, ShardMachine, Stage};
 use crate::sharding::claim::{Claim, Held, Publication};
+use crate::sharding::leases::Leases;
 use crate::sharding::roster::{Agreement, REFRESH_BEATS};
 
 /// The first and the longest delay before an unchanged claim is published again while the table is not settled. A peer
@@ -46,6 +48,7 @@ impl ShardMachine {
             false => is_echoed && self.agreement == Agreement::Full && !self.is_moving(),
         };
         let needs_refresh = !is_absent && is_echoed && own.is_some_and(|own| own.beats >= REFRESH_BEATS);
+        let holders: Vec<_> = self.awaited().filter_map(|slot| Some(slot.holder.as_ref()?.id.clone())).collect();
         let publisher = &mut self.publisher;
         if is_calm {
             (publisher.quiet_since, publisher.repeats) = (now, 0);
@@ -60,6 +63,9 @@ impl ShardMachine {
                 self.urgent_for.extend(self.slots[released.shard as usize].target.iter().map(|peer| peer.id.clone()));
             }
         }
+        if claim.ready && publisher.claim.as_ref().is_none_or(|old| !old.ready || old.view != claim.view) {
+            self.urgent_for.extend(holders);
+        }
         claim.sequence += 1;
         publisher.repeats = if is_changed { 0 } else { publisher.repeats.saturating_add(1) };
         (publisher.claim, publisher.in_flight, publisher.quiet_since) = (Some(claim.clone()), true, now);
@@ -71,6 +77,12 @@ impl ShardMachine {
             obsolete: if self.agreement == Agreement::Full { self.roster.obsolete(now, id) } else { Vec::new() },
             urgent_for: urgent_for.iter().filter(|peer| *peer != id).map(ToString::to_string).collect(),
         })));
+    }
+
+    /// Returns the shards that should run on this node but do not.
+    fn awaited(&self) -> impl Iterator<Item = &Slot> {
+        let is_target = |slot: &Slot| slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
+        self.slots.iter().filter(move |slot| slot.run.is_none() && is_target(slot))
     }
 
     /// Returns this node's current claim, with the sequence number of the last publication.
@@ -93,9 +105,11 @@ impl ShardMachine {
             weight: self.weight(),
             left,
             view: self.view.filter(|_| self.stage == Stage::Active),
+            ready: self.leases.is_none() && self.agreement > Agreement::Pending && self.awaited().next().is_some(),
             held: held.collect(),
             unclean: (0..).zip(&self.slots).filter(|(_, slot)| slot.unclean).map(|(shard, _)| shard).collect(),
             session: self.session(),
+            epoch_sum: self.leases.as_ref().map_or(0, Leases::epoch_sum),
             revoked: if left { Vec::new() } else { self.roster.revoked.iter().copied().collect() },
         }
     }

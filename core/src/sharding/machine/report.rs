@@ -59,10 +59,12 @@ impl ShardMachine {
         let is_outside = if is_router { self.roster.live().next().is_none() } else { self.stage == Stage::Waiting };
         let is_placed = self.slots.iter().all(|slot| slot.target.is_some()) && !self.is_moving();
         let is_published = !self.publisher.in_flight && self.publisher.error.is_none();
+        let refusal = leases.and_then(|leases| leases.refusal.clone());
+        let refusal = refusal.or_else(|| self.conflict.clone().filter(|_| is_outside));
         Summary {
             checked: self.board_loaded && !self.roster.ring.instances.is_empty() && leases.is_none_or(|l| l.checked),
-            refusal: leases.and_then(|l| l.refusal.clone()).or_else(|| self.conflict.clone().filter(|_| is_outside)),
-            problem: self.problem(),
+            problem: if refusal.is_some() { None } else { self.problem() },
+            refusal,
             settled: is_placed && (is_router || self.stage == Stage::Left || self.agreement == Agreement::Full),
             draining: self.draining,
             drained: self.is_drained(),
@@ -119,6 +121,14 @@ impl ShardMachine {
                         .to_owned(),
                 )
             });
+        }
+        let is_overdue = |slot: &Slot| self.now >= slot.served_at + self.config.handoff_timeout;
+        if let Some(shard) = self.slots.iter().position(is_overdue).filter(|_| self.stage == Stage::Active) {
+            return Some(format!(
+                "shard {shard} has not been served for longer than the handoff timeout. Either it does not finish \
+                 loading or keeps failing (see the log), no instance accepts shards, or an unreachable instance holds \
+                 its lease"
+            ));
         }
         self.conflict.clone()
     }

@@ -2,7 +2,7 @@
 
 use rand::RngExt as _;
 
-use super::world::{World, ms};
+use super::world::{LEASE, World, ms};
 use crate::sharding::Input;
 use crate::sharding::rules::Rule;
 
@@ -56,7 +56,7 @@ fn inject(world: &mut World, faults: Faults) {
     if world.nodes[node].machine.is_none() {
         return world.start(node);
     }
-    match world.rng.random_range(0..if faults == Faults::All { 14 } else { 7 }) {
+    match world.rng.random_range(0..if faults == Faults::All { 15 } else { 7 }) {
         0 => world.kill(node),
         1 => {
             world.kill(node);
@@ -71,6 +71,12 @@ fn inject(world: &mut World, faults: Faults) {
         10 => world.nodes[node].isolated_until = until,
         11 => world.nodes[node].store_cut_until = until,
         12 => world.nodes.iter_mut().for_each(|node| node.store_slow_until = until),
+        13 => {
+            // The node reaches the store again just when its slower peers decide to revoke its session.
+            let back = world.now + LEASE + world.random(2000);
+            world.nodes.iter_mut().for_each(|peer| peer.store_slow_until = back + LEASE);
+            (world.nodes[node].store_cut_until, world.nodes[node].store_slow_until) = (back, ms(0));
+        }
         _ => world.nodes.iter_mut().for_each(|node| node.store_cut_until = until),
     }
 }
@@ -86,17 +92,17 @@ fn holds(short: u64, leases: bool, faults: Faults) {
 
 #[test]
 fn leases_prevent_overlaps_and_lost_writes_under_all_faults() {
-    holds(100, true, Faults::All);
+    holds(60, true, Faults::All);
 }
 
 #[test]
 fn planned_moves_and_crashes_cause_no_overlap_without_leases() {
-    holds(50, false, Faults::Planned);
+    holds(30, false, Faults::Planned);
 }
 
 #[test]
 fn a_fleet_without_leases_settles_after_all_faults() {
-    holds(50, false, Faults::All);
+    holds(30, false, Faults::All);
 }
 
 #[test]

@@ -101,6 +101,10 @@ fn a_wiped_or_restored_store_is_refused_until_the_table_is_back() {
         world.advance(LEASE);
         assert!(world.summary(1).refusal.unwrap().contains("wiped or restored"));
         assert_eq!(world.running(), 0);
+        world.kill(0);
+        world.start(0);
+        world.advance(LEASE * 2);
+        assert!(world.running() == 0 && world.summary(0).refusal.is_some(), "a new process learns of the loss");
         world.store = latest;
         world.advance(LEASE * 4);
         world.check_settled().unwrap();
@@ -139,6 +143,20 @@ fn an_isolated_node_reports_the_minority_and_stops_only_if_configured() {
         assert_eq!(world.nodes[0].events.last(), Some(&ShardingEvent::MinorityEnded));
         world.check_settled().unwrap();
     }
+}
+
+#[test]
+fn a_shard_that_keeps_failing_is_a_problem() {
+    let mut world = World::new(12, 1, false);
+    world.config.shards = 1;
+    world.start(0);
+    for _ in 0..400 {
+        world.advance(ms(100));
+        world.crash_shard(0);
+    }
+    assert!(world.summary(0).problem.unwrap().contains("shard 0 has not been served"));
+    world.advance(ms(5000));
+    assert_eq!(world.summary(0).problem, None);
 }
 
 #[test]

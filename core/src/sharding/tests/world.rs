@@ -361,6 +361,7 @@ impl World {
                 let value = self.history.begin(now, index, shard, epoch);
                 node.apps.insert(shard, App { run: id, epoch, value, writing: false, stopping: false });
                 node.starts.push((shard, origin));
+                self.input(index, Input::Serving(shard));
                 self.schedule(Duration::ZERO, index, Event::Work { shard, run: id });
             }
             Output::Stop(shard, _) | Output::Cancel(shard) => {

@@ -99,7 +99,8 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.slots.insert(id, Slot { rank, item, latest });
     }
 
-    /// Supersedes `part` in the broadcast that holds it. Returns `false` if that one has a higher version than `item`.
+    /// Marks `part` as superseded in the queued broadcast that holds it. Returns `false` and changes nothing if that
+    /// broadcast has a higher version than `item`.
     fn replace(&mut self, part: &T::Part, item: &T) -> bool {
         let Some(id) = self.newest.get(part).copied() else { return true };
         let Some(older) = self.slots.get_mut(&id) else { return true };
@@ -115,7 +116,8 @@ impl<T: Broadcast> TransmitQueue<T> {
         true
     }
 
-    /// Drops the most often sent, smallest, oldest one.
+    /// Drops the last broadcast in send order: the most transmitted one, with ties going to the smallest, then the
+    /// oldest.
     pub(crate) fn drop_last(&mut self) {
         if let Some((_, _, Reverse(id))) = self.order.last().copied() {
             self.drop(id);

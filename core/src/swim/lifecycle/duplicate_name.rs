@@ -12,7 +12,8 @@ use crate::swim::shared::Shared;
 use crate::swim::timers::Timer;
 use crate::wire::message::{MemberState, Message, Ping, PushNode};
 
-/// How long after its start a node counts as the later of two. An older node may be serving already.
+/// How long after its start a node may conclude that it is the later of two processes with the same name. After that,
+/// it may already be serving.
 const STARTUP_PERIOD: Duration = Duration::from_secs(60);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long to wait for the first ack.
@@ -54,7 +55,8 @@ impl Twin {
             return;
         }
         let Some(addr) = other_address(nodes, shared) else { return };
-        // The twin always lists itself, so its response does not count against a node that is already in a cluster.
+        // A twin always lists itself. If this node is already in a cluster, the twin's own response therefore does not
+        // show that this node came later.
         if addr == seed && shared.has_live_peers() {
             return;
         }

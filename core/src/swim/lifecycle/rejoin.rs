@@ -136,7 +136,7 @@ impl Rejoin {
         let interval = shared.config.rejoin_interval;
         let longest = if interval.is_zero() { MAX_BACKOFF } else { interval };
         self.isolated_attempts = self.isolated_attempts.saturating_add(1);
-        // Add one, because `soon` already used the first backoff step.
+        // Add one, because `schedule_soon` already used the first backoff step.
         let pause = Backoff::new(INITIAL_BACKOFF, longest).delay_after(self.isolated_attempts.saturating_add(1));
         self.schedule_after(now, pause, shared);
         targets

@@ -40,7 +40,7 @@ const MIRRORING: u8 = 6;
 
 /// A node's report of the stores that it writes to.
 ///
-/// The report also identifies a version whose flip never restores departed instances.
+/// A node that sends this report also runs a version whose flip never brings back instances that have left the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mirroring {
     /// The node has two stores and writes only to its primary.
@@ -141,12 +141,13 @@ pub(crate) fn application(meta: &Bytes) -> Bytes {
 }
 
 impl<'a> Place<'a> {
-    /// Extracts the place from a member's complete announced metadata. Returns `None` if the member does not use
-    /// zone-aware routing.
+    /// Extracts the zone and role from a member's complete announced metadata. Returns `None` if the member does not
+    /// use zone-aware routing.
     #[must_use]
     pub fn of(announced: &'a [u8]) -> Option<Self> {
-        // A dskit member's metadata is only the place. On an Annulus node the application's metadata could start with
-        // the same bytes, so the trailer must mark the prefix.
+        // Without a trailer, as on a dskit member, the whole metadata must be the encoded place. With a trailer, read
+        // only the prefix whose length the trailer records, because the application's own metadata could start with
+        // bytes that look like a place.
         let len = begin(announced).map_or(announced.len(), |begin| front(announced, begin));
         Self::read(&announced[..len]).filter(|(_, read)| *read == len).map(|(place, _)| place)
     }

@@ -31,7 +31,7 @@ pub(crate) enum Origin {
     Request,
     /// In the response to a push/pull that this node started.
     Answer {
-        /// Whether other members may not know it yet, so that it should be rebroadcast.
+        /// Whether to rebroadcast the announcement, because other members may not have received it yet.
         rebroadcast: bool,
     },
 }
@@ -157,7 +157,7 @@ fn disallowed(alive: &Alive, origin: Origin, shared: &Shared) -> Option<&'static
     }
 }
 
-/// Returns the counter label for the reason if an address cannot be dialed.
+/// Returns why the address cannot be dialed, as a counter label, or `None` if it can be.
 fn undialable(ip: IpAddr, port: u16) -> Option<&'static str> {
     match ip.to_canonical() {
         _ if port == 0 => Some("alive_port_zero"),

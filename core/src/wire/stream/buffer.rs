@@ -42,7 +42,7 @@ impl StreamLayer {
         }
     }
 
-    /// Continues with the contents of the current layer.
+    /// Replaces the buffer with `inner`, the decrypted or decompressed contents of the current layer.
     pub(crate) fn open(&mut self, inner: BytesMut) {
         (self.buffer, self.taken) = (inner, 0);
     }

@@ -62,7 +62,7 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
             tracing::warn!(target: "annulus::migration", %error,
                 "could not record the next migration decision; retrying");
             shared.state.lock().not_recorded(&error);
-            // If another node took over, the next turn detects it.
+            // If another node has become the leader, the next tick detects that from the merged decisions.
             shared.merge_stored_decisions().await;
             None
         }

@@ -28,7 +28,8 @@ pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct GuideShared {
     pub(crate) env: Env,
     pub(crate) own: String,
-    /// The store whose compare-and-swap prevents conflicting decisions (the first one that is not gossip), then gossip.
+    /// The two stores that hold the decisions. Index 0 is the first store that is not gossip; its compare-and-swap
+    /// prevents conflicting decisions. Index 1 is gossip.
     pub(crate) sides: [SharedStore; 2],
     pub(crate) gossip: Arc<GossipShared>,
     /// The node's rings, which start after the guide.
@@ -52,7 +53,8 @@ pub(crate) struct GuideShared {
 }
 
 impl GuideShared {
-    /// Returns the node's rings. Panics instead of returning none, which would open every ring's gates.
+    /// Returns the node's rings. Panics if they are not set yet, because an empty list would make all ring gates appear
+    /// open.
     pub(crate) fn rings(&self) -> &[GatedRing] {
         self.rings.get().expect("the rings are set before any actor runs")
     }
@@ -160,7 +162,7 @@ impl GuideShared {
         let is_written = self.sides[1].cas(&key, Box::new(write)).await.is_ok();
         // A deleted acknowledgement can win over this one if the local clock was ahead when it was written.
         if !is_written || self.ack_of(&self.own).await.as_ref() != Some(&answer) {
-            // The next turn rewrites it, with a timestamp after the stored one.
+            // The next tick rewrites the acknowledgement, with a timestamp after the stored one.
             let mut state = self.state.lock();
             if state.ack() == Some(&answer) {
                 state.ack_lost();

@@ -31,9 +31,11 @@ pub(crate) struct InstanceOptions {
     pub(crate) shard_sizes: Option<ShardSizes>,
 }
 
-/// Calls the hand-over callback for ring changes while the instance is active: when others take over its keys, or when
-/// it gains the keys of a forgotten instance. A new owner fetches its data before it becomes active, but writes in
-/// between still go to the previous owners. Their callbacks therefore run too.
+/// Calls the hand-over callback while the instance is active: when other instances take over its keys, or when it gains
+/// the keys of a forgotten instance.
+///
+/// A new owner fetches its data before it becomes active. Writes between the fetch and the activation still go to the
+/// previous owners, so their callbacks must run too.
 pub(crate) async fn follow(shared: Arc<HeartbeatShared>) {
     let (mut published, mut exit) = (shared.view.published.subscribe(), shared.exit.clone());
     loop {

@@ -198,8 +198,8 @@ pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
     shared.events.raise(ProblemCode::RuntimeFileAwaited, &shared.ring, Severity::NotReady, text);
 }
 
-/// Reports that the store serves reads but fails heartbeats with `answer`. `stopped_for` is how long the health clock
-/// has been suspended, if no other node's heartbeats arrive either.
+/// Reports that the store serves reads but rejects heartbeats with the error `answer`. `stopped_for` is set if no other
+/// node's heartbeats arrive either, and is how long the health clock has been suspended.
 pub(super) fn writes_refused(shared: &HeartbeatShared, answer: &str, stopped_for: Option<Duration>) {
     shared.events.clear(ProblemCode::RuntimeFileAwaited, &shared.ring);
     let (severity, text) = if let Some(stopped_for) = stopped_for {

@@ -17,8 +17,8 @@ use crate::http::response::Response;
 use crate::http::types::{GuideLog, GuideOrder, GuideStatus};
 use crate::node::Node;
 
-/// Returns the current stage, and whether a coordinator decided it. If no decision is in effect, nodes follow their
-/// runtime files, and the result is this node's own stage.
+/// Returns the stage that the migration coordinator decided, and `true`. If no guided migration is in effect, returns
+/// this node's own stage, which follows its runtime files, and `false`.
 fn current_stage(node: &Node) -> (Stage, bool) {
     match node.guided_move() {
         Some(guided) => (guided.stage, true),

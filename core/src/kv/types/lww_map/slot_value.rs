@@ -50,7 +50,8 @@ impl<V> SlotValue<V> {
 }
 
 impl<V: Serialize> SlotValue<V> {
-    /// Returns the CBOR encoding. A value that does not encode cannot be sent either, so only one replica can hold it.
+    /// Returns the CBOR encoding, or `None` if the value fails to encode. Such a value cannot be sent either, so only
+    /// one replica can hold it.
     pub(super) fn encoding(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Self::Plain(value) => serde_cbor::to_vec(value).ok().map(Cow::Owned),

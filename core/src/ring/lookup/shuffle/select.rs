@@ -45,7 +45,7 @@ pub(super) struct RingView<'a> {
 pub(super) struct Selection {
     /// Instance numbers in id order, or `None` for all instances.
     pub(super) members: Option<Box<[u32]>>,
-    /// The latest `since` that gives the same members.
+    /// The latest lookback start time (`since`) for which the selection gives the same members.
     pub(super) until: i64,
 }
 
@@ -90,13 +90,15 @@ fn seed(tenant: &str, zone: &str) -> i64 {
     hash.finalize().iter().take(8).fold(0, |seed, byte| seed << 8 | i64::from(*byte))
 }
 
-/// Returns `true` if the instance can be in a shard. A read-only instance still holds data written before the switch.
+/// Returns `true` if the instance can be in a shard. A read-only instance still holds data written before it became
+/// read-only.
 fn is_eligible(one: &RingInstance, since: Option<i64>) -> bool {
     let changed = one.read_only_updated_timestamp;
     !one.read_only || since.is_some_and(|since| changed <= 0 || changed >= since)
 }
 
-/// Returns `true` if another instance may have held this one's keys after `since`, so that both are needed.
+/// Returns `true` if another instance may have held this instance's keys after `since`, so that the shard must include
+/// both.
 fn changed_since(one: &RingInstance, since: Option<i64>) -> bool {
     let changed = |since| one.registered_timestamp >= since || one.read_only_updated_timestamp >= since;
     since.is_some_and(|since| one.read_only || changed(since))

@@ -100,7 +100,8 @@ impl Snapshot {
         ((gone + new) * TOKEN_UPDATE_COST).min(self.layout.topology.tokens() + new)
     }
 
-    /// Applies heartbeats by id. Returns `None` if all instances must be re-evaluated.
+    /// Returns a new snapshot with the heartbeats in `beats`, given as instance id and timestamp. Returns `None` if all
+    /// instances must be re-evaluated instead.
     fn beat(&self, beats: &[(&str, i64)], ring: &Desc, times: Times, sightings: &Sightings) -> Option<Self> {
         let plain = |(_, timestamp): &(&str, i64)| self.health.is_plain(*timestamp, times);
         let goes_on = times.clock >= self.times.clock

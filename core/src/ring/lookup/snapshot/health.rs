@@ -47,7 +47,8 @@ pub(super) struct Health {
     fresh: Bits,
     /// By operation: the instances with a recent heartbeat and a state that serves it.
     serving: [Bits; Operation::ALL.len()],
-    /// By operation: the instances that do not serve it or that extend replica sets, and their count.
+    /// For each operation, the instances that do not serve it or that extend its replica sets. `odd_count` holds their
+    /// number.
     odd: [Bits; Operation::ALL.len()],
     odd_count: [usize; Operation::ALL.len()],
     /// The indices, in id order, of instances with future heartbeats.

@@ -135,7 +135,8 @@ impl Claims {
         found.map(|(token, owner)| (*token, *owner))
     }
 
-    /// Iterates once around the ring over the owners of the tokens after a key. Owners may repeat.
+    /// Iterates over the owner of each token, starting after `key` and wrapping around the ring once. Owners may
+    /// repeat.
     pub(super) fn owners_after(&self, key: u32) -> impl Iterator<Item = u32> {
         let behind = key.checked_add(1).map(|first| self.from(first));
         let before = self.from(0).take_while(move |(token, _)| **token <= key);

@@ -323,7 +323,8 @@ impl Index {
         Some(Members::from_slice(&chunk.lists[list..][..self.width]))
     }
 
-    /// Returns the last key of the range starting at `key` in which both indexes share their chunks, if any.
+    /// Returns the last key of the run of chunks that both indexes share, starting with the chunk that contains `key`.
+    /// Returns `None` if that chunk is not shared.
     pub(super) fn shared_until(&self, other: &Self, key: u32) -> Option<u32> {
         if self.lines != other.lines {
             return None;

@@ -1,0 +1,7 @@
+//! Shard tables: handoff, leases and settings, through the public API.
+
+mod counters;
+mod handoff;
+mod leases;
+mod servers;
+mod settings;
