@@ -1,7 +1,7 @@
 //! The `sharding` actor, which runs the [`ShardMachine`](annulus_core::sharding::ShardMachine) of every shard table.
 //!
-//! The actor starts with the node's first table. Each table's machine and pending inputs live in its [`Table`], and
-//! store requests run as separate tasks, so a restart of the actor loses nothing.
+//! The actor starts with the node's first table. Each table's state machine and pending inputs live in its [`Table`],
+//! and store requests run as separate tasks, so a restart of the actor loses nothing.
 
 mod feed;
 pub(crate) mod registry;
@@ -42,13 +42,15 @@ impl Sharder {
         });
     }
 
-    /// Steps a table's machine if it has inputs or is due. Returns the time until its next deadline.
+    /// Runs a table's state machine if it has inputs or its deadline has passed. Returns the time until its next
+    /// deadline.
     fn run_table(&self, table: &Arc<Table>) -> std::time::Duration {
         if table.begin_feed() {
             task::spawn(feed::run(self.registry.clone(), table.clone()));
         }
         let mut machine = table.machine.lock();
-        // The clock is read after the inputs were queued, so no response is timestamped before its arrival.
+        // Take the inputs before reading the clock, so that no store response gets a timestamp earlier than its
+        // arrival.
         let (inputs, now) = (table.take_inputs(), table.clock.now());
         if !inputs.is_empty() || now >= machine.next_deadline() {
             inputs.into_iter().for_each(|input| machine.handle(now, input));

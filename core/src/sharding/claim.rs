@@ -10,16 +10,16 @@ use crate::kv::LwwMap;
 /// The id of the codec for a [`Board`].
 pub const BOARD_CODEC: &str = "annulus.shards";
 
-/// The claims of one shard table, by instance id.
+/// The board of one shard table: the shared map in which each participant publishes its claim, keyed by instance id.
 pub type Board = LwwMap<Claim>;
 
 /// One participant's state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Claim {
-    /// A random number that identifies the process lifetime.
+    /// A random number that identifies this run of the participant's process.
     pub(super) incarnation: u64,
-    /// Increases with every publication of this incarnation.
+    /// Increases each time this incarnation publishes its claim.
     pub(super) sequence: u64,
     pub(super) addr: String,
     /// The configured number of shards.
@@ -29,28 +29,28 @@ pub struct Claim {
     pub(super) weight: u32,
     /// Whether the participant has left the table.
     pub(super) left: bool,
-    /// `None` while the participant is still listening.
+    /// The participant's view of the membership. `None` while it is still waiting to learn of other participants.
     pub(super) view: Option<View>,
-    /// Whether the participant waits for shards and has agreement on `view`, so that it can start them as soon as they
-    /// are released. Unused with leases, which need no agreement.
+    /// Whether the participant is waiting for shards and its peers agree on `view`. If so, it can start those shards as
+    /// soon as they are released. Unused with leases, which need no agreement.
     pub(super) ready: bool,
     /// The shards that the participant runs or is stopping, in order.
     pub(super) held: Vec<Held>,
     /// The shards whose last run on this participant ended without an orderly stop, in order.
     pub(super) unclean: Vec<u32>,
     pub(super) session: Option<Session>,
-    /// The sum of the epochs in the latest lease table that the participant accepted. It lets a new process recognise
-    /// an older table, even if no participant runs a shard.
+    /// The sum of the epochs in the latest lease table that the participant accepted. A new process uses it to detect
+    /// that the store holds an outdated table, even if no participant runs a shard.
     pub(super) epoch_sum: u64,
-    /// The ids of other claims' sessions that are known to be revoked.
+    /// The ids of other participants' sessions that this participant knows to be revoked.
     pub(super) revoked: Vec<u64>,
 }
 
 /// A participant's view of the live participants and their weights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct View {
-    /// Increases whenever the participant's digest changes. Without it, an old claim could pass for agreement when the
-    /// membership returns to an earlier state.
+    /// Increases whenever the digest of this view changes. Without the term, an old claim could be mistaken for
+    /// agreement when the membership returns to an earlier state.
     pub(super) term: u64,
     pub(super) digest: u64,
 }
@@ -60,7 +60,7 @@ pub(super) struct View {
 #[serde(from = "(u32, u64, u64)", into = "(u32, u64, u64)")]
 pub(super) struct Held {
     pub(super) shard: u32,
-    /// How often the shard has changed its owner. Of two conflicting claims, the one with more moves is the later.
+    /// How often the shard has changed its owner. If two claims conflict, the one with more moves is newer.
     pub(super) moves: u64,
     /// 0 without leases.
     pub(super) epoch: u64,
@@ -78,7 +78,8 @@ impl From<Held> for (u32, u64, u64) {
     }
 }
 
-/// A lease session. It carries its own duration, so that nodes with different lease settings are safe together.
+/// A lease session. Each session carries its own lease duration, so that nodes with different lease settings can safely
+/// share a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct Session {
     pub(super) id: u64,
@@ -98,8 +99,8 @@ pub struct Publication {
     pub(super) claim: Claim,
     /// Obsolete claims, as instance id, incarnation and sequence.
     pub(super) obsolete: Vec<(String, u64, u64)>,
-    /// The instances that wait for this change, because a shard is moving between them and this node. Sending it to
-    /// them directly shortens the shard's pause.
+    /// The instances that are waiting for this change, because a shard is moving between them and this node. Sending
+    /// the change to them directly shortens the time for which the shard is not running.
     pub urgent_for: Vec<String>,
 }
 

@@ -4,8 +4,9 @@
 //! renews its session every third of the lease. A peer that sees a session unchanged for a whole lease revokes it by
 //! compare-and-swap and then frees its shards in the table.
 //!
-//! A shard starts only after a confirmed write that raised its epoch. If the outcome of a write is unknown, the node
-//! reads the table and raises the epoch again. The confirmed write also invalidates all of its delayed earlier writes.
+//! A shard starts only after the store has confirmed a write that raised the shard's epoch. If the outcome of a write
+//! is unknown, the node reads the table and raises the epoch again. Once a write is confirmed, none of the node's
+//! earlier, delayed writes can succeed.
 
 mod record;
 mod session;
@@ -34,9 +35,9 @@ pub(super) struct Goal {
     pub(super) keep: BTreeSet<u32>,
     /// Sessions to watch, in addition to the owners of the shards to start.
     pub(super) watch: BTreeSet<Session>,
-    /// The lowest value that peers allow for the sum of the table's epochs.
+    /// The highest epoch sum that a live peer has published. A stored table with a lower sum is outdated.
     pub(super) floor: u64,
-    /// Whether the application is responsive.
+    /// Whether to renew the session. `false` if this node is not taking part yet, or the application is unresponsive.
     pub(super) renew: bool,
     /// Whether to delete the session once all shards are released.
     pub(super) close: bool,
@@ -56,7 +57,8 @@ pub(super) enum LeaseEvent {
 enum Transaction {
     #[default]
     Idle,
-    /// The floor is the one known when the read was sent. A later one may be newer than its result.
+    /// A read is in flight. `floor` is the goal's floor at the time the read was sent. A later floor could reflect
+    /// writes that the response does not include yet.
     Reading {
         floor: u64,
     },
@@ -84,7 +86,8 @@ pub(super) struct Leases {
     transaction: Transaction,
     /// Whether the table must be read again.
     dirty: bool,
-    /// The shards to start at the last step. A new one causes an immediate read.
+    /// The shards that the goal asked to start at the last step. A newly requested shard triggers an immediate read of
+    /// the table.
     requested: BTreeSet<u32>,
     retry_at: Duration,
     poll_at: Duration,
@@ -95,14 +98,14 @@ pub(super) struct Leases {
     pub(super) checked: bool,
     /// The reason why the stored table cannot be used.
     pub(super) refusal: Option<String>,
-    /// The last errors of the session and of the table, unless a later request succeeded.
+    /// The last error of a session request and of a table request. Each is cleared when a later request succeeds.
     errors: [Option<String>; 2],
     pub(super) requests: VecDeque<Request>,
     pub(super) events: VecDeque<LeaseEvent>,
 }
 
 impl Leases {
-    /// `seed` must be random, because session ids are counted from it.
+    /// Creates the state of a node without a session. `seed` must be random, because session ids count up from it.
     pub(super) fn new(instance: &str, shards: u32, lease: Duration, seed: u64) -> Self {
         Self {
             instance: instance.to_owned(),
@@ -183,7 +186,8 @@ impl Leases {
         }
     }
 
-    /// Sends the requests that are due. The caller must have handled all events, so that `goal` reflects the grants.
+    /// Sends the requests that are due. The caller must first handle all pending events, so that `goal` reflects the
+    /// shards already granted.
     pub(super) fn step(&mut self, now: Duration, goal: &Goal) {
         self.step_table(now, goal);
         self.step_session(now, goal);
@@ -293,8 +297,9 @@ impl Leases {
                 self.finish_transaction();
             }
             (_, Response::Conflict) => {
-                // Each round has a winner, and shards are paused until the last node has won. So the random delay starts
-                // at zero and doubles only every second conflict, up to 1 s.
+                // Keep the random retry delay short. One of the competing nodes succeeds in each round, and shards stay
+                // paused until the last node has succeeded. The delay starts at zero and doubles only with every second
+                // conflict, up to 1 s.
                 let window = 1 << (self.conflicts / 2).min(10);
                 let delay = mix(self.last_id ^ now.as_nanos() as u64) % window;
                 (self.dirty, self.retry_at) = (true, now + Duration::from_millis(delay));
@@ -340,7 +345,7 @@ impl Leases {
         })
     }
 
-    /// Deletes the revoked sessions that own nothing any more.
+    /// Deletes the revoked sessions that no longer own any shard.
     fn finish_transaction(&mut self) {
         (self.transaction, self.conflicts) = (Transaction::Idle, 0);
         let is_done = |session: &Session| self.is_revoked(*session) && !self.table.owners.contains(&Some(*session));

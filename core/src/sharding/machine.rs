@@ -2,11 +2,13 @@
 //!
 //! # Why a shard has one owner without leases
 //!
-//! A node starts a shard only if it is the target under its view, and the latest claims of all live participants carry
-//! that same view and lack the shard. Suppose that nodes A and B both ran a shard, started under the views V and W.
-//! These differ, because a view has one target. The claim of A with view W lacked the shard, so A published it before
-//! it moved to V. Likewise, B published V before it moved to W. But a node's terms only grow, so each view's term would
-//! exceed the other's.
+//! A node starts a shard only if two conditions hold. The node is the shard's target under its own view. And the latest
+//! claims of all live participants carry that same view and do not list the shard.
+//!
+//! Suppose that nodes A and B both ran a shard, which A started under view V and B under view W. The views differ,
+//! because a view has only one target. B saw a claim of A with view W and without the shard, so A published W before it
+//! moved to V. Likewise, B published V before it moved to W. But a node's terms only grow, so each view's term would
+//! have to exceed the other's, which is impossible.
 
 mod handoff;
 mod message;
@@ -28,11 +30,11 @@ use super::rules::{Rule, Rules};
 use super::status::ShardingCounters;
 use super::table::{Peer, ShardTable};
 
-/// How long a node listens after publishing its first claim, and after a pause. Nodes that start at the same time learn
-/// of each other in this time.
+/// How long a node waits before starting shards, after publishing its first claim and after a process pause. Nodes that
+/// start at the same time learn of each other during this wait.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// The interval at which timeouts are checked while shards are moving, and otherwise.
+/// The interval at which timeouts are checked while shards are moving. `IDLE_TICK` applies otherwise.
 const BUSY_TICK: Duration = Duration::from_millis(100);
 const IDLE_TICK: Duration = Duration::from_millis(500);
 
@@ -48,15 +50,16 @@ pub struct Config {
     pub shards: u32,
     /// This node's instance.
     pub own: Peer,
-    /// A random number that identifies this process lifetime.
+    /// A random number that identifies this run of the process.
     pub incarnation: u64,
-    /// This node's weight, or `None` for a router, which publishes nothing.
+    /// This node's weight, or `None` for a router. A router only looks up owners, and publishes no claim.
     pub weight: Option<u32>,
     /// The lease duration, if leases are used.
     pub lease: Option<Duration>,
-    /// How long a new owner waits for a release. Peers get a third of it to agree, and a shard gets half to stop.
+    /// How long a new owner waits for the old owner to release a shard. Peers get a third of this time to agree on the
+    /// view, and the shard gets half of it to stop.
     pub handoff_timeout: Duration,
-    /// Whether to stop all shards in a minority.
+    /// Whether to stop all shards while this node sees fewer than half of the last stable membership.
     pub stop_in_minority: bool,
 }
 
@@ -73,9 +76,10 @@ impl Config {
 /// The stages of a node's participation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The node has not joined, is refused, or is a router.
+    /// The node has not joined yet, was refused because of its configuration, or is a router.
     Waiting,
-    /// The node is listening. The time is when it first saw its own claim on the board.
+    /// The node is waiting to learn of other participants. Holds the time at which it first saw its own claim on the
+    /// board.
     Settling(Option<Duration>),
     Active,
     Left,
@@ -114,7 +118,7 @@ pub struct ShardMachine {
 }
 
 impl ShardMachine {
-    /// Creates a machine that knows neither the ring nor the board.
+    /// Creates a state machine that has not yet received the ring or the board.
     #[must_use]
     pub fn new(now: Duration, config: Config) -> Self {
         let leases = |lease| Leases::new(&config.own.id, config.shards, lease, config.incarnation);
@@ -323,7 +327,7 @@ impl ShardMachine {
     fn update_agreement(&mut self, now: Duration) {
         self.agreement = Agreement::Pending;
         if !self.board_available || self.publisher.error.is_some() {
-            // Peers cannot meet a deadline while claims do not travel.
+            // Claims are not being exchanged, so peers cannot meet their deadlines. Restart them.
             return self.restart_deadlines();
         }
         let Some(view) = self.view.filter(|_| self.stage == Stage::Active) else { return };

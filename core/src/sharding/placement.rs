@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// The maximum number of shards in a table. The lease table of this size fits one value in Consul.
+/// The maximum number of shards in a table. At this size, the lease table still fits in one Consul value.
 pub const MAX_SHARDS: u32 = 16_384;
 
 /// The number of fractional bits in a score.
@@ -72,7 +72,7 @@ struct Candidate {
     capacity: u64,
 }
 
-/// Returns the lowest score of a shard among the candidates, with the shard and the candidate's index.
+/// Finds the candidate with the lowest score for `shard`. Returns the score, the shard and the candidate's index.
 fn best(shard: u32, candidates: &[Candidate]) -> Option<Reverse<(u64, u32, usize)>> {
     // Scores are shifted before the division, so that large weights keep their precision.
     const SHIFT: u32 = 24;
@@ -80,7 +80,7 @@ fn best(shard: u32, candidates: &[Candidate]) -> Option<Reverse<(u64, u32, usize
     let (mut lowest, mut winner) = (u64::MAX, None);
     for candidate in candidates {
         let draw = mix(candidate.seed ^ shard_seed) >> FRACTION;
-        // The exponential is at least `draw`, so most candidates lose without computing it.
+        // `exponential(draw)` is at least `draw`, so most candidates can be ruled out without computing it.
         if draw << SHIFT >= lowest.saturating_mul(candidate.weight) {
             continue;
         }
@@ -92,8 +92,8 @@ fn best(shard: u32, candidates: &[Candidate]) -> Option<Reverse<(u64, u32, usize
     winner.map(|index| Reverse((lowest, shard, index)))
 }
 
-/// Returns `-log2(1 - draw)` in fixed point, for a `draw` in `[0, 1)`. The lowest of such values, each divided by a
-/// weight, belongs to each candidate in proportion to its weight.
+/// Returns `-log2(1 - draw)` in fixed point, for a `draw` in `[0, 1)`. If each candidate's result is divided by its
+/// weight, a candidate's chance of having the lowest is proportional to that weight.
 fn exponential(draw: u64) -> u64 {
     let rest = (1_u64 << FRACTION) - draw;
     let whole = rest.ilog2();

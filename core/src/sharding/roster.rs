@@ -7,11 +7,12 @@ use std::time::Duration;
 use super::claim::{Board, Claim, Session, View};
 use super::table::Peer;
 
-/// A participant publishes its claim again after this many of its ring heartbeats.
+/// A participant republishes its claim each time it has sent this many ring heartbeats.
 pub(super) const REFRESH_BEATS: u32 = 2;
 
-/// A claim is stale after this many heartbeats without a refresh. Its instance is then alive but does not run the
-/// table, for example after a crash and a rollback. Counting heartbeats instead of time makes store outages harmless.
+/// A claim is stale once its instance has sent this many heartbeats without refreshing it. The instance is then alive
+/// but no longer takes part in the table, for example after a crash and a rollback. Counting heartbeats instead of time
+/// keeps a store outage from making claims stale.
 const STALE_BEATS: u32 = 6;
 
 /// How long the claim of a participant that left the table or the ring stays on the board.
@@ -40,7 +41,7 @@ pub struct Pulse {
     pub healthy: bool,
 }
 
-/// A claim on the board, and this node's opinion of it.
+/// A participant's claim on the board, and this node's assessment of whether the participant is live.
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) peer: Peer,
@@ -137,7 +138,8 @@ impl Roster {
         for (id, member) in &mut self.members {
             let pulse = self.ring.instances.get(id);
             let healthy = pulse.is_some_and(|pulse| pulse.healthy);
-            // A router publishes nothing, so a member that it wrongly declared dead would never learn of that.
+            // A router never marks a member as declared dead. It publishes no claim, so a member that it marked by
+            // mistake would never find out.
             member.declared_dead |= member.live && !healthy && own.is_some();
             member.stale = member.beats >= STALE_BEATS && now >= member.changed_at + timeout;
             member.gone_since = (member.claim.left || pulse.is_none()).then(|| member.gone_since.unwrap_or(now));
@@ -155,7 +157,7 @@ impl Roster {
         self.members.values().filter(|member| member.live)
     }
 
-    /// Compares the live members' views with `view`. A member that has differed for `timeout` is overdue.
+    /// Compares the live members' views with `view`. A member whose view has differed for `timeout` is overdue.
     pub(super) fn agreement(&mut self, now: Duration, view: View, timeout: Duration) -> Agreement {
         let mut agreement = Agreement::Full;
         for member in self.members.values_mut() {
@@ -168,7 +170,7 @@ impl Roster {
         agreement
     }
 
-    /// Restarts the members' deadlines, after a time in which this node could not hear them.
+    /// Restarts the members' deadlines, after a period in which this node could not receive their claims.
     pub(super) fn restart_deadlines(&mut self) {
         self.members.values_mut().for_each(|member| member.disagrees_since = None);
     }
@@ -180,14 +182,16 @@ impl Roster {
         }
     }
 
-    /// Returns the numbers of live and of stable participants, including this node, if the live ones are a minority.
+    /// If the live participants are a minority of the last stable membership, returns the sizes of both groups,
+    /// including this node.
     pub(super) fn minority(&self) -> Option<(usize, usize)> {
         let (live, stable) = (self.live().count() + 1, self.stable.len() + 1);
         (2 * live < stable).then_some((live, stable))
     }
 
-    /// Returns the sessions that precede `own` in the order of ids. Each session is therefore watched by a fixed number
-    /// of peers, and its expiry is noticed without waiting for the ring's failure detection.
+    /// Returns the sessions that this node should watch: those of the members just before `own` in id order, wrapping
+    /// around. Each session is therefore watched by a fixed number of peers, and its expiry is noticed without waiting
+    /// for the ring's failure detection.
     pub(super) fn sessions_to_watch(&self, own: &str) -> BTreeSet<Session> {
         let before = self.members.iter().rev().filter(|(id, _)| ***id < *own);
         let after = self.members.iter().rev().filter(|(id, _)| ***id > *own);

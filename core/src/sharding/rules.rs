@@ -1,13 +1,14 @@
-//! The safety rules, by name. Tests remove one at a time to show that the checkers notice.
+//! The named safety rules of the sharding protocol. Tests disable one at a time to show that the checkers detect the
+//! resulting violation.
 
 /// A rule without which a shard can have two owners or lose a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Rule {
-    /// A new participant listens for a while before it starts shards.
+    /// A new participant waits to learn of its peers before it starts shards.
     Settle,
     /// A shard starts only when all live participants have published the same view.
     Agreement,
-    /// A view that returns to an earlier membership has a new term.
+    /// When the membership returns to an earlier state, the view gets a new term.
     Terms,
     /// A shard starts only when no live participant claims it.
     AwaitRelease,
@@ -21,7 +22,7 @@ pub(super) enum Rule {
     RevokeFirst,
     /// A shard starts only after the store has confirmed the grant.
     ConfirmedGrant,
-    /// Every start has a new epoch, even on the same node.
+    /// A shard gets a new epoch each time it starts, even on the same node.
     NewEpoch,
     /// A shard's lease is released only after the shard has stopped.
     StopBeforeRelease,

@@ -1,4 +1,4 @@
-//! The snapshot that requests are routed by.
+//! The snapshot of shard owners that is used to route requests.
 
 use std::sync::Arc;
 

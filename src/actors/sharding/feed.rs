@@ -1,4 +1,4 @@
-//! Passes changes of the ring and of the claims to a table's machine.
+//! Passes changes of the ring and of the nodes' shard claims to a table's state machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use crate::actors::supervision::exit::ended;
 const MIN_RING_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_RING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Feeds the table until the node ends or the table is replaced, and then ends the table.
+/// Passes changes to the table's state machine until the node ends or the table is replaced. Then cancels
+/// `table.ended`, which cancels the table's shards.
 pub(super) async fn run(registry: Arc<Registry>, table: Arc<Table>) {
     let _end_table = table.ended.clone().drop_guard();
     let mut exit = registry.exit.clone();
@@ -66,8 +67,8 @@ fn read_ring(table: &Table, has_cluster: bool) -> RingView {
     }
 }
 
-/// Returns `false` while a gossip node has reached none of its seeds and knows no peer. It then forms a cluster of its
-/// own, in which it would take every shard. Only a node that is its only seed may do so.
+/// Returns `false` while a gossip node has reached none of its seeds and knows no peer. Such a node forms a cluster of
+/// its own and would take every shard. That is allowed only if the node has no seeds other than itself.
 fn has_found_cluster(registry: &Registry) -> bool {
     let Some((_, membership)) = registry.primary_gossip() else { return true };
     let seeds = membership.seed_status();

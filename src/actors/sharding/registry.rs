@@ -51,7 +51,7 @@ pub(crate) enum NotAdded {
     Closed,
 }
 
-/// Returns the codec of the claims. Every node relays them, even if it runs no shard table.
+/// Returns the codec for the nodes' shard claims. Every node relays claims, even if it runs no shard table.
 pub(crate) fn board_codec() -> Arc<dyn Codec> {
     Arc::new(CborCodec::<Board>::new(BOARD_CODEC))
 }
@@ -71,7 +71,7 @@ impl Registry {
             if state.tables[at].summary.borrow().left.is_none() {
                 return Err(NotAdded::Duplicate);
             }
-            // The old handles must not route by a snapshot that no longer changes.
+            // End the old table and clear its owners, so that remaining handles to it do not route by a stale snapshot.
             let old = state.tables.remove(at);
             old.ended.cancel();
             old.owners.store(Arc::new(ShardTable::empty(old.shards)));
@@ -82,7 +82,8 @@ impl Registry {
         Ok(())
     }
 
-    /// Returns the gossip store and the membership if claims currently travel by gossip.
+    /// Returns the gossip store and the membership state if gossip is currently the primary store, and so carries the
+    /// claims.
     pub(super) fn primary_gossip(&self) -> Option<&(Arc<GossipShared>, Arc<MembershipShared>)> {
         let primary = self.mirror.as_ref().map_or_else(|| self.store.kind(), |mirror| mirror.status.load().primary);
         self.gossip.as_ref().filter(|_| primary == StoreKind::Memberlist)
@@ -95,7 +96,8 @@ impl Registry {
         tables.iter().for_each(|table| table.send(Input::Leave));
         let mut unfinished = Vec::new();
         for table in &tables {
-            // The machine has the same timeout, so allow it an extra second.
+            // The state machine also times out after `handoff_timeout`. Wait one second longer, so that it times out
+            // first.
             let deadline = begun + table.handoff_timeout + Duration::from_secs(1);
             let left = table.wait(|| table.summary.borrow().left);
             if tokio::time::timeout_at(deadline, left).await != Ok(Some(true)) {

@@ -1,4 +1,5 @@
-//! One run of a shard on this node: the gate that counts its requests, and the supervision of its task.
+//! A run is one period during which this node runs a shard. This module counts a run's requests in progress and
+//! supervises its task.
 
 use std::any::Any;
 use std::panic::AssertUnwindSafe;
@@ -15,7 +16,7 @@ use crate::actors::supervision::guard::panic_message;
 /// The bit of [`Run::gate`] that is set once the shard must stop. The other bits count the requests in progress.
 const CLOSING: u64 = 1 << 63;
 
-/// The kind of a request in progress. Its value is its unit in [`Run::gate`].
+/// The kind of a request in progress. Each discriminant is the amount that one such request adds to [`Run::gate`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u64)]
 pub(crate) enum Entry {
@@ -37,7 +38,7 @@ pub(crate) struct Run {
     closing: CancellationToken,
     /// Cancelled when the requests have finished, and the task should stop.
     stopping: CancellationToken,
-    /// Cancelled when the shard is no longer held. This also cancels the other two.
+    /// Cancelled when this node no longer holds the shard. This also cancels `closing` and `stopping`.
     ended: CancellationToken,
 }
 
@@ -55,7 +56,8 @@ impl Run {
     }
 
     pub(crate) fn is_held(&self) -> bool {
-        // The lease is read first. A new session's lease is published only after the old session's runs have ended.
+        // Check the lease before `ended`. A new session's lease is published only after the old session's runs have
+        // ended, so in this order an old run cannot appear held under the new lease.
         self.clock.is_lease_valid() && !self.ended.is_cancelled()
     }
 
@@ -75,7 +77,8 @@ impl Run {
         self.closing.cancel();
     }
 
-    /// Admits a request. While the shard is closing, only the routed requests in progress may still use its handle.
+    /// Counts a new request and returns `true`, or returns `false` if it is not admitted. A closing shard admits only
+    /// uses of its handle, and only while routed requests are still in progress.
     pub(crate) fn enter(&self, entry: Entry) -> bool {
         let admit = |gate: u64| {
             let has_routed = !gate.is_multiple_of(Entry::Handle as u64);
@@ -104,7 +107,7 @@ pub(crate) struct Served {
     pub(crate) handle: Box<dyn Any + Send + Sync>,
 }
 
-/// The duty to run a shard. Dropping it reports the shard as stopped.
+/// An instruction to the application to run a shard. Dropping the ticket reports the shard as stopped.
 pub(crate) struct Ticket {
     table: Arc<Table>,
     pub(crate) run: Arc<Run>,
@@ -129,13 +132,15 @@ impl Ticket {
         let run = &self.run;
         let limit_requests = async {
             run.closing.cancelled().await;
-            // A request that never ends must leave the shard time to stop before it is cancelled.
+            // Wait only a quarter of the handoff timeout for requests to finish. Even if one never ends, the shard then
+            // has time to stop before it is cancelled.
             tokio::time::sleep(self.table.handoff_timeout / 4).await;
             run.stopping.cancel();
             run.ended.cancelled().await;
         };
         let mut work = std::pin::pin!(AssertUnwindSafe(work).catch_unwind());
-        // After a pause, the task can be polled before the actor has noticed that the lease is over.
+        // Check the lease on every poll. After the process was paused, this task can run before the actor has noticed
+        // that the lease has expired.
         let held_work = std::future::poll_fn(|cx| match run.is_held() {
             true => work.as_mut().poll(cx).map(Some),
             false => std::task::Poll::Ready(None),

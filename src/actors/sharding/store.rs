@@ -1,4 +1,4 @@
-//! Writes a table's claim to the node's store, and sends its requests to the lease store.
+//! Writes this node's shard claim to the node's store, and sends a table's lease requests to the lease store.
 
 use std::sync::Arc;
 
@@ -30,7 +30,8 @@ pub(super) async fn publish(registry: Arc<Registry>, table: Arc<Table>, mut chan
     table.send(Input::Published(outcome.map(drop).map_err(|error| error.to_string())));
 }
 
-/// Sends a written claim to the gossip members that have the given instance ids as their names.
+/// Sends a claim that was just written directly to `recipients`. These are instance ids, which are matched against the
+/// names of gossip members.
 fn send_directly(registry: &Registry, key: &str, delta: &Value, recipients: &[String]) {
     let Some((gossip, _)) = registry.primary_gossip() else { return };
     let (id, _) = gossip.confirmations.register();

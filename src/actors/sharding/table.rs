@@ -21,11 +21,11 @@ use crate::stores::backend::Guarded;
 /// The number of events buffered for a subscriber.
 const EVENT_BUFFER: usize = 64;
 
-/// The clock of a table's machine, and the end of its lease.
+/// The clock that a table's state machine uses, and the time at which this node's lease expires.
 pub(crate) struct LeaseClock {
     env: Env,
     origin: Instant,
-    /// In microseconds. The maximum without leases.
+    /// The expiry of the lease on this clock, in microseconds. `u64::MAX` if the table does not use leases.
     lease_until: AtomicU64,
 }
 
@@ -44,7 +44,7 @@ impl LeaseClock {
     }
 }
 
-/// The limits on requests that wait for a shard in transit.
+/// The limits on requests that wait for a shard while it moves between nodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitLimits {
     pub(crate) time: Duration,
@@ -73,7 +73,7 @@ pub(crate) struct Table {
     /// Notified when `owners`, `served` or `summary` changes.
     pub(super) changed: watch::Sender<()>,
     pub(crate) events: broadcast::Sender<ShardingEvent>,
-    /// The number of requests that wait for a shard in transit.
+    /// The number of requests that are waiting for a shard while it moves between nodes.
     pub(crate) waiting: AtomicUsize,
     /// Cancelled when the node ends or the table is replaced. This cancels all shards.
     pub(crate) ended: CancellationToken,
@@ -133,7 +133,7 @@ impl Table {
         status
     }
 
-    /// Queues an input for the machine.
+    /// Queues an input for the table's state machine.
     pub(crate) fn send(&self, input: Input) {
         if !self.ended.is_cancelled() {
             self.inputs.lock().push(input);
@@ -160,7 +160,7 @@ impl Table {
         std::mem::take(&mut *self.inputs.lock())
     }
 
-    /// Returns `true` on the first call, after which the caller starts the task that watches the ring and the claims.
+    /// Returns `true` on the first call only. That caller must start the task that watches the ring and the claims.
     pub(super) fn begin_feed(&self) -> bool {
         !self.is_fed.swap(true, Ordering::Relaxed)
     }

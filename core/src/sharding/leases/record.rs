@@ -34,7 +34,7 @@ impl Lane {
 /// A request to the lease store. The caller must answer each one, with [`Response::Failed`] after a timeout.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Request {
-    /// The key, and the recipient of the response.
+    /// Identifies the key to access, and which part of the protocol receives the response.
     pub lane: Lane,
     /// The operation.
     pub operation: Operation,
@@ -94,9 +94,11 @@ pub(in crate::sharding) struct LeaseTable {
 pub(in crate::sharding) struct SessionRecord {
     /// The instance that wrote the record, for operators.
     pub(super) writer: String,
-    /// The lease duration. Watchers do not rely on the one that they learned by gossip.
+    /// The lease duration. Nodes that watch the session wait at least this long, even if they learned a shorter
+    /// duration by gossip.
     pub(super) lease_ms: u32,
-    /// Makes every renewal differ, because some stores keep the version if the value is unchanged.
+    /// A counter that makes each renewal write a different value, because some stores keep the version if the value is
+    /// unchanged.
     pub(super) renewals: u64,
     pub(super) revoked: bool,
 }

@@ -56,7 +56,8 @@ impl Leases {
                 let usable = if rules.has(Rule::ClockMargin) { lease / 10 * 9 } else { lease };
                 (own.version, own.valid_until, own.next) = (Some(version), Some(from + usable), sent + lease / 3);
             }
-            // A creation is never repeated under the same id. A delayed copy could otherwise revive a revoked session.
+            // Never retry creating a session under the same id. A delayed copy of the request could revive the session
+            // after it was revoked.
             _ if own.valid_until.is_none() => {
                 self.delete_session();
                 self.create_at = retry;
@@ -66,7 +67,7 @@ impl Leases {
             }
             Response::Found(..) | Response::Absent => {
                 self.own = None;
-                // The store may have been wiped, which the table will show.
+                // The store may have been wiped. Read the table again to find out.
                 self.refresh();
             }
             Response::Conflict => {

@@ -13,7 +13,7 @@ use crate::sharding::rules::Rule;
 pub(super) struct Watch {
     pub(super) next: Duration,
     pub(super) revoked: bool,
-    /// The record's version, or `None` if it is absent, and when that was first seen.
+    /// The record's last seen version (`None` if the record was absent), and when that version was first seen.
     seen: Option<(Option<u64>, Duration)>,
     in_flight: bool,
 }
@@ -39,13 +39,14 @@ impl Leases {
             Response::Found(Record(Content::Session(found)), version) if !found.revoked => {
                 (Some(version), session.lease().max(Duration::from_millis(found.lease_ms.into())))
             }
-            // The owner of a record that was deleted by hand believes in its lease until that ends.
+            // The record may have been deleted by hand. Its owner still considers the lease valid until it expires, so
+            // wait that long.
             Response::Absent => (None, session.lease()),
             Response::Found(..) | Response::Written(_) => {
                 watch.revoked = true;
                 return;
             }
-            // After an outage, the owner gets a whole lease to renew.
+            // Restart the observation, so that the owner gets a whole lease period to renew after an outage.
             Response::Conflict | Response::Failed(_) => {
                 (watch.seen, watch.next) = (None, poll);
                 return;

@@ -30,7 +30,8 @@ pub(super) struct Slot {
     pub(super) unclean: bool,
     /// Since when this node has been waiting to start or to stop the shard.
     pub(super) waiting_since: Option<Duration>,
-    /// The last time at which the shard ran somewhere, not counting its loading or a run that soon failed on this node.
+    /// The last time at which the shard was running on any node. Time spent loading does not count, and neither does a
+    /// run on this node that failed soon after starting.
     pub(super) served_at: Duration,
     restart_at: Duration,
 }
@@ -50,7 +51,7 @@ pub(super) enum Phase {
     Running,
     Stopping(Duration),
     Cancelled(Duration),
-    /// The task has not ended although it was cancelled, so it blocks its thread.
+    /// The task was cancelled but has not ended, which means that it is blocking its thread.
     Stuck,
 }
 
@@ -127,7 +128,7 @@ impl ShardMachine {
     }
 
     pub(super) fn on_stopped(&mut self, now: Duration, shard: u32, clean: bool) {
-        // The task may have noticed the end of the lease first.
+        // The task may have stopped because it noticed the lease's expiry before this state machine did.
         if self.leases.is_some() && now >= self.lease_until {
             self.enforce_lease(now);
         }
@@ -190,19 +191,21 @@ impl ShardMachine {
         }
         let slot = &self.slots[shard as usize];
         let Some(target) = &slot.target else { return self.leaving_since.map(|_| StopReason::Shutdown) };
-        // Stopping before the target can start would only lengthen the pause.
+        // Wait until the target can start the shard. Stopping earlier would only leave the shard without an owner for
+        // longer.
         let target_agrees = self.roster.members.get(&target.id).is_some_and(|member| {
             member.claim.view == self.view && (member.claim.ready || self.leases.is_some() || overdue)
         });
-        // A superseded owner must see this node's claim, or it would keep running with outdated state.
+        // If a peer still claims the shard, keep this node's claim until that peer has seen it. Otherwise the peer
+        // would keep running the shard with outdated state.
         let is_sole_owner = slot.holder.is_none() || overdue;
         let is_due = self.agreement > Agreement::Pending && target_agrees && is_sole_owner;
         let must_leave = self.leaving_since.is_some_and(|since| now >= since + self.config.agreement_timeout());
         (is_due || must_leave).then(|| StopReason::Handoff(target.clone()))
     }
 
-    /// Handles a task that ignores its cancellation. With leases, the session is given up, so that the shard moves only
-    /// after a whole lease.
+    /// Handles a task that ignores its cancellation. With leases, abandons the session, so that other nodes can take
+    /// the shard only after a whole lease has passed.
     fn give_up(&mut self, now: Duration, shard: u32) {
         self.set_phase(shard, Phase::Stuck);
         if let Some(leases) = self.leases.as_mut().filter(|leases| leases.owns(shard)) {

@@ -1,4 +1,4 @@
-//! The inputs and outputs of the shard machine.
+//! The inputs and outputs of the sharding state machine.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub enum Input {
     },
     /// The application's runtime is responsive.
     Alive,
-    /// Start or stop giving all shards away.
+    /// Start (`true`) or stop (`false`) handing all of this node's shards to other nodes.
     Drain(bool),
     /// Give all shards away and leave the table.
     Leave,
@@ -52,15 +52,15 @@ pub enum Output {
     },
     /// Ask a shard to stop.
     Stop(u32, StopReason),
-    /// End a shard at once. It is no longer held.
+    /// Cancel a shard's task at once. This node no longer holds the shard.
     Cancel(u32),
-    /// The running shards are held until this time.
+    /// The lease on this node's running shards is valid until this time.
     LeaseUntil(Duration),
     /// Change the board, and report the result with [`Input::Published`].
     Publish(Box<Publication>),
     /// Send a request to the lease store.
     Store(Request),
-    /// Route by this table.
+    /// Use this table to route requests from now on.
     Table(Arc<ShardTable>),
     /// Inform the application.
     Event(ShardingEvent),
@@ -120,7 +120,7 @@ pub enum ShardingEvent {
     LeaseLost,
 }
 
-/// The conditions that callers wait for or report.
+/// A summary of this node's state in a shard table, which callers use to wait for conditions and to report problems.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
     /// Whether the configuration has been compared with the board and the lease table.
@@ -137,6 +137,6 @@ pub struct Summary {
     pub drained: bool,
     /// Whether another instance accepts shards.
     pub has_successor: bool,
-    /// Set once the node has left the table: `true` if it did so within the handoff timeout.
+    /// `None` until the node has left the table. Then holds whether it left within the handoff timeout.
     pub left: Option<bool>,
 }

@@ -8,8 +8,8 @@ use crate::sharding::claim::{Claim, Held, Publication};
 use crate::sharding::leases::Leases;
 use crate::sharding::roster::{Agreement, REFRESH_BEATS};
 
-/// The first and the longest delay before an unchanged claim is published again while the table is not settled. A peer
-/// that missed a broadcast would otherwise wait for the next full state exchange.
+/// The initial and maximum delays before an unchanged claim is published again, while the table is not settled. Without
+/// these repeats, a peer that missed a broadcast would have to wait for the next full state exchange.
 const FIRST_REPEAT: Duration = Duration::from_millis(500);
 const LONGEST_REPEAT: Duration = Duration::from_secs(8);
 
@@ -36,7 +36,8 @@ impl ShardMachine {
     pub(super) fn publish(&mut self, now: Duration) {
         let own = self.roster.members.get(&self.config.own.id);
         let is_absent = matches!(self.stage, Stage::Waiting | Stage::Left);
-        // A node that is refused or leaves early withdraws the claim of its previous process.
+        // If this node is refused or leaves before publishing, it must still withdraw the claim that its previous
+        // process left on the board.
         let must_withdraw = (self.conflict.is_some() || self.stage == Stage::Left) && own.is_some();
         if self.config.weight.is_none() || (is_absent && self.publisher.claim.is_none() && !must_withdraw) {
             return;
@@ -89,7 +90,8 @@ impl ShardMachine {
     fn claim(&self, left: bool) -> Claim {
         let held = (0..).zip(&self.slots).filter_map(|(shard, slot)| match &self.leases {
             None => slot.run.as_ref().map(|run| run.held),
-            // The successor reads the lease table when the claim ends, so the claim lasts until the release is stored.
+            // Keep claiming the shard until its release is stored, because the next owner reads the lease table as soon
+            // as the claim disappears.
             Some(leases) => (leases.owns(shard) && self.was_last_owner(slot)).then_some(Held {
                 shard,
                 moves: slot.moves,

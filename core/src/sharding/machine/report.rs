@@ -1,4 +1,4 @@
-//! Derives the routing table, the summary and the status from the machine's state.
+//! Derives the routing table, the summary and the status from the state machine.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,12 +50,12 @@ impl ShardMachine {
         self.table.clone()
     }
 
-    /// Returns the conditions that callers wait for or report.
+    /// Returns a summary of this node's state in the shard table.
     #[must_use]
     pub fn summary(&self) -> Summary {
         let leases = self.leases.as_ref();
         let is_router = self.config.weight.is_none();
-        // A node that already takes part continues, and the newcomer is refused.
+        // If two configurations conflict, a node that already takes part continues, and only the newcomer is refused.
         let is_outside = if is_router { self.roster.live().next().is_none() } else { self.stage == Stage::Waiting };
         let is_placed = self.slots.iter().all(|slot| slot.target.is_some()) && !self.is_moving();
         let is_published = !self.publisher.in_flight && self.publisher.error.is_none();

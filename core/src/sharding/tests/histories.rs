@@ -12,7 +12,7 @@ const NODES: usize = 4;
 enum Faults {
     /// Joins, leaves, drains and crashes. No node is wrongly declared dead.
     Planned,
-    /// Also pauses, partitions, clock drift, and lost or late requests.
+    /// The planned faults, plus pauses, partitions, clock drift, and lost or late requests.
     All,
 }
 
@@ -46,7 +46,7 @@ fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result
     if leases || faults == Faults::Planned {
         world.history.check(world.now)?;
     }
-    // Without a rule, only the history counts.
+    // If a safety rule was removed, the fleet need not settle. Only violations in the history count.
     settled.or_else(|error| removed.map(drop).ok_or(error))?;
     Ok(world.history.writes())
 }
@@ -81,7 +81,7 @@ fn inject(world: &mut World, faults: Faults) {
     }
 }
 
-/// Runs `short` seeds, or 10,000 under `scripts/soak`.
+/// Checks random histories for `short` seeds, or for 10,000 under `scripts/soak`.
 fn holds(short: u64, leases: bool, faults: Faults) {
     let seeds = if std::env::var_os("ANNULUS_SOAK").is_some_and(|value| value == "whole") { 10_000 } else { short };
     let checked = |seed| run(seed, leases, faults, None).unwrap_or_else(|error| panic!("seed {seed}: {error}"));

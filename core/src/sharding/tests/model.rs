@@ -65,7 +65,7 @@ enum Action {
     Fail(usize, Request),
     ApplyAbandoned(Request),
     Reply(usize, Lane, Response),
-    /// The shard ends, and the node wants it again or not.
+    /// The shard stops on this node. The flag says whether the node then tries to acquire it again.
     Stop(usize, bool),
 }
 

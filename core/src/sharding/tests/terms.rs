@@ -1,4 +1,5 @@
-//! A view that returns to an earlier state. Random histories rarely delay single claims for long enough to show this.
+//! Tests a membership view that returns to an earlier state. Random histories rarely delay a single claim for long
+//! enough to cover this case.
 
 use std::time::Duration;
 
@@ -58,7 +59,8 @@ fn history(removed: Option<Rule>) -> Result<(), String> {
     }
     let owner = (0..2).find(|node| !pair.history.held_by(*node).is_empty()).unwrap();
 
-    // The shard crashes, and its owner drains and resumes. The other node receives only the claim in between.
+    // The shard crashes. Its owner starts draining and then cancels the drain. The other node receives only the claim
+    // that was published during the drain.
     pair.history.end(pair.now, owner, 0);
     pair.input(owner, Input::Stopped { shard: 0, clean: false });
     pair.input(owner, Input::Drain(true));

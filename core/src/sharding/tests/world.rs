@@ -244,7 +244,11 @@ impl World {
         match event {
             Event::Apply(id, request) => {
                 let (lane, response) = (request.lane, self.store.apply(request));
-                if !self.is_unlucky(0.03) {
+                if matches!(lane, Lane::Own(_)) && self.is_unlucky(0.005) {
+                    // The node is paused with the reply to its renewal unread.
+                    self.nodes[index].paused_until = now + self.random(12_000);
+                    self.schedule_for(Duration::ZERO, index, life, Event::Reply(id, lane, response));
+                } else if !self.is_unlucky(0.03) {
                     let delay = self.store_delay(index);
                     self.schedule_for(delay, index, life, Event::Reply(id, lane, response));
                 }
@@ -300,7 +304,7 @@ impl World {
 
     fn round(&mut self, index: usize) {
         let (now, node) = (self.now, &mut self.nodes[index]);
-        // The ring gives its peers a grace period after a pause.
+        // Like the real ring, do not count the time for which this node was paused against its peers' heartbeats.
         let paused = (now - std::mem::replace(&mut node.last_round, now)).saturating_sub(GOSSIP_INTERVAL);
         node.heard.values_mut().for_each(|(_, at)| *at += paused);
         let heartbeat = now.as_secs() as i64 / 2;
