@@ -97,7 +97,7 @@ fn forgery(bencher: Bencher<'_, '_>) {
         .bench_local(|| decode_packet(black_box(&packet), black_box(&other)).unwrap_err());
 }
 
-/// A push/pull of a cluster.
+/// Measures decoding the push/pull (full state exchange) of a cluster with `members` members.
 #[divan::bench(args = [100, 1_000], sample_size = 10)]
 fn push_pull(bencher: Bencher<'_, '_>, members: u32) {
     let nodes = (0..members).map(|index| PushNode {

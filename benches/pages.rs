@@ -19,7 +19,7 @@ use http_body_util::BodyExt;
 const INSTANCES: usize = 1000;
 const TIMES: usize = 40;
 
-/// Processor time that the threads of nodes have used.
+/// Returns the total CPU time used by the nodes' own threads.
 fn node_threads() -> Duration {
     let mut nanos = 0;
     for thread in fs::read_dir("/proc/self/task").unwrap().flatten() {

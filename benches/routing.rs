@@ -42,7 +42,7 @@ async fn host(id: &str, memory: &Memory) -> (Node, String) {
     (node, address)
 }
 
-/// Nanoseconds of one call.
+/// Returns the mean time of one call to `service`, in nanoseconds.
 async fn calls<S>(mut service: S, path: &str) -> f64
 where
     S: Service<Request, Error = Infallible>,

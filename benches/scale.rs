@@ -65,7 +65,7 @@ fn main() {
 }
 
 fn measure_cores(options: &Options) {
-    /// Longer than a heartbeat takes to propagate.
+    /// An upper bound on the time that a heartbeat takes to reach every node.
     const SPREAD: Duration = Duration::from_secs(4);
     println!("| nodes | sent by a node, KB/s | processor, s for a second | heartbeats missing after 4 s, % |");
     println!("|--:|--:|--:|--:|");
@@ -122,7 +122,7 @@ fn start(env: &Env, network: &MemoryNetwork, host: u16, options: &Options) -> Op
     started.inspect_err(|error| eprintln!("node {host}: {error}")).ok()
 }
 
-/// Bytes of packets that all nodes have sent.
+/// Returns the total size of the packets that all nodes have sent, in bytes.
 fn sent(nodes: &[Node]) -> f64 {
     let of = |node: &Node| {
         let metrics = node.metrics();

@@ -24,7 +24,7 @@ use annulus_testkit::{PortLease, wait_until};
 use anyhow::{Context as _, Result, ensure};
 use tokio::time::{Instant, sleep};
 
-/// Nodes, shards and the number of fleets. The aim for moves applies to the first row.
+/// The placement cases, as (nodes, shards, fleets to sample). The target for shards moved applies to the first case.
 const SIZES: [(usize, u32, usize); 6] =
     [(10, 256, 1000), (30, 256, 200), (100, 256, 200), (30, 1024, 100), (100, 4096, 20), (1000, 16_384, 5)];
 
@@ -39,7 +39,7 @@ const SIMULATED_NODES: usize = 10;
 const LINK_DELAY: Duration = Duration::from_millis(1);
 const STORE_DELAY: Duration = Duration::from_millis(2);
 
-/// The results, each with its aim.
+/// The results, each with its target.
 struct Report {
     quick: bool,
     rows: Vec<String>,
@@ -54,7 +54,7 @@ impl Report {
         }
     }
 
-    /// Like [`Self::at_most`], for a time. A quick run does not enforce the aim.
+    /// Like [`Self::at_most`], for a timing result. With `--quick`, the target `aim` is not enforced.
     fn time(&mut self, name: &str, value: f64, aim: f64) {
         if self.quick { self.note(name, value) } else { self.at_most(name, value, aim) }
     }
@@ -78,12 +78,14 @@ fn load(owners: &[&str], id: &str) -> usize {
     owners.iter().filter(|owner| **owner == id).count()
 }
 
-/// Returns the number of shards that change their owner when `id` joins or dies, and how many of them are its own.
+/// Returns the number of shards that change owner when `id` joins or dies, and the number that must: the shards that
+/// `id` owns. `with` and `without` list each shard's owner with and without `id`.
 fn moves(with: &[&str], without: &[&str], id: &str) -> [f64; 2] {
     [with.iter().zip(without).filter(|(one, other)| one != other).count() as f64, load(with, id) as f64]
 }
 
-/// Returns the ratio of moves to necessary moves: over all fleets together, and in the worst fleet.
+/// Returns two ratios of shards moved to shards that had to move: one over all sampled fleets, and one for the worst
+/// fleet.
 fn ratios(samples: &[[f64; 2]]) -> [f64; 2] {
     let sum = |column: usize| samples.iter().map(|sample| sample[column]).sum::<f64>();
     [sum(0) / sum(1), samples.iter().map(|[moved, necessary]| moved / necessary.max(1.0)).fold(0.0, f64::max)]
@@ -138,7 +140,7 @@ fn placement(report: &mut Report) {
     report.time("Placing 4,096 shards on 1,000 nodes, ms", timing::median(builds), 50.0);
 }
 
-/// The starts and stops of the shards, which do no work of their own.
+/// Records when shards stop and start. The benchmark's shards do no other work.
 #[derive(Default)]
 struct Timeline {
     stopped: BTreeMap<u32, Instant>,
@@ -229,7 +231,7 @@ async fn record(shard: OwnedShard, timeline: Arc<Mutex<Timeline>>) {
     timeline.lock().expect("no task panics").stopped.insert(shard.id(), Instant::now());
 }
 
-/// A lease store whose requests take [`STORE_DELAY`], and take effect halfway.
+/// A lease store whose requests take [`STORE_DELAY`]. Each request takes effect halfway through that delay.
 #[derive(Clone, Default)]
 struct DistantStore(MemoryBackend);
 

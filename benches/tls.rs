@@ -77,7 +77,7 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// A connection with one packet, as members have it.
+/// Opens a TLS connection and sends one packet, as gossip members do. Returns the cost and the kind of handshake.
 fn connect(client: &Arc<ClientConfig>, server: &Arc<ServerConfig>) -> Result<(Cost, HandshakeKind)> {
     let mut cost = Cost::default();
     let begun = Instant::now();

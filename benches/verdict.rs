@@ -17,7 +17,7 @@ const TOKENS: usize = 128;
 const ROUNDS: usize = 21;
 const LIMIT_MS: f64 = 10.0;
 
-/// Changes the instance with this index.
+/// A function that modifies an instance, given its index.
 type Change = fn(usize, &mut Instance);
 
 const CASES: [(&str, Change); 5] = [

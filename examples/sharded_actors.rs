@@ -53,7 +53,7 @@ fn main() -> anyhow::Result<()> {
                 .expect("the ring is configured")
                 .wait_until(|ring| ring.instances().len() == count)
                 .await?;
-            // A shard may briefly have two nodes or none.
+            // Wait for exactly one actor per shard. While shards move, a shard may briefly run on two nodes or on none.
             while Arc::strong_count(&workers) != 1 + 64 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

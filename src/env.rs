@@ -41,7 +41,7 @@ struct Simulated {
     wall: Box<dyn Fn(Instant) -> Duration + Send + Sync>,
     /// Seeds every generator.
     seeds: Mutex<StdRng>,
-    /// The runtime whose clock is read by calls from outside any runtime.
+    /// The runtime whose simulated clock is used when the environment is called from outside any runtime.
     runtime: Option<Handle>,
     #[cfg(all(feature = "routing", feature = "testing"))]
     service_network: std::sync::OnceLock<service_network::Dial>,
@@ -105,7 +105,8 @@ impl Env {
 }
 
 impl Env {
-    /// Returns the real monotonic time, for a thread that blocks. Virtual time does not advance while it does.
+    /// Returns the real monotonic time, even in a simulation. A thread that blocks needs this, because virtual time
+    /// does not advance while it is blocked.
     pub(crate) fn real_instant(&self) -> Instant {
         Instant::now()
     }

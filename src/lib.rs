@@ -146,8 +146,8 @@ pub mod clock {
 
 /// The key-value store: typed access, ready-made mergeable values, and the traits for custom value types.
 pub mod kv {
-    pub use annulus_core::kv::laws;
     pub use annulus_core::kv::Writer;
+    pub use annulus_core::kv::laws;
     pub use annulus_core::kv::{
         Admitted, BoxFuture, CasAction, CasFn, CasOutcome, CborCodec, Changed, Codec, CodecError, Codecs, Counter,
         Decide, Entry, FailedServer, InvalidStoreName, Joined, KeyChange, Known, Kv, LwwMap, LwwRegister, LwwSet,

@@ -207,7 +207,8 @@ impl Node {
     where
         T: Mergeable + Serialize + DeserializeOwned,
     {
-        // Reuse the codec of a shorter prefix, unless it is for another value type.
+        // If a codec already covers this prefix, for example through a shorter one, keep it. Register a new codec only
+        // if there is none or it is for another value type.
         let known = self.system.codecs.for_key(prefix);
         if known.is_none_or(|codec| codec.empty().is_some_and(|empty| !empty.is::<T>())) {
             self.system.codecs.register(prefix, cbor_codec::<T>(prefix));
@@ -377,7 +378,7 @@ impl Node {
     pub fn drill(&self, actor: &str, fault: Fault) -> Result<(), UnknownActor> {
         let drills = self.system.drills.lock();
         let current = match actor.split_once('/') {
-            // Also accept the names that these actors had in release 47145ca.
+            // Also accept the old actor names from release 47145ca.
             Some(("ring-keeper", ring)) => format!("ring-watcher/{ring}"),
             Some(("shadow-keeper", ring)) => format!("shadow-watcher/{ring}"),
             _ => actor.to_owned(),

@@ -79,7 +79,7 @@ use crate::actors::ring::watcher::route_counts::RouteOutcome;
 use crate::connector::BoxError;
 use crate::node::RingHandle;
 
-/// A request that has been forwarded this often is not forwarded again.
+/// Maximum number of times that a request is forwarded.
 const MAX_HOPS: u32 = 2;
 
 /// A layer that forwards each request to an owner of its key.
@@ -126,8 +126,8 @@ impl<K: Fn(&Parts) -> Option<u32>> RouteLayer<K> {
         self.with(|router| router.first_replica = true)
     }
 
-    /// Responds with 503 instead of letting an instance stand in for a key's owners, when they are unhealthy or the
-    /// request has been forwarded too often.
+    /// Responds with 503 if a key's owners are unhealthy or the request has been forwarded too often. By default, an
+    /// instance that does not own the key serves the request in those cases.
     ///
     /// [`Operation::Write`] still replaces a replica that is joining or leaving. Set the [operation](Self::operation)
     /// to [`Operation::WriteNoExtend`] to prevent that too.

@@ -111,7 +111,7 @@ impl<T> Sharding<T> {
         self.router.enter(shard, Entry::Handle).map(Local::new).ok_or_else(not_local)
     }
 
-    /// Returns the table without the type of its handles.
+    /// Returns the table's router, which locates keys but is not generic over the shard handle type `T`.
     #[must_use]
     pub fn router(&self) -> ShardRouter {
         self.router.clone()

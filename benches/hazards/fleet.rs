@@ -1,4 +1,5 @@
-//! The process with N Annulus nodes and the observers. `interop/dskit-fleet` is the same with dskit's.
+//! The child process that runs N Annulus nodes and the observers, which are members that only watch the ring.
+//! `interop/dskit-fleet` is the dskit equivalent.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +21,7 @@ const RING: &str = "ring";
 
 const HEARTBEAT: Duration = Duration::from_secs(2);
 
-/// An address with no listener.
+/// An address with no listener. The node that is cut off from gossip gets it as its seed.
 const NOWHERE: &str = "127.0.0.1:1";
 
 /// Polling interval of the observers, the same as on the dskit side.
@@ -63,7 +64,7 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// Returns when Consul has all nodes, ACTIVE.
+    /// Starts the fleet, and waits until every node is ACTIVE in the ring in Consul.
     async fn start(options: FleetOptions) -> Result<Self> {
         let mut fleet = Self {
             runtime_file: RuntimeFile::new(WIRED),
@@ -186,7 +187,7 @@ impl Fleet {
         }))
     }
 
-    /// The last node leaves the ring; the observers must see that.
+    /// Makes the last node leave the ring, and waits until an observer sees it as LEFT.
     async fn leave(&self) -> Result<Value> {
         let leaver = self.nodes().pop().context("no node is left")?;
         leaver.leave().await;

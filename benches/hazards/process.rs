@@ -1,4 +1,4 @@
-//! Starts and controls one side's process.
+//! Starts and controls the child process that runs the Annulus fleet or the dskit fleet.
 //!
 //! The process reads one command per line from standard input and replies with one line of JSON. `mirror` and `flip`
 //! reply when all nodes have applied the change. `join` replies immediately, and `count` returns the observers'

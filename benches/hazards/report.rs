@@ -1,4 +1,4 @@
-//! Prints a table that summarises all runs of both sides.
+//! Prints a table that summarises all Annulus and dskit runs.
 
 use std::collections::BTreeMap;
 

@@ -14,7 +14,7 @@ use annulus_testkit::checks::ring_in_consul::RingStats;
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};
 use annulus_testkit::servers::consul::Consul;
 
-/// Nodes that join while answers are late.
+/// The number of nodes that join while Consul's responses are delayed.
 const JOINERS: u32 = 10;
 
 /// The period over which those nodes join.
@@ -23,7 +23,7 @@ const JOINING: Duration = Duration::from_secs(45);
 /// The delay of a late response.
 const LATE: Duration = Duration::from_secs(2);
 
-/// The share of answers that are late.
+/// The fraction of writes to Consul whose responses are delayed.
 const SHARE: f64 = 0.02;
 
 /// How long Consul is polled after the flip.
@@ -31,7 +31,7 @@ const AFTER_THE_FLIP: Duration = Duration::from_secs(45);
 
 const OBSERVERS: usize = 3;
 
-/// One run of one side, on a Consul of its own.
+/// Runs one hazard scenario for one implementation, on a fresh Consul server.
 pub(crate) async fn run(hazard: Hazard, side: &Side, seed: u64) -> Result<Value> {
     let consul = tokio::task::spawn_blocking(Consul::start).await?;
     let consul = consul.context("there is no consul; scripts/fetch-peers gets one")?;
@@ -53,7 +53,7 @@ fn options(proxy: &FaultProxy, nodes: usize, isolated: bool) -> FleetOptions {
     FleetOptions { nodes, observers: OBSERVERS, isolated, consul: proxy.host() }
 }
 
-/// Twelve nodes that mirror; ten more join while some answers of Consul are late.
+/// Starts twelve nodes with mirroring on, then adds ten more while some of Consul's responses are delayed.
 async fn late(side: &Side, seed: u64, consul: &Consul, proxy: &FaultProxy) -> Result<Value> {
     let mut fleet = start_fleet(side, &options(proxy, 12, false))?;
     fleet.request("mirror")?;
@@ -77,7 +77,8 @@ async fn late(side: &Side, seed: u64, consul: &Consul, proxy: &FaultProxy) -> Re
     Ok(result)
 }
 
-/// Ten nodes, one of which never reaches the gossip cluster, after the flip.
+/// Starts ten nodes, one of which is cut off from gossip. Flips them to gossip, then measures how stale the ring in
+/// Consul becomes.
 async fn cut(side: &Side, consul: &Consul, proxy: &FaultProxy) -> Result<Value> {
     let mut fleet = start_fleet(side, &options(proxy, 10, true))?;
     fleet.request("mirror")?;

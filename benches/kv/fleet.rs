@@ -1,4 +1,4 @@
-//! The process with N Annulus nodes. `interop/dskit-kv-bench` does the same with dskit, step by step.
+//! The child process that runs N Annulus nodes. `interop/dskit-kv-bench` runs the same steps with dskit.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::FleetOptions;
 use crate::heartbeats::{self, KEY, Writes};
 
-/// Tokens of an instance.
+/// The number of tokens per instance.
 const TOKENS: usize = 128;
 
 /// Starts the nodes, runs the heartbeats, prints the measurements and exits.
@@ -30,7 +30,7 @@ pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
         let writes = Arc::<Writes>::default();
         // In a mixed cluster, dskit writes the other half of the instances.
         let (first, step) = if options.join.is_some() { (1, 2) } else { (0, 1) };
-        // Exclude the instance that signals the start to dskit, because it never sends heartbeats.
+        // In a mixed cluster, `start` adds one extra instance that signals dskit to begin. Write its heartbeats too.
         let signal = options.join.is_some().then_some(instances);
         for index in (first..instances).step_by(step).chain(signal) {
             let node = nodes[index % nodes.len()].clone();
@@ -94,7 +94,7 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
     });
     ensure!(complete.await, "some node has not heard of all nodes and instances");
     if options.join.is_some() {
-        // Signal the start to dskit.
+        // Add one extra instance to the ring, which signals the dskit process to start.
         let more = move |stored: Option<&Stored>| match stored.and_then(|value| value.downcast_ref::<Desc>()) {
             Some(ring) => {
                 let mut ring = ring.clone();

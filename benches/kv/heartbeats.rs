@@ -57,8 +57,8 @@ pub(crate) async fn timestamps(node: &Node) -> Result<Vec<i64>> {
     Ok(large_ring::timestamps(entry.value.downcast_ref().context("not a ring")?))
 }
 
-/// Returns the age in seconds of each instance's last heartbeat at each node. Timestamps are whole seconds, which adds
-/// up to one second.
+/// Returns the age in seconds of each instance's last heartbeat at each node. Timestamps are whole seconds, so an age
+/// can be up to one second too high.
 pub(crate) async fn ages(nodes: &[Node]) -> Result<Vec<f64>> {
     let mut ages = Vec::new();
     for node in nodes {

@@ -115,7 +115,8 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// Runs both sides in one cluster. Traffic cannot be attributed to a side in this mode.
+/// Runs Annulus and dskit nodes in one cluster. Network traffic cannot be attributed to either implementation in this
+/// mode.
 fn mixed(instances: usize, dskit: &Path, own: &Path, options: &FleetOptions, report: &mut Report) -> Result<()> {
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let half = FleetOptions { nodes: options.nodes / 2, ..options.clone() };
@@ -146,7 +147,7 @@ fn run(program: &Path, isolated: bool, arguments: &[String], options: &FleetOpti
     if options.rings {
         command.arg("--rings");
     }
-    // dskit has no other format, and no such flag.
+    // Pass `--whole` only to Annulus. dskit always sends whole entries and has no such flag.
     if options.whole && program == std::env::current_exe()? {
         command.arg("--whole");
     }

@@ -1,11 +1,11 @@
-//! Prints both sides' results for each ring size, and the ratio of dskit to Annulus.
+//! Prints the Annulus and dskit results for each ring size, and the ratio of dskit to Annulus.
 
 use std::collections::BTreeMap;
 
 use annulus_testkit::measure::comparison::{digits, ratio};
 use serde_json::Value;
 
-/// The results, by size of the ring and side.
+/// The results, keyed by ring size and then by implementation.
 #[derive(Default)]
 pub(crate) struct Report(BTreeMap<usize, BTreeMap<&'static str, Value>>);
 

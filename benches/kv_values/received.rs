@@ -21,7 +21,7 @@ const KEY: &str = "ring";
 /// How far the store's clock is ahead of the first heartbeats, so that later ones are not in the future.
 const ROOM: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Compact heartbeats per message. 300 instances write this many in two gossip rounds.
+/// The number of heartbeats in each compact message. A ring of 300 instances produces this many in two gossip rounds.
 const TOGETHER: usize = 24;
 
 /// The wire format of heartbeats.
@@ -92,7 +92,7 @@ fn compact(sender: &mut GossipStore, heartbeats: impl Iterator<Item = Desc>, now
     Compact { from: "sender".into(), body: CompactMessage::Beats(beats.collect()) }.encode()
 }
 
-/// The payload of a packet with this change.
+/// Encodes `change` as the payload of a gossip packet.
 fn packet(change: Desc) -> Bytes {
     let value = RingCodec.encode(&Value::new(change)).unwrap_or_default().into();
     let pair = KeyValuePair { key: KEY.into(), value, codec: RingCodec.id().to_owned(), ..KeyValuePair::default() };

@@ -1,4 +1,4 @@
-//! The operations on a value, as `interop/dskit-kv-bench/values.go` has them.
+//! Benchmarks the same ring value operations as `interop/dskit-kv-bench/values.go`.
 
 use annulus::clock::Now;
 use annulus::kv::{Codec as _, Mergeable as _, Value as Stored};
@@ -9,10 +9,10 @@ use annulus_testkit::measure::timing::nanos;
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-/// Tokens of an instance.
+/// The number of tokens per instance.
 pub(crate) const TOKENS: usize = 128;
 
-/// Times everything, in nanoseconds.
+/// Times each operation on a ring with `instances` instances. Results are in nanoseconds.
 pub(crate) fn measure(instances: usize) -> Result<Value> {
     let now = Now::read();
     let full = large_ring::desc(instances, TOKENS);
@@ -23,14 +23,14 @@ pub(crate) fn measure(instances: usize) -> Result<Value> {
     let merge_equal = nanos(|| (), |()| equal.join(&full, now));
     let as_dskit = RingRules { merge: MergeStrategy::Dskit, ..RingRules::default() };
     let merge_equal_by_dates = nanos(|| (), |()| as_dskit.merge(&mut equal, &full, now));
-    // As a store does it with a push/pull.
+    // Decode and join the ring as a store does when it receives a push/pull.
     let arrives = || -> Result<_> { Ok(RingCodec.join(&stored, &RingCodec.decode_sharing(&encoded, &stored)?, now)?) };
     arrives()?;
     let merge_empty = nanos(Desc::default, |empty| empty.join(&full, now));
 
     let mut date = now.unix_secs();
     let heartbeat = || {
-        // Each is newer than the one before.
+        // Make each heartbeat newer than the last, so that every merge changes the ring.
         date += 1;
         large_ring::heartbeat(&full, instances / 2, date)
     };

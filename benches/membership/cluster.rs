@@ -1,4 +1,4 @@
-//! The process with N Annulus nodes. `interop/memberlist-bench` does the same with memberlist, phase by phase.
+//! The child process that runs N Annulus nodes. `interop/memberlist-bench` runs the same phases with memberlist.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -158,7 +158,8 @@ impl Cluster {
         self.until_gone(&name, MemberState::Left, start, limit).await
     }
 
-    /// Returns the milliseconds until each node saw the member disappear, or 0 if it never did.
+    /// Returns, for each node, the milliseconds until it saw member `name` removed or in state `how`. The time is 0 for
+    /// a node that did not see this within `limit`.
     async fn until_gone(&self, name: &str, how: MemberState, start: Instant, limit: Duration) -> Result<Value> {
         let mut gone = vec![0.0; self.nodes.len()];
         while gone.contains(&0.0) && start.elapsed() < limit {
@@ -173,7 +174,7 @@ impl Cluster {
     }
 }
 
-/// Tries until the seed answers, as the other side does.
+/// Retries joining through `seed` until it succeeds, as the memberlist benchmark does.
 async fn join(node: Node, seed: SocketAddr) {
     while node.join(vec![seed]).await.is_err() {
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use tempfile::TempDir;
 
-/// Long enough for the build to have reached the compiler on every core.
+/// Time for the build to get a compiler running on every core.
 const WARM_UP: Duration = Duration::from_secs(5);
 
-/// `cargo build` of this crate with all its dependencies into an empty folder, with one job a core. It takes minutes,
-/// and is ended when this is dropped.
+/// A running `cargo build` of this crate and its dependencies into an empty directory, with one job per core. The build
+/// takes minutes. Dropping this value terminates it.
 pub(crate) struct Compiler {
     cargo: Child,
     _target: TempDir,

@@ -117,11 +117,12 @@ fn main() -> Result<()> {
     Ok(())
 }
 
-/// memberlist's first push/pull happens up to 30 s plus one period after startup. After that, any window of one period
-/// contains exactly one push/pull per node, on both sides.
+/// How long to wait before the idle phase. memberlist waits a random time of up to 30 s before it starts its push/pull
+/// timer. Once the timers run, each node starts exactly one push/pull per push/pull interval, in both Annulus and
+/// memberlist.
 const SETTLE: Duration = Duration::from_secs(35);
 
-/// Join, idle, kill, leave, with clusters of all sizes.
+/// Runs the join, idle, kill and leave phases for each cluster size.
 fn all_phases(options: &Options, runner: &Runner, report: &mut Report) -> Result<()> {
     let mut clusters = Vec::new();
     for nodes in &options.nodes {
@@ -164,7 +165,7 @@ fn storms(options: &Options, runner: &Runner, report: &mut Report) -> Result<()>
 fn storms_beside_a_compiler(options: &Options, runner: &Runner, report: &mut Report) -> Result<()> {
     for profile in &options.profiles {
         for side in runner.sides() {
-            // memberlist takes minutes in any profile; one is enough to see it.
+            // Under load, memberlist takes minutes with every profile, so measure it only with `lan`.
             if side == Side::Memberlist && profile != "lan" {
                 continue;
             }

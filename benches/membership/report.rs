@@ -17,7 +17,7 @@ pub(crate) enum Scene {
     All,
     /// Only the join.
     Storm,
-    /// Only the join, beside a compiler.
+    /// Only the join phase, while a compiler loads the CPU.
     Busy,
 }
 
@@ -84,7 +84,7 @@ fn median(values: impl Iterator<Item = Option<f64>>) -> Option<f64> {
     values.get(values.len() / 2).copied().filter(|value| value.is_finite())
 }
 
-/// Returns the time until half of the nodes saw the event. An input of zero means that a node never did.
+/// Returns the time until half of the nodes saw the event. In `times`, zero marks a node that never saw it.
 fn half(times: &Value) -> Option<f64> {
     let times = sorted(times)?;
     times.get(times.len() / 2).copied().filter(|time| time.is_finite())

@@ -1,4 +1,4 @@
-//! Starts and controls both sides' processes.
+//! Starts and controls the child processes that run the Annulus and memberlist clusters.
 //!
 //! A cluster reads one command per line from standard input: `storm`, `idle SECONDS`, `kill` or `leave`. It replies
 //! with one line of JSON, and exits at end of input.
@@ -21,7 +21,7 @@ pub(crate) enum Side {
     Memberlist,
 }
 
-/// Knows how to start a cluster.
+/// Starts Annulus and memberlist clusters as child processes.
 pub(crate) struct Runner {
     go: Option<PathBuf>,
     namespaces: bool,

@@ -1,4 +1,4 @@
-//! The process with N Annulus nodes. `interop/dskit-mirror` does the same with dskit, command by command.
+//! The child process that runs N Annulus nodes. `interop/dskit-mirror` implements the same commands with dskit.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,7 +42,7 @@ pub(crate) fn main(options: &FleetOptions) -> Result<()> {
             }
             ["mirror"] => {
                 fleet.tell(MIRROR)?;
-                // The `members` gate stays closed because most instances have no node.
+                // Ignore the `members` gate. It stays closed because most instances are placeholders without a node.
                 let ready = |gate: &Gate| gate.open || gate.name == "members";
                 fleet.wait(|node| node.preflight().is_some_and(|said| said.gates.iter().all(ready)))?;
                 json!({})
@@ -60,7 +60,7 @@ struct Fleet {
     writes: Arc<Mutex<Writes>>,
 }
 
-/// Compare-and-swaps of a measurement, each in milliseconds.
+/// The compare-and-swap latencies recorded during one measurement, in milliseconds.
 #[derive(Default)]
 struct Writes {
     took: Vec<f64>,
@@ -125,7 +125,7 @@ impl Fleet {
         Ok(answer)
     }
 
-    /// Counts and times writes and lookups while something happens.
+    /// Runs `something`, and returns the counts and latencies of the writes and lookups made in the meantime.
     fn measure(&self, something: impl FnOnce() -> Result<()>) -> Result<Value> {
         self.take_writes();
         let stop = Arc::new(AtomicBool::new(false));
@@ -157,7 +157,7 @@ impl Fleet {
         self.writes.lock().map(|mut writes| std::mem::take(&mut *writes)).unwrap_or_default()
     }
 
-    /// The owners of a sample of keys, as every node sees them.
+    /// Returns the owners of a sample of keys, as seen by each node.
     fn owners(&self) -> Vec<String> {
         let sample = |ring: RingHandle| {
             (0..1024_u32).map(move |number| match ring.get(number.wrapping_mul(0x9E37_79B9), Operation::Write) {
@@ -206,7 +206,7 @@ async fn fill(node: &Node, instances: usize) -> Result<()> {
     Ok(())
 }
 
-/// Writes the node's instance again and again.
+/// Writes a heartbeat for the node's instance every `period`, and records each write in `writes`.
 async fn heartbeats(node: Node, period: Duration, writes: Arc<Mutex<Writes>>) {
     tokio::time::sleep(period.mul_f64(rand::random())).await;
     let mut ticks = tokio::time::interval(period);

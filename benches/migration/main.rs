@@ -128,7 +128,7 @@ impl Side {
     fn start(program: &Path, ours: bool, consul: &str, size: usize, options: &Options) -> Result<Self> {
         let file = RuntimeFile::new(if ours { WIRED } else { "" });
         let nodes = options.fleet.nodes;
-        // The nodes also generate the write load of the placeholder instances.
+        // Placeholder instances send no heartbeats, so the nodes send theirs more often to produce the same write load.
         let heartbeat = options.beat.mul_f64(nodes as f64 / size as f64);
         let mut command = Command::new(program);
         if ours {

@@ -1,4 +1,5 @@
-//! A proxy in front of Consul that counts requests and bytes. Connections stay open as long as both sides keep them.
+//! A proxy in front of Consul that counts requests and bytes. Connections stay open until the client or Consul closes
+//! them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Longest head of a request.
+/// Maximum size of a request line and its headers, in bytes.
 const MAX_HEAD: usize = 64 * 1024;
 
 /// Traffic counters.
@@ -18,7 +19,7 @@ const MAX_HEAD: usize = 64 * 1024;
 pub(crate) struct Counts {
     /// Blocking queries of watches.
     watches: AtomicU64,
-    /// Reads of compare-and-swaps and of comparisons.
+    /// Reads made by compare-and-swaps and by store comparisons.
     reads: AtomicU64,
     /// Attempts to write.
     writes: AtomicU64,
@@ -86,7 +87,7 @@ async fn answers(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, counts: &Count
     }
 }
 
-/// Passes requests on one by one, so that each can be looked at.
+/// Forwards HTTP requests one at a time, so that each can be classified and counted.
 async fn requests(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, counts: &Counts) -> Result<()> {
     let mut buffer = Vec::new();
     loop {

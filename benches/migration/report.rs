@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-/// The results, by size of the ring, phase and program.
+/// The results, keyed by ring size, phase and program.
 #[derive(Default)]
 pub(crate) struct Report {
     results: BTreeMap<u64, BTreeMap<(String, String), Vec<Value>>>,

@@ -20,13 +20,13 @@ use crate::{Size, partitions};
 /// Lookups per thread, enough to make thread startup negligible.
 const THREAD_LOOKUPS: u32 = 100_000;
 
-/// Keys that are looked up by one call.
+/// The number of keys in one batch lookup.
 const TOGETHER: usize = 100;
 
-/// How often two threads run.
+/// The number of repetitions of the two-thread benchmark.
 const THREAD_RUNS: usize = 11;
 
-/// Keys of which both sides name the owners.
+/// The number of keys used to check that Annulus and dskit choose the same owners.
 const SAMPLE: u32 = 1 << 16;
 
 /// Measures a ring of this size. Times are in nanoseconds.
@@ -35,7 +35,7 @@ pub(crate) fn measure(size: Size) -> Result<Value> {
     let bytes = bytes(size, now);
     let desc = large_ring::desc(size.instances, size.tokens);
     let (ring, other) = (build(&desc, now), build(&desc, now));
-    // The generator allocates on first use.
+    // The random generator allocates on first use, so call it before counting allocations.
     fresh_keys();
     let allocations = allocation_counter::measure(|| look_up(&ring, LOOKUPS)).count_total;
     let (middle, date) = (size.instances / 2, now.as_secs() as i64 + 1);
@@ -94,7 +94,7 @@ fn fresh_keys() -> u32 {
     KEYS + rand::random_range(0..1 << 30)
 }
 
-/// Looks up independent keys, which the CPU can overlap.
+/// Looks up keys that do not depend on earlier results, so that the CPU can overlap the lookups.
 fn look_up(ring: &Snapshot, count: u32) {
     let first = fresh_keys();
     for key in first..first + count {
@@ -111,7 +111,7 @@ fn look_up_together(ring: &Snapshot) {
     }
 }
 
-/// Looks up keys with owned results, which keep the ring alive.
+/// Looks up keys with the API that returns owned results, each of which keeps the ring snapshot alive.
 fn look_up_owned(ring: &Arc<Snapshot>, count: u32) {
     let first = fresh_keys();
     for key in first..first + count {
@@ -129,8 +129,8 @@ fn look_up_chained(ring: &Snapshot) {
     black_box(key);
 }
 
-/// Returns the nanoseconds per lookup with two concurrent threads, for each pair of rings. The pairs alternate so that
-/// both see the same machine load.
+/// Returns the nanoseconds per lookup for each pair of rings, with two concurrent threads that each use one ring of the
+/// pair. Runs alternate between the pairs, so that both are measured under the same system load.
 fn two_threads(pairs: [[&Arc<Snapshot>; 2]; 2]) -> [f64; 2] {
     let run = |[one, other]: [&Arc<Snapshot>; 2]| {
         let start = Barrier::new(2);
@@ -191,7 +191,7 @@ fn shard_get(ring: &Arc<Snapshot>) -> f64 {
     nanos(|| (), look_up)
 }
 
-/// Times a batch over `count` keys whose calls to the owners return immediately.
+/// Times a batch operation over `count` keys. The calls to the keys' owners return immediately.
 fn batch(ring: &Snapshot, count: u32) -> f64 {
     let keys: Vec<u32> = (KEYS..KEYS + count).map(scramble).collect();
     let call = |_: &RingInstance, _: &[usize]| ready(Ok::<(), ()>(()));

@@ -47,7 +47,7 @@ struct Options {
     bench: bool,
 }
 
-/// Instances, and tokens of each.
+/// A ring size: the number of instances and the number of tokens per instance.
 #[derive(Clone, Copy, Debug)]
 struct Size {
     instances: usize,

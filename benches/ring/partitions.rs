@@ -1,4 +1,4 @@
-//! Partitions, one for each instance of a ring and with its tokens.
+//! Benchmarks a partition ring that has one partition per instance, with that instance's tokens.
 
 use std::hint::black_box;
 
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::workload::{KEYS, LOOKUPS, SHARD, TENANTS, tenants};
 
-/// Adds the figures of the partition ring.
+/// Benchmarks a partition ring built from `instances`, and adds the results to `figures`.
 pub(crate) fn measure(instances: &Desc, figures: &mut Value) {
     let partition = |(id, one): (&std::sync::Arc<str>, &annulus::ring::Instance)| {
         let (tokens, state) = (one.tokens.clone(), PartitionState::Active);

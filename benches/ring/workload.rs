@@ -3,11 +3,12 @@
 /// Lookups per timed batch.
 pub(crate) const LOOKUPS: u32 = 20_000;
 
-/// The instances per tenant, and the number of tenants whose shards are requested repeatedly.
+/// `SHARD` is the number of instances in a tenant's shard. `TENANTS` is the number of tenants whose shards are
+/// requested repeatedly.
 pub(crate) const SHARD: usize = 15;
 pub(crate) const TENANTS: u32 = 1000;
 
-/// The first key. Tokens come from smaller numbers, so no key is one.
+/// The first key to look up. Tokens are generated from smaller numbers, so no key equals a token.
 pub(crate) const KEYS: u32 = 1 << 31;
 
 pub(crate) fn tenants(count: u32) -> Vec<String> {

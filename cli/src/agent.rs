@@ -176,7 +176,7 @@ impl Agent {
         http.await??;
         match node.closed().await {
             Exit::Stopped if report.unfinished.is_empty() => Ok(ExitCode::SUCCESS),
-            // The exit code must show that the node left something behind, such as its ring entry.
+            // The shutdown did not finish every step, such as removing the ring entry, so exit with a failure.
             Exit::Stopped => Ok(ExitCode::FAILURE),
             failed @ Exit::Failed { .. } => unexpected_exit(failed),
         }

@@ -317,7 +317,8 @@ pub(crate) fn encode(name: &str) -> impl Display {
     utf8_percent_encode(name, ENCODE_SET)
 }
 
-/// Like [`encode`], for a name that is a whole path segment. Rejects `.` and `..`, which no encoding can protect.
+/// Like [`encode`], for a name that is a whole path segment. Rejects `.` and `..`, because URL parsers resolve them
+/// even when they are percent-encoded.
 pub(crate) fn segment(name: &str) -> anyhow::Result<String> {
     match name {
         "" => bail!("the name is empty"),

@@ -1,6 +1,6 @@
 //! Plain explanations of certificates that Go and OpenSSL accept, but rustls does not.
 
-/// A part of an error from rustls, and its explanation. rustls exposes most of these causes only as text.
+/// Pairs of a substring of a rustls error and its explanation. rustls exposes most of these causes only as text.
 const KNOWN: [(&str, &str); 6] = [
     (
         "CaUsedAsEndEntity",

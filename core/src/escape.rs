@@ -65,8 +65,8 @@ pub fn shell_word(text: &str) -> Cow<'_, str> {
     (quoted + "'").into()
 }
 
-/// Appends positional arguments to a command that a message suggests, so that a shell and the command's own parser both
-/// pass them on unchanged.
+/// Returns `command` with positional arguments appended, for a message that suggests a command. Quotes the arguments
+/// for the shell, and inserts `--` if any of them looks like an option.
 #[must_use]
 pub fn shell_command(command: &str, arguments: &[&str]) -> String {
     let end_of_options = if arguments.iter().any(|argument| argument.starts_with('-')) { " --" } else { "" };

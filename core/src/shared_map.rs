@@ -31,8 +31,8 @@ use crate::prefetch::prefetch;
 /// Maximum number of entries or children in a node.
 const MAX_WIDTH: usize = 16;
 
-/// Returns the maximum number of entries in a leaf. Cloning a leaf touches every reference count in its entries, so
-/// leaves are smaller when entries are large enough to hold shared pointers.
+/// Returns the maximum number of entries in a leaf. The limit is halved for entries over 16 bytes. Such entries may
+/// hold shared pointers, and cloning a leaf must increment the reference count of each pointer.
 const fn max_entries<K, V>() -> usize {
     if size_of::<(K, V)>() > 16 { MAX_WIDTH / 2 } else { MAX_WIDTH }
 }
@@ -61,7 +61,8 @@ impl<K: Clone, V: Clone> Clone for Node<K, V> {
         match self {
             Self::Leaf(entries) => Self::Leaf(entries.clone()),
             Self::Inner(keys, children) => {
-                // Atomic increments would take their cache misses one at a time.
+                // Prefetch the reference counts. The atomic increments in the clone would otherwise wait for each cache
+                // miss in turn.
                 prefetch(children.iter().map(Arc::strong_count));
                 Self::Inner(keys.clone(), children.clone())
             }
@@ -204,7 +205,8 @@ impl<K, V> SharedMap<K, V> {
         self.get_entry_among(key, |_| ())
     }
 
-    /// Like `get_entry`, but first calls `inspect_leaf` with the entries of the leaf, which a change of this key would copy.
+    /// Like `get_entry`, but first calls `inspect_leaf` with all entries of the key's leaf. A change to the key would
+    /// copy those entries.
     pub(crate) fn get_entry_among<Q: Ord + ?Sized>(
         &self,
         key: &Q,

@@ -200,7 +200,7 @@ impl Swim {
         let mut swim = Self::empty(config, local, rng, nonces);
         let shared = &mut swim.shared;
         swim.rejoin = Rejoin::with_seeds(state.seeds);
-        // Another node may have joined through the previous core.
+        // Another node may have joined through this one before the restart, so assume that this node has been a seed.
         swim.catch_up.mark_as_seed();
         let mut suspects = Vec::new();
         for member in state.members {
@@ -212,7 +212,7 @@ impl Swim {
             shared.members.insert(member, &mut shared.effects.rng);
         }
         match shared.members.get(&shared.local.name) {
-            // Use the latest metadata, not the initial one.
+            // Use the metadata that this node last announced, which may be newer than that in `local`.
             Some(own) => shared.local.meta = own.announced.clone(),
             None => shared.insert_self(now.mono),
         }
@@ -322,7 +322,7 @@ impl Swim {
         self.probing.detours()
     }
 
-    /// Returns the label that each address sent last.
+    /// Returns the cluster label most recently received from each address.
     #[must_use]
     pub fn heard_labels(&self) -> &Arc<HeardLabels> {
         self.labels.heard()

@@ -114,7 +114,7 @@ pub fn decode_pem(bytes: &[u8]) -> Result<String, TextError> {
     Ok(from_utf16(bytes)?.map_or_else(|| String::from_utf8_lossy(bytes), Cow::Owned).replace(BOM, ""))
 }
 
-/// Decodes UTF-16. Returns `None` if the bytes are in no wide encoding.
+/// Decodes UTF-16 with a byte order mark. Returns `None` if the bytes look like neither UTF-16 nor UTF-32.
 fn from_utf16(bytes: &[u8]) -> Result<Option<String>, TextError> {
     let (unit, rest): (fn([u8; 2]) -> u16, _) = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(TextError::Encoding("UTF-32")),

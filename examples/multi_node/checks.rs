@@ -1,4 +1,5 @@
-//! The checks that an operator runs before each step: parity between the stores, and the nodes' gates.
+//! The checks that an operator runs before each step: whether both stores hold the same data (parity), and whether each
+//! node's preconditions for a flip (gates) are met.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::peer::{differing, peer};
 use crate::scenario::WAIT_TIMEOUT;
 use crate::screen::{Screen, mark};
 
-/// The comparison of both stores on the node where they differ most.
+/// The result of comparing the two stores, taken from the node that found the most differences.
 #[derive(Clone, Debug)]
 pub struct Comparison {
     report: ParityReport,
@@ -61,8 +62,9 @@ impl Precondition {
     }
 }
 
-/// Compares the stores on every node, and prints the result and the gates. Waits for the precondition, but continues
-/// after a timeout: a machine too busy to keep the mirror lag low can still show that nothing is lost.
+/// Compares the stores on every node, and prints the result and the gates. Waits until `needed` is met, but continues
+/// after a timeout. A busy host may be unable to keep the mirror lag low, and the run can still show that nothing is
+/// lost.
 pub async fn check_fleet(slots: &[Arc<Slot>], screen: &Screen, needed: Precondition) -> anyhow::Result<Comparison> {
     let deadline = Instant::now() + WAIT_TIMEOUT;
     let compared = try_join_all(slots.iter().map(|slot| compare(slot, needed, deadline))).await?;

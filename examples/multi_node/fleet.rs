@@ -114,7 +114,7 @@ pub struct Slot {
     /// The workload holds a read lock during each operation, so that a restart can wait for operations in flight.
     pub working: tokio::sync::RwLock<()>,
     pub peer: ArcSwapOption<Peer>,
-    /// Whether the ring on this node must be complete.
+    /// Whether this node's view of the ring must now contain every expected instance.
     pub settled: AtomicBool,
     /// Whether the node was killed. Failures on a killed node are not counted.
     pub killed: AtomicBool,

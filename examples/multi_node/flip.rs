@@ -84,7 +84,8 @@ impl Summary {
         self.flip_ms_max = self.flip_ms_max.max(slowest(took));
     }
 
-    /// Records and returns the highest number of sampled keys whose owners changed on any node.
+    /// Counts, for each node, the sampled keys whose owners differ between `before` and `after`. Records and returns
+    /// the highest count.
     pub fn moved(&mut self, before: &[Vec<Vec<String>>], after: &[Vec<Vec<String>>]) -> u64 {
         let on_one = |(before, after): (&Vec<Vec<String>>, &Vec<Vec<String>>)| {
             before.iter().zip(after).filter(|(before, after)| before != after).count() as u64

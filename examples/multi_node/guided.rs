@@ -13,7 +13,7 @@ use crate::peer::peer;
 use crate::scenario::{wait_for_ring, wait_until};
 use crate::screen::{Screen, Summary};
 
-/// How long the canary is observed before the other nodes flip.
+/// How long the canary, the node that flips first, is observed before the other nodes flip.
 const SOAK: Duration = Duration::from_secs(5);
 
 pub async fn lead(fleet: &Fleet, screen: &Screen, summary: &mut Summary) -> anyhow::Result<()> {
@@ -61,7 +61,8 @@ async fn order(screen: &Screen, leader: &Slot, order: GuideOrder) -> anyhow::Res
     peer(leader)?.guide(order).await
 }
 
-/// Waits until every node has settled at a stage.
+/// Waits until the node `observer` reports that the migration has reached `stage` and that every node has acknowledged
+/// it.
 async fn wait_for_stage(fleet: &Fleet, observer: &Slot, stage: Stage) -> anyhow::Result<()> {
     let is_there = |status: &GuideStatus| {
         let nodes = &status.fleet.nodes;

@@ -300,7 +300,8 @@ pub async fn agent_binary() -> anyhow::Result<PathBuf> {
     eprintln!("building the annulus binary …");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = tokio::process::Command::new(cargo);
-    // Build the example too, so that the dependencies keep their features and are not rebuilt.
+    // Also name this example as a target. Cargo then selects the same dependency features as when it built the example,
+    // and does not rebuild the dependencies.
     build
         .args(["build", "--quiet", "-p", "annulus-cli", "--bin", "annulus", "-p", "annulus", "--example", "multi_node"])
         .current_dir(env!("CARGO_MANIFEST_DIR"));

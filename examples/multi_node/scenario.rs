@@ -1,4 +1,5 @@
-//! The scenario: wire, mirror, flip half and roll back, flip all, tear down and clean up. Then a kill and a panic.
+//! The scenario: configure both stores, mirror writes, flip half of the nodes and roll them back, flip all nodes, then
+//! remove the old store and clean up. Finally, kill a node and make an actor panic.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -183,8 +184,8 @@ async fn kill(fleet: &Fleet, workload: &Workload, screen: &Screen, summary: &mut
     }
 }
 
-/// Sums the ranges that the surviving nodes are told to copy, and checks that they match the plan computed from the
-/// earlier ring.
+/// Sums the key ranges that the surviving nodes gain from the instance `gone`. Checks the sum against a plan that
+/// removes `gone` from the ring `before`.
 async fn ranges(living: &[Arc<Slot>], before: &Arc<Snapshot>, gone: &str, screen: &Screen) -> anyhow::Result<()> {
     let plan = Plan::of(before.desc(), before.options(), &[PlannedChange::Remove { id: gone.to_owned() }])?;
     let (mut ranges, mut keys) = (0, 0);

@@ -40,7 +40,7 @@ pub type Acknowledged = Arc<Mutex<BTreeMap<String, BTreeMap<String, u64>>>>;
 pub struct Workload {
     pub counts: Arc<Counts>,
     pub acknowledged: Acknowledged,
-    /// Instances that must be in every settled ring.
+    /// Instances that must be in the ring of every node whose `settled` flag is set.
     pub expected: Arc<Mutex<BTreeSet<String>>>,
     /// Pairs of a node and an instance that was missing from its ring.
     pub lost_instances: Arc<Mutex<BTreeSet<(String, String)>>>,
@@ -192,7 +192,7 @@ async fn watch_ring(
         let wanted = expected.lock().map(|expected| expected.clone()).unwrap_or_default();
         let Ok(ring) = peer.ring().await else { continue };
         let present: BTreeSet<_> = ring.into_iter().map(|instance| instance.id).collect();
-        // An instance that stopped being expected during the read is not lost.
+        // Reload the expected set: an instance that was removed from it while the ring was being read is not lost.
         let still = expected.lock().map(|expected| expected.clone()).unwrap_or_default();
         if let Ok(mut lost) = lost.lock() {
             lost.extend(

@@ -40,8 +40,9 @@ pub struct RuntimeView {
     pub last_error: Option<String>,
     /// Number of successful loads that changed the configuration.
     pub reloads: u64,
-    /// A warning that the runtime configuration no longer names a primary store. Set at startup if an earlier
-    /// configuration named a store other than the static primary. Cleared by the next configuration change.
+    /// A warning that the runtime configuration no longer names a primary store. It is set at startup, if an earlier
+    /// run's runtime configuration named a different primary than the static configuration does. The next configuration
+    /// change clears it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warning: Option<String>,
 }
@@ -126,8 +127,8 @@ impl ConfigWatcher {
                     view.hash = "cached".to_owned();
                 }
             }
-            // Compare hashes instead of trusting `poll`: the change may have been consumed by a concurrent poll, or by
-            // one during which the actor crashed.
+            // Compare hashes, because `poll` can miss a change. The loader reports each change only once, and may have
+            // reported it to a concurrent poll or to a poll during which the actor crashed.
             (_, Some(config)) if view.hash != hash => {
                 self.shared.events.clear(ProblemCode::RuntimePrimaryGone, "");
                 self.shared.events.publish(NodeEvent::RuntimeConfigChanged { hash: hash.clone() });
@@ -152,8 +153,9 @@ impl ConfigWatcher {
         self.update_mirror();
     }
 
-    /// Called when the first configuration of this run names no primary. Raises a problem and returns its text if an
-    /// earlier configuration named a store other than the static primary.
+    /// Raises `runtime_primary_gone` and returns its text if `named` differs from the primary in the static
+    /// configuration. `named` is the primary that the runtime configuration selected before this node restarted. Called
+    /// when the first runtime configuration after the restart names no primary.
     fn primary_gone(&self, named: Option<StoreKind>) -> Option<String> {
         let (last, primary) = (self.shared.names.of(named?), self.shared.static_primary?);
         if last == primary {
@@ -208,7 +210,8 @@ impl ConfigWatcher {
         config
     }
 
-    /// Sends the current state to the mirror after every poll, changed or not, so that it cannot miss a change.
+    /// Sends the current runtime configuration to the mirror actor. This runs after every poll, even if nothing
+    /// changed, so that the mirror cannot miss a change.
     fn update_mirror(&self) {
         let Some(mirror) = &self.shared.mirror else { return };
         let view = self.shared.view.load();
@@ -230,7 +233,7 @@ struct PollResult {
     cached_config: Option<Result<CachedConfig, CacheError>>,
     /// The primary store that a runtime configuration last named, according to the on-disk cache before this poll.
     named: Option<StoreKind>,
-    /// The warning about ignored keys that look as if they were meant for this node.
+    /// A warning about ignored keys in the file that look like misspelled settings for this node.
     misnamed: Option<String>,
 }
 
@@ -262,11 +265,11 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
         let cached_config = cache
             .filter(|_| matches!(poll, Poll::Failed(_)))
             .and_then(|directory| CachedConfig::load(directory, shared.names));
-        // Read the last named primary after loading `cached_config`, or it could miss the primary in that copy. A
-        // corrupt cache is ignored here and reported by the code that needs it.
+        // Read this only after `cached_config` has been loaded, so that it includes a primary named in that cached
+        // copy. A corrupt cache is ignored here, and reported by the code that needs the cache.
         let named = cache.and_then(|directory| last_named_primary_with(directory, shared.names).ok().flatten());
-        // Save before the new configuration takes effect. If the save fails, the stale cache file is then moved aside
-        // in time.
+        // Save before the new configuration takes effect. If the save fails, the stale cache file is moved aside before
+        // the node acts on the new settings.
         if matches!(poll, Poll::Changed(_)) || shared.unsaved.load(Ordering::Relaxed) {
             save(&shared, loader.last_good());
         }

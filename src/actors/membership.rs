@@ -50,7 +50,7 @@ const MAX_BATCH: usize = 64;
 /// Lifetime of the `name_taken` problem.
 const NAME_TAKEN_TTL: Duration = Duration::from_secs(150);
 
-/// Set in the ids of inbound exchanges, so that they never collide with those of outbound ones.
+/// The bit that marks the id of an inbound exchange, so that it never collides with the id of an outbound one.
 const INBOUND: u64 = 1 << 63;
 
 pub(crate) struct Membership {
@@ -63,17 +63,18 @@ pub(crate) struct Membership {
     joins: PendingReplies<JoinOutcome>,
     checks: PendingReplies<Result<LabelCheck, String>>,
     leaving: Vec<oneshot::Sender<bool>>,
-    /// Number of packets accepted by the transport plus one-way streams opened.
+    /// Number of packets that the transport accepted, plus streams opened that expect no reply. A broadcast of local
+    /// updates counts as sent if it increases this number.
     handed_over: u64,
     /// The last error from sending a packet.
     last_send_error: Option<String>,
-    /// Problems about members that answer probes only by a fallback.
+    /// Problems about members that answer probes only by a fallback: over TCP, or through other members.
     detours: ProbeFallbackReports,
     /// Problems about unreachable advertised addresses.
     addresses: AddressReports,
     /// Problems about zones without a bridge.
     zones: ZoneReports,
-    /// Whether another process that used this node's name before this one may still be running.
+    /// Whether an earlier process with this node's name may still be running.
     has_duplicate: bool,
 }
 
@@ -121,8 +122,9 @@ impl Membership {
 
     /// Publishes changes, executes the core's outputs and arms the timer.
     ///
-    /// The order matters. Subscribers to an event must find the change in the snapshot, and a core restored after a
-    /// crash must never have a lower incarnation than one already sent.
+    /// Publishing must come first, for two reasons. A subscriber that receives an event must find the change in the
+    /// snapshot. And a core that is restored from the snapshot after a crash must not have a lower incarnation than
+    /// this node has already sent.
     fn pump(&mut self, ctx: &mut Context<Self>) {
         self.publish_changes();
         self.report_probe_fallbacks();
@@ -187,8 +189,8 @@ impl Membership {
                 if permit.try_grow(bytes.len()) {
                     self.shared.store.remote_states.do_send(RemoteState { bytes, join, permit });
                 } else {
-                    // Drop the peer's state: the store's memory budget is exhausted, and the stream's budget no longer
-                    // covers these bytes. The next push/pull delivers the state again.
+                    // Drop the peer's state. The memory budget for the store's queue is exhausted, and the stream that
+                    // received these bytes no longer accounts for them. The next push/pull delivers the state again.
                     self.publisher.states_dropped += 1;
                 }
             }
@@ -205,7 +207,8 @@ impl Membership {
                 if running {
                     self.raise_name_taken(&addr.to_string());
                 } else {
-                    // Usually the address was this node's own before a crash. A later conflict raises the problem again.
+                    // No other process with this node's name appears to be running. Usually `addr` was this node's own
+                    // address before a crash. If there is a real conflict after all, the problem is raised again later.
                     self.shared.events.clear(ProblemCode::NameTaken, "");
                 }
             }
@@ -232,8 +235,8 @@ impl Membership {
         }
     }
 
-    /// Reports members that answer probes only by a fallback. Raised on every such probe, because a problem is logged
-    /// again only when it is raised.
+    /// Reports members that answer probes only by a fallback (over TCP, or through other members). The problem is
+    /// raised again on every such probe, because only raising it repeats its log line.
     fn report_probe_fallbacks(&mut self) {
         let stats = self.swim.stats();
         let (probes, detours) = (stats.probes_saved_by_stream + stats.probes_saved_by_helpers, self.swim.detours());
@@ -319,7 +322,7 @@ impl Actor for Membership {
 impl Supervised for Membership {
     fn restarting(&mut self, _: &mut Self::Context) {
         *self = Self::new(self.shared.clone());
-        // The broadcast queue was lost with the old core.
+        // The crash lost the core's broadcast queue, so have the store queue its recent local changes again.
         self.shared.store.rebroadcast.do_send(RebroadcastOwn);
     }
 }

@@ -95,7 +95,7 @@ message!(StreamRequest => Option<Bytes>);
 /// Contacts seeds now.
 pub(crate) struct JoinSeeds {
     pub(crate) seeds: Vec<SocketAddr>,
-    /// The number of responses after which slow seeds are not awaited. `None` awaits every contact.
+    /// The number of responses after which the join stops waiting for slower seeds. `None` waits for every seed.
     pub(crate) enough: Option<usize>,
 }
 message!(JoinSeeds => JoinOutcome);
@@ -260,14 +260,15 @@ message!(CompleteRead => Option<Value>);
 pub(crate) struct Runtime(pub(crate) Result<RuntimeMulti, String>);
 message!(Runtime => ());
 
-/// The mirror's settings on a node with guided migrations, where they take the place of [`Runtime`].
+/// The mirror's settings. On a node with guided migrations enabled, this message replaces [`Runtime`].
 pub(crate) struct GuidedSettings(pub(crate) annulus_core::guide::MirrorSettings);
 message!(GuidedSettings => ());
 
 /// Leads the fleet to another stage of a guided migration. Responds once the decision is recorded.
 pub(crate) struct SetGoal {
     pub(crate) order: GuideOrder,
-    /// Whether to reject a seal before the flip, and a finish before the seal.
+    /// Whether to reject orders that skip ahead: sealing before the fleet has flipped, or finishing before it has
+    /// sealed.
     pub(crate) strict: bool,
 }
 message!(SetGoal => Result<(), String>);
@@ -279,12 +280,13 @@ message!(CompareStores => ParityResult);
 /// The result of a comparison, or the reason why it failed.
 pub(crate) type ParityResult = Result<Arc<ParityReport>, String>;
 
-/// Restores keys that only the secondary store has to the primary. The sender confirms that they belong to this
-/// cluster.
+/// Copies keys that exist only in the secondary store back to the primary. By sending this, the sender confirms that
+/// those keys belong to this cluster.
 pub(crate) struct RestoreNow;
 message!(RestoreNow => ());
 
-/// Drains the outbox, with a timeout. `MirrorShared::drained` signals completion.
+/// Waits at most this long for the queued writes (the outbox) to be mirrored to the other store.
+/// `MirrorShared::drained` signals completion.
 pub(crate) struct Drain(pub(crate) Duration);
 message!(Drain => ());
 

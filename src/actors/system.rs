@@ -196,7 +196,7 @@ impl System {
     }
 }
 
-/// Ends the node if the first join is aborted. Otherwise never completes.
+/// Ends the node if its first attempt to join the cluster is aborted. Otherwise never completes.
 async fn end_if_aborted(joined: Option<watch::Receiver<JoinState>>, tree: &Tree) {
     if let Some(mut joined) = joined
         && let Ok(joined) = joined.wait_for(|joined| *joined != JoinState::Trying).await

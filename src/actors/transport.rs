@@ -39,9 +39,9 @@ use crate::transport::{ByteBudget, PacketQueue, Transport};
 /// Maximum packets read from the socket at a time.
 const MAX_BATCH: usize = 64;
 
-/// With this many active streams (half the transport's limit), accepting the next one is delayed by `BUSY_ACCEPT_DELAY`. When
-/// hundreds of nodes join at once, most would otherwise be accepted and rejected before the first is served. The delay
-/// is short so that idle connections cannot lock others out.
+/// Once this many streams are active (half the transport's limit), each further accept is delayed by
+/// `BUSY_ACCEPT_DELAY`. Otherwise, when hundreds of nodes join at once, most would be accepted and then rejected for
+/// exceeding the limit before the first is served. The delay is short so that idle connections cannot lock others out.
 const BUSY_STREAMS: u64 = 64;
 const BUSY_ACCEPT_DELAY: Duration = Duration::from_millis(1);
 
@@ -73,9 +73,11 @@ impl TransportActor {
         Self { shared }
     }
 
-    /// Runs an I/O loop as a separate task, because an actor polls all its futures on every wake-up, here once per
-    /// packet. The task is aborted when the actor stops. Its panic or error restarts the actor, unless the transport
-    /// was closed for shutdown; otherwise the node would appear to run but receive nothing.
+    /// Runs an I/O loop as a separate task. Inside the actor it would be costly, because an actor polls all its futures
+    /// on every wake-up, and every packet causes one. The task is aborted when the actor stops.
+    ///
+    /// If the loop panics or fails, the actor restarts; otherwise the node would appear to run but receive nothing.
+    /// There is no restart if the transport was closed for shutdown.
     fn spawn_io_loop(&self, work: impl Future<Output = io::Error> + 'static, ctx: &mut Context<Self>) {
         let task = AbortOnDropHandle::new(task::spawn_local(work));
         ctx.spawn(task.into_actor(self).map(|ended, _, ctx| match ended.map_err(JoinError::try_into_panic) {
@@ -119,7 +121,7 @@ impl Handler<OpenStream> for TransportActor {
                     streams::wait_for_close(&mut stream).await;
                     return Ok(None);
                 }
-                // On an outbound stream, the first byte of the response may take until the deadline.
+                // On an outbound stream, allow the whole exchange timeout for the first byte of the response.
                 let limits = ReadLimits { first_byte: exchange.timeout, ..ReadLimits::new(deadline, MAX_STREAM) };
                 let mut permit = shared.budget.permit();
                 let options = shared.wire.options();
@@ -204,8 +206,8 @@ async fn serve(
     let (label, message) = match read {
         Ok(request) => request,
         Err(unread) => {
-            // The transport `tcp` starts its streams and packets with bytes that start no `udp` request. Report the
-            // mismatch instead of a misleading decoding error.
+            // A peer with `transport: tcp` starts each connection with a byte that never starts a request of
+            // `transport: udp`. Report the transport mismatch instead of a misleading decoding error.
             let is_framed = unread.first_byte.is_some_and(|first| Connection::by(first).is_ok());
             if shared.plaintext == Some(TransportKind::Udp) && is_framed {
                 shared.rejected_peers.uses_tcp(from);

@@ -1,7 +1,7 @@
-//! The environment variables of Consul's Go client that take effect in dskit.
+//! The environment variables that Consul's Go client reads and that take effect in dskit.
 //!
-//! dskit supplies the address and the HTTP client itself, so `CONSUL_HTTP_ADDR` and the TLS variables are not among
-//! them.
+//! `CONSUL_HTTP_ADDR` and the TLS variables are not included, because dskit supplies the address and the HTTP client
+//! itself.
 
 use std::ffi::OsString;
 
@@ -17,7 +17,7 @@ pub(crate) struct Variable {
     set: fn(&mut ConsulConfig, String),
 }
 
-/// In order of precedence: the token file overrides the token.
+/// The supported variables in order of precedence, so the token file overrides the token.
 static VARIABLES: [Variable; 4] = [
     Variable {
         name: "CONSUL_HTTP_TOKEN_FILE",
@@ -73,7 +73,7 @@ pub(crate) fn apply(
     Ok(used)
 }
 
-/// Returns a warning if this process has variables that would take effect with `kv.consul.use_environment`.
+/// Returns a warning if this process has Consul variables that are ignored because `kv.consul.use_environment` is off.
 pub(super) fn warning(kv: &KvConfig) -> Option<ConfigProblem> {
     if kv.consul.use_environment || !kv.stores().contains(&StoreKind::Consul) {
         return None;

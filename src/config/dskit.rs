@@ -109,7 +109,8 @@ fn describe(setting: &DskitSetting) -> String {
     }
 }
 
-/// Returns the reference's "dskit" cell for an Annulus key: the dskit key, if it differs, and the flag.
+/// Returns the text for an Annulus key in the "dskit" column of the configuration reference: the dskit key, if it
+/// differs, and the flag.
 pub(super) fn name_of(ours: &str) -> String {
     let own = ours.rsplit('.').next().unwrap_or_default();
     let mut names = Vec::new();

@@ -356,8 +356,8 @@ fn check_ring_indexes(tree: &Value) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Returns every string and item of a list of strings with its key, such as `rings[0].excluded_zones[1]`. Secrets are
-/// masked.
+/// Returns every string value with its key, including items of string lists such as `rings[0].excluded_zones[1]`.
+/// Secrets are masked.
 pub(super) fn texts(config: &Config) -> Vec<(String, String)> {
     let mut texts = Vec::new();
     for (key, value) in leaves(config) {
@@ -375,7 +375,7 @@ pub(super) fn texts(config: &Config) -> Vec<(String, String)> {
     texts
 }
 
-/// Returns all keys of a configuration with their values, in the order of the table.
+/// Returns all keys of a configuration with their values, in the order of the configuration reference.
 fn leaves(config: &Config) -> Vec<(String, serde_json::Value)> {
     // This cannot fail, because a Config contains only strings, numbers and lists.
     let tree = serde_json::to_value(config).unwrap_or_default();
@@ -410,7 +410,7 @@ fn item_key<'a>(list: &str, path: &'a str) -> Option<&'a str> {
     path.strip_prefix(list)?.strip_prefix("[].")
 }
 
-/// Returns the origin mark of a value in the merged tree.
+/// Returns the marker that identifies which source supplied the value of `key` in the merged tree.
 fn origin_of<'a>(tree: &'a Value, key: &str) -> Option<&'a str> {
     let mut node = tree;
     for part in key.replace('[', ".[").split('.') {

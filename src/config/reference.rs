@@ -122,7 +122,7 @@ pub fn markdown() -> String {
     out
 }
 
-/// Returns the name of each list section with a default item.
+/// Returns the name of each section that is a list, paired with a list item that has default values.
 fn items() -> [(&'static str, serde_json::Value); 2] {
     [
         ("rings", serde_json::to_value(RingConfig::default()).unwrap_or_default()),

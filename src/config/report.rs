@@ -39,11 +39,12 @@ impl ConfigReport {
         let is_complete = files.len() == config.runtime_config.file.len();
         let mut loader = RuntimeLoader::new(files).for_node(&config.kv);
         if !is_complete {
-            // A file that is absent here may override the primary named in the other files, so accept any store.
+            // Some runtime files are absent on this host and may override the primary that the others name, so accept
+            // any store.
             loader = loader.with_stores(Vec::new());
         }
         if let Poll::Failed(error) = loader.poll() {
-            // Only a node with two stores waits for a valid file.
+            // An invalid file is an error only with two stores, because only then does the node wait for a valid one.
             let list = if config.kv.is_multi() { &mut self.problems } else { &mut self.warnings };
             list.push(ConfigProblem { key: key.to_owned(), reason: error.to_string() });
         }

@@ -55,7 +55,7 @@ pub struct MultiKvConfig {
     /// Whether to write to both stores. `None` keeps the current setting.
     pub mirror_enabled: Option<bool>,
     /// The store to read. `None`, or `""` in the file, keeps the current primary. A custom store appears as a
-    /// placeholder, which the node's [`StoreNames`] translate.
+    /// placeholder `StoreKind`, which the node's [`StoreNames`] map to the store's name.
     pub primary: Option<StoreKind>,
 }
 

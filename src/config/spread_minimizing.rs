@@ -7,9 +7,9 @@ use super::{Config, RingConfig};
 /// The inputs that determine an instance's tokens.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SpreadPosition {
-    /// The number at the end of its id.
+    /// The number at the end of the instance's ID.
     pub(crate) instance: u32,
-    /// The index of its zone in the sorted list of zones.
+    /// The index of the instance's zone in the sorted list of zones.
     pub(crate) zone: u32,
     /// The ID of the instance with the previous number.
     pub(crate) before: Option<String>,
@@ -22,7 +22,7 @@ pub(super) fn numbered(id: &str) -> Option<(&str, u32)> {
     Some((prefix, number.parse().ok().filter(|number| digits && *number < SPREAD_INSTANCES)?))
 }
 
-/// Returns this node's position, or the invalid ring key and the reason.
+/// Returns this node's position. An error holds the key of the invalid ring setting and the reason.
 pub(crate) fn place(config: &Config, ring: &RingConfig) -> Result<SpreadPosition, (&'static str, String)> {
     let id = &config.node.id;
     let Some((prefix, instance)) = numbered(id) else {

@@ -67,7 +67,7 @@ pub(super) fn parse(text: &str, format: FileFormat, warnings: &mut Vec<ConfigPro
     match format {
         FileFormat::Yaml => return merge::merged(tree::build(text, false, warnings)?),
         FileFormat::Toml => check_dots(text)?,
-        // serde_json stops at 128 levels by itself.
+        // JSON needs no depth check here, because serde_json itself stops at 128 levels.
         _ => check_repeated_keys(text, warnings)?,
     }
     let parsed = std::panic::catch_unwind(|| format.parse(None, text).map_err(|e| without_excerpt(&e.to_string())));

@@ -70,7 +70,8 @@ fn hide_passwords(config: &Config, found: &mut Problems) {
         let Some((head, _)) = address.rsplit_once('@').filter(|_| hide_password(address) != address.as_str()) else {
             continue;
         };
-        // A problem may quote only a part of the address, such as its host.
+        // Search for the password rather than for the whole address, because a problem may quote only part of the
+        // address, such as its host.
         let credentials = head.split_once("://").map_or(head, |(_, credentials)| credentials);
         let secret = format!("{}@", credentials.split_once(':').map_or(credentials, |(_, password)| password));
         let quoted = format!("{secret:?}");

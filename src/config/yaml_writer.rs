@@ -20,7 +20,8 @@ pub(super) fn yaml<'a>(lines: impl IntoIterator<Item = Line<'a>>) -> String {
         let common = open.iter().zip(&path).take_while(|(a, b)| a == b).count();
         let mut dash = false;
         for (depth, section) in path.iter().enumerate().skip(common) {
-            // A ring is a list item, so its first key follows the dash.
+            // An index such as `[0]` starts a list item. It gets no heading line; instead, the item's first key is
+            // prefixed with a dash.
             dash = section.starts_with('[');
             if !dash {
                 out.push_str(&format!("{}{section}:\n", "  ".repeat(depth)));

@@ -14,7 +14,7 @@ use crate::tls::{self, Authorities, OwnCertificate, Reload};
 /// Describes a TLS error and its remedy, given the expected server name. Returns `None` to keep the original error.
 type Explanation = dyn Fn(&io::Error, &str) -> Option<String> + Send + Sync;
 
-/// A failed handshake, already explained.
+/// A failed handshake whose message already explains the cause.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct HandshakeError(String);
@@ -28,7 +28,7 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// Loads the files. `whose` names the server in logs, and `alpn` lists the protocols to offer.
+    /// Loads the certificate files. `whose` names the server in logs, and `alpn` lists the protocols to offer.
     pub(crate) fn new(
         whose: &'static str,
         alpn: &'static [&'static str],

@@ -14,7 +14,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 /// callers continue with the data that they read earlier.
 #[derive(Default)]
 pub(crate) struct BlockingReader {
-    /// Held by the reading thread.
+    /// Locked while a read runs, so that only one runs at a time.
     turn: Arc<Mutex<()>>,
     /// Set once a caller has timed out on the current read.
     hangs: AtomicBool,

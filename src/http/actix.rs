@@ -63,9 +63,11 @@ async fn handle_request(api: Api, request: HttpRequest, payload: web::Payload) -
 type ConvertedRequest =
     Request<StreamBody<futures_util::stream::LocalBoxStream<'static, io::Result<Frame<bytes::Bytes>>>>>;
 
-/// Returns the encoded path below the scopes, or `None` for the mount point itself without a trailing slash.
+/// Returns the percent-encoded path that remains after the enclosing scopes' prefix. Returns `None` for the mount point
+/// itself without a trailing slash.
 fn path_below_scopes(request: &HttpRequest) -> Option<&str> {
-    // actix reports the matched prefix only for the decoded path, which has as many slashes as the encoded one.
+    // actix reports the matched prefix only for the decoded path. Both forms of the path have the same number of
+    // slashes, so count slashes to find where the prefix ends in the encoded path.
     let (matched, raw) = (request.match_info(), request.uri().path());
     let taken = matched.as_str().len() - matched.unprocessed().len();
     let scopes = matched.as_str().get(..taken).unwrap_or_default().matches('/').count();

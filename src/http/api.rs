@@ -137,7 +137,8 @@ impl Api {
         timeout(HANDLER_TIMEOUT, handler(call)).await.map_err(late)?
     }
 
-    /// Authorises a change and returns its body. The body is read only for an authorised client, a session or a login.
+    /// Authorises a request that changes state, and returns its body. The body is read only if the client is
+    /// authorised, has a session, or is logging in.
     async fn body<B>(&self, head: &Parts, route: &Route, body: B) -> Result<Bytes, ApiError>
     where
         B: hyper::body::Body,

@@ -25,7 +25,7 @@ pub(super) struct Call {
     /// Query parameters, in request order.
     query: Vec<(String, String)>,
     pub(super) headers: HeaderMap,
-    /// Empty for `GET` and `HEAD`.
+    /// The request body. Empty for `GET` and `HEAD`.
     pub(super) body: Bytes,
     /// The relative path to the root, for links, such as `./` or `../`.
     pub(super) root: String,
@@ -36,7 +36,7 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// `path` is relative to the API's mount point.
+    /// Creates the input for a handler. `path` is relative to the API's mount point.
     pub(super) fn new(
         shared: ApiShared,
         head: Parts,

@@ -27,7 +27,7 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// Connects to other nodes.
 #[derive(Clone, Default)]
 pub(super) struct PeerClient {
-    /// Created by the first HTTPS request that can load the CA certificates.
+    /// The HTTPS connector. It is created on the first HTTPS request for which the CA certificates load successfully.
     #[cfg(feature = "https")]
     tls: Arc<OnceLock<Connector>>,
 }
@@ -67,7 +67,7 @@ impl PeerClient {
         };
         tokio::select! {
             answer = answer => answer,
-            // The connection ends before the response only if it fails.
+            // If the connection future completes before the response arrives, the connection has failed.
             broken = connection => {
                 Err(broken.map_or_else(|error| error.to_string(), |()| "closed the connection".to_owned()))
             }

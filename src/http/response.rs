@@ -60,7 +60,8 @@ pub(super) fn json_with_names(value: &impl Serialize, names: StoreNames) -> Resp
 /// `primary_name` for `primary`.
 pub(super) fn add_store_names(value: &mut serde_json::Value, names: StoreNames) {
     let Some(object) = value.as_object_mut().filter(|_| !names.is_empty()) else { return };
-    // If the object has `secondary`, then `store: multi` means the real multi store and must not be translated.
+    // An object with `secondary` describes two stores. There, `store: multi` means the real multi store and not a
+    // placeholder for a custom store, so do not translate it.
     let store = (!object.contains_key("secondary")).then_some("store");
     for field in ["primary", "secondary", "to"].into_iter().chain(store) {
         if let Some(kind) = object.get(field).and_then(|kind| kind.as_str()?.parse().ok()) {
@@ -85,7 +86,8 @@ fn response(content_type: &'static str, body: Body) -> Response {
     let mut response = Response::new(body);
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    // Node state goes stale immediately, and browsers must never sniff untrusted values as HTML.
+    // Forbid caching, because node state goes stale immediately. Forbid content sniffing, so that browsers never treat
+    // untrusted values as HTML.
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

@@ -147,7 +147,7 @@ impl Server {
                 Err(reason) => report.refuse("http.tls_cert_path", reason),
             }
         }
-        // The node starts without this file, and needs it only to query other nodes.
+        // The node can start without the CA file, and needs it only to query other nodes.
         #[cfg(feature = "https")]
         if !http.tls_ca_path.is_empty() && report.can_read(&[("http.tls_ca_path", &http.tls_ca_path)]) {
             let authorities = crate::tls::Authorities::File(http.tls_ca_path.clone().into());

@@ -26,11 +26,11 @@ pub(super) struct ApiShared {
 pub(super) struct FleetCache {
     pub(super) client: PeerClient,
     pub(super) cached: Arc<ArcSwapOption<(Instant, Arc<Fleet>)>>,
-    /// The name and verdict of the other node with the worst verdict in that query.
+    /// The name and verdict of the least healthy peer in the last fleet query.
     pub(super) worst_peer: Arc<ArcSwapOption<(String, crate::node::Verdict)>>,
-    /// The worst verdict of each ring that another node in that query did not find healthy.
+    /// For each ring that a peer reported as not healthy in the last fleet query, the worst verdict reported.
     pub(super) peer_rings: Arc<arc_swap::ArcSwap<Vec<crate::node::RingVerdict>>>,
-    /// The names of the custom stores of the other nodes in that query, by node.
+    /// The names of each peer's custom stores in the last fleet query, by node name.
     pub(super) store_names: Arc<arc_swap::ArcSwap<std::collections::BTreeMap<String, annulus_core::kv::StoreNames>>>,
     /// Held while a query is running.
     pub(super) query_lock: Arc<Mutex<()>>,

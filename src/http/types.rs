@@ -79,7 +79,8 @@ pub struct MembershipStatus {
     pub zones: Vec<ZoneStatus>,
     /// The seeds, with one entry for each address.
     pub seeds: Vec<SeedStatus>,
-    /// An explanation, present if a ring kept outside gossip has more instances than there are live members.
+    /// A message about instances that are missing from the member list. Present if a ring in a store other than gossip
+    /// has more instances than there are live members.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unseen: Option<String>,
 }
@@ -168,7 +169,7 @@ pub struct MemberStatus {
     pub label: Option<String>,
     /// The six memberlist version numbers that the member announced, if known.
     pub protocol: Option<[u8; 6]>,
-    /// The path by which the member's last probe succeeded. `None` for this node and for members that are not live.
+    /// How the last successful probe reached the member. `None` for this node and for members that are not live.
     pub reached_by: Option<ProbeWay>,
     /// The time spent in the current state, in milliseconds.
     pub since_ms: u64,

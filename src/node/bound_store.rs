@@ -44,7 +44,8 @@ impl NodeBoundStore {
                 biased;
                 // The task is cancelled only when the runtime stops, which means that the node has shut down.
                 done = task => done.unwrap_or(Err(StoreError::Closed(kind))),
-                // A shared runtime outlives the node, so the task could wait forever.
+                // If the node runs on a shared runtime, that runtime outlives it and never cancels the task. Watch for
+                // the node's exit too, or this could wait forever.
                 _ = exit.wait_for(Option::is_some) => Err(StoreError::Closed(kind)),
             }
         })

@@ -283,7 +283,8 @@ impl NodeBuilder {
             let reason = format!("has {} bytes, and at most {most} are allowed", self.meta.len());
             return Err(StartError::config("NodeBuilder::meta", reason));
         }
-        // A configuration that was built in code or nested in another one has not passed through the loader.
+        // Apply Consul's environment variables here too. The loader normally does that, but a configuration that was
+        // built in code or nested in another one has bypassed the loader.
         crate::config::consul_environment::apply(&mut self.config.kv, |name| std::env::var_os(name))?;
         self.config.validate()?;
         let is_joined = |name: &String| self.config.ring(name).is_some_and(|ring| ring.join);

@@ -45,7 +45,7 @@ impl Node {
         std::iter::from_fn(move || blocking::wait(&env, Duration::MAX, events.next()).flatten()).fuse()
     }
 
-    /// Returns the changes of the last minutes, for the overview page.
+    /// Returns the changes that the node recorded in the last few minutes, for the overview page.
     #[cfg(feature = "http")]
     pub(crate) fn recent_changes(&self) -> crate::actors::diagnostics::history::RecentChanges {
         self.system.events.history().recent(self.system.env.now())

@@ -28,7 +28,8 @@ pub struct GuideStatus {
 
 /// A summary of the guided migration that a node takes part in.
 ///
-/// A custom store appears as a placeholder, which [`Node::store_names`] translates.
+/// Fields of type `StoreKind` cannot name a custom store and hold a placeholder instead. Use [`Node::store_names`] to
+/// get the real name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuidedMove {
     /// The old store.
@@ -160,13 +161,15 @@ impl Node {
     }
 }
 
-/// Returns the suggested commands for a stage. `decided` is the latest decision. It is `None` if no decision is in
-/// effect: each node then follows its runtime file, and there is nothing to abort.
+/// Returns the commands to suggest to the operator at `stage`.
+///
+/// `decided` is the guided migration's latest decision, or `None` if no decision is in effect. In that case each node
+/// follows its runtime file, and there is nothing to abort.
 fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool, names: StoreNames) -> Vec<String> {
     if leads && decided.is_some_and(|epoch| epoch.stage != epoch.goal) {
         return vec!["annulus migrate watch".to_owned(), "annulus migrate abort".to_owned()];
     }
-    // The forward step comes first.
+    // In each list, the command that advances the migration comes first.
     let steps = match stage {
         Stage::Wired => &["mirror"][..],
         Stage::Dual => &["backfill", "abort"],

@@ -20,8 +20,9 @@ use crate::actors::supervision::ask::{AskError, ask_once};
 ///
 /// Pass one from every node to [`Preflight::verdict`] to see whether the whole fleet is ready.
 ///
-/// A custom store appears as a placeholder, which [`Node::store_names`] translates. A node with a custom store also
-/// reports the gate `stores`. It is always open, and its reason names both stores, so that the verdict can compare them.
+/// Fields of type `StoreKind` cannot name a custom store and hold a placeholder instead. Use [`Node::store_names`] to
+/// get the real name. A node with a custom store also reports an extra gate, `stores`. That gate is always open. Its
+/// reason names both stores, so that the verdict can check that all nodes use the same ones.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Preflight {
     /// The node's member name.
@@ -58,7 +59,8 @@ pub struct Preflight {
 
 type Figure = fn(&Preflight) -> String;
 
-/// Values that must be equal on all nodes, each with its gate and the message for a mismatch.
+/// Values that must be equal on all nodes. Each entry has a function that reads the value, the gate that a mismatch
+/// closes, and the message to report.
 const MUST_MATCH: [(Figure, &str, &str); 6] = [
     (stores_reason, AGREEMENT_GATE, "the nodes have different stores"),
     (|node| node.primary.to_string(), AGREEMENT_GATE, "the nodes read different stores"),
@@ -68,7 +70,7 @@ const MUST_MATCH: [(Figure, &str, &str); 6] = [
     (|node| format!("{:?}", node.rings), AGREEMENT_GATE, "the nodes see different rings"),
 ];
 
-/// The gate that names the stores of a node with a custom store.
+/// The name of an extra, always open gate that a node with a custom store reports. Its reason lists both stores.
 const STORES_GATE: &str = "stores";
 
 fn stores_reason(node: &Preflight) -> String {
@@ -212,7 +214,7 @@ impl Node {
             gates.push(Gate { name: STORES_GATE.into(), open: true, reason, objection: None, warning: None });
         }
         Some(Preflight {
-            // The member name, because callers compare it with `members`.
+            // Use the gossip member name instead of the node id, because callers look it up in `members`.
             node: self.gossip_name().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             phase: status.phase,

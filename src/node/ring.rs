@@ -49,7 +49,7 @@ pub struct RingHandle {
     /// The heartbeat actor, which maintains this node's instance.
     keeper: Option<Recipient<SetReadOnly>>,
     store: SharedStore,
-    /// Both stores, during a migration.
+    /// The state of the mirror actor, which gives access to both stores. `None` unless `kv.store` is `multi`.
     mirror: Option<Arc<MirrorShared>>,
     shard_sizes: Option<ShardSizes>,
     sharding: Arc<Registry>,
@@ -140,7 +140,8 @@ impl RingHandle {
     {
         let snapshot = self.snapshot.load_full();
         if let Some(shadow) = &self.shadow {
-            // Each comparison costs another lookup, and 16 keys are enough to show whether the stores agree.
+            // Compare only the first 16 keys with the secondary store's ring. Each comparison costs another lookup, and
+            // 16 are enough to show whether the stores agree.
             keys.iter()
                 .take(16)
                 .for_each(|key| shadow.record_lookup(*key, operation, &snapshot.replicas(*key, operation)));
@@ -213,7 +214,8 @@ impl RingHandle {
         self.shared.routed.count(to);
     }
 
-    /// Returns the node's shard tables, and the state of this ring that a table follows.
+    /// Returns the node's registry of shard tables, and this ring's shared state, from which a table reads the
+    /// instances.
     pub(crate) const fn sharding(&self) -> (&Arc<Registry>, &Arc<RingShared>) {
         (&self.sharding, &self.shared)
     }
@@ -256,7 +258,7 @@ impl RingHandle {
         Ok(())
     }
 
-    /// Returns a warning if an ordinary restart would lose the last change of the read-only flag.
+    /// Returns a warning if the last change of this instance's read-only flag would not survive an ordinary restart.
     pub(crate) fn read_only_warning(&self) -> Option<String> {
         self.heartbeat.as_ref()?.read_only_warning()
     }
@@ -286,7 +288,7 @@ impl RingHandle {
     pub fn status_with_tokens(&self) -> RingStatus {
         let snapshot = self.snapshot();
         let mut status = self.status_of(&snapshot);
-        // Both lists are sorted by id.
+        // The status and the snapshot both list instances sorted by id, so they can be zipped.
         for (shown, instance) in status.instances.iter_mut().zip(snapshot.instances()) {
             shown.token_list = Some(instance.tokens.to_vec());
         }

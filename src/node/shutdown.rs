@@ -99,7 +99,7 @@ impl Node {
         let task = task::spawn_on(&self.system.handle, async {});
         tokio::select! {
             biased;
-            // Check this first: a shared runtime still runs tasks after the node has shut down.
+            // Check for shutdown first, because a shared runtime would still run the task after the node has ended.
             exit = self.closed() => Err(exit),
             Ok(()) = task => Ok(()),
         }

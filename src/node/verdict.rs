@@ -18,7 +18,8 @@ const PARTITION_FAILURES: [ProblemCode; 2] = [ProblemCode::NoActivePartition, Pr
 /// Maximum problem codes named in a summary.
 const MAX_NAMED_CODES: usize = 3;
 
-/// How long a node that is not ready counts as starting. The alert `AnnulusRolloutStuck` waits equally long.
+/// How long after startup a node that is not ready is still reported as starting. The alert `AnnulusRolloutStuck` uses
+/// the same duration.
 const MAX_STARTUP: Duration = Duration::from_secs(15 * 60);
 
 /// The health of a node's rings and of the node itself. See [`Node::verdict`].
@@ -27,9 +28,9 @@ const MAX_STARTUP: Duration = Duration::from_secs(15 * 60);
 pub struct Verdict {
     /// The worst health of any ring. It is at least [`Health::Degraded`] if the node has a problem or is not ready.
     pub health: Health,
-    /// Whether the node or its rings are only starting. `health` is then [`Health::Degraded`].
+    /// Whether the only cause is that the node or its rings are still starting. `health` is then [`Health::Degraded`].
     pub starting: bool,
-    /// The cause and its effect, for people.
+    /// A human-readable description of the verdict's cause and its effect.
     pub summary: String,
     /// The command that shows more about the cause. `None` if the verdict is healthy.
     pub next_command: Option<String>,
@@ -103,7 +104,7 @@ pub(super) fn of(system: &System) -> Verdict {
     }
 }
 
-/// Summarises the problems that the rings' verdicts do not describe.
+/// Combines the node's problems into one finding. Omits ring faults, which the rings' own verdicts already describe.
 fn of_problems(problems: &[Problem]) -> Option<Finding> {
     let is_of_ring = |found: &str| RingFault::ALL.into_iter().any(|fault| code(fault).as_str() == found);
     let mut codes: Vec<&str> =
@@ -121,7 +122,7 @@ fn of_problems(problems: &[Problem]) -> Option<Finding> {
     })
 }
 
-/// Describes why the node is not ready, unless the reason is a problem.
+/// Returns a finding if the node is not ready. Ignores reasons that are active problems, which `of_problems` covers.
 fn of_readiness(system: &System) -> Option<Finding> {
     let uptime = system.env.instant().saturating_duration_since(system.started);
     let (is_new, uptime) = (uptime < MAX_STARTUP, rounded_duration(uptime));

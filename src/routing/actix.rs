@@ -142,7 +142,7 @@ where
     }
 }
 
-/// Calls the inner service, and holds the guard until it has responded.
+/// Calls the inner service. Holds `guard`, which keeps the shard running, until the service has responded.
 fn serve<S, B>(
     inner: &S,
     guard: Option<ShardGuard>,
@@ -159,7 +159,8 @@ where
     let response = inner.call(request);
     Box::pin(async move {
         let response = response.await?;
-        // The response keeps the request, and a streamed body may keep it for a long time.
+        // Remove the request's copy of the guard too. The response keeps the request alive, and a streamed response
+        // could otherwise hold the shard for a long time.
         response.request().extensions_mut().remove::<ShardGuard>();
         drop(guard);
         Ok(response.map_into_left_body())
@@ -182,11 +183,12 @@ fn convert_response(answer: Response<ForwardedBody>) -> HttpResponse<BoxBody> {
     let (head, body) = answer.into_parts();
     let status = StatusCode::from_u16(head.status.as_u16()).unwrap_or(StatusCode::BAD_GATEWAY);
     let mut response = HttpResponse::build(status);
-    // actix-web cannot send trailers, so it must not announce them.
+    // Drop the `Trailer` header, which announces trailers, because actix-web cannot send them.
     for (name, value) in head.headers.iter().filter(|(name, _)| **name != TRAILER) {
         response.append_header((name.as_str(), value.as_bytes()));
     }
-    // Prefer the header: a HEAD response has no body but reports the length that a GET would return.
+    // Prefer `Content-Length` to the body's size hint: a HEAD response has no body, but reports the length that a GET
+    // would return.
     let length = length(&head.headers).or(body.size_hint().exact().filter(|length| *length > 0));
     let parts = body.into_data_stream().map(|part| part.map_err(io::Error::other));
     match length {
@@ -204,7 +206,8 @@ struct PipedBody {
 impl PipedBody {
     fn from(mut payload: Payload, head: &Parts) -> Self {
         let (sender, parts) = mpsc::channel(BUFFERED_CHUNKS);
-        // RFC 9112 §6.3: without either header a request has no body. In HTTP/2 it may have one without them.
+        // An HTTP/1 request has a body only if it has `Content-Length` or `Transfer-Encoding` (RFC 9112 §6.3). An
+        // HTTP/2 request can have a body without either header.
         let may_have = match head.version {
             Version::HTTP_2 => !head.method.is_safe(),
             _ => head.headers.contains_key(TRANSFER_ENCODING),

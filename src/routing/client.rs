@@ -90,7 +90,8 @@ impl Client {
             headers.insert(CONNECTION, HeaderValue::from_static("te"));
         }
         if !has_length {
-            // Without this header, the body of a GET would be dropped.
+            // The body's length is unknown, so request chunked encoding. Otherwise hyper would send a GET without its
+            // body.
             headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
         self.http1.request(request).await.map_err(|error| match error.is_connect() {
@@ -137,7 +138,8 @@ impl Client {
         }
         pool.retain(|_, connection| is_usable(connection));
         let connection = open_http2(self.http2_dialer.clone(), address.clone()).boxed().shared();
-        // Finish the attempt even if the waiting requests are cancelled, so that later ones do not inherit its timeout.
+        // Keep connecting in the background even if all waiting requests are cancelled. Otherwise a later request would
+        // resume the stalled attempt and inherit its timeout.
         task::spawn(connection.clone().map(drop));
         pool.insert(address.clone(), connection.clone());
         connection
@@ -192,7 +194,7 @@ fn uri(scheme: Scheme, authority: Authority, path: PathAndQuery) -> Result<Uri, 
     Uri::builder().scheme(scheme).authority(authority).path_and_query(path).build().map_err(|_| invalid_address())
 }
 
-/// Copies the client's request.
+/// Builds the request to forward, from the original request's head and the given body.
 fn request(
     head: &Parts,
     version: Version,

@@ -31,7 +31,7 @@ use crate::node::RingHandle;
 /// The body of a response from another instance, or of an error response from the routing layer.
 pub type ForwardedBody = UnsyncBoxBody<Bytes, BoxError>;
 
-/// The response of another instance with the outcome to count, or the reason why there is none.
+/// The result of forwarding: the other instance's response and the outcome for metrics, or the reason for failure.
 pub(super) type Forwarded = Result<(Response<ForwardedBody>, RouteOutcome), Refusal>;
 
 /// The header that counts how often a request has been forwarded.
@@ -120,7 +120,7 @@ pub(super) struct Outgoing<'a> {
     forwarder: &'a Forwarder,
     head: Parts,
     body: RetryBody,
-    /// Signals progress in sending a streamed body.
+    /// Notified whenever a chunk of a streamed request body is read for sending.
     moves: watch::Receiver<()>,
     /// The deadline over all attempts.
     pub(super) until: Instant,

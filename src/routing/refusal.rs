@@ -33,7 +33,7 @@ impl Refusal {
         Self::new(StatusCode::GATEWAY_TIMEOUT, "no owner of this request's key answered in time")
     }
 
-    /// `failures` describes the failed attempts.
+    /// Returns a 502 for a request that no owner responded to. `failures` describes the failed attempts.
     pub(super) fn unanswered(failures: &str) -> Self {
         Self::new(StatusCode::BAD_GATEWAY, format!("no owner of this request's key answered: {failures}"))
     }

@@ -19,7 +19,8 @@ use crate::connector::BoxError;
 pub(super) enum RetryBody {
     /// The data and the trailers.
     Buffered(Bytes, Option<HeaderMap>),
-    /// A streamed body, reusable until it is first read. Each read is signalled on the channel.
+    /// A streamed body. It can be used for another attempt only if none of it has been read. Each read is signalled on
+    /// the channel.
     Unread(Arc<Mutex<Option<ForwardedBody>>>, watch::Sender<()>),
 }
 
@@ -48,7 +49,8 @@ impl RetryBody {
     }
 }
 
-/// A borrowed streamed body. If it is dropped unread, it returns to its slot for the next attempt.
+/// A streamed body that is lent to one attempt. If it is dropped unread, it goes back into `place` for the next
+/// attempt.
 struct BorrowedBody {
     body: Option<ForwardedBody>,
     place: Arc<Mutex<Option<ForwardedBody>>>,
@@ -75,7 +77,8 @@ impl Body for BorrowedBody {
 
 impl Drop for BorrowedBody {
     fn drop(&mut self) {
-        // After the first read, `place` is a detached slot, so the body is discarded.
+        // Put the body back for the next attempt. If it has been read from, `place` is no longer shared with the
+        // `RetryBody`, so this discards it.
         *self.place.lock() = self.body.take();
     }
 }

@@ -109,11 +109,11 @@ impl<K> ShardLayer<K> {
     }
 }
 
-/// The decision for a request whose body has not been touched.
+/// Whether a request can be served locally right away. This is decided before its body is read.
 pub(super) enum Admission {
     /// Serve the request locally. The guard is `None` if the request has no key.
     Local(Option<ShardGuard>),
-    /// Call [`TableRouter::locate`] with this key.
+    /// The key's shard is not running on this node. Call [`TableRouter::locate`] with this key to find its owner.
     Elsewhere(u32),
 }
 
@@ -129,8 +129,8 @@ impl TableRouter {
         Admission::Local(guard)
     }
 
-    /// Waits until some node runs the key's shard. Returns the shard's guard if that is this node. Otherwise `Err`
-    /// holds the remote owner or a refusal, to pass to [`Self::respond`].
+    /// Waits until some node runs the key's shard, and returns the shard's guard if that node is this one. Otherwise
+    /// returns `Err` with the remote owner or a refusal. Pass that value to [`Self::respond`].
     pub(super) async fn locate(&self, key: u32) -> Result<ShardGuard, Result<Peer, Refusal>> {
         match self.table.locate(key).await {
             Ok(Location::Local(guard)) => {
@@ -280,7 +280,8 @@ where
             Admission::Elsewhere(key) => key,
         };
         let (router, mut inner) = (self.router.clone(), self.inner.clone());
-        // Release the capacity that `poll_ready` has reserved. Otherwise `inner` could wait for it forever.
+        // Replace `self.inner` with a fresh clone, which releases the capacity that `poll_ready` reserved. Otherwise
+        // the `poll_ready` call below could wait for that capacity forever.
         self.inner = inner.clone();
         Box::pin(async move {
             match router.locate(key).await {
@@ -297,7 +298,7 @@ where
 /// The response future of a [`ShardRouted`] whose inner service has the response body `R` and the error `E`.
 type Responding<R, E> = BoxFuture<'static, Result<Response<Either<R, ForwardedBody>>, E>>;
 
-/// Calls the inner service, and holds the guard until it has responded.
+/// Calls the inner service. Holds `guard`, which keeps the shard running, until the service has responded.
 fn serve<S, B, R>(inner: &mut S, guard: Option<ShardGuard>, mut head: Parts, body: B) -> Responding<R, S::Error>
 where
     S: Service<Request<B>, Response = Response<R>>,

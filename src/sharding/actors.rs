@@ -62,7 +62,8 @@ impl ShardingBuilder {
                     run_actor(&ticket, loaded.map_err(|error| format!("failed to load: {error}"))?, &mut reply).await
                 };
                 let clean = ticket.supervise(work).await;
-                // A response that runs outside the actor survives the cancellation. The shard has not ended before it.
+                // If the actor handles `StopShard` with a future that runs outside the actor, cancelling the actor does
+                // not cancel that future. Wait for it before reporting that the shard has ended.
                 if let Some(reply) = reply {
                     let _ = reply.await;
                 }

@@ -20,10 +20,12 @@ use crate::task;
 const MAX_NAME_LEN: usize = 64;
 const MAX_WEIGHT: u32 = 10_000;
 const LEASES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(3600);
-/// Peers get a third of the timeout to agree, which must exceed the second in which a new node listens.
+/// The allowed handoff timeouts. Peers get a third of the timeout to agree to a move. That third must exceed the one
+/// second that a new node spends learning about its peers before it starts shards.
 const HANDOFF_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(6)..=Duration::from_secs(86_400);
 
-/// How long starting waits for the stores in order to report a conflict. A later conflict is reported as a problem.
+/// How long starting a table waits for its settings to be checked against the stores. A conflict found within this time
+/// fails the start. A later one is reported as a problem.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A builder for a shard table, returned by [`Sharding::builder`].
@@ -217,7 +219,8 @@ impl ShardingBuilder {
     }
 }
 
-/// Waits briefly for the machine to compare its settings with the stores, and leaves the table if they conflict.
+/// Waits briefly for the table's state machine to compare its settings with those in the stores. If they conflict,
+/// leaves the table and returns an error.
 pub(super) async fn checked(router: ShardRouter) -> Result<ShardRouter, ShardingError> {
     let table = &router.table;
     let check = || {
@@ -226,7 +229,7 @@ pub(super) async fn checked(router: ShardRouter) -> Result<ShardRouter, Sharding
     };
     match tokio::time::timeout(CHECK_TIMEOUT, table.wait(check)).await {
         Ok(Some(Some(reason))) => {
-            // The refusal matters more than the result of leaving.
+            // Ignore any error from leaving the table, because the caller needs to see the conflict instead.
             let _ = router.stop().await;
             Err(ShardingError::Refused { table: table.name.clone(), reason })
         }
@@ -237,14 +240,15 @@ pub(super) async fn checked(router: ShardRouter) -> Result<ShardRouter, Sharding
 
 /// The table's task on the application's runtime. If that runtime shuts down, the node leaves the table.
 pub(super) struct Driver {
-    /// `None` on a router, which has no such task.
+    /// `None` if this node only routes by the table and so needs no driver task.
     table: Option<Arc<Table>>,
     tickets: mpsc::UnboundedReceiver<Ticket>,
     lease: Option<Duration>,
 }
 
 impl Driver {
-    /// Spawns the shards, and shows the machine that the runtime is responsive.
+    /// Calls `spawn` for each shard that this node must start. Also sends `Input::Alive` periodically, so that the
+    /// table's state machine knows that the application's runtime is responsive.
     pub(super) async fn drive(mut self, mut spawn: impl FnMut(Ticket)) {
         let Some(table) = self.table.clone() else { return };
         let mut pulse = tokio::time::interval(self.lease.unwrap_or(*LEASES.end()) / 8);

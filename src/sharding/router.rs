@@ -238,7 +238,7 @@ impl fmt::Debug for ShardRouter {
 }
 
 impl Node {
-    /// Returns the shard tables that were started on this node, including those that it only routes by.
+    /// Returns the shard tables that were started on this node, including those used only for routing.
     #[must_use]
     pub fn shard_tables(&self) -> Vec<ShardRouter> {
         let router = |table: Arc<Table>| Some(ShardRouter { ring: Arc::new(self.ring(&table.ring.name)?), table });
@@ -246,7 +246,7 @@ impl Node {
     }
 }
 
-/// A request that is counted as waiting.
+/// A guard that counts a request as waiting for a shard until it is dropped.
 struct Waiter<'a>(&'a AtomicUsize);
 
 impl<'a> Waiter<'a> {

@@ -33,7 +33,8 @@ impl OwnedShard {
         &self.0.origin
     }
 
-    /// Returns `true` if this run has not ended and its lease, if any, is valid. This includes the time of its stop.
+    /// Returns `true` if this run has not ended and its lease, if any, is valid. A shard that is stopping is still
+    /// held.
     ///
     /// The process can be paused right after the call, so protect external writes with [`OwnedShard::epoch`].
     #[must_use]

@@ -79,9 +79,10 @@ pub struct ConsulOptions {
     /// The timeout for one request. A watch's blocking query waits for at most half of it, and at most 10 s. Default:
     /// 20 s.
     pub http_client_timeout: Duration,
-    /// The extra time allowed for the response to a blocking query, which itself waits for at most half of this time.
-    /// Also how long a server may be without a leader (at least 1 s) before its stale reads fail. A hung or leaderless
-    /// server is detected within slightly more than twice this time. Default: 10 s.
+    /// How long a watch waits for an unresponsive or leaderless server. It sets three limits: a blocking query waits
+    /// for at most half of this time; its response may take this much longer to arrive; and stale reads fail once a
+    /// server has been without a leader for this long (at least 1 s). A hung or leaderless server is detected within
+    /// slightly more than twice this time. Default: 10 s.
     pub watch_patience: Duration,
     /// The average number of requests per second that one watch may send. Zero or less disables the limit. Default: 1.
     pub watch_rate_limit: f64,

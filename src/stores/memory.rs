@@ -209,7 +209,7 @@ impl Client {
         cell.map(|cell| self.decode(key, &cell)).transpose()
     }
 
-    /// Writes a change on top of `read`. Returns `None` on a conflict.
+    /// Stores `change` if the key has not been written since `read` was read. Returns `None` on a conflict.
     fn write(
         &self,
         key: &str,
@@ -250,7 +250,7 @@ impl Client {
 
     async fn cas_async(&self, key: &str, mut decide: Decide) -> CasResult {
         let codec = self.codec(key)?;
-        // Queueing needs a timer, which may not exist outside a node's runtime.
+        // Waiting for this writer's turn needs a timer, so skip it if the caller is not in a tokio runtime.
         let turn = match tokio::runtime::Handle::try_current() {
             Ok(_) => self.writers.turn(key, TURN_TIMEOUT).await,
             Err(_) => None,
@@ -281,7 +281,7 @@ impl Client {
 
 type CasResult = Result<CasOutcome, StoreError>;
 
-/// Converts a callback's action into a change.
+/// Applies the action that a compare-and-swap callback returned to `current`, and returns the change to store.
 fn decided(codec: &dyn Codec, key: &str, current: Option<&Value>, action: CasAction, now: Now) -> Change {
     match action {
         CasAction::Keep => Ok(None),
@@ -301,7 +301,7 @@ fn joined(codec: &dyn Codec, key: &str, current: Option<&Value>, delta: Value, n
     Ok(joined.change.map(|change| (joined.value, change)))
 }
 
-/// Like `joined`, for a caller-supplied delta, which may be empty.
+/// Like `joined`, but for a delta from the caller. If the key does not exist and the delta is empty, writes nothing.
 fn joined_or_first(codec: &dyn Codec, key: &str, current: Option<&Value>, delta: &Value, now: Now) -> Change {
     if current.is_some() {
         return joined(codec, key, current, delta.clone(), now);

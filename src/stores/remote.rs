@@ -86,7 +86,8 @@ enum StoreEdit {
 struct Prepared {
     bytes: Vec<u8>,
     delta: Value,
-    /// Whether the write is a join. Callers of a join do not need the exact resulting version.
+    /// Whether the write merges a delta into the stored value (a join). Its caller then needs no exact resulting
+    /// version.
     joins: bool,
 }
 
@@ -98,8 +99,8 @@ struct Write {
 }
 
 impl StoreEdit {
-    /// Returns the bytes to write over `found`, or `None` if nothing changes. A slow callback loses its turn among the
-    /// key's writers.
+    /// Returns the bytes that replace the stored bytes `found`, or `None` if nothing changes. If the callback is slow,
+    /// `turn` is released so that other writers of the key can proceed.
     async fn prepare(
         &mut self,
         env: &Env,
@@ -133,7 +134,7 @@ impl StoreEdit {
     }
 }
 
-/// Returns the value to write over `base`, or `None` if nothing changes.
+/// Applies a callback's `action` to the stored value `base`. Returns the value to write, or `None` if nothing changes.
 fn decided(
     action: CasAction,
     key: &str,

@@ -107,7 +107,7 @@ impl Drop for Timer<'_> {
 pub(crate) const PRIMARY: &str = "primary";
 pub(crate) const SECONDARY: &str = "secondary";
 
-/// The client name for requests to the two stores of a migration, which all parts of a node share.
+/// The client name under which requests to the two stores of a migration are recorded. All parts of a node use it.
 pub(crate) const BOTH_STORES: &str = "multi";
 
 /// The labels that identify one client of one store.

@@ -8,7 +8,8 @@ use annulus_core::kv::{CasAction, Decide, Value};
 use parking_lot::Mutex;
 use tokio::sync::OwnedMutexGuard;
 
-/// How long a callback may hold the turn. After that it competes with other writers and is rerun on a conflict.
+/// How long a compare-and-swap callback may hold its key's write lock (its turn). After that, other writers proceed,
+/// and the callback is rerun if they conflict with it.
 const MAX_TURN: Duration = Duration::from_millis(500);
 
 /// FIFO locks for the keys that are being written.
@@ -61,7 +62,7 @@ impl Turn {
         Self(None)
     }
 
-    /// Runs a callback, releasing the turn if it takes too long.
+    /// Runs a compare-and-swap callback. Releases the lock if the callback takes longer than `MAX_TURN`.
     pub(crate) async fn decide(&mut self, decide: &mut Decide, current: Option<Value>) -> CasAction {
         let mut deciding = decide(current);
         if self.0.is_some() {

@@ -15,7 +15,7 @@ use crate::stores::backend::{
     Backend, BackendFuture, Capabilities, Consistency, Notifications, Versioned, describe, panic_message,
 };
 
-/// The timeout of one operation, and the time that a backend that is not linearizable has to show a write.
+/// The timeout of one operation. Also how long a write may take to become visible in a non-linearizable backend.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of all operations of one rule.
 const RULE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -247,7 +247,7 @@ async fn delete_and_recreate(a: Client<'_>, b: Client<'_>, key: &str) -> Checked
 }
 
 async fn listing(a: Client<'_>, b: Client<'_>, base: &str) -> Checked {
-    // These include the wildcards of SQL's LIKE and of glob patterns.
+    // Some names contain the wildcards of SQL's LIKE and of glob patterns, which a backend must treat literally.
     let names = ["a", "a/b", "a/b/c", "ab", "A", "a%", "a_", "a*", "a?", "a[b]", "a\\b", "a b", "ä"];
     let mut stored = Vec::new();
     for name in names {
@@ -255,7 +255,8 @@ async fn listing(a: Client<'_>, b: Client<'_>, base: &str) -> Checked {
         let version = a.put(&key, name.as_bytes(), None).await?.version;
         stored.push((key, version));
     }
-    // Polling skips a key whose listed version is unchanged, so the listing must follow updates.
+    // Update, recreate and delete keys, and check that the listing shows the new versions. Polling depends on this,
+    // because it skips a key whose listed version is unchanged.
     stored[0].1 = a.put(&stored[0].0, b"updated", Some(stored[0].1)).await?.version;
     a.delete(&stored[2].0).await?;
     stored[2].1 = a.put(&stored[2].0, b"again", None).await?.version;

@@ -186,7 +186,7 @@ pub struct Connection {
 struct Socket {
     /// `None` after the node has been killed.
     stream: Option<MemoryStream>,
-    /// The last reader and writer, which are woken when the node is resumed or killed.
+    /// The wakers of the last pending read and write. They are woken when the node is resumed or killed.
     wakers: [Option<Waker>; 2],
 }
 

@@ -21,7 +21,8 @@ pub(super) struct Running {
     pub(super) host: Host,
     /// The node's tasks.
     pub(super) process: Process,
-    /// The application's tasks. They are separate so that they cannot react when the node is killed.
+    /// The application's tasks. They are kept apart from the node's, so that they can be killed first and cannot react
+    /// to the node's death.
     pub(super) service: Process,
     /// The tasks started by `ClusterBuilder::service`.
     pub(super) mains: Vec<JoinHandle<()>>,
@@ -53,7 +54,8 @@ impl Running {
         let was_paused = self.is_paused();
         self.host.set_state(RunState::Killed);
         self.service.kill().await;
-        // A paused node must not run again: it would first process everything that has queued up.
+        // Skip the orderly stop for a paused node. It would have to run again, and would first process all its queued
+        // input.
         if !was_paused {
             self.node.stop().await;
             self.node.closed().await;

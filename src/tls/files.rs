@@ -15,7 +15,7 @@ type Build<T> = Box<dyn Fn(&[Vec<u8>]) -> Result<T, String> + Send + Sync>;
 
 /// A `T` that is rebuilt when its files change.
 pub(super) struct FromFiles<T> {
-    /// Names the user of the files in logs.
+    /// A name for the component that uses the files, for log messages.
     whose: &'static str,
     paths: Vec<PathBuf>,
     /// Whether there is nothing to reload: there are no files, or one is a pipe, which can be read only once.

@@ -91,8 +91,8 @@ impl From<&Error> for BadCertificate {
 }
 
 impl BadCertificate {
-    /// Returns the predicate of a sentence about the certificate, such as "is not signed by …". `authorities` describes
-    /// the trusted CAs, and `name` is the expected name.
+    /// Describes the fault as a phrase that follows "the certificate", such as "is not signed by …". `authorities`
+    /// describes the trusted CAs, and `name` is the expected name.
     pub(crate) fn explain(&self, authorities: &str, name: &str) -> String {
         match self {
             Self::Untrusted => format!("is not signed by {authorities}"),

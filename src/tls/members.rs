@@ -133,7 +133,8 @@ impl Configs {
     fn sessions_with(&self, member: SocketAddr) -> Resumption {
         let mut sessions = self.sessions.lock();
         if sessions.len() >= MAX_SESSIONS && !sessions.contains_key(&member) {
-            // Addresses come from gossip, so the map needs a bound. Frequently dialed peers soon get a new entry.
+            // Peer addresses come from gossip, so the map needs a size limit. Clearing it is cheap: peers that are
+            // dialed often soon get a new entry.
             sessions.clear();
         }
         sessions.entry(member).or_insert_with(|| Resumption::in_memory_sessions(MAX_TICKETS)).clone()
@@ -262,8 +263,8 @@ fn authority(
 #[derive(Debug)]
 struct MemberClientVerifier {
     roots: Arc<RootCertStore>,
-    /// `None` skips the name check: the certificate contains the member's address, but the connection may come from a
-    /// different one.
+    /// The name that client certificates must contain, or `None` to skip the check. Without a shared name, a
+    /// certificate contains its member's address, but the connection may come from a different address.
     name: Option<ServerName<'static>>,
     provider: Arc<CryptoProvider>,
 }

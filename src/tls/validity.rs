@@ -14,8 +14,10 @@ pub(super) fn first_to_expire(chain: &[CertificateDer<'_>]) -> Option<Span> {
     chain.iter().filter_map(span).min_by_key(|span| span.until)
 }
 
-/// Returns a certificate's validity period. rustls checks the period first and includes the violated bound in its
-/// error, so this verifies the certificate at the earliest and the latest possible time.
+/// Returns a certificate's validity period, extracted from rustls's errors.
+///
+/// rustls checks the period first, and its error includes the bound that was violated. Verifying the certificate at the
+/// earliest and at the latest possible time therefore reveals both bounds.
 pub(super) fn span(certificate: &CertificateDer<'_>) -> Option<Span> {
     let certificate = ParsedCertificate::try_from(certificate).ok()?;
     let at = |seconds| {

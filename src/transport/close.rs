@@ -26,7 +26,7 @@ impl CloseSignal {
         let mut closed = self.closed.subscribe();
         tokio::select! {
             biased;
-            // The sender is `self`, so waiting cannot fail.
+            // `wait_for` fails only if the sender is dropped, which cannot happen while `self` owns it.
             _ = closed.wait_for(|closed| *closed) => Err(super::closed_error()),
             done = work => done,
         }

@@ -203,7 +203,7 @@ impl Endpoint {
     /// Ends pending calls and closes the streams that are waiting to be accepted.
     fn shut(&self) {
         self.closed.close();
-        // Only a pending accept holds the lock, and in that case the backlog is empty.
+        // Skipping this is safe if the lock is taken: only a waiting `accept` holds it, and then no stream is queued.
         if let Ok(mut to_accept) = self.to_accept.try_lock() {
             to_accept.close();
             while to_accept.try_recv().is_ok() {}
@@ -279,7 +279,8 @@ impl MemoryTransport {
             receiver.deliver(packet);
         } else {
             let arrival = Instant::now() + delay;
-            // Not `task::spawn`: a packet in flight arrives even if its sender is paused or killed.
+            // Spawn directly on tokio. `task::spawn` would tie the task to the sender, but a packet in flight must
+            // arrive even if its sender is paused or killed.
             Handle::try_current().map_err(io::Error::other)?.spawn(async move {
                 tokio::time::sleep_until(arrival).await;
                 receiver.deliver(packet);

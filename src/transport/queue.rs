@@ -58,7 +58,7 @@ impl PacketQueue {
                 while inner.packets.len() > self.capacity || inner.bytes > self.max_bytes && inner.packets.len() > 1 {
                     let Some(oldest) = inner.packets.pop_front() else { break };
                     inner.bytes -= oldest.bytes.len();
-                    // The last one is counted below.
+                    // Count the previously evicted packet, if any. The last evicted packet is counted after the loop.
                     inner.dropped += u64::from(gone.replace(oldest).is_some());
                 }
                 gone

@@ -18,8 +18,8 @@ use super::{BoxFuture, Stream};
 /// An outgoing connection.
 pub(crate) struct Dialed {
     pub(crate) stream: Box<dyn Stream>,
-    /// Whether the peer has finished verifying this node. If not, it may still reject the connection during the write,
-    /// so the writer should read afterwards to see the result.
+    /// Whether the peer has finished verifying this node's identity. If not, the peer may still reject the connection
+    /// while this node writes. The writer should then read from the stream afterwards to detect a rejection.
     pub(crate) settled: bool,
 }
 
@@ -66,11 +66,12 @@ impl Refusal {
         Self::is(error) && error.kind() == io::ErrorKind::ConnectionAborted
     }
 
-    /// Returns the result of a write to `stream`. If the peer has closed the connection, the error is replaced by the
-    /// refusal that the peer sent first, if any.
+    /// Passes through `written`, the result of a write to `stream`. If the write failed because the peer closed the
+    /// connection, and the peer sent a refusal before closing, returns that refusal instead.
     ///
-    /// A write can fail before the runtime has noticed that the refusal is readable. This then returns `Pending`, and
-    /// the caller repeats its write, which fails again. The wait is short, because a closed socket becomes readable.
+    /// A write can fail before the runtime has noticed that the refusal is readable. This function then returns
+    /// `Pending`, and the caller repeats its write, which fails again. The wait is short, because a closed socket
+    /// becomes readable.
     pub(crate) fn poll_cause<T>(
         stream: Pin<&mut impl AsyncRead>,
         cx: &mut Context<'_>,
@@ -116,7 +117,8 @@ mod tests {
         }
     }
 
-    /// Returns the error of writing to a peer that sent `last` and closed, before the runtime has seen either.
+    /// Returns the error from writing to a peer that has sent `last` and closed the connection. The write happens
+    /// before the runtime has noticed the data or the close.
     async fn error_after(last: &[u8]) -> io::Error {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let mut stream = Alerts(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());

@@ -35,8 +35,8 @@ pub(super) fn open(addr: SocketAddr) -> io::Result<TcpListener> {
     if addr.is_ipv6() {
         socket.set_only_v6(true)?;
     }
-    // Lets a restarted node listen while old connections are in TIME_WAIT. On Windows the option means that others may
-    // take the port over, and is not needed.
+    // `SO_REUSEADDR` lets a restarted node listen while old connections are in TIME_WAIT. Windows does not need the
+    // option for that, and there it would let other processes take over the port.
     #[cfg(not(windows))]
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
@@ -48,7 +48,8 @@ pub(super) fn open(addr: SocketAddr) -> io::Result<TcpListener> {
 /// Connects to `to`, failing at the deadline.
 pub(super) async fn connect(to: SocketAddr, deadline: Instant) -> io::Result<TcpStream> {
     let stream = connect_by(deadline, TcpStream::connect(canonical(to))).await?;
-    // TCP can connect a socket to itself when the port of a dead local peer is handed out as the local port.
+    // Reject a socket that is connected to itself. TCP allows this when the peer is a dead process on this host and the
+    // operating system picks that peer's port as the local port.
     if stream.local_addr()? == stream.peer_addr()? {
         return Err(io::ErrorKind::ConnectionRefused.into());
     }

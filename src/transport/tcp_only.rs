@@ -73,7 +73,7 @@ pub struct TcpSettings {
 impl Default for TcpSettings {
     fn default() -> Self {
         Self {
-            // Every packet is a connection, so connections get the rate limits of packets.
+            // Each packet needs its own connection, so apply the packet rate limits to connections.
             limits: Limits { max_streams: 512, max_streams_per_ip: 64, streams: Rates::PACKETS, ..Limits::default() },
             max_packet: (10 << 20) + (64 << 10),
             read_timeout: Duration::from_secs(5),
@@ -245,7 +245,7 @@ impl Transport for TcpTransport {
 
     fn try_send_packet(&self, to: SocketAddr, bytes: &[u8]) -> io::Result<()> {
         let queued = self.queue(to, bytes);
-        // A queued packet is counted later, when it is written.
+        // Count only a failure to queue the packet here. A queued packet is counted later, when it is written.
         if queued.is_err() { self.shared.counters.sent(bytes.len(), queued) } else { queued }
     }
 
@@ -308,7 +308,8 @@ impl Transport for TcpTransport {
         // Writes in progress finish. Queued packets are dropped.
         outbound::dropped(&self.shared, self.shared.outbox.lock().clear());
         self.shared.finished.notify_waiters();
-        // Close the streams waiting to be accepted. Only a pending accept holds the lock, and then there are none.
+        // Close the streams that are waiting to be accepted. If the lock is taken, an `accept` is waiting, which means
+        // that no stream is queued.
         if let Ok(mut to_accept) = self.to_accept.try_lock() {
             to_accept.close();
             while to_accept.try_recv().is_ok() {}

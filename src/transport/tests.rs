@@ -59,7 +59,8 @@ impl Network for Connections {
     }
 }
 
-/// `p ‖ length ‖ address ‖ packet ‖ sum of its bytes`, or `s` and a stream.
+/// A simple framing for tests. A packet is the byte `p`, the length of the sender's address, that address, the payload
+/// and the sum of its bytes. A stream starts with the byte `s`.
 pub(super) struct TestFraming;
 
 impl Framing for TestFraming {
@@ -175,7 +176,8 @@ run_suite! {
     a_dropped_receive_loses_no_packet
 }
 
-/// Packets that travel in connections of their own may overtake each other, so there is no test of their order.
+/// Generates the suite's tests for transports that send each packet over its own connection. Such packets can overtake
+/// each other, so the ordering test is omitted.
 macro_rules! run_suite_over_connections {
     ($($test:ident)*) => {
         mod over_tcp_alone { $(

@@ -42,7 +42,8 @@ pub(super) struct UdpSockets {
 pub(super) fn open(addr: SocketAddr, limits: &Limits) -> io::Result<UdpSocket> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(socket2::Protocol::UDP))?;
     if addr.is_ipv6() {
-        // `0.0.0.0` and `::` can then be bound side by side, and no sender appears as an IPv4-mapped address.
+        // Restrict the socket to IPv6, so that `0.0.0.0` and `::` can both be bound on one port, and no sender appears
+        // as an IPv4-mapped address.
         socket.set_only_v6(true)?;
     }
     socket.set_nonblocking(true)?;

@@ -23,7 +23,7 @@ impl Authority {
         Self::with(name, key, SystemTime::now() + 1000 * DAY)
     }
 
-    /// Returns the same authority with a certificate that expires at `end`.
+    /// Returns a copy of this authority whose certificate expires at `end`.
     pub fn until(&self, end: SystemTime) -> Self {
         Self::with(&self.name, self.key.clone(), end)
     }
@@ -60,11 +60,12 @@ impl Authority {
     }
 }
 
-/// The certificate of a member, its key, and the authorities that it trusts, in a directory of their own.
+/// A temporary directory with one member's certificate, private key and trusted CAs.
 pub struct MemberFiles(tempfile::TempDir);
 
 impl MemberFiles {
-    /// Creates files with a one-year certificate for 127.0.0.1 and `members`. `authority` signs it and is trusted.
+    /// Creates files with a one-year certificate for the names `127.0.0.1` and `members`. `authority` signs the
+    /// certificate and is the only trusted CA.
     pub fn of(authority: &Authority) -> Self {
         let files = Self(tempfile::tempdir().unwrap());
         files.trust(&[authority]);
@@ -72,7 +73,7 @@ impl MemberFiles {
         files
     }
 
-    /// Where one of the files is: `cert`, `key` or `ca`.
+    /// Returns the path of the file `cert`, `key` or `ca`.
     pub fn path(&self, file: &str) -> PathBuf {
         self.0.path().join(file).with_extension("pem")
     }

@@ -7,14 +7,14 @@ use std::time::{Duration, Instant};
 
 use crate::skip_or_fail;
 
-/// An example, built by `cargo build --examples --bins` beside the tests.
+/// Returns the path of an example program, which `cargo build --examples --bins` builds next to the tests.
 ///
 /// # Panics
 /// If the path of the test executable is unknown.
 pub fn example(name: &str) -> Option<PathBuf> {
     let programs = std::env::current_exe().expect("this program has a path");
     let programs = programs.parent()?.parent()?;
-    // An example is either a separate package or a single file.
+    // An example that is its own package is in the profile directory. A single-file example is in `examples/`.
     let found =
         [programs.join(name), programs.join("examples").join(name)].into_iter().find(|program| program.exists());
     if found.is_none() {
@@ -95,7 +95,8 @@ impl ChildGuard {
         assert!(sent.success(), "kill -s {name} failed");
     }
 
-    /// Suspends the process, with a short delay. Connections stay open but get no response.
+    /// Suspends the process with SIGSTOP, which may take a moment to take effect. Its connections stay open but get no
+    /// response.
     pub fn pause(&self) {
         self.signal("STOP");
     }
@@ -111,7 +112,7 @@ impl ChildGuard {
         let _ = self.0.wait();
     }
 
-    /// Waits until it ends by itself; its exit code, or `None` when a signal ended it.
+    /// Waits for the process to exit. Returns its exit code, or `None` if a signal ended it.
     ///
     /// # Panics
     /// When it does not end in this time.

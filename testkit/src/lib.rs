@@ -135,7 +135,7 @@ impl PortLease {
         Self { held }
     }
 
-    /// The ports; still held.
+    /// Returns the ports without releasing them.
     pub fn ports(&self) -> Vec<u16> {
         self.held.iter().map(|(tcp, _)| tcp.local_addr().unwrap().port()).collect()
     }

@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 
 use crate::skip_or_fail;
 
-/// Runs each test with each version: `for_each_version! { [module: version, …] { test … } }`. A test is a function
-/// above the modules that takes the version.
+/// Generates each test once per peer version: `for_each_version! { [module: version, …] { test … } }`. Each test is a
+/// function in the calling module that takes the version as its argument.
 #[macro_export]
 macro_rules! for_each_version {
     ([$($module:ident: $version:expr),*] $tests:tt) => {
@@ -79,7 +79,7 @@ pub fn fetched(name: &str, program: &str) -> Option<PathBuf> {
     None
 }
 
-/// The version of the package that a fetched program is from, without Debian's part of it: `0.10.1`.
+/// Returns the upstream version of a fetched program's package, such as `0.10.1`, without the Debian suffix.
 pub fn package_version(name: &str) -> String {
     let text = std::fs::read_to_string(peers().join(name).join("package-version")).unwrap_or_default();
     let version = text.trim().split(['-', '+', '~']).next().unwrap_or_default().to_owned();

@@ -26,14 +26,14 @@ fn released_items_are_unchanged() {
     assert_compatible("api", &Api::new(&crates, &promised("api")).facts());
 }
 
-/// Both crates. Items are identified by the path of their definition.
+/// The APIs of `annulus` and `annulus-core`. Items are identified by the path of their definition.
 struct Api<'a> {
     items: BTreeMap<String, (&'a Documented, &'a Item)>,
-    /// The item behind each path that can appear in a declaration.
+    /// Maps each path that can appear in a declaration to the path of the item's definition.
     spellings: BTreeMap<String, String>,
     /// The paths under which `annulus` exports an item.
     exports: BTreeMap<String, Vec<String>>,
-    /// The name that the facts use for each item.
+    /// The name under which each item appears in the API baseline.
     names: BTreeMap<String, String>,
 }
 
@@ -65,7 +65,8 @@ impl<'a> Api<'a> {
         for definition in api.items.keys() {
             let hidden = format!("_::{}", definition.rsplit("::").next().unwrap());
             let paths = api.exports.get(definition).into_iter().flatten().chain([&hidden]);
-            // A further export of an item must not rename it in the facts.
+            // Prefer the path that the baseline uses, so that exporting an item under a second path does not rename it
+            // in the facts.
             let rank = |path: &&String| (!baseline.contains(&format!("item {path}")), **path == hidden, path.len());
             api.names.insert(definition.clone(), paths.min_by_key(|path| (rank(path), *path)).unwrap().clone());
         }
@@ -89,7 +90,8 @@ impl<'a> Api<'a> {
                 if is_trait_impl && !mentioned.is_subset(&exposed) {
                     continue;
                 }
-                // A function may become `const`, but must stay so.
+                // Record a `const fn` both with and without `const`. Adding `const` is then compatible, but removing it
+                // is not.
                 facts.insert(line.replace("pub const fn ", "pub fn "));
                 facts.insert(line);
             }
@@ -205,7 +207,7 @@ fn declarations<'a>(documented: &'a Documented, item: &'a Item) -> Vec<&'a str> 
     for (id, block) in impls(documented, item) {
         ids.push(id);
         let is_for_item = matches!(&block.for_, Type::ResolvedPath(path) if path.id == item.id);
-        // The methods in a trait's `impl` follow from the trait.
+        // For a trait `impl`, keep only the associated types. Its methods are already determined by the trait.
         let is_type = |id: &&Id| matches!(documented.json.index[id].inner, ItemEnum::AssocType { .. });
         ids.extend(block.items.iter().filter(|id| block.trait_.is_none() || (is_for_item && is_type(id))));
     }
@@ -246,7 +248,7 @@ fn serde_attributes(documented: &Documented, item: &Item, name: &str, facts: &mu
     let arguments: BTreeSet<String> = lists.flat_map(|list| list.split(',')).map(words).collect();
     let starting = |prefixes: &[&str]| -> Vec<&str> {
         let chosen = arguments.iter().filter(|argument| prefixes.iter().any(|prefix| argument.starts_with(prefix)));
-        // The names of helper functions are private.
+        // For `skip…` and `default`, drop the name of the helper function, which is private.
         let is_helper = |argument: &str| argument.starts_with("skip") || argument.starts_with("default");
         chosen.map(|it| if is_helper(it) { it.split(' ').next().unwrap() } else { it.as_str() }).collect()
     };

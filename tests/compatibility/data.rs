@@ -1,7 +1,7 @@
-//! Checks that files and store values written by each release open whole.
+//! Checks that the files and store values written by each release can still be read without loss.
 //!
-//! `tests/releases/COMMIT/consul` and `etcd` hold what [`record`] left behind when that commit ran it: the files of
-//! `node-1`, and every key of the store in `store.json`.
+//! `tests/releases/COMMIT/consul` and `etcd` hold the output of [`record`] at that commit: the files of `node-1`, and
+//! every key of the store in `store.json`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -325,7 +325,7 @@ async fn released_tokens_files_and_runtime_config_caches_load_without_loss() {
 async fn a_released_migration_file_restores_the_stage_without_any_store() {
     for kind in [StoreKind::Consul, StoreKind::Etcd] {
         for fixture in Fixture::all(kind).iter().filter(|fixture| !fixture.is_format_1()) {
-            // The port stays bound, and nothing answers there.
+            // Point the node at a port that is bound but never responds, so that it cannot use the store.
             let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let host = silent.local_addr().unwrap().to_string();
             let (node, _disk) = fixture.start((kind, &host), &FILES[2..], false).await;

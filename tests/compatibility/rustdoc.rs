@@ -30,7 +30,8 @@ fn document() -> PathBuf {
     std::fs::set_permissions(&rustdoc, std::fs::Permissions::from_mode(0o755)).unwrap();
     // Run Cargo by name, so that rustup picks the same toolchain for every dependency.
     let mut cargo = Command::new("cargo");
-    // The build script of `ring` would rerun if it saw this test's package variables.
+    // Remove the package variables that Cargo set for this test. They would make the build script of the `ring` crate
+    // rerun.
     let is_inherited = |name: &String| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     std::env::vars().map(|(name, _)| name).filter(is_inherited).for_each(|name| _ = cargo.env_remove(name));
     let output = cargo

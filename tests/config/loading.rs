@@ -375,7 +375,7 @@ fn invalid_settings_and_combinations_are_rejected() {
     for (assignments, key) in [
         (vec!["kv.store=multi", "kv.multi.secondary=consul"], "kv.multi.secondary"),
         (vec!["kv.store=multi", "kv.multi.primary=multi"], "kv.multi.primary"),
-        // Without the feature, the store is rejected. With it, the missing endpoints are.
+        // A build without etcd support rejects the store itself. Otherwise the missing endpoints are reported.
         (vec!["kv.store=multi", "kv.multi.primary=etcd"], "kv.etcd.endpoints"),
         (vec!["kv.store=etcd"], "kv.etcd.endpoints"),
         (vec!["kv.store=etcd", "kv.etcd.endpoints=host"], "kv.etcd.endpoints[0]"),
@@ -383,7 +383,7 @@ fn invalid_settings_and_combinations_are_rejected() {
         (vec!["kv.store=etcd", "kv.etcd.tls_key_path=x"], "kv.etcd.tls_key_path"),
         (vec!["kv.store=etcd", "kv.etcd.endpoints=h:1", "kv.etcd.tls_ca_path=x"], "kv.etcd.tls_enabled"),
         (vec!["kv.store=consul", "kv.consul.host=consul"], "kv.consul.host"),
-        // Without the feature, TLS is rejected. With it, the key that lacks a certificate is.
+        // A build without TLS support rejects TLS itself. Otherwise the private key without a certificate is reported.
         (vec!["kv.store=consul", "kv.consul.host=https://c:1", "kv.consul.tls_key_path=x"], "kv.consul.tls_key_path"),
         (vec!["kv.store=consul", "kv.consul.host=http://c:1", "kv.consul.tls_enabled=true"], "kv.consul.host"),
         (vec!["kv.store=consul", "kv.consul.tls_ca_path=x"], "kv.consul.tls_enabled"),

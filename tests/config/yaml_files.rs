@@ -1,4 +1,4 @@
-//! Tests configuration files as people write them: valid YAML is accepted, and a slip is reported.
+//! Tests hand-written configuration files: every valid YAML style is accepted, and mistakes are reported.
 
 use std::fs;
 use std::io::Write as _;

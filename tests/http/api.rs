@@ -214,7 +214,7 @@ async fn metrics_format_follows_the_accept_header() {
         assert_eq!(kind, "text/plain; version=0.0.4; charset=utf-8", "{accept:?}");
         assert!(text.contains("# TYPE ring_member_heartbeats_total counter\nring_member_heartbeats_total{"), "{text}");
         assert!(text.contains("# TYPE ring_members gauge\n") && !text.contains("# EOF"), "{text}");
-        // Every sample follows the type line of its own metric.
+        // Check that every sample comes after the `# TYPE` line of its own metric.
         let mut named = "";
         for line in text.lines() {
             match line.strip_prefix("# TYPE ") {
@@ -334,7 +334,7 @@ async fn metrics_prefix_applies_only_to_dskit_metrics() {
         !response.contains("\nring_") && !response.contains("cortex_annulus") && !response.contains("cortex_process")
     );
     assert_eq!(cfg!(target_os = "linux"), response.contains("\nprocess_cpu_seconds_total "));
-    // A host application exports its own process metrics.
+    // `encode_metrics` omits the process metrics, because an application that embeds the node exports its own.
     let mut page = String::new();
     served.node.encode_metrics(&mut page, annulus::MetricsFormat::Text).unwrap();
     assert!(page.contains("\nring_members{") && !page.contains("process_"), "{page}");
@@ -397,7 +397,7 @@ async fn read_only_mode_can_be_set_and_cleared() {
     for (method, read_only) in [(Method::PUT, true), (Method::PUT, true), (Method::DELETE, false)] {
         let (status, body) = ask(method, "ingester").await;
         assert_eq!((status, &body["read_only"]), (200, &json!(read_only)));
-        // This node has nowhere to save the flag.
+        // Without `node.data_dir` the node cannot save the read-only flag, so setting the flag returns a warning.
         assert_eq!(body["warning"].as_str().is_some_and(|warning| warning.contains("node.data_dir")), read_only);
         assert_eq!(served.ok("/api/v1/rings/ingester").await["instances"][0]["read_only"], read_only);
     }
@@ -552,7 +552,7 @@ async fn conditional_write_requires_the_current_version() {
     assert_eq!(served.put(&format!("{KEY}?version={version}"), r#"{"a": 3}"#).await.0, 200);
     assert_eq!(served.put(&format!("{KEY}?version={version}"), r#"{"a": 4}"#).await.0, 409);
     assert_eq!(served.ok(KEY).await["value"]["a"]["value"], 3);
-    // A misspelt condition is not an unconditional write.
+    // A misspelt `version` parameter must be rejected, not treated as an unconditional write.
     assert_eq!(served.put(&format!("{KEY}?verison=0"), r#"{"a": 5}"#).await.0, 400);
     assert_eq!(served.delete(&format!("{KEY}?version=0")).await.0, 400);
     assert_eq!(served.ok(KEY).await["value"]["a"]["value"], 3);
@@ -752,7 +752,7 @@ async fn responses_round_trip_through_their_api_types() {
     served.put(KEY, r#"{"a": 1}"#).await;
     served.node.raise_problem("test", "", annulus::Severity::Warning, "this is a test");
     reads_as::<types::Index>(&served, "/").await;
-    // The type `Problems` has no field for the verdict.
+    // The type `Problems` lacks the response's `verdict` field, so remove that field before the round trip.
     let mut problems = served.ok("/api/v1/problems").await;
     assert_eq!(problems.as_object_mut().unwrap().remove("verdict").unwrap()["health"], "degraded");
     assert_eq!(json!(serde_json::from_value::<types::Problems>(problems.clone()).unwrap()), problems);

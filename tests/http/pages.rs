@@ -191,7 +191,8 @@ async fn migration_form_advances_the_fleet_after_the_stage_is_typed() {
     assert!(node.migration().unwrap().mirror_enabled);
     node.stop().await;
 
-    // A fleet without a decision is not necessarily at the first stage: this one already writes to both stores.
+    // Without a guided decision, a fleet can still be past the first stage. This node already writes to both stores, so
+    // the page must offer the step after that.
     config.kv.multi.mirror_enabled = true;
     let node = started(config).await;
     let goes_on = async || {
@@ -346,7 +347,7 @@ async fn token_login_sets_a_session_cookie_and_forms_require_a_csrf_token() {
     assert_eq!(forget("forget=somebody".to_owned()).await, 403, "a cross-site form has no CSRF token");
     assert_eq!(forget("forget=somebody&mark=00".to_owned()).await, 403);
     assert_eq!(forget(format!("forget=somebody&mark={mark}")).await, 303);
-    // A request with the bearer token needs no further proof.
+    // A request with the bearer token needs no CSRF token.
     let by_token = client.post(url("ring/ingester")).bearer_auth("s3cret").body("forget=somebody");
     assert_eq!(by_token.send().await.unwrap().status(), 303);
     node.stop().await;
@@ -384,7 +385,7 @@ fn serve_actix(node: &Node) -> SocketAddr {
     bound.recv().unwrap()
 }
 
-/// Serves the bare service from a server that passes it full paths.
+/// Serves `Api` as a fallback service, so that it receives paths that still include the `/annulus` prefix.
 async fn serve_bare(node: &Node) -> SocketAddr {
     let api = Api::new(node.clone()).under("/annulus");
     let app = axum::Router::new().route("/", axum::routing::get(|| async { "the host's own" })).fallback_service(api);
@@ -406,7 +407,7 @@ async fn every_framework_mount_serves_the_same_responses_under_its_prefix() {
             client.get(format!("http://{address}{path}")).header(ACCEPT, accept).send().await.unwrap()
         };
         assert_eq!(get("/", "*/*").await.text().await.unwrap(), "the host's own", "{mount}");
-        // Links are relative to the directory.
+        // The pages use relative links, so the mount path must redirect to its form with a trailing slash.
         let without_slash = get("/annulus", BROWSER).await;
         let location = without_slash.headers().get(LOCATION).map(|to| to.to_str().unwrap().to_owned());
         assert_eq!((without_slash.status().as_u16(), location.as_deref()), (307, Some("./annulus/")), "{mount}");

@@ -54,7 +54,8 @@ async fn members_join_both_ways_and_carry_silences(version: Release) {
     ours.sees(&["ours", &name]).await;
     version.passed(Scenario::JoinsUs, begin.elapsed());
 
-    // The courier is a member of another server's cluster.
+    // Start a second, separate cluster: another server, and an Annulus node (the courier) that will deliver the
+    // payloads to it.
     let elsewhere = Alertmanager::start(version, &c, &[]).await.unwrap();
     let there = elsewhere.name().await;
     let compressing = PacketOptions { compression: Compression::Lzw, ..PacketOptions::default() };
@@ -87,7 +88,7 @@ async fn members_join_both_ways_and_carry_silences(version: Release) {
     elsewhere.has_silence("the last silence").await;
     version.passed(Scenario::PushPull, begin.elapsed());
 
-    // The same through a join.
+    // A server that joins through the courier receives the silence too.
     let newcomer = Alertmanager::start(version, &e, &[peer(courier.addr())]).await.unwrap();
     newcomer.has_silence(&long).await;
 }

@@ -117,8 +117,8 @@ fn batch_outcomes_match_dskit() {
         assert_eq!(ours.is_some(), theirs.is_some(), "{line} {order:?}");
         failed += usize::from(ours.is_some());
         if ours != theirs {
-            // If client errors and other errors exceed the limit only in sum, dskit waits for all responses and Annulus
-            // does not. They may then report different instances.
+            // dskit and Annulus may blame different instances in one case: when client errors and other errors exceed
+            // the limit together, but neither does alone. dskit then waits for all responses, and Annulus does not.
             let statuses: Vec<u16> = batch.errors.values().copied().collect();
             assert!(statuses.contains(&400) && statuses.contains(&503), "{line} {order:?}: {ours:?}, not {theirs:?}");
             earlier += 1;

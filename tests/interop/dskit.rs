@@ -196,7 +196,8 @@ async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address()
     let begin = Instant::now();
     let two = node(2, &[leaver.gossip()], |_| {}).await;
     assert_ne!(gossip(&two), before);
-    // Had the member been marked dead instead of left, its name would be rejected at a new address.
+    // The restart at a new address succeeds only if the member was marked as left. A dead member's name would be
+    // rejected there.
     wait_for_address(&[&one], &[&witness, &leaver], "node-2", gossip(&two)).await;
     record(Scenario::OurRestart, begin.elapsed());
     while let Some(event) = events.next().now_or_never().flatten() {

@@ -61,7 +61,8 @@ async fn the_verdict_names_each_unready_member_and_the_flip_brings_nobody_back()
         gossip_like_grafana(config, "");
         config.memberlist.join_members = vec![seed.clone()];
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
-        // As a reader, this node makes up the member count and backfills gossip itself.
+        // This node has no instance in the ring. It still counts as a gossip member, so the numbers of members and
+        // instances match, and it backfills gossip itself.
         config.rings[0].join = false;
         config.rings[0].heartbeat_timeout = Duration::from_secs(8);
         config.kv.multi.keep_tombstones = false;

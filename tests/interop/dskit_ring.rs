@@ -95,7 +95,7 @@ async fn annulus_and_dskit_share_one_ring_in_either_join_direction() {
     assert!(two.ring(RING).unwrap().forget("x-forgotten-by-us").await.unwrap());
     wait_for_ring(&[&one, &two], &[&first, &second], &all).await;
 
-    // Read-only and leaving instances.
+    // Annulus nodes see when a dskit instance becomes read-only or LEAVING.
     second.call("/readonly?to=true").await;
     let wanted = Some((InstanceState::Active, true));
     until("we see that dskit takes no writes", async || state(&one, "dskit-2") == wanted).await;
@@ -183,7 +183,8 @@ async fn instance_removed_by_dskit_reregisters_before_its_next_heartbeat() {
     wait_for_ring(&[&node], &[&dskit], &["dskit-1", "node-1"]).await;
     let before = annulus_view(&node);
     let last = dskit.ring(RING_KEY).await["node-1"].timestamp;
-    // Several writes in one second get future timestamps, and would override a removal with an earlier timestamp.
+    // Wait until the clock has passed the entry's timestamp. Several writes in one second get future timestamps, which
+    // would win over the removal below.
     until("its date is past", async || Now::read().unix_secs() > last).await;
     // Imitate a dskit mirror with a stale copy: it marks instances missing from its copy as LEFT at the current time.
     dskit.call("/remove?key=collectors/ring&id=node-1").await;
@@ -210,7 +211,7 @@ async fn instance_removed_by_dskit_reregisters_before_its_next_heartbeat() {
 async fn label_mismatch_keeps_annulus_and_dskit_apart_and_both_report_it() {
     let Some(dskit) = peer("dskit-1", "zone-a", "another.label", &[]).await else { return };
     let mut config = config(1, &[dskit.gossip()]);
-    // After that, the node continues alone and retries periodically.
+    // After one failed attempt, the node continues alone and retries periodically.
     config.memberlist.max_join_retries = 1;
     let node = start(config).await;
     let refused = "annulus_foreign_label_total{label=\"another.label\"}";

@@ -5,7 +5,7 @@ use annulus_testkit::peers::matrix::{self, Peer, Scenario};
 #[test]
 fn matrix_page_has_results_for_exactly_the_tested_combinations() {
     if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
-        // The table is being regenerated.
+        // Skip the check while the table is being regenerated.
         return;
     }
     let page = std::fs::read_to_string(matrix::page()).unwrap();

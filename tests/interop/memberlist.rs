@@ -141,7 +141,8 @@ async fn members_join_both_ways_and_tell_each_other_everything(library: Library)
 
 async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address(library: Library) {
     let [a, b, c] = [Loopback::lease(), Loopback::lease(), Loopback::lease()];
-    // Only a member that left frees its name immediately.
+    // With a reclaim time of 0, a dead member's name cannot be reused at a new address, but that of a member that left
+    // can.
     let Some(witness) = GoPeer::start(library, "witness", &a, Settings::fast().with("dead-reclaim-time", "0s")).await
     else {
         return;
@@ -182,7 +183,8 @@ async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address(l
     let leaver = core("leaver", &b, fast());
     assert_ne!(leaver.addr(), before);
     leaver.join(witness.addr()).await.unwrap();
-    // Had the member been marked dead, its name would be rejected at a new address.
+    // The restart at a new address succeeds only if the member was marked as left. A dead member's name would be
+    // rejected there.
     for peer in [&witness, &theirs] {
         let there = ("leaver".to_owned(), leaver.addr().to_string(), "meta of leaver".to_owned());
         until("the name is taken over", async || peer.members().await, |all| all.contains(&there)).await;
@@ -200,7 +202,7 @@ async fn a_killed_member_is_noticed_as_soon_as_among_peers(library: Library) {
     let version = victim.version().to_owned();
     let record = |scenario, took| passed(library.peer(), &version, scenario, took);
 
-    // Two nodes of the same implementation detect each death.
+    // Start three clusters. In each, the two members that detect the death run the same implementation.
     let (mut victim_of_peers, peer_1, peer_2) = tokio::join!(
         async { start("victim", &at[1]).await.unwrap() },
         async { start("peer-1", &at[2]).await.unwrap() },
@@ -279,7 +281,8 @@ async fn a_suspected_member_that_lives_refutes(library: Library) {
     let took = peer_refutes(&[&witness, &ours], "theirs", || theirs.pause(), || theirs.resume()).await;
     record(Scenario::TheirRefutation, took);
 
-    // Remove the witness so that only the peer can raise the suspicion, which it reports.
+    // Remove the witness, so that only the Go peer can suspect the Annulus node. The test waits for that suspicion in
+    // the peer's log.
     witness.leave().await;
     theirs.sees(&["ours", "theirs"]).await;
     let newcomer = core("newcomer", &b, fast());

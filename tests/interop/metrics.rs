@@ -147,7 +147,7 @@ async fn every_dskit_metric_is_documented_and_shared_metrics_match_in_type_and_l
     }
 
     let node = node(&peer, &runtime).await;
-    // Prefix metrics appear only while a prefix is watched.
+    // Watch a key prefix, because the metrics for prefix watches appear only while such a watch is open.
     tokio::spawn(node.store().watch_prefix("nothing/").for_each(|_| std::future::ready(())));
     let wanted: BTreeMap<_, _> = documented.into_iter().filter(|(_, (_, is_ours))| *is_ours).collect();
     let ours = async || on_page(&page(&node, "/metrics").await.1);
@@ -215,8 +215,8 @@ fn store_metrics_track_cas_watches_broadcasts_and_tombstones() {
         assert_eq!(grows(node, &format!("memberlist_client_cas_{name}_total"), || _ = three()), expected, "{name}");
     }
 
-    // A watcher is notified once a second, regardless of the number of writes. This one never reads, and two changes
-    // may be queued.
+    // A watch is notified once a second, regardless of the number of writes. The watch below is never read, and its
+    // queue holds at most two changes.
     cluster.advance(60 * second);
     let _watch = node.store().watch_prefix(JSON_PREFIX);
     for round in 0..5 {

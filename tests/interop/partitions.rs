@@ -65,7 +65,7 @@ async fn node_without_a_partition_ring_stores_and_relays_partitions() {
         entry.value.downcast_ref::<PartitionRingDesc>().map(|ring| ring.live().count())
     };
     until("the node has dskit's partition", async || kept().await == Some(1)).await;
-    // A node that joins only through that member receives the partitions from it.
+    // `stranger` owns no partition, yet it relays the partition ring to a node that has no other seed.
     let other = node(8, &[stranger.gossip_addr().unwrap()], true).await;
     let both = seen([(1, "ACTIVE", "theirs-1"), (8, "ACTIVE", "node-8")]);
     wait_for_partitions(&[&other], &[&first], &both).await;

@@ -158,8 +158,8 @@ async fn member_that_left_is_not_marked_failed_and_can_rejoin_at_a_new_address(v
     theirs.shows("leaver", "left").await;
     version.passed(Scenario::OurLeave, begin.elapsed());
     ours.sees_state("leaver", MemberState::Left).await;
-    // Check now, not at the end. The leave message may still be in flight when the name returns at the same
-    // incarnation. Agents then believe it until it is refuted, as in a cluster of agents alone.
+    // Check for failures before the member restarts. If it returns at the same incarnation while its leave message is
+    // still in flight, agents believe that message until it is refuted. The same happens in a pure Serf cluster.
     for agent in [&witness, &theirs] {
         assert!(!agent.saw_failure_of("leaver"), "{}", agent.log());
     }
@@ -318,8 +318,8 @@ async fn keys_are_rotated_in_a_running_cluster(version: Release) {
     for (step, option, text) in
         [("add", "-install", &new_text), ("use", "-use", &new_text), ("remove", "-remove", &old_text)]
     {
-        // Annulus changes first when it must read what the agents are about to write, and last when they still write
-        // what it reads.
+        // Annulus adds the new key before the agents do, so that it can read their messages. It switches to the new key
+        // and removes the old one after they do.
         let (first, change) = match step {
             "add" => (true, keys.add(new.clone())),
             "use" => (false, keys.use_key(&new)),

@@ -261,7 +261,7 @@ async fn duplicate_member_name_is_reported_and_the_first_member_keeps_it() {
     let twin = dskit("twin", &["-memberlist.nodename=node-1", &through]).await.unwrap();
     let text = wait_for_problem(&one, "name_taken").await.text;
     assert!(text.contains("node-1") && text.contains(&twin.gossip().to_string()), "{text}");
-    // The duplicate still appears in the ring. Only the member list excludes it.
+    // The duplicate's instance still joins the ring. Only the member list rejects it, because its name is taken.
     wait_for_ring(&[&one, &two], &[&witness, &twin], &["node-1", "node-2", "twin", "witness"]).await;
     wait_for_address(&[&one, &two], &[&witness], "node-1", gossip(&one)).await;
 

@@ -69,7 +69,8 @@ async fn node(number: usize, at: &Loopback, seed: SocketAddr, customise: impl Fn
     config.memberlist.gossip_interval = Some(Duration::from_millis(100));
     config.memberlist.probe_interval = Some(Duration::from_millis(500));
     config.memberlist.probe_timeout = Some(Duration::from_millis(200));
-    // A lone survivor would wait for suspicion confirmations that cannot arrive. This multiplier requires none.
+    // With a higher multiplier, a lone survivor would wait for other members to confirm its suspicion, and there are
+    // none. This value requires no confirmations.
     config.memberlist.suspicion_mult = Some(2);
     customise(&mut config);
     let meta = format!("meta of {}", config.node.id);
@@ -98,7 +99,7 @@ async fn a_ring_lives_in_the_cluster_of(peer: Peer, version: &str, mut other: Ot
     let [at_first, at_second, at_third] = [&first, &second, &third].map(|node| node.gossip_addr().unwrap());
     other.sees(&[other.addr(), at_first, at_second, at_third]).await;
     if let Other::Go(peer) = &other {
-        // The rest of the metadata is for other Annulus nodes.
+        // Compare only the start of the metadata, because Annulus appends its own data for other Annulus nodes.
         let ours = |(name, at, meta): &(String, String, String)| {
             name == "node-1" && *at == at_first.to_string() && meta.starts_with("meta of node-1")
         };
@@ -134,7 +135,7 @@ async fn ring_works_in_a_hashicorp_memberlist_cluster() {
     with_go(Library::Hashicorp, Settings::fast(), |_| {}).await;
 }
 
-/// Enables every configurable layer around gossip.
+/// Uses a cluster label, encryption and compression together.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ring_works_in_a_labelled_encrypted_compressed_grafana_memberlist_cluster() {
     const KEY: &str = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";

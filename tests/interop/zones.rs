@@ -94,7 +94,7 @@ async fn forget(Ours(node, _): &Ours, id: &str) {
     assert!(node.ring(RING).unwrap().forget(id).await.unwrap(), "{id} should be in the ring");
 }
 
-/// Returns how often dskit selected peers, and how often it ignored zones when doing so.
+/// Returns how often dskit selected gossip targets, and how often it ignored zones when doing so.
 async fn choices(Theirs(peer, _): &Theirs) -> [f64; 2] {
     let metrics = peer.metrics().await;
     ["", "_skipped"].map(|kind| {

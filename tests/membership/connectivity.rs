@@ -109,7 +109,8 @@ async fn mistyped_label_reports_alone_on_the_node_and_foreign_label_on_its_seeds
     {
         assert!(text.contains(part), "{part} in {text}");
     }
-    // After the last attempt it becomes ready, which pods that start in sequence require. It still reports the problem.
+    // After its last join attempt, the node becomes ready so that it does not block pods that start in sequence. It
+    // still reports the problem.
     until_with_state("it is ready", || lost.ready(), async || lost.ready().is_ok()).await;
     let (status, text) = page(&lost, "/ready").await;
     assert_eq!(status, 200, "{text}");
@@ -130,7 +131,7 @@ async fn mistyped_label_reports_alone_on_the_node_and_foreign_label_on_its_seeds
         "the address appears only once"
     );
 
-    // The nodes that reject it identify it, and stay healthy themselves.
+    // The other nodes report the rejected node's address and label, and stay healthy themselves.
     for node in [&one, &two] {
         let foreign = until_problem(node, "foreign_label", "10.0.0.3").await;
         assert!(foreign.text.contains("\"prdo\"") && foreign.text.contains("\"prod\""), "{foreign}");
@@ -162,7 +163,7 @@ async fn node_restarted_with_another_label_reports_the_label_of_its_seeds() {
     let one = start_as(1, &[], "prod").await;
     let two = start_as(2, &[addr(1)], "prod").await;
     until("the cluster is complete", async || is_complete(&one, 2) && is_complete(&two, 2)).await;
-    // It restarts with another label, while the other node still lists and probes it.
+    // Restart the second node with another label, while the first still lists it as a member and probes it.
     two.stop().await;
     let two = start_as(2, &[addr(1)], "prdo").await;
     until_with_state(
@@ -264,7 +265,7 @@ async fn blocked_udp_is_reported_by_the_affected_member_and_its_peers() {
         let of_itself = shown["members"].as_array().unwrap().iter().find(|one| one["name"] == node.id()).unwrap();
         assert!(of_itself["reached_by"].is_null(), "the local member has no reached_by: {shown}");
     }
-    // The blocked member sees the same symptom for all peers, so it reports itself as the cause.
+    // The member behind the firewall receives no packets from any peer, so it reports itself as the cause.
     let own = until_problem(&deaf, "udp_blocked", &id(3)).await;
     assert!(
         own.text.contains("2 of 2 members") && own.text.contains("UDP packets probably do not reach this node"),
@@ -383,7 +384,7 @@ async fn advertising_loopback_with_remote_seeds_raises_a_warning() {
     let node = start_on(with(2, &[addr(1)], |_| {}), Arc::new(network.endpoint(here))).await;
     let own = until_problem(&node, "advertises_loopback", &id(2)).await;
     assert!(own.text.contains("127.0.0.1:7946") && own.text.contains("10.0.0.1:7946"), "{own}");
-    // The nodes that accept it report which member it is.
+    // The seed that accepts the node reports the same problem, and names that node.
     let seed = start(&network, 1, &[], |_| {}).await;
     until_problem(&seed, "advertises_loopback", &id(2)).await;
     node.stop().await;
@@ -406,14 +407,14 @@ async fn mistyped_ring_key_reports_unknown_ring_and_the_key_that_peers_use() {
     for part in [r#""colectors/ring""#, r#""collectors/ring""#, "2 other members", "kv.prefix"] {
         assert!(apart.text.contains(part), "{part} in {apart}");
     }
-    // Lookups find no instances there either.
+    // The node is alone in its ring, so it also reports too few instances for lookups.
     let few = until_problem(&lost, "too_few_instances", RING).await;
     assert!(few.text.starts_with("1 of 1 instances are healthy, and a lookup needs 2"), "{few}");
     // Nodes that have their own ring stay healthy when they learn of another.
     for node in [&one, &two] {
         assert!(problems(node).is_empty(), "{:?}", problems(node));
     }
-    // With a second instance, it is an ordinary ring.
+    // Once a second instance joins the misspelt ring, it counts as an ordinary ring and both problems clear.
     let fellow = elsewhere(4).await;
     until_over(&lost, "unknown_ring", RING).await;
     until_over(&lost, "too_few_instances", RING).await;

@@ -65,7 +65,7 @@ async fn fast_join_aborts_the_node_when_too_few_seeds_respond() {
         let said = cause(&alone).await;
         assert!(said.contains("joined only 0 of the 1 seeds") && said.contains("10.0.0.9:7946"), "{said}");
 
-        // The two are the node itself and the first node.
+        // Two seeds are required. The first node counts as one, and the joining node itself as the other.
         let second = start(&network, 3, &[1, 3, 9], fast(2));
         second.joined().await.unwrap();
         assert_eq!(live_members(&second).len(), 2);
@@ -128,11 +128,11 @@ async fn rejoin_seeds_are_contacted_after_the_initial_join() {
             }
         };
         let first = start(&network, 1, &[], |_| ());
-        // It starts alone, because it has no initial seeds.
+        // The second node has no initial seeds. It starts alone, and finds the first through its seeds for rejoining.
         let second = start(&network, 2, &[], later(&[1]));
         until("the two find each other", || live_members(&first).len() == 2 && live_members(&second).len() == 2).await;
         assert_eq!(second.seeds().iter().map(|seed| seed.seed.clone()).collect::<Vec<_>>(), [addr(1).to_string()]);
-        // The initial seeds are not contacted again.
+        // After the first join, the node uses only its seeds for rejoining, not its initial seeds.
         let third = start(&network, 3, &[1], later(&[2]));
         until("the third has both", || live_members(&third).len() == 3).await;
         until("the seeds are those for later", || third.seeds()[0].address == Some(addr(2))).await;

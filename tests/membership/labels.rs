@@ -107,7 +107,7 @@ async fn a_cluster_changes_its_label_and_never_accepts_any_other() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn label_plan_names_the_node_that_missed_a_round() {
     let fleet = Fleet::start(3, |number, config| {
-        // The third node missed the first round.
+        // The third node missed the first step of the label change, which disables label verification.
         config.memberlist.cluster_label_verification_disabled = number != 3;
     })
     .await;

@@ -106,7 +106,7 @@ async fn underscores_resolve_and_silent_names_do_not_delay_the_join() {
         ["dnssrv+_gossip._tcp.silent.test.", "dnssrv+_gossip._tcp.my_stack.test."].map(str::to_owned).into();
     let node = Node::builder(config).dns_server(dns.addr()).start().await.unwrap();
     let status = node.joined().await.unwrap();
-    // The silent lookup is still running. Once it has timed out, its outcome is `unresolved`.
+    // The lookup that gets no DNS response is still running. Its outcome becomes `unresolved` only after it times out.
     assert_eq!(status[0].outcome, "not_tried", "{status:?}");
     assert!(status[1].last_success_ms_ago.is_some(), "{status:?}");
     node.stop().await;

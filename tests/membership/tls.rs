@@ -143,7 +143,8 @@ async fn tls_version_or_cipher_mismatch_is_rejected_and_names_the_settings() {
         let stream = tokio::net::TcpStream::connect(to.gossip_addr().unwrap()).await.unwrap();
         TlsConnector::from(Arc::new(client)).connect("localhost".try_into().unwrap(), stream).await.unwrap_err()
     };
-    // The client trusts no CA, so a handshake gets no further than the certificate.
+    // The client trusts no CA, so every handshake fails. An error about the certificate shows that the version and
+    // cipher suite were accepted.
     let certificate = offers(tls12, &fleet.nodes[0]).await.to_string();
     assert!(certificate.contains("UnknownIssuer"), "{certificate}");
 
@@ -293,7 +294,7 @@ async fn rolling_switch_to_tls_marks_no_member_failed() {
             assert_eq!(told, next < 3, "intermediate TLS modes are reported");
         }
         if next == 2 {
-            // An operator uses this metric to check that the last step is safe.
+            // No node may receive plaintext any more. An operator checks this metric before the last step.
             let before: Vec<f64> = fleet.nodes.iter().map(plain).collect();
             fleet.wait_for_heartbeats().await;
             assert_eq!(fleet.nodes.iter().map(plain).collect::<Vec<_>>(), before);

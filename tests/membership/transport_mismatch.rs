@@ -1,4 +1,5 @@
-//! A seed that uses the other transport is reported as such, and other faults are not mistaken for that.
+//! Checks that a node reports a seed that uses the other transport (UDP or TCP-only), and does not mistake other faults
+//! for this one.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -78,7 +79,7 @@ async fn another_label_is_not_reported_as_another_transport() {
         let node = start(transport, seed.gossip_addr(), |memberlist| memberlist.cluster_label = "test".into()).await;
         wait_for_problem(&node, "seed_unreachable").await;
         assert_eq!(node.seeds()[0].outcome, "closed");
-        // The node's check does not disturb the seed's diagnosis.
+        // The node's test for a transport mismatch must not confuse the seed, which still reports only the wrong label.
         assert!(wait_for_problem(&seed, "foreign_label").await.text.contains(r#"the label "test""#));
         assert_eq!(problem(&seed, "foreign_transport"), None);
         tokio::join!(node.leave(), seed.leave());

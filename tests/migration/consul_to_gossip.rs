@@ -243,7 +243,7 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
     assert_same_owners(&fleet, &before);
     workload.wait_for_progress().await;
 
-    // Removing the section changes nothing.
+    // Removing the `multi_kv_config` section from the runtime file changes nothing.
     for text in ["# multi_kv_config is gone\n", "overrides: {}\n", ""] {
         let reloads: Vec<_> = fleet.nodes.iter().map(|node| node.runtime_config().unwrap().reloads).collect();
         runtime.write(text);

@@ -110,7 +110,7 @@ fn the_runtime_file_and_its_saved_copy_select_between_two_custom_stores() {
     redis.set_available(true);
     cluster.until("the flip is safe again", || preflight().safe);
 
-    // The placeholders are not names.
+    // The runtime file rejects stores that are not configured, including the kinds that stand in for custom stores.
     for wrong in ["inmemory", "multi", "mysql", "consul"] {
         file.write(&format!("multi_kv_config: {{ primary: {wrong} }}\n"));
         let error = || cluster.node(0).runtime_config().unwrap().last_error.clone().unwrap_or_default();
@@ -178,7 +178,8 @@ fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record()
 
 #[test]
 fn nodes_with_other_stores_block_a_guided_migration_and_the_verdict() {
-    // A node with built-in stores keeps the records of earlier releases.
+    // Try both a built-in and a custom store. A node with only built-in stores writes its migration records in the
+    // format of earlier releases.
     for other in ["inmemory", "postgres"] {
         let file = RuntimeFile::new("multi_kv_config: { mirror_enabled: true, primary: memberlist }\n");
         let path = file.path();

@@ -67,7 +67,7 @@ fn sealed_and_clean_stages_are_reported_with_next_steps_on_every_node() {
     assert!(cluster.nodes().all(|node| node.guided_move().is_none() && node.stage() == Some(Stage::Wired)));
     cluster.run(cluster.node(0).guide(order(Stage::Shadow))).unwrap();
     wait_for(&cluster, 0, Stage::Shadow);
-    // The store configuration alone would also indicate `dual`.
+    // The stage must come from the guided decision. The store configuration alone would give `dual`.
     assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Shadow) && !node.guided_move().unwrap().over));
     for (stage, left) in [(Stage::Sealed, "annulus migrate finish"), (Stage::Clean, "kv.store: memberlist")] {
         cluster.run(cluster.node(0).guide(order(stage))).unwrap();
@@ -78,7 +78,8 @@ fn sealed_and_clean_stages_are_reported_with_next_steps_on_every_node() {
             let over = node.guided_move().unwrap();
             assert_eq!((node.stage(), over.stage, over.over, over.since_unix_ms), (Some(stage), stage, true, since));
             assert!(over.next_steps[0].contains(left), "{over:?}");
-            // The old store is meant to go stale, so this must not raise a problem.
+            // At these stages the old store is expected to go stale. A rollback is impossible, but no problem is
+            // reported.
             assert_eq!(node.migration().unwrap().rollback, Rollback::Impossible);
             let blamed = ["mirror_behind", "fleet_on_other_store", "only_in_other_store", "primary_refuses_writes"];
             assert!(node.problems().iter().all(|problem| !blamed.contains(&&*problem.code)), "{:?}", node.problems());
@@ -127,9 +128,9 @@ fn partitioned_leader_waits_for_a_majority_and_reports_it() {
     cluster.cut(&[0], &[1, 2, 3]);
     let sees = || cluster.node(0).members().list.iter().filter(|member| member.is_live()).count();
     cluster.until("node-0 sees nobody else", || sees() == 1);
-    // Its decisions still reach the shared store.
+    // node-0 is cut off from gossip, but can still write its decisions to the shared store.
     cluster.run(cluster.node(0).guide(order(Stage::Wired))).unwrap();
-    // After this time, its member list has dropped the other nodes.
+    // Wait until node-0 has dropped the other nodes from its member list.
     cluster.advance(60 * SECOND);
     let status = cluster.run(cluster.node(0).guide_status()).unwrap();
     assert!(status.leads && status.waits[0].starts_with("majority: this node sees 1 of 4 nodes"), "{status:#?}");
@@ -145,7 +146,7 @@ fn ack_is_removed_on_leave_and_rewritten_if_deleted_while_the_node_is_live() {
     let mut cluster = guided::fleet(NODES, 4);
     cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
     wait_for(&cluster, 0, Stage::Flipped);
-    // All nodes read from gossip, which holds the answers.
+    // After the flip all nodes read from gossip, so list their acknowledgements (`answers/`) there.
     let prefix = format!("{}annulus-migration/answers/", cluster.node(0).config().kv.prefix);
     let answers = |cluster: &Cluster| cluster.run(cluster.node(0).store().list(&prefix)).unwrap().len();
     assert_eq!(answers(&cluster), NODES);
@@ -163,7 +164,8 @@ fn ack_is_removed_on_leave_and_rewritten_if_deleted_while_the_node_is_live() {
 #[test]
 fn one_of_two_concurrent_leaders_is_rejected() {
     let mut cluster = guided::fleet(NODES, 5);
-    // Both see that there is no decision yet, then wait for node-3's first answer.
+    // Restart node-3 to delay both leaders. Each sees that there is no decision yet, then waits for node-3's first
+    // acknowledgement.
     cluster.leave(3);
     cluster.advance(10 * SECOND);
     cluster.restart(3);
@@ -201,7 +203,7 @@ fn isolated_node_restores_its_stage_from_disk_and_reports_a_corrupt_file() {
     cluster.advance(60 * SECOND);
     assert_eq!((cluster.node(3).stage(), primary(cluster.node(3))), (Some(Stage::Flipped), StoreKind::Memberlist));
 
-    // Its static configuration alone would select the old store.
+    // Disable guided migration on node-3. Its static configuration alone would select the old store.
     let unguided = Config::clone(cluster.node(3).config()).with(|config| {
         config.migration.enabled = false;
         // This node uses real sockets.

@@ -124,7 +124,7 @@ fn node_partitioned_from_gossip_blocks_the_flip_until_it_reconnects() {
 #[test]
 fn beacons_run_automatically_during_migration_and_slow_ones_block_the_flip() {
     let cluster = before_the_flip(guided::fleet(4, 4));
-    // The clock skew makes every beacon appear this late to the node.
+    // With its clock 6 s ahead, node-1 measures every beacon as arriving 6 s late.
     cluster.skew(1, 6000);
     cluster.advance(30 * SECOND);
     order(&cluster, flip_despite(&["skew"]));
@@ -164,7 +164,7 @@ fn nodes_report_seal_blockers_after_the_flip() {
         (!ack.closed.is_empty(), ack.no_way_back)
     };
     cluster.until("both ways are open", || objects() == (false, false));
-    // From now on, its heartbeats reach only the old store.
+    // Cut node-3 off from gossip, so that its heartbeats reach only the old store.
     cluster.cut(&[3], &[0, 1, 2]);
     cluster.until("a seal would be held up, and no rollback", || objects() == (true, false));
     cluster.heal();

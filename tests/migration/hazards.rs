@@ -1,6 +1,9 @@
-//! Reproduces two live-migration hazards measured with dskit, on a real Consul. With delayed responses, a copy of an
-//! older ring marks joining nodes as LEFT. With a node that gossip does not reach, its copies make every instance stale
-//! in Consul. Annulus must show neither effect. `cargo bench --bench hazards` runs a longer comparison with dskit.
+//! Reproduces two live-migration hazards that were measured with dskit, on a real Consul. Annulus must show neither.
+//!
+//! First, if Consul's responses are delayed, a node mirrors an outdated ring and so marks joining nodes as LEFT.
+//! Second, a node that gossip does not reach mirrors its old heartbeats and so makes every instance stale in Consul.
+//!
+//! `cargo bench --bench hazards` runs a longer comparison with dskit.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};

@@ -129,7 +129,7 @@ async fn keys_invalid_in_consul_are_rejected_and_close_the_keys_gate_until_delet
     let wrong = ["outbox", "lag"];
     assert!(closed(&second).iter().all(|(name, _)| !wrong.contains(&name.as_str())), "{:?}", closed(&second));
 
-    // New keys of this kind are rejected, as Consul itself would reject them.
+    // Writes to new keys whose names Consul cannot store are rejected, as Consul itself would reject them.
     for key in ["c//d", "z/./z", "again\u{a0}"] {
         let refused = set(&values(&second), key, "e", json!(1)).await.unwrap_err();
         assert!(matches!(refused, StoreError::Refused { .. }), "{key:?}: {refused}");
@@ -138,7 +138,8 @@ async fn keys_invalid_in_consul_are_rejected_and_close_the_keys_gate_until_delet
     assert!(answer.lines().next().is_some_and(|status| status.contains(" 400 ")), "{answer}");
     set(&values(&second), "good", "f", json!(2)).await.unwrap();
 
-    // Deleting the keys opens the gate. One key remains, and leaving does not wait for it.
+    // The `keys` gate opens once all keys that Consul cannot store are deleted. Then another such key arrives by
+    // gossip, and a leaving node must not wait to mirror it.
     for key in &bad[1..] {
         values(&second).delete(key).await.unwrap();
     }

@@ -112,8 +112,9 @@ impl Move {
         self.workload.wait_for_progress().await;
     }
 
-    /// Enables the mirror, flips, rolls back and disables the mirror, injecting and healing a fault at each step.
-    /// `becoming` specifies whether the old and the new store can become primary during the fault.
+    /// Enables the mirror, flips, rolls back and disables the mirror. At each step, calls `trouble` to inject a fault
+    /// and `heal` to remove it. `becoming` states whether a flip to the old and to the new store can complete during
+    /// the fault.
     async fn there_and_back(&self, what: &str, becoming: [FlipOutcome; 2], trouble: impl Fn(), heal: impl Fn()) {
         let [old, new] = becoming;
         let phase = |step: &str| self.witness.phase(&format!("{what}, {step}"));
@@ -152,7 +153,8 @@ impl Move {
         self.workload.wait_for_progress().await;
     }
 
-    /// Checks that a possible flip completes, and that a blocked flip leaves every node on its store and reporting why.
+    /// Checks the result of a requested flip. If `becoming` allows the flip, it must complete. If it is blocked, every
+    /// node must stay on `from` and report why.
     async fn asked_to_flip(&self, from: StoreKind, to: StoreKind, becoming: FlipOutcome) {
         let waits = |status: &MigrationStatus| status.pending_flip.is_some() && status.primary == from;
         match becoming {
@@ -182,7 +184,8 @@ impl Move {
     }
 }
 
-/// The operator's steps, as reflected in a starting node's configuration.
+/// The steps that determine a starting node's static configuration: only the old store (`BEFORE`), both stores
+/// (`MULTI`), or only the new store (`TORN_DOWN`).
 const BEFORE: u8 = 0;
 const MULTI: u8 = 1;
 const TORN_DOWN: u8 = 2;
@@ -240,7 +243,7 @@ async fn five_steps(
     moving.flipped(into).await;
 
     moving.witness.phase("tear down");
-    // One node restarts early with its old static configuration. The runtime section selects its primary.
+    // Restart one node before its static configuration is updated. The runtime file must still select its primary.
     let early = moving.restart(2).await;
     moving.fleet.primary(into).await;
     assert_eq!(early.migration().unwrap().primary, into);
@@ -249,7 +252,7 @@ async fn five_steps(
     way.set(if into == StoreKind::Memberlist { LinkFault::Lost } else { LinkFault::Delay });
     moving.roll().await;
     way.heal();
-    // No node has two stores now, so the section can be removed.
+    // No node has two stores now, so the `multi_kv_config` section can be removed from the runtime file.
     moving.runtime.write("# multi_kv_config is gone\n");
     moving.witness.phase("clean");
     gone();

@@ -51,7 +51,8 @@ fn look_up(fleet: &Fleet) {
 
 async fn shadows_agree(fleet: &Fleet) {
     for node in &fleet.nodes {
-        // The shadow may receive the last change slightly later than the ring, so retry.
+        // Retry, because the secondary store's copy of the ring may receive the last change slightly later than the
+        // primary's.
         until(&format!("the shadow of {} agrees", node.id()), async || {
             let before = node.shadow_lookups()[0].clone();
             look_up(fleet);
@@ -68,7 +69,7 @@ async fn parity_and_preflight_report_safety_through_mirror_flip_and_rollback() {
     let fleet = fleet(&runtime, false).await;
     let node = &fleet.nodes[0];
 
-    // Wired: the secondary store is empty, so a flip would move every key.
+    // Mirroring is still off, so the secondary store is empty and a flip would move every key.
     let report = node.parity().await.unwrap().unwrap();
     assert!(!report.equal && !report.secondary_has_all);
     assert_eq!(report.only_primary.ids, [RING_KEY]);
@@ -124,7 +125,7 @@ async fn parity_and_preflight_report_safety_through_mirror_flip_and_rollback() {
 async fn require_parity_defers_the_flip_until_the_secondary_has_all_data() {
     let runtime = RuntimeFile::new(WIRED);
     let fleet = fleet(&runtime, true).await;
-    // The operator skips a step.
+    // The operator requests the flip without enabling mirroring first.
     runtime.write(SWAP);
     for node in &fleet.nodes {
         until("the node says why it stays", async || {

@@ -71,7 +71,7 @@ async fn read_only_primary_is_reported_and_marks_no_instance_unhealthy() {
         })
         .await;
     }
-    // Flipping resolves the fault, even though these nodes flip only when it is safe.
+    // A flip resolves the fault. It must not be blocked, even though these nodes flip only when it is safe.
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     fleet.assert_stable_for(HEARTBEAT_TIMEOUT).await;
@@ -185,7 +185,7 @@ async fn fleet_restores_from_consul_before_its_first_write_after_a_full_crash() 
     crash(&mut fleet).await;
 
     let first = fleet.add(1).await;
-    // No polling is needed, because reads wait for the data.
+    // No polling is needed, because reads wait until the data has been restored from Consul.
     assert!(has(&first, "before").await && has(&first, "after").await);
     for number in [2, 3] {
         fleet.add(number).await;
@@ -240,7 +240,7 @@ async fn joiner_tokens_only_in_gossip_close_the_parity_gate_despite_fresh_heartb
     let proxy = FaultProxy::start(consul.addr()).await;
     let runtime = RuntimeFile::new(MIRROR);
     let (all, joiners, path) = (consul.host(), proxy.host(), runtime.path());
-    // Allow a few seconds for the fault to start before the instance takes tokens.
+    // Delay the joining instance by a few seconds, so that the fault is in place before it takes tokens.
     let time = Arc::new(AtomicU64::new(6));
     let join_after = time.clone();
     let mut fleet = Fleet::start(2, move |number, config| {

@@ -211,7 +211,7 @@ async fn change_is_not_missed_when_the_watcher_crashes_during_reload() {
         let (text, primary) =
             if round % 2 == 0 { (FLIPPED, StoreKind::Memberlist) } else { (FLIPPED_BACK, StoreKind::InMemory) };
         file.write(text);
-        // The actor dies while the read that it requested is running on another thread.
+        // Crash the config watcher while its file read is still running on another thread.
         node.reload();
         node.drill("config-watcher", Fault::Panic).unwrap();
         fleet.primary(primary).await;
@@ -357,7 +357,8 @@ async fn restart_after_the_section_is_removed_warns_that_the_primary_changed() {
     node.leave().await;
     fleet.take("node-1");
 
-    // The warning is also an event. Here the node reads the file after startup, so that a subscriber can receive it.
+    // The warning is also published as an event. Create the file only after startup, so that the test can subscribe
+    // before the node reads it.
     std::fs::remove_file(&cache).unwrap();
     file.remove();
     let node = fleet.add(1).await;

@@ -45,7 +45,7 @@ async fn all_see(nodes: &[Node], count: usize) {
 }
 
 async fn departed_instances_do_not_return_at_the_flip(mut fleet: Fleet, runtime: &RuntimeFile) {
-    // The first leaves before the backfill, and the second after it has been copied to gossip.
+    // Remove both single-store nodes: one before the backfill, and the other after its entry was copied to gossip.
     fleet.take(&fleet::id(4)).leave().await;
     all_see(&fleet.nodes, 3).await;
     runtime.write(MIRROR);

@@ -163,7 +163,7 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
         config.runtime_config.file = vec![path.clone()];
     });
 
-    // 1: wired. Gossip runs and holds no ring.
+    // Step 1: both stores are configured, but only Consul is used. Gossip runs but does not hold the ring yet.
     fleet.add(1).await;
     let seed = fleet.nodes[0].gossip_addr().unwrap().to_string();
     let mut one = dskit(1, "multi", &consul, &seed, &tokens, &[&runtime, &hold_one]).await.unwrap();
@@ -183,7 +183,7 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
     let witness = Witness::start(&fleet.nodes);
     workload.wait_for_progress().await;
 
-    // 2: mirror, Annulus first.
+    // Step 2: enable mirroring, first on the Annulus nodes and then on the dskit peers.
     witness.phase("mirror, ours");
     runtime.write(MIRROR);
     fleet.mirrored().await;
@@ -196,7 +196,7 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
     wait_for_heartbeats(&fleet, 5).await;
     whole(&fleet, &[&one, &two, &in_consul], &before).await;
 
-    // 3: swap. Nodes flip one at a time, and read different stores for a while.
+    // Step 3: make gossip the primary. Nodes flip one at a time, and read different stores for a while.
     witness.phase("swap, ours");
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
@@ -204,8 +204,9 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
     wait_for_heartbeats(&fleet, 5).await;
     whole(&fleet, &[&one, &two, &in_consul], &before).await;
 
-    // A node joins through gossip but cannot reach Consul. The dskit peers read Consul and mirror the whole ring into
-    // gossip, so each of their heartbeats removes the node. Each of its own heartbeats restores it.
+    // A node joins through gossip but cannot reach Consul, so it is missing from the ring there. The dskit peers mirror
+    // Consul's whole ring into gossip, so each of their heartbeats removes the node from gossip. The node's next
+    // heartbeat adds it again.
     witness.phase("join");
     proxy.set(Fault::Refuse);
     let late = fleet.add(4).await;
@@ -250,7 +251,8 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
     whole(&fleet, &[&one, &two, &in_consul], &before).await;
     until("it is not in Consul", async || !in_consul.ring(RING_KEY).await.contains_key("ghost")).await;
 
-    // 4: tear down. A rolling restart on gossip alone; the section stays until it is over.
+    // Step 4: restart each node with gossip as its only store. The runtime file keeps its `multi_kv_config` section
+    // until all have restarted.
     witness.phase("teardown");
     let mut seen = witness.stop();
     for number in 1..=4 {
@@ -293,7 +295,7 @@ async fn mixed_annulus_and_dskit_fleet_completes_the_five_step_migration() {
         .await;
     }
 
-    // 5: clean. Consul is no longer needed.
+    // Step 5: stop Consul, which is no longer needed.
     consul.stop();
     wait_for_heartbeats(&fleet, 3).await;
     whole(&fleet, &[&one, &two], &before).await;
@@ -342,7 +344,7 @@ async fn mixed_fleet_survives_restarts_and_a_rollback_mid_flip_then_completes_th
     let mut workload = Workload::lookups(&fleet.nodes);
     let mut witness = Witness::start(&fleet.nodes);
 
-    // Half way: one of each kind reads gossip, the others read Consul.
+    // Flip only the canaries: one Annulus node and one dskit peer read gossip, while the others still read Consul.
     witness.phase("half way");
     first.write(FLIPPED);
     reads(&fleet.nodes[0], StoreKind::Memberlist).await;
@@ -430,7 +432,7 @@ async fn preflight_needs_evidence_from_every_dskit_instance() {
     let mut fleet = Fleet::empty(move |_, config| {
         gossip_like_grafana(config, "mixed");
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
-        // A reader, which can only copy the heartbeats of others.
+        // This node has no instance in the ring, so the only heartbeats that it writes are copies of other instances'.
         config.rings[0].join = false;
         config.kv.multi.keep_tombstones = false;
         config.kv.consul.host.clone_from(&host);
@@ -445,7 +447,8 @@ async fn preflight_needs_evidence_from_every_dskit_instance() {
         until_with_state(&what, || verdict(&[]), async || verdict(&[]).blockers.iter().any(names_it)).await;
     };
 
-    // A member that does not mirror. Its name has a random suffix, and the reader's backfill copies its instance.
+    // Start a dskit member that does not mirror. Its member name has a random suffix. Its instance reaches gossip only
+    // through this node's backfill.
     let one = dskit(1, "multi", &consul, &seed, &tokens, &[&runtime, &hold]).await.unwrap();
     blocked("heartbeats", GateState::Closed, "dskit-1").await;
     assert!(verdict(&[]).blockers.iter().all(|one| one.gate != "members"), "{:?}", verdict(&[]));
@@ -462,7 +465,8 @@ async fn preflight_needs_evidence_from_every_dskit_instance() {
     one.call("/put?key=collectors/distributor&id=d&addr=127.0.0.1:1&tokens=1").await;
     blocked("prefix", GateState::Unknown, "collectors/distributor").await;
 
-    // An instance outside gossip. The reader makes up the member count, and shares the instance's address.
+    // Start an instance that does not gossip. It must be detected even though the numbers of members and instances
+    // match, and although this node has the same address.
     let _two = dskit(2, "consul", &consul, "", &tokens, &[&runtime]).await.unwrap();
     blocked("members", GateState::Unknown, "dskit-2").await;
     fleet.stop().await;

@@ -20,8 +20,8 @@ use annulus_testkit::servers::consul::Consul;
 use futures_util::StreamExt as _;
 use serde_json::json;
 
-/// A value type in which an entry's name selects a bug. The bugs affect every node but the first, as if that node ran
-/// another version.
+/// A value type that panics in a method if it has an entry named after that method. The panics occur on every node but
+/// the first, as if that node ran another version.
 #[derive(PartialEq, Default, serde::Serialize, serde::Deserialize)]
 struct Note(BTreeMap<String, u64>);
 
@@ -76,7 +76,7 @@ impl Mergeable for Note {
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self> {
         self.at("delta");
         let mut joined = Self(base.map(|base| base.0.clone()).unwrap_or_default());
-        // Avoid the bug in `join`.
+        // Leave out the entry named `join`, which would make the call below panic.
         let news = Self(self.0.iter().filter(|(name, _)| *name != "join").map(|(n, c)| (n.clone(), *c)).collect());
         let mut change = joined.join(&news, now).unwrap_or_default();
         for (name, count) in self.0.iter().filter(|(name, count)| joined.0.get(*name).is_none_or(|old| old < *count)) {
@@ -137,7 +137,8 @@ impl Codec for NoteCodec {
     }
 }
 
-/// The possible bugs. `delta` is called only for a key's first value; later values also trigger the others.
+/// The entry names that trigger a panic, each named after the operation that panics. The `delta` panic needs a key's
+/// first value; the others also occur for later values.
 const BUGS: [&str; 9] = ["decode", "encode", "admit", "clone", "join", "delta", "content", "remove_tombstones", "drop"];
 
 fn notes(node: &Node) -> Kv<Note> {
@@ -236,7 +237,7 @@ async fn panic_in_a_user_type_fails_the_local_write_and_keeps_the_stored_value()
         for bug in ["encode", "join", "delta", "clone"] {
             add(&node, bug, "first", 1).await.unwrap();
             let error = add(&node, bug, bug, 2).await;
-            // The clone is made from the result, so the write itself may succeed.
+            // The `clone` panic happens only when the result is copied, so that write may succeed.
             if bug != "clone" {
                 assert!(matches!(error, Err(StoreError::Panicked { .. })), "{store:?} {bug}: {error:?}");
                 assert_eq!(count(&node, bug, bug).await, None, "{store:?} {bug}");

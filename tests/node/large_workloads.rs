@@ -270,7 +270,8 @@ async fn push_pull_over_the_size_limit_omits_and_reports_only_the_largest_value(
     };
     start(&mut fleet, 1).await;
     let one = fleet.nodes[0].clone();
-    // The last value is slightly the largest. The node has no peers yet, so none is broadcast.
+    // Make `big/c` slightly larger than the others, so that it is the one omitted from push/pull. The node has no peers
+    // yet, so no value is broadcast.
     for (key, size) in [("big/a", 9 * MIB), ("big/b", 9 * MIB), ("big/c", 9 * MIB + 100)] {
         let mut map = Map::new();
         map.insert(Now::read(), "blob", "x".repeat(size));

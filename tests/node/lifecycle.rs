@@ -566,7 +566,7 @@ fn it_works_from_a_runtime_with_many_threads_and_outlives_it() {
         node.ring(RING).unwrap().wait_for_instances(1).await.unwrap();
         node
     });
-    // The node has its own threads, so none of its tasks ran here.
+    // Dropping the runtime that started the node must not affect it, because the node runs on its own threads.
     drop(first);
     runtime().block_on(use_it(&node));
 }
@@ -580,7 +580,7 @@ async fn nodes_with_incompatible_delegate_versions_cannot_join() {
         config.memberlist.join_members.clear();
         Node::builder(config).delegate_versions([2, 5, 5]).start().await.unwrap()
     };
-    // The same versions as in a cluster of Serf agents.
+    // Both nodes use the delegate versions of Serf agents, so they can join each other but not the default node.
     let (first, second) = (start(2).await, start(3).await);
     assert_eq!(second.join(vec![first.gossip_addr().unwrap()]).await, Ok(1));
     until("the two are members", async || live_members(&first).len() == 2 && live_members(&second).len() == 2).await;

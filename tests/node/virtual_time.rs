@@ -60,7 +60,7 @@ fn loss_of_the_only_zone_bridge_is_reported_and_other_instances_stay_healthy() {
     assert!(cluster.nodes().all(|node| healthy(node) == 9 && node.problems().is_empty()));
     let zones = |node: &Node| node.members().zones().iter().map(|zone| zone.bridges).collect::<Vec<_>>();
     assert_eq!(zones(cluster.node(8)), [1, 1, 1]);
-    // Zones lacked their bridges until all nodes had joined.
+    // This counter grew during startup, while some zones had no bridge yet. Check that it no longer grows.
     let skipped = || {
         let page = cluster.node(8).metrics();
         let name = "memberlist_client_zone_aware_routing_select_nodes_skipped_total ";

@@ -16,7 +16,8 @@ use rand::{RngExt, SeedableRng};
 const INSTANCES: [usize; 6] = [3, 10, 30, 100, 300, 1000];
 const TOKENS: [usize; 3] = [32, 128, 512];
 
-/// Returns the largest instance's share of keys, where 1 is an even share, as the median of several random rings.
+/// Returns the share of keys on the most loaded instance, relative to an even share (1.0). The result is the median
+/// over several random rings.
 fn most(instances: usize, tokens: usize, replication_factor: usize) -> f64 {
     // The maximum varies less in a large ring, so fewer samples are enough.
     let draws = (600 / instances).clamp(3, 41) | 1;
@@ -48,7 +49,7 @@ const STRATEGIES: [(&str, &str); 5] = [
     ("spread-minimizing, 512", "#1e8449"),
 ];
 
-/// The tokens of instances that join one after the other.
+/// Returns each instance's tokens after `instances` instances have joined one by one with this strategy.
 fn joined(strategy: usize, instances: usize) -> Vec<Vec<u32>> {
     let (mut rng, mut taken) = (SmallRng::seed_from_u64(strategy as u64), BTreeSet::new());
     let mut rings: Vec<Vec<u32>> = Vec::new();
@@ -82,7 +83,8 @@ fn deviation(rings: &[Vec<u32>]) -> f64 {
     (ring.ownership().into_iter().map(|(_, share)| off(share)).sum::<f64>() / rings.len() as f64).sqrt()
 }
 
-/// One row for each of these numbers of instances, one column for each strategy.
+/// Returns the standard deviation of the instances' shares, with one row for each ring size in `instances` and one
+/// column for each token strategy.
 fn by_strategy(instances: &[usize]) -> Vec<[f64; 5]> {
     let most = instances.iter().copied().max().unwrap_or_default();
     let rings: [Vec<Vec<u32>>; 5] = std::array::from_fn(|strategy| joined(strategy, most));
@@ -96,7 +98,8 @@ fn strategy_lines(rows: &[[f64; 5]]) -> String {
     INSTANCES.iter().zip(rows).map(line).collect()
 }
 
-/// One row for each of these numbers of instances, one column for each number of tokens.
+/// Returns the relative share of the most loaded instance, with one row for each ring size in `instances` and one
+/// column for each token count in `TOKENS`.
 fn measure(instances: &[usize], replication_factor: usize) -> Vec<[f64; 3]> {
     instances.iter().map(|instances| TOKENS.map(|tokens| most(*instances, tokens, replication_factor))).collect()
 }
@@ -117,7 +120,7 @@ fn table(rows: &[[f64; 3]]) -> String {
     format!("| instances | 32 tokens | 128 tokens | 512 tokens |\n|---|---|---|---|\n{}", lines(rows))
 }
 
-/// Draws the rows as an SVG line chart with one line per column. The y axis spans the two percentages.
+/// Draws the rows as an SVG line chart with one line per column. The y axis runs from `least` to `most` percent.
 fn drawing<const N: usize>(rows: &[[f64; N]], names: [(&str, &str); N], [least, most]: [i32; 2]) -> String {
     let x = |instances: usize| 60.0 + 480.0 * (instances as f64 / 3.0).ln() / (1000.0_f64 / 3.0).ln();
     let y = |value: f64| 270.0 - 240.0 * (value * 100.0 - f64::from(least)) / f64::from(most - least);

@@ -64,7 +64,7 @@ async fn instance_waits_for_hand_over_before_becoming_active_and_before_leaving(
     assert_eq!(owned, gained, "the hand-over ranges match the owned ranges");
     assert_eq!(ring.snapshot().instance("node-2").unwrap().versions, [(7, 3)].into());
 
-    // A tenant's shard size is specified in one place.
+    // A node applies only its own `shard_sizes` function, so the two nodes compute different shard sizes.
     assert_eq!((second.ring(RING).unwrap().tenant_shard("small").len(), ring.tenant_shard("small").len()), (1, 2));
 
     // A read-only instance, such as one about to be removed, gets no new tenants.

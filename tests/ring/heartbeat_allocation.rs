@@ -25,7 +25,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 /// The number of heartbeats measured. The test uses the median, because background work inflates some samples.
 const HEARTBEATS: usize = 41;
 
-/// The allowance for a larger ring: one more map level in each modified copy.
+/// The extra bytes allowed for a larger ring, whose maps have one more level to copy on each change.
 const LEVELS: usize = 50_000;
 
 fn allocated() -> usize {
@@ -107,7 +107,7 @@ async fn heartbeat_allocation_does_not_grow_with_ring_size() {
     let bytes = RingCodec.encode(&ring).unwrap();
     drop(RingCodec.decode_sharing(&bytes, &ring).unwrap());
     let whole = allocated() - before;
-    // The store occasionally retries.
+    // Allow for several copies of the value, because the store occasionally retries a write.
     assert!(
         mirrored <= large + 3 * whole + LEVELS,
         "{mirrored} bytes with a mirror, {large} without, {whole} for a value"

@@ -89,7 +89,7 @@ async fn nodes_with_copied_tokens_files_regenerate_conflicting_tokens_on_join() 
         node.join(seeds.clone()).await.unwrap();
     }
     share_the_ring(&fleet.nodes, &files).await;
-    // The smallest id keeps its tokens, so not every instance moves.
+    // The instance with the smallest id keeps the duplicated tokens. Only the others generate new ones.
     assert!(problem(&fleet.nodes[0], "tokens_redrawn").is_none());
     let text = wait_for_problem(&fleet.nodes[2], "tokens_redrawn").await.text;
     assert!(text.contains("node-3") && text.contains("node-1") && text.contains("tokens-3"), "{text}");
@@ -196,7 +196,8 @@ async fn auto_forget_is_delayed_and_reported_without_a_majority_or_gossip() {
     let node = fleet.nodes[0].clone();
     let mut events = node.events();
     let (two, three, four) = (fleet.take("node-2"), fleet.take("node-3"), fleet.take("node-4"));
-    // Startup writes get consecutive timestamps, which run seconds ahead of the clock.
+    // Wait for several heartbeats first. The writes at startup get consecutive timestamps, which run seconds ahead of
+    // the clock.
     for other in [&two, &three, &four] {
         until("it beats", async || other.ring(RING).unwrap().own().unwrap().heartbeats >= 8).await;
     }

@@ -66,7 +66,7 @@ fn a_restart_of_an_owner_is_not_reported_but_a_ring_without_an_active_partition_
     cluster.restart(1);
     cluster.complete();
 
-    // A running owner registers again.
+    // A partition owner that is forgotten while it still runs registers itself again.
     assert!(cluster.run(ring.forget_owner("node-1")).unwrap());
     cluster.advance(10 * SECOND);
     assert_eq!(ring.owner_health()["node-1"], OwnerHealth::Healthy);
@@ -94,7 +94,7 @@ fn a_successor_names_the_holder_of_its_tokens_and_claims_them_once_they_are_free
     cluster.advance(10 * SECOND);
     cluster.restart(2);
     cluster.advance(30 * SECOND);
-    // Either instance may have won the tokens.
+    // `node-1` and `new-1` generate the same spread-minimizing tokens, and either may have ended up holding them.
     let tokens = |cluster: &Cluster, number: usize| cluster.node(number).ring(RING).unwrap().own().unwrap().tokens;
     let (holder, successor) = if tokens(&cluster, 1) == 0 { (2, 1) } else { (1, 2) };
     let id = cluster.node(holder).id().to_owned();

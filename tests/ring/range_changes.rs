@@ -43,7 +43,7 @@ async fn range_stream_reports_gained_and_lost_keys_with_previous_owners() {
     let last = loop {
         let change: RangeChange = next(&mut changes).await.unwrap();
         assert!(Arc::ptr_eq(&change.id, &first.id) && !change.moves.is_empty());
-        // No change is lost between two items.
+        // Each change must start from the snapshot at which the previous one ended, so that no change is lost.
         assert_eq!(change.before.owned(&id, OP), held.owned(&id, OP));
         owned = owned + moved(change.gained()) - moved(change.lost());
         held = change.snapshot.clone();
@@ -54,7 +54,7 @@ async fn range_stream_reports_gained_and_lost_keys_with_previous_owners() {
     assert_eq!(owned, keys(&held.owned(&id, OP)));
     assert!(last.gained().any(|one| one.from.iter().any(|from| **from == *"node-3")));
 
-    // A view follows the ring.
+    // A cached view picks up the new ring, which no longer has node-3.
     assert!(!is_third(view.owner(key, OP).unwrap()));
     assert!(view.get(key, OP).is_ok() && view.snapshot().instance("node-3").is_none());
 

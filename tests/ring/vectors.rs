@@ -116,8 +116,9 @@ fn dskit_compatible_merge_matches_dskit_vectors() {
     }
 }
 
-/// The lattice keeps a contested token in both entries, while dskit removes it from the loser's, but lookups return the
-/// same owners. The exception is two entries for one instance with the same timestamp, where dskit keeps the first.
+/// Checks that Annulus's merge gives the same owners as dskit's, although the stored rings differ: if two instances
+/// claim a token, Annulus keeps it in both entries, while dskit removes it from the loser's. Owners may differ only if
+/// one instance has two entries with the same timestamp, where dskit keeps the first.
 #[test]
 fn lattice_merge_yields_the_same_owners_as_dskit() {
     let vectors: Vec<MergeVector> = lines("merge_fuzz.jsonl");

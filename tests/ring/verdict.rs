@@ -29,7 +29,7 @@ fn assert_metrics(node: &Node, samples: &[&str]) {
 
 #[test]
 fn deaths_change_the_verdict_problems_and_metrics_but_not_readiness() {
-    // A dead seed would be a problem of its own.
+    // Use only the first node as a seed, because killing a seed would raise an additional problem.
     let mut cluster = Cluster::builder(3).configure(|_, config| config.memberlist.join_members.truncate(1)).start();
     let verdict = cluster.node(0).verdict();
     assert!(verdict.starting && verdict.summary.contains("15s (min_ready_duration)"), "{verdict:?}");
@@ -137,7 +137,7 @@ fn rolling_restart_and_shutdown_raise_no_problem() {
             cluster.leave(number);
         }
         while let Some(event) = events.next().now_or_never().flatten() {
-            // The last node is alone in its cluster.
+            // The only expected problem is `alone`, which the last remaining node reports.
             assert!(!matches!(&event, NodeEvent::ProblemBegan { code, .. } if *code != "alone"), "{event:?}");
         }
     }
@@ -176,11 +176,12 @@ fn only_a_gossip_cluster_without_a_label_gets_the_notice() {
     }
 }
 
-/// Returns a cluster of `running` nodes with slots for `all`, in which no node knows the stopped ones.
+/// Returns a cluster with `all` node slots, of which `running` are in use. A node that later starts in a free slot is
+/// unknown to the running ones.
 fn with_unknown_slots(running: usize, all: usize) -> Cluster {
     let starts = std::cell::Cell::new(0);
     let configure = move |number: usize, config: &mut annulus::Config| {
-        // After its first start, a node in one of the extra slots has a new name.
+        // When a node restarts in one of the extra slots, give it a new id so that no other node knows it.
         if starts.replace(starts.get() + 1) >= all && number >= running {
             config.node.id = format!("new-{number}");
             config.memberlist.join_members = vec![format!("10.0.0.{running}:7946"), format!("10.0.0.{all}:7946")];

@@ -142,7 +142,7 @@ fn a_paused_and_an_isolated_node_get_events_and_their_shards_back() {
 #[test]
 fn a_node_that_has_reached_no_seed_takes_no_shards() {
     let mut cluster = Cluster::new(2);
-    // The new node is one of its own three seeds.
+    // Cut off the new node before it starts. Its seed list includes itself, which must not count as reaching a seed.
     cluster.cut(&[2], &[0, 1]);
     let number = cluster.add();
     let service = Service::default();

@@ -25,7 +25,8 @@ fn scaling_and_restarts_with_leases_lose_nothing_and_leave_no_session_behind() {
 
 #[test]
 fn a_singleton_fails_over_within_the_lease_and_three_seconds_and_is_never_held_twice() {
-    // The ring's own failure detection takes a minute in a central store.
+    // Keep the ring in a central store, where it needs a minute to detect a failure. Any faster failover must come from
+    // the lease.
     let mut cluster = Cluster::builder(3).backend("central", MemoryBackend::default()).start();
     let runs = Arc::new(Mutex::new(Vec::<(usize, OwnedShard)>::new()));
     for number in 0..3 {

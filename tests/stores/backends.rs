@@ -259,7 +259,7 @@ fn a_failing_backend_gives_errors_and_a_problem_while_lookups_continue() {
         backend.set(fault);
         let error = cluster.run(set(cluster.node(0), "key", "during")).unwrap_err().to_string();
         assert!(error.contains(text), "{fault:?}: {error}");
-        // This exceeds the heartbeat timeout.
+        // Lookups must keep working for 90 s, which is longer than the heartbeat timeout.
         for _ in 0..90 {
             cluster.advance(SECOND);
             assert!(cluster.nodes().all(|node| owners(node) == 3), "{fault:?}");

@@ -112,7 +112,8 @@ async fn malformed_consul_responses_return_errors_and_leave_the_ring_intact() {
             let answer = ask(&fleet.nodes[0], method).await;
             assert!(answer.is_err(), "{what} in response to {method} was accepted as {answer:?}");
         }
-        // The nodes' own watches and heartbeats are sure to see only the last response. They may miss the earlier ones.
+        // The nodes' own watches and heartbeats may have missed the earlier responses. Only the last one stays in
+        // place, so wait until each node reports it.
         for node in &fleet.nodes {
             until(&format!("{} tells of it", node.id()), async || {
                 node.ring(RING).unwrap().own().unwrap().last_error.is_some()

@@ -299,7 +299,7 @@ async fn late_response_times_out_although_the_write_was_applied() {
     assert!(matches!(late, Err(StoreError::Timeout { after, .. }) if after == short), "{late:?}");
     let direct = open(config(consul.host()));
     assert!(wait_until(WAIT_TIMEOUT, async || read(&direct, "key").await.get("a") == Some("x")).await);
-    // Retrying is safe because the value is already stored.
+    // The timed-out write was applied, so retrying it must report that nothing changed.
     proxy.set(Fault::None);
     assert!(
         wait_until(WAIT_TIMEOUT, async || matches!(set(&store, "key", "a", "x").await, Ok(CasOutcome::Unchanged)))
@@ -486,7 +486,8 @@ async fn an_outage_in_the_middle_of_a_watch_is_reported_and_loses_nothing() {
         let forbidden = matches!(fault, Fault::Answer { .. });
         proxy.set(fault);
         if forbidden {
-            // This fault does not affect requests in flight, so complete them with a write.
+            // This fault does not affect blocking queries that are already in flight. Write to both keys to make them
+            // return.
             set(&direct, "key", "b", "wake").await.unwrap();
             set(&direct, "quiet", "b", "wake").await.unwrap();
             for watch in [&mut watch, &mut quiet] {
@@ -551,7 +552,8 @@ async fn a_collected_tombstone_is_not_mistaken_for_a_restore() {
     let Some(consul) = Consul::start() else { return };
     let proxy = FaultProxy::start(consul.addr()).await;
     let store = open(config(proxy.host()));
-    // Each key is given with its `ModifyIndex`, which is also the time of its note.
+    // Builds a listing from pairs of a key and its `ModifyIndex`. The index also serves as the timestamp of the key's
+    // note.
     let listing = |index: u64, keys: &[(&str, i64)]| {
         let pair = |&(key, at): &(&str, i64)| {
             let value = base64::prelude::BASE64_STANDARD
@@ -573,7 +575,7 @@ async fn a_collected_tombstone_is_not_mistaken_for_a_restore() {
     proxy.set(listing(12, &[("p/a", 5), ("p/b", 12)]));
     assert_eq!(&*next(&mut watch).await.key, "p/b", "the unchanged key is not delivered again");
 
-    // A lower index with a missing key is a restore, so the key is retained.
+    // A listing with a lower index indicates a restore, so the watch must keep the key that is missing from it.
     proxy.set(listing(6, &[("p/a", 6)]));
     blocks_on(6).await;
     proxy.set(listing(13, &[("p/a", 6), ("p/c", 13)]));
@@ -695,7 +697,7 @@ async fn unix_socket_datacenter_and_namespace_options_are_applied() {
     set(&here, "key", "b", "y").await.unwrap();
     let mut watch = at_socket.watch_key("key");
     next_where(&mut watch, |change| notes(change).get("b") == Some("y")).await;
-    // The server rejects unknown names, which proves that the option was sent.
+    // Consul rejects this datacenter and this namespace, which proves that the client sends both options.
     let elsewhere = ConsulOptions { datacenter: "the moon".to_owned(), ..config(consul.host()) };
     let namespace = ConsulOptions { namespace: "team-a".to_owned(), ..config(consul.host()) };
     for (options, said) in [(elsewhere, "No path to datacenter"), (namespace, "Enterprise")] {

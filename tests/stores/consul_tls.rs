@@ -57,7 +57,7 @@ async fn store_operations_work_over_tls() {
     assert_eq!(notes(&next(&mut watch).await).get("a"), Some("1"));
     assert!(consul.request("GET", "/v1/kv/key?raw", b"").contains('1'), "the value should be in Consul");
 
-    // The scheme alone enables TLS. The server also verifies under the name in its certificate.
+    // An `https://` URL is enough to enable TLS. Verification also succeeds with the DNS name in the certificate.
     let named = ConsulTls { server_name: Some("server.dc1.consul".to_owned()), ..knows(ours.path()) };
     let store = open(format!("https://{}", consul.https_host()), named).unwrap();
     set(&store, "key", "a", "2").await.unwrap();

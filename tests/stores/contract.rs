@@ -38,7 +38,8 @@ async fn single_gossip_node_passes_the_store_suite() {
     let node = &fleet.nodes[0];
     node.codecs().register("suite/", Arc::new(Map::codec()));
     store_suite::run(node.store(), node.store()).await;
-    // Without the cached value, a compare-and-swap still works but takes twice as long.
+    // Check that every store wrapper forwards `at_hand`, which returns a key's cached value. Without that value, a
+    // compare-and-swap still works but takes twice as long.
     until("the ring is at hand through all wrappers", async || node.store().at_hand(RING_KEY).is_some()).await;
     fleet.stop().await;
 }

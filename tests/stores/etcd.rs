@@ -81,7 +81,8 @@ async fn cas_detects_a_key_deleted_and_recreated_since_the_read() {
         if calls == 1 {
             server.delete("key");
             server.put("key", &text("other", "y", 1));
-            // etcd's `version` field is unchanged, so a write conditional on it would overwrite `other`.
+            // The recreated key has the same etcd `version` as before. A write that compared this field instead of
+            // `mod_revision` would overwrite `other`.
             assert_eq!(server.bytes("key").unwrap().1, before);
         }
         with_note(current, "mine", "z")
@@ -217,7 +218,8 @@ async fn watch_yields_the_current_value_then_updates_and_deletions() {
 async fn watch_rereads_and_resumes_after_compaction() {
     let Some(etcd) = Etcd::start() else { return };
     etcd.put("watched-key", &text("a", "1", 1));
-    // The key is sent first in the read and then in the watch. The relay delays the watch.
+    // The client sends the key first in its initial read and then in its watch request. Hold back the second
+    // occurrence, which delays the watch.
     let relay = Relay::holding(etcd.addr(), "watched-key", 2).await;
     let store = open(EtcdOptions { request_timeout: WAIT_TIMEOUT, ..config(relay.host()) });
     let mut watch = store.watch_key("watched-key");
@@ -372,7 +374,7 @@ async fn client_authenticates_and_reauthenticates_when_its_token_is_invalidated(
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "of before\n").unwrap();
         let filed = open(EtcdOptions { password_file: Some(file.path().into()), ..account("") });
-        // Any credentials work until accounts exist.
+        // etcd accepts any credentials until authentication is enabled.
         set(&early, "ring/key", "a", "0").await.unwrap();
         let mut watch = early.watch_prefix("ring/");
         next(&mut watch).await;
@@ -465,7 +467,7 @@ async fn size_of_matches_the_enforced_size_limit() {
         notes.set("a", &"x".repeat(length));
         Value::new(notes)
     };
-    // Test another server's usual limit and this server's lower one, each configured in the client.
+    // Configure the client first with the server's request size limit, then with a lower one.
     for (limit, room) in [(600_000, 590_000), (300_000, 290_000)] {
         let store = open(EtcdOptions { max_request_bytes: limit, ..config(etcd.host()) });
         assert!(store.kind().limits_values());
@@ -494,7 +496,7 @@ async fn a_dropped_watch_ends_its_task() {
 async fn a_watch_stream_delivers_a_value_above_4_mib() {
     const LIMIT: usize = 5 << 20;
     let Some(etcd) = Etcd::start_with("etcd-3.5", &[format!("--max-request-bytes={LIMIT}")]) else { return };
-    // No idle probe may add to the count of reads.
+    // Make the watch's idle probes so rare that none adds to the count of reads below.
     let watch_patience = Duration::from_secs(600);
     let store = open(EtcdOptions { max_request_bytes: LIMIT, watch_patience, ..config(etcd.host()) });
     let mut watch = store.watch_key("key");
@@ -509,7 +511,8 @@ async fn a_watch_stream_delivers_a_value_above_4_mib() {
     let (before, large) = (reads().await, "x".repeat(9 << 19));
     set(&store, "key", "a", &large).await.unwrap();
     assert_eq!(notes(&next(&mut watch).await).get("a").map(str::len), Some(large.len()));
-    // A watch whose stream failed would also deliver the value, but only by reading it again.
+    // Check that the value came through the stream. If the stream had failed, the watch would also deliver the value,
+    // but with an extra read.
     assert_eq!(reads().await - before, 1, "only the write reads the key");
 }
 

@@ -98,7 +98,7 @@ async fn the_path_of_a_consul_url_precedes_every_request() {
     for path in ["/", "/consul/"] {
         let options = ConsulOptions { host: format!("http://{}{path}", proxy.host()), ..ConsulOptions::default() };
         let found = ConsulStore::new(options, codecs()).unwrap().get("key").await;
-        // The proxy does not strip the path, so Consul rejects the second request.
+        // The proxy does not strip the path prefix, so Consul rejects the request under `/consul/`.
         assert_eq!(found.is_ok(), path == "/", "{found:?}");
         let request = proxy.requests().pop().unwrap();
         assert!(request.starts_with(&format!("GET {path}v1/kv/key?")), "{request}");

@@ -19,13 +19,14 @@ use rand::rngs::StdRng;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 
-/// Half a MiB of data, the previous buffer during reallocation, and the LZW tables.
+/// The allocation limit for a packet: half a MiB of data, the old buffer during reallocation, and the LZW tables.
 const PACKET: u64 = 512 * KIB + 256 * KIB + 64 * KIB;
 /// The limit for a stream that has delivered only a header.
 const CLAIM: u64 = 4 * KIB;
-/// 40 MiB of data, the previous buffer during reallocation, and the LZW tables.
+/// The allocation limit for decompressing a stream: 40 MiB of data, the old buffer during reallocation, and the LZW
+/// tables.
 const DECOMPRESSED: u64 = 40 * MIB + 32 * MIB + MIB;
-/// 65,536 empty members, and the previous list during reallocation.
+/// The allocation limit for a push/pull's member list: 65,536 empty members, and the old list during reallocation.
 const MEMBERS: u64 = 16 * MIB;
 
 /// Returns the peak bytes allocated and the number of allocations during `run`.
@@ -95,7 +96,7 @@ fn packet_decoding_stays_within_the_allocation_budget() {
         let peak = packet(name, bytes);
         assert!(peak <= CLAIM, "{name}: {peak}");
     }
-    // Each empty part allocates only a record of its rejection.
+    // A compound message with 255 empty parts. The decoder rejects each part, and allocates only to record that.
     let empty = packet("255 empty parts", [&[7, 255][..], &[0; 510]].concat());
     assert!(empty <= 64 * KIB, "{empty}");
 }
@@ -161,7 +162,7 @@ fn valid_packet_allocates_only_for_its_messages() {
     ] {
         let parts: Vec<Bytes> = messages.iter().map(encode_message).collect();
         let packet = encode_packets(&parts, &options, true, &mut StdRng::seed_from_u64(1)).remove(0);
-        // The first time a buffer is shared, it allocates its reference count.
+        // Clone before measuring, because the first clone of a `Bytes` allocates its reference count.
         let packet = Bytes::clone(&packet);
         let _label = options.label.clone();
         let (_, count) = measured(|| {

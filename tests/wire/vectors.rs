@@ -105,7 +105,8 @@ impl Vector {
         let bytes = hex::decode(self.text("/hex"))?;
         Ok(match self.text("/transport") {
             "dskit-packet" => {
-                // 01, the length of the sender's address, the address, the packet, an MD5 of the packet.
+                // The frame is: the byte 01, the length of the sender's address, the address, the packet, and the
+                // packet's MD5.
                 let address = usize::from(bytes[1]);
                 ensure!(bytes[0] == 1, "not a packet");
                 bytes[2 + address..bytes.len() - 16].to_vec()
@@ -142,8 +143,9 @@ impl Vector {
         None
     }
 
-    /// Returns whether a layer makes Annulus's bytes differ from Go's. Snappy encoders may differ. Where Go writes an
-    /// empty slice and Annulus writes nil, any enclosing encryption or compression differs too.
+    /// Returns whether compression or encryption makes Annulus's encoding differ from Go's. There are two cases. Snappy
+    /// encoders may produce different bytes. And where Go writes an empty `Meta` and Annulus writes nil, any encryption
+    /// or compression around it differs too.
     fn is_packed_otherwise(&self) -> bool {
         let compressed = self.layer("compress");
         let plain = self.json.pointer("/decoded/encryption/plaintext_hex").and_then(Value::as_str);

@@ -24,8 +24,8 @@ use crate::output::escape;
 /// Interval between status checks, and the time after which an unresponsive node thread counts as stalled.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Timeout extension requested at every check during startup and shutdown, whose duration depends on other nodes. A
-/// stalled node requests no extension.
+/// How much extra time each status check requests from systemd during startup and shutdown. Those phases can be slow
+/// because they wait for other nodes. No extra time is requested while the node's thread is stalled.
 const TIMEOUT_EXTENSION_MICROS: u32 = 30_000_000;
 
 /// Timeout for sending a datagram.

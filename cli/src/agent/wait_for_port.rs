@@ -18,7 +18,7 @@ const PROBLEM_CODE: &str = annulus::ProblemCode::ServerAwaited.as_str();
 pub(crate) struct PortWaiter {
     /// `HOST:PORT`.
     address: String,
-    /// Whether it has accepted a connection.
+    /// Whether the server has accepted a connection.
     accepts: watch::Sender<bool>,
 }
 
@@ -27,7 +27,8 @@ impl PortWaiter {
         Self { address, accepts: watch::Sender::new(false) }
     }
 
-    /// Makes joining instances wait for the server, for at most their ring's `hand_over_timeout`.
+    /// Keeps this node's new instances JOINING until the `--wait-for-port` server accepts a connection, or until their
+    /// ring's `hand_over_timeout` expires.
     pub(crate) fn delay_activation(&self, mut builder: NodeBuilder) -> NodeBuilder {
         let joined = builder.config().rings.iter().filter(|ring| ring.join).map(|ring| ring.name.clone());
         for ring in joined.collect::<Vec<_>>() {

@@ -68,7 +68,8 @@ impl Endpoint {
         // reqwest would send a user name and password as basic authentication, so they are removed.
         let authority = uri.authority().map_or("", |authority| authority.as_str());
         let host_port = authority.rsplit('@').next().unwrap_or_default();
-        // A comma or slash in a password cuts the URL short, and the start of the password then looks like a port.
+        // A comma or slash in a password truncates the URL. What remains, `user:pass`, then looks like a host with an
+        // invalid port.
         let after_host = host_port.strip_prefix(uri.host().unwrap_or_default()).unwrap_or_default();
         if after_host.len() > 1 && uri.port_u16().is_none() {
             bail!("{option}: the port is not a number; a URL cannot contain a user name or password");

@@ -118,7 +118,7 @@ impl Decode {
     }
 }
 
-/// Returns `true` for the bytes that hex consists of in UTF-16 or UTF-32.
+/// Returns `true` if the byte can occur in hex text that is encoded as UTF-16 or UTF-32.
 fn is_wide_hex(byte: &u8) -> bool {
     *byte == 0 || byte.is_ascii_hexdigit() || byte.is_ascii_whitespace()
 }

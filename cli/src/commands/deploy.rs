@@ -24,8 +24,8 @@ const SELECTOR: &str = "{job=~";
 const JOB: &str = r#"{job=~"annulus""#;
 /// The labels that identify a fleet.
 const FLEET: &str = "cluster, namespace, job";
-/// The default of `--runbooks`, kept from an earlier release. No page exists at this URL, so the value is only a
-/// marker: alerts then link to the runbooks that the nodes serve.
+/// The default of `--runbooks`, kept from an earlier release. No page exists at this URL. The value only marks that
+/// alerts should link to the runbooks that the nodes serve.
 const NODE_RUNBOOKS: &str = "https://docs.rs/annulus/latest/annulus/runbooks/index.html";
 /// Metrics that Prometheus generates itself.
 const BUILTIN_METRICS: [&str; 2] = ["ALERTS", "up"];
@@ -66,7 +66,8 @@ impl PrefixArgs {
             return ["", ""];
         }
         let begins = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
-        // Only metrics shared with Grafana's databases are prefixed. Mimir does not prefix its memberlist metrics.
+        // `metrics_prefix` applies only to metrics that Grafana's databases export too. Mimir (prefix `cortex_`) does
+        // not prefix its memberlist metrics.
         let theirs = match self.metrics_prefix.as_str() {
             "cortex_" => !begins(&["annulus_", "memberlist_"]),
             _ => begins(&["memberlist_client_", "memberlist_tcp_"]) || !begins(&["annulus_", "memberlist_"]),

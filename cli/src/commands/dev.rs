@@ -144,7 +144,8 @@ impl Dev {
 /// Starts the nodes, prints the overview, and handles control requests until a signal arrives.
 async fn serve(cluster: &Arc<Mutex<Cluster>>, signals: &mut Signals, output: Format) -> anyhow::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.context("cannot listen on 127.0.0.1")?;
-    // Signals wait until this is done: a half-started node could still write files and keys after the cleanup.
+    // Handle no signals until startup is done. Otherwise a half-started node could write files and keys after the
+    // cleanup.
     let nodes = cluster.lock().await.start().await?;
     let running = async {
         for node in &nodes {

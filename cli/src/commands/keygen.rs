@@ -38,4 +38,3 @@ impl Keygen {
         Ok(ExitCode::SUCCESS)
     }
 }
-

@@ -104,7 +104,8 @@ async fn node_plan(client: &Client, to: Option<&str>) -> anyhow::Result<(String,
     let plan: ApiResponse<LabelPlan> = client.get(&format!("/api/v1/label/plan{query}")).await?;
     let members: ApiResponse<MembershipStatus> = client.get("/api/v1/members").await?;
     let status: ApiResponse<LabelStatus> = client.get("/api/v1/label").await?;
-    // The member name can differ from the node ID. It is the only live member that the label status omits.
+    // Find the node's member name, which can differ from its ID. The node is the only live member that its own label
+    // status omits.
     let mut live = members.members.iter().filter(|member| member.state == MemberState::Alive);
     let own = live.find(|member| !status.members.contains_key(&member.name));
     Ok((

@@ -294,7 +294,7 @@ struct Parity {
     /// The keys for which the node has no ring or codec.
     #[serde(default)]
     not_compared: Ids,
-    /// The reason why those keys could not be listed.
+    /// The error, if the keys for `not_compared` could not be listed.
     not_compared_error: Option<String>,
 }
 

@@ -16,7 +16,7 @@ pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyho
     let client = target.client()?;
     let answer: ApiResponse<WithVerdict<Problems>> = client.get("/api/v1/problems").await?;
     let (problems, verdict) = (&answer.body.problems, answer.verdict.as_ref());
-    // The table describes everything except the state of the rings.
+    // The table of problems does not show ring health, so print the verdict's headline if any ring is unhealthy.
     let headline =
         verdict.filter(|verdict| verdict.rings.iter().any(|ring| ring.health != Health::Healthy)).map(headline);
     output.try_print(&answer, || Ok(headline.unwrap_or_default() + &text(problems, client.url(), view)?))?;
@@ -45,7 +45,8 @@ fn text(problems: &[Problem], node: &str, view: &View) -> anyhow::Result<String>
             ],
         );
     }
-    // The node explains the codes that this program does not know: those of its application, or of a later version.
+    // `annulus explain` does not know codes defined by an application or a later version. For those, link to the node's
+    // own explanation.
     let help = |problem: &Problem| match annulus::ProblemCode::from_name(&problem.code) {
         Some(code) => format!("annulus explain {code}\n"),
         None => format!("{}\n", escape(&format!("{}{}", node.trim_end_matches('/'), problem.url()))),

@@ -281,8 +281,8 @@ struct ForgetReport {
     warning: Option<String>,
 }
 
-/// Forgets all unhealthy instances. Unless forced, fails if they are the majority, which suggests that the node itself
-/// is cut off.
+/// Removes all unhealthy instances from the ring. Unless forced, fails if more than half are unhealthy, because that
+/// suggests that the queried node is cut off from the others.
 async fn forget_unhealthy(
     client: &Client,
     output: Format,

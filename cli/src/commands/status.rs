@@ -21,7 +21,7 @@ pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyho
     let (fleet, verdict) = (&response.body, response.verdict.as_ref());
     let names = |index: usize| response.store_names_in(&format!("/nodes/{index}/summary"));
     output.try_print(&response, || text(fleet, verdict, view, names))?;
-    // Older nodes send no verdict, but do count the healthy instances.
+    // Older nodes send no verdict. For those, use their counts of healthy instances.
     let all_are_fine = || {
         fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).all(|node| {
             let is_whole = node.rings.iter().all(|ring| ring.healthy == ring.instances);
@@ -45,8 +45,8 @@ fn add_dead(table: &mut Table, verdict: &Verdict) -> usize {
     verdict.rings.iter().map(|ring| ring.dead_instances.saturating_sub(MAX_DEAD_ROWS)).sum()
 }
 
-/// Returns whether a node's problem only repeats the dead instances that the verdict already shows. Every node reports
-/// the same dead instances.
+/// Returns whether `problem` only reports dead instances that the verdict already lists. Every node reports the same
+/// dead instances, so showing these problems would add nothing.
 fn repeats(problem: &Problem, verdict: &Verdict) -> bool {
     let health = match ProblemCode::from_name(&problem.code) {
         Some(ProblemCode::RingDegraded) => Health::Degraded,

@@ -126,7 +126,8 @@ impl Wait {
         }
     }
 
-    /// Fails if a condition names a store that is neither built in nor a custom store of every node that responds.
+    /// Fails if a `primary=STORE` condition names an unknown store. The store must be built in, or be a custom store on
+    /// every node that responds.
     async fn check_custom_stores(&self, clients: &[Client]) -> anyhow::Result<()> {
         for condition in &self.conditions {
             let Condition::Primary(wanted) = condition else { continue };

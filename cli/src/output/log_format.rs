@@ -11,7 +11,8 @@ use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{DefaultVisitor, FormatEvent, FormatFields, Writer};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Fields that repeat the line in Rust's debug form. Only the JSON log has them, because programs may read them.
+/// Fields that repeat a log line's content in Rust's `Debug` format. They are omitted from the text log, and kept in
+/// the JSON log because programs may read them.
 const JSON_ONLY: [&str; 2] = ["event", "death"];
 
 /// The id of the agent's node, as a JSON string.
@@ -22,7 +23,7 @@ pub(crate) fn set_node_id(id: &str) {
     let _ = NODE_ID.set(super::compact_json(&id.into()));
 }
 
-/// Adds the field `node` to the lines of another format that lack it.
+/// Wraps another log format, and adds the field `node` to lines that lack it.
 pub(crate) enum WithNodeId<F> {
     Text(F),
     Json(F),

@@ -124,14 +124,14 @@ fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert() {
     for (name, rule) in &alerts {
         let link = rule.lines().find_map(|line| line.trim().strip_prefix("runbook_url: ")).unwrap();
         let explains = link.contains(&format!("/explain/{name}")) || link.contains("/explain/{{ $labels.code }}");
-        // Without targets, no node is known that could serve the runbook.
+        // AnnulusNotScraped has no link, because it fires when Prometheus knows no node that could serve the runbook.
         assert!(if name == "AnnulusNotScraped" { link == "''" } else { explains }, "{link}");
         assert!(rule.contains(&format!("runbook: annulus explain {name}\n")), "{name} does not name its runbook");
         let book = &books[name];
         assert!(!book.shown.is_empty() && !book.cure.is_empty(), "{name}: the runbook lacks a diagnosis or a fix");
     }
-    // Each code that AnnulusProblem excludes is covered by another alert, directly or through a metric. Two codes are
-    // excluded only during a rollout.
+    // Each problem code that the AnnulusProblem alert excludes is covered by another alert, directly or through a
+    // metric. Two codes are excluded only during a rollout.
     let codes = |text: &str| -> BTreeSet<String> {
         let lists = text.split(", code").skip(1).map(|part| part.split('"').nth(1).unwrap());
         lists.flat_map(|list| list.split('|')).map(str::to_owned).collect()
@@ -143,7 +143,7 @@ fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert() {
     let told = told.map(str::to_owned);
     assert_eq!(of("AnnulusProblem"), others.chain(told).collect());
 
-    // Each code names the alert that covers it.
+    // `ProblemCode::alert` must return the alert that covers the code.
     for code in annulus::ProblemCode::ALL {
         let (alert, name) = (code.alert(), code.as_str());
         let is_excluded = of("AnnulusProblem").contains(name) && !["alone", "seed_unreachable"].contains(&name);
@@ -152,7 +152,7 @@ fn every_alert_has_a_runbook_and_every_problem_code_has_an_alert() {
     }
 }
 
-/// The metrics that each alert, dashboard and recorded rule names.
+/// Returns the metrics used by each alert, dashboard and recording rule.
 fn users() -> BTreeMap<String, BTreeSet<String>> {
     let dashboards = DASHBOARDS.iter().map(|name| ((*name).to_owned(), deployed(&format!("grafana/{name}.json"))));
     let recorded = rules(&deployed("prometheus/recording.yaml"), "record");
@@ -225,7 +225,7 @@ fn dashboards_can_be_imported_and_read() {
     }
 }
 
-/// Every query of the dashboards, as Grafana sends it.
+/// Returns every dashboard query, in the form that Grafana would send to Prometheus.
 fn queries() -> Vec<(String, String)> {
     let mut queries = Vec::new();
     for name in DASHBOARDS {
@@ -246,7 +246,7 @@ fn queries() -> Vec<(String, String)> {
 async fn alerts_fire_on_real_faults_and_resolve_with_the_runbook_commands() {
     let Some(mut watched) = MonitoredFleet::start(PROGRAM, "0.01").await else { return };
 
-    // A killed node, an unreadable file, and a node with the label of another cluster.
+    // Inject three faults: kill a node, give another an invalid runtime file, and give a third the wrong cluster label.
     watched.fleet.host("ingester-5").kill();
     watched.fleet.host("ingester-4").write("runtime.yaml", "multi_kv_config: { mirror_enabled: ");
     watched.restart_with("ingester-3", "cluster_label: prod", "cluster_label: prodd").await;

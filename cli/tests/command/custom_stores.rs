@@ -1,4 +1,4 @@
-//! The command shows the names of a node's custom stores, and has none of its own.
+//! Tests that the command shows the names of a node's custom stores, although it has no custom stores itself.
 
 use annulus::config::StoreName;
 use annulus::http::Server;

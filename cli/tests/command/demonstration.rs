@@ -8,7 +8,8 @@ use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::Etcd;
 use parking_lot::Mutex;
 
-/// One run keeps most of two cores busy. With two at once, heartbeats miss their timeout of four seconds.
+/// Serialises the tests. One demonstration keeps most of two cores busy, and with two running at once, heartbeats
+/// exceed their four-second timeout.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
 
 /// The example, built by `cargo test` beside the binary.
@@ -45,7 +46,8 @@ fn assert_nothing_was_lost(output: &Output) {
     }
     assert_eq!(summary["parity_before_flip"], true, "{summary}");
     assert_eq!(summary["ownership_delta"].as_f64(), Some(0.0), "{summary}");
-    // The outbox has one entry per key: the ring, the key being written, and others only during the backfill.
+    // The outbox holds at most one entry per key, so it stays far smaller than the number of writes. Outside the
+    // backfill, it holds only the ring and the key being written.
     let outbox = summary["outbox_max"].as_u64().unwrap();
     assert!(outbox < summary["cas"].as_u64().unwrap() / 5, "{summary}");
 }

@@ -13,7 +13,7 @@ use annulus_testkit::child_process::{ChildGuard, clean_command};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Only a hung process reaches this limit.
+/// A timeout that only a hung process reaches.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Returns the command with these arguments, a clean environment and no standard input.
@@ -58,7 +58,7 @@ pub(crate) struct DevCluster {
     process: ChildGuard,
     /// Standard output up to the point where the cluster was ready.
     pub(crate) printed: String,
-    /// The variables of the second terminal.
+    /// The environment variables that point other commands at this cluster.
     variables: Vec<(String, String)>,
     /// The process's `TMPDIR`.
     temporary: TempDir,

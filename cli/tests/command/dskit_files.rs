@@ -41,7 +41,7 @@ fn text(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// A value that a setting of this type may have.
+/// Returns a valid sample value for a setting of type `kind`.
 fn sample(kind: &str, key: &str) -> &'static str {
     match kind {
         "bool" => "true",
@@ -88,7 +88,7 @@ fn every_dskit_setting_is_converted_or_reported() {
     for line in read("keys.tsv").lines() {
         let [block, key, flag, kind] = line.split('\t').collect::<Vec<_>>()[..] else { panic!("{line}") };
         count += 1;
-        // In Loki's files all of them have a place and a flag of their own.
+        // Find the setting's path and flag in Loki, which exposes every one of these settings.
         let (path, flag) = match block {
             "kvstore" => {
                 let flag = if ["store", "prefix"].contains(&flag) { format!("ring.{flag}") } else { flag.to_owned() };

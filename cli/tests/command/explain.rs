@@ -1,4 +1,4 @@
-//! `annulus explain`, the same texts on a node, and the links that lead to them.
+//! Tests `annulus explain`, the explanations that a node serves over HTTP, and the links to them.
 
 use annulus::{Node, ProblemCode, Severity};
 use annulus_testkit::cluster::fleet::config;

@@ -76,7 +76,7 @@ async fn forget_unhealthy_supports_dry_run_and_refuses_when_most_instances_look_
     );
     until("it is gone", async || !ring_ids(&first).contains(&id(3))).await;
 
-    // If most instances look dead, the queried node itself may be cut off.
+    // Stop most of the instances. When a majority looks dead, the cause may be that the queried node is cut off.
     fleet.add(4).await;
     fleet.complete().await;
     for number in [2, 4] {

@@ -1,4 +1,5 @@
-//! Commands read files as editors and shells save them, and refuse input beyond a limit by naming the limit.
+//! Tests that commands accept files as editors and shells save them, and that the error for oversized input names the
+//! limit.
 
 #![cfg(unix)]
 
@@ -55,7 +56,7 @@ fn input_beyond_a_limit_is_refused_with_the_limit() {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join("input");
     fs::File::create(&file).unwrap().set_len(1 << 30).unwrap();
-    // A command that wrongly got as far as a request would reach only this listener.
+    // Point the commands at this listener, so that one that wrongly sends a request cannot reach anything else.
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let node = listener.local_addr().unwrap();
     assert_refused(&run(&format!("members --node {node} --token-file FILE"), &file), "limit of 64 KiB");

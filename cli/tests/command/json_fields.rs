@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 
 const KEYS: [&str; 2] = ["AAAAAAAAAAAAAAAAAAAAAA==", "AQEBAQEBAQEBAQEBAQEBAQ=="];
 
-/// How long a read is repeated until it shows every released field. Some appear only after a round of gossip.
+/// How long to retry a request until its response has every released field. Some fields appear only after a round of
+/// gossip.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Fields whose presence and content depend on which gate happens to be closed.
@@ -45,7 +46,8 @@ impl Client {
                 Some("object")
             }
         };
-        // A field that is null in the baseline only has to exist.
+        // Record the path without its type too, because a field that is null in the released baseline only has to
+        // exist.
         self.seen.insert(path.to_owned());
         self.seen.extend(kind.map(|kind| format!("{path} is {kind}")));
     }

@@ -66,7 +66,8 @@ fn the_configuration_is_valid_and_has_what_a_guided_migration_needs() {
     }
 }
 
-/// Starts a node with the guide's files and queries it. `place` is the setting with the store's address.
+/// Starts a node with the guide's files and queries it. `place` is a `KEY=VALUE` setting that gives the store's
+/// address.
 fn starts(store: &str, place: &str) {
     let ((config, runtime), directory) = (files(store), TempDir::new().unwrap());
     let host = directory.path().to_str().unwrap();

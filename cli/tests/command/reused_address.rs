@@ -28,10 +28,10 @@ const PORT: u16 = 7946;
 /// The number of refused packets and streams needed to conclude that nothing gets through.
 const MANY: u64 = 20;
 
-/// A cluster of which node 1 dies; the last node is started later, at the address of the other cluster's node 1.
+/// A test cluster. Its node 1 dies, and a newcomer then starts at the address of the other cluster's dead node 1.
 struct Cluster {
     name: &'static str,
-    /// Nodes before the death, and after the newcomer came.
+    /// The number of live nodes, both before node 1 dies and after the newcomer starts.
     size: usize,
     fleet: Fleet,
     _homes: Arc<Vec<Loopback>>,
@@ -76,7 +76,7 @@ impl Cluster {
         values(&self.fleet.nodes[0]).cas(&key, write).await.unwrap();
     }
 
-    /// A key of this cluster alone.
+    /// Returns a key that only this cluster writes.
     fn key(&self) -> String {
         format!("belongs-to-{}", self.name)
     }
@@ -85,7 +85,8 @@ impl Cluster {
         format!("{}-{number}", self.name)
     }
 
-    /// The node at the address that the other cluster talks to.
+    /// Returns the node that reuses the address of the other cluster's dead node, and so receives that cluster's
+    /// gossip.
     fn newcomer(&self) -> &Node {
         self.fleet.nodes.last().unwrap()
     }
@@ -97,7 +98,7 @@ impl Cluster {
         node
     }
 
-    /// Returns the members, instances and keys of `other` that `node` has.
+    /// Lists the members, instances and keys that have leaked from cluster `other` to `node`.
     async fn has_of(&self, node: &Node, other: &Self) -> Vec<String> {
         let mut has = foreign(node, other.name);
         if let Ok(Some(map)) = values(node).get(&other.key()).await {
@@ -148,7 +149,8 @@ impl Cluster {
     }
 }
 
-/// Each cluster loses its first node, and starts one at the address of the other's.
+/// Stops the first node of each cluster. Each cluster then starts a new node at the address of the other's stopped
+/// node.
 async fn swap_addresses(a: &mut Cluster, b: &mut Cluster) {
     let (from_a, from_b) = (a.lose_the_first().await, b.lose_the_first().await);
     for (cluster, freed) in [(&mut *a, &from_b), (b, &from_a)] {
@@ -163,7 +165,7 @@ fn values(node: &Node) -> Kv<Map> {
     node.kv(JSON_PREFIX)
 }
 
-/// Members and instances whose names begin with a cluster's, as a node sees them.
+/// Returns the members and instances known to `node` whose names start with the name of `cluster`.
 fn foreign(node: &Node, cluster: &str) -> Vec<String> {
     let begin = format!("{cluster}-");
     let members = node.members().list.iter().map(|member| format!("the member {}", member.name)).collect::<Vec<_>>();
@@ -204,7 +206,7 @@ impl Witness {
     }
 }
 
-/// A node of cluster "a", which moves its ring from the old store into gossip.
+/// Configures a node of cluster "a", which migrates its ring from the store `from` to gossip.
 fn migrates(config: &mut Config, from: StoreKind, runtime: &str) {
     two_stores(config, from, StoreKind::Memberlist);
     config.runtime_config.file = vec![runtime.to_owned()];
@@ -256,8 +258,8 @@ async fn unlabelled_clusters_merge_on_a_reused_address_and_the_flip_exposes_fore
             },
         )
         .await;
-        // A flip would make the foreign instances owners, so the gate is closed. These nodes still flip when
-        // instructed.
+        // A flip would make the other cluster's instances own keys, so the `parity` gate is closed. These nodes do not
+        // wait for gates, so they would still flip if instructed.
         let closed = |gates: &[annulus::migration::Gate]| {
             gates.iter().any(|gate| gate.name == "parity" && !gate.open && gate.reason.contains("that inmemory lacks"))
         };
@@ -301,7 +303,7 @@ async fn labelled_clusters_stay_isolated_and_the_migration_completes_without_los
     witness.watch(&a.fleet.nodes, b.name);
     witness.watch(&b.fleet.nodes, a.name);
     for cluster in [&a, &b] {
-        // The dead one is taken out of the ring, by a node that lives.
+        // Use a live node to remove the dead node 1 from the ring.
         assert!(cluster.fleet.nodes[0].ring(RING).unwrap().forget(&cluster.id(1)).await.unwrap());
         cluster.fleet.complete().await;
     }
@@ -407,7 +409,8 @@ fn configure(step: Step, label: &str, memberlist: &mut MemberlistConfig) {
     memberlist.accepted_labels = step.also_accepts(label).map(str::to_owned).into_iter().collect();
 }
 
-/// A test case: the local cluster's rollout step, and the direction of contact.
+/// A test case: cluster A's step in the label rollout, and whether data leaks into A (`into_us`) or into B
+/// (`into_them`).
 struct Case {
     step: Step,
     into_us: bool,
@@ -418,7 +421,7 @@ const fn case(step: Step, into_us: bool, into_them: bool) -> Case {
     Case { step, into_us, into_them }
 }
 
-/// Runs the cases against a cluster that sends the label `other`. With `None`, that cluster follows the same rollout.
+/// Runs the cases with cluster B sending the label `other`. If `other` is `None`, B is at the same rollout step as A.
 async fn at_each_step(cases: &[Case], other: Option<&'static str>) {
     for &Case { step, into_us, into_them } in cases {
         println!("{step:?} beside {other:?}");
@@ -497,7 +500,8 @@ async fn one_node_without_label_verification_exposes_the_whole_cluster() {
     b.start().await;
     swap_addresses(&mut a, &mut b).await;
     b.refuses("a").await;
-    // The permissive node forwards the foreign data to the verifying nodes under their own label.
+    // The one node that does not verify labels accepts B's data. It forwards that data with A's label, so the verifying
+    // nodes accept it too.
     a.is_invaded_by(&b).await;
     b.is_clean_of(&a).await;
     a.fleet.stop().await;

@@ -56,7 +56,7 @@ fn stdout(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap()
 }
 
-/// A directory with a configuration in it.
+/// Writes a configuration file to a temporary directory. Returns the directory and the file's path.
 fn written(text: &str) -> (TempDir, String) {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("annulus.yaml");
@@ -167,7 +167,7 @@ fn unreadable_config_files_are_reported() {
     assert_ends(&run(&["agent", "--config", "/"]), 1, &["annulus: /: "]);
     let (_dir, path) = written(GOOD);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o000)).unwrap();
-    // The superuser may read everything.
+    // Skip this check when running as root, which can read any file.
     if fs::read(&path).is_err() {
         assert_ends(&run(&["agent", "--config", &path]), 1, &["permission denied"]);
     }
@@ -339,7 +339,7 @@ fn keygen_produces_distinct_keys_of_the_requested_length() {
     assert_ends(&run(&["keygen", "--bits", "100"]), 2, &["--bits"]);
 }
 
-/// Starts two agents of one encrypted cluster. Also returns the argument that names both.
+/// Starts two agents in one encrypted cluster. Also returns a `--node` value that lists both.
 fn encrypted_pair() -> (Agent, Agent, String) {
     let keyed = "bind_port: 0, encryption_keys: ['MDEyMzQ1Njc4OWFiY2RlZg=='], cluster_label: lab";
     let first = Agent::start(&GOOD.replace("bind_port: 0", keyed));
@@ -419,7 +419,7 @@ impl RuntimeFile {
         fs::rename(&next, self.path()).unwrap();
     }
 
-    /// A configuration with two stores that follows this file.
+    /// Returns a two-store configuration that uses this runtime file.
     fn config(&self, primary: &str, secondary: &str) -> String {
         let stores = format!("kv: {{ store: multi, multi: {{ primary: {primary}, secondary: {secondary} }} }}\n");
         let follows = format!("runtime_config: {{ file: ['{}'], period: 100ms }}\n", self.path().display());
@@ -642,7 +642,7 @@ const DASHBOARD_QUERIES: [&str; 12] = [
     "rate(memberlist_tcp_transport_packets_sent_total[1m]) > 0",
 ];
 
-/// Takes ten seconds or more: Prometheus takes up new targets every five, and a rate needs two scrapes.
+/// Takes ten seconds or more, because Prometheus discovers new targets every five seconds and a rate needs two scrapes.
 #[tokio::test]
 async fn a_real_prometheus_answers_the_same_queries_for_four_agents_and_a_member_of_dskit() {
     let Some(prometheus) = Prometheus::start("ingester", "groups: []").await else { return };
@@ -856,7 +856,7 @@ fn problems_output_respects_clicolor_force_and_no_color() {
         command.env_remove("NO_COLOR").env_remove("CLICOLOR_FORCE").envs(variables.iter().copied());
         command.output().unwrap().stdout.contains(&0x1b)
     };
-    // As on a terminal.
+    // Force colours, to simulate a terminal.
     let forced = ("CLICOLOR_FORCE", "1");
     assert_eq!([&[][..], &[forced], &[forced, ("NO_COLOR", "1")]].map(in_colour), [false, true, false]);
 }
@@ -932,7 +932,7 @@ fn decoded(arguments: &[&str], input: &[u8]) -> Value {
     serde_json::from_str(&stdout(&decode(arguments, input))).unwrap()
 }
 
-/// The golden bytes of this name, in hex.
+/// Returns the bytes of the wire test vector `name`, in hex.
 fn golden(name: &str) -> String {
     let path = annulus_testkit::root().join(format!("tests/data/wire/{name}.json"));
     let vector: Value = serde_json::from_str(&fs::read_to_string(path).unwrap()).unwrap();

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::manifests::{SECRETS, restarts};
 
-/// How long anything may take that the nodes do by themselves.
+/// Timeout for waiting on any automatic action of the nodes.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Overrides with short timings for the test. Addresses are set at each start.
@@ -61,7 +61,7 @@ impl<'a> Cluster<'a> {
         self.complete(&wanted.folder).await;
     }
 
-    /// Returns the pod with its paths moved to its local directory.
+    /// Returns the pod with its file paths rewritten to lie under its own directory in `root`.
     pub(crate) fn placed(&self, pod: Pod) -> Pod {
         let folder = self.root.path().join(&pod.name);
         pod.below(&folder)
@@ -82,7 +82,7 @@ impl<'a> Cluster<'a> {
         Some(self.agents.iter().find(|agent| agent.id == pod)?.is_ready().await)
     }
 
-    /// Starts a [placed](Self::placed) pod, and waits until it listens.
+    /// Starts a pod returned by [`placed`](Self::placed), and waits until it listens.
     pub(crate) async fn start(&mut self, pod: &Pod) {
         pod.write();
         let folder = self.root.path().join(&pod.name);
@@ -124,7 +124,7 @@ impl<'a> Cluster<'a> {
         seen
     }
 
-    /// Every node is ready and sees the same ring of all of them.
+    /// Waits until every node is ready and sees all instances as healthy and ACTIVE.
     async fn complete(&self, step: &str) {
         let count = self.agents.len();
         self.until(step, "/api/v1/rings/ingester", |ring| {
@@ -135,14 +135,14 @@ impl<'a> Cluster<'a> {
         self.until(step, "/ready", |answer| answer.as_str().is_some_and(|text| text.starts_with("ready"))).await;
     }
 
-    /// The files that the first pod keeps on its volume.
+    /// Returns the files on the first pod's volume.
     pub(crate) fn kept(&self) -> Vec<String> {
         let volume = self.root.path().join(&self.agents[0].id).join("var/lib/annulus");
         let files = std::fs::read_dir(volume).unwrap().map(|file| file.unwrap().file_name());
         files.map(|file| file.into_string().unwrap()).collect()
     }
 
-    /// The tokens of each instance, as all nodes see them.
+    /// Returns the tokens of each instance, on which all nodes must agree.
     pub(crate) async fn tokens(&self, step: &str) -> BTreeMap<String, Value> {
         let path = "/api/v1/rings/ingester?tokens";
         let of = |ring: &Value| {

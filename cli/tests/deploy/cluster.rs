@@ -106,7 +106,7 @@ impl Kubernetes {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Two machines in each of three zones, and volumes.
+    /// Adds volumes and six Kubernetes nodes, two in each of three zones.
     fn add_machines(&self) {
         let mut objects = Vec::new();
         for number in 0..6 {
@@ -178,7 +178,7 @@ impl Kubernetes {
         assert!(done.await, "{ready} are ready, not {count}: {}", self.done(&["get", "pods,events", "-o", "wide"]));
     }
 
-    /// The zone of the cloud that each zone of the ring is in.
+    /// Returns, for each ring zone, the cloud zones in which its pods were scheduled.
     fn places(&self) -> BTreeMap<String, BTreeSet<u64>> {
         let mut places = BTreeMap::<_, BTreeSet<_>>::new();
         for pod in self.objects("pods") {
@@ -203,7 +203,7 @@ async fn manifests_deploy_to_kubernetes_and_roll_one_pod_at_a_time() {
     let secrets: Vec<_> = secrets.iter().map(String::as_str).collect();
     kubernetes.done(&[&["create", "secret", "generic", "annulus-keys"], &secrets[..]].concat());
 
-    // The API server validates more than the types do.
+    // Check the manifests with the API server, which validates more than the Kubernetes types do.
     for folder in kit.keys() {
         let folder = format!("deploy/kubernetes/{folder}");
         kubernetes.done(&["apply", "--server-side", "--dry-run=server", "-k", &folder]);

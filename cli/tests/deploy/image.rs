@@ -35,7 +35,7 @@ fn dockerfile_matches_the_manifests_and_the_cli() {
     assert_eq!(list(&of("CMD")), ["agent", "--config", "/etc/annulus/annulus.yaml"]);
     let health = list(of("HEALTHCHECK").split_once("CMD ").unwrap().1);
     assert_eq!(health[0], "annulus");
-    // Exit code 2 would mean a usage error.
+    // The agent must accept the arguments of `CMD` and of the health check. Exit code 2 would mean a usage error.
     for arguments in [&list(&of("CMD"))[..], &health[1..]] {
         let arguments = arguments.iter().map(|one| one.replace("5s", "10ms"));
         let output = clean_command(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
@@ -48,7 +48,8 @@ fn dockerfile_matches_the_manifests_and_the_cli() {
         |stage: &[(String, String)]| stage.iter().any(|(name, rest)| name == "ARG" && rest.starts_with("REVISION="));
     assert!(asked(&all[..last]) && asked(&all[last..]), "a build stage does not declare REVISION");
     assert!(all.iter().any(|(name, rest)| name == "RUN" && rest.contains("ANNULUS_COMMIT=\"$REVISION\"")));
-    // A cached `target` may hold code from a checkout with newer files.
+    // A cached `target` may have been built from a newer checkout, so the build must touch the sources to force a
+    // recompile.
     for (_, run) in all.iter().filter(|(_, rest)| rest.contains("target=/src/target")) {
         assert!(run.contains("sharing=locked") && run.contains("-exec touch {} + &&"), "{run}");
     }

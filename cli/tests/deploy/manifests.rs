@@ -83,7 +83,7 @@ fn shown_in_head(component: &str) -> String {
     )
 }
 
-/// The configuration of a pod, as the program in it loads it.
+/// Loads a pod's configuration as the program in that pod would.
 fn load(pod: Pod) -> Config {
     let folder = tempfile::tempdir().unwrap();
     let pod = pod.below(folder.path());
@@ -104,7 +104,7 @@ fn templates(rendered: &Rendered) -> Vec<&Value> {
     rendered.of_kind("StatefulSet").map(|set| &set["spec"]["template"]).collect()
 }
 
-/// The ports of all containers: name and protocol to number.
+/// Returns the port numbers of all containers, keyed by port name and protocol.
 fn ports(template: &Value) -> BTreeMap<(String, String), u64> {
     let containers = template["spec"]["containers"].as_array().unwrap();
     let all = containers.iter().flat_map(|one| one["ports"].as_array().into_iter().flatten());
@@ -120,7 +120,7 @@ fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
     let with_server: Vec<_> = components.iter().map(|one| render_text(&shown_in_head(one)).unwrap()).collect();
     assert_eq!(components, ["embedded", "sidecar"]);
     for pod in with_server.iter().flat_map(|rendered| rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS))) {
-        // The files that the header comment of `embedded` tells a server to read.
+        // The header comment of the `embedded` component tells servers to read these files, so they must exist.
         let files = ["/etc/annulus/annulus.yaml", "/etc/annulus/store.yaml"];
         assert!(files.iter().all(|file| pod.files.contains_key(*file)), "{}: {:?}", pod.name, pod.files.keys());
     }
@@ -191,7 +191,8 @@ fn manifests_match_the_agents_config_ports_and_routes() {
             let gossip = u64::from(config.memberlist.bind_port);
             assert_eq!([port("tcp-gossip", "TCP"), port("udp-gossip", "UDP")], [gossip; 2], "{folder}");
             assert!(config.http.listen.ends_with(&format!(":{}", port("http", "TCP"))), "{folder}");
-            // The grace period covers four shutdown steps, with HTTP served until the end.
+            // The grace period must allow `leave_timeout` for each of four shutdown steps, plus `final_sleep`. HTTP is
+            // served until the end.
             let longest = config.rings.iter().map(|ring| ring.final_sleep).max().unwrap_or_default();
             let leaving = config.memberlist.leave_timeout.as_secs() * 4 + longest.as_secs() + 5;
             let grace = spec["terminationGracePeriodSeconds"].as_u64().unwrap();
@@ -241,7 +242,7 @@ pub(crate) fn differences(before: &Rendered, after: &Rendered) -> BTreeSet<Strin
     all.into_iter().filter(|part| before.get(part) != after.get(part)).collect()
 }
 
-/// Returns the name of the ConfigMap that has a content hash.
+/// Returns the full name of the `annulus` ConfigMap, including its content hash.
 fn map_name(rendered: &Rendered) -> String {
     let mut names = rendered.of_kind("ConfigMap").map(|map| map["metadata"]["name"].as_str().unwrap());
     names.find(|name| plain_name(name) == "annulus").unwrap().to_owned()
@@ -291,7 +292,7 @@ fn migration_step_manifests_match_the_guide() {
         assert_eq!(settings("1-guided", "store.yaml"), guided);
         assert_differ(kit, &step("1-wire"), &step("1-guided"), &["store.yaml"], true);
 
-        // A migration with the runtime file omits `migration.enabled`.
+        // A migration driven by the runtime file uses the same settings, except that it omits `migration.enabled`.
         let mut wired = guided;
         assert_eq!(wired["migration"].as_object_mut().unwrap().remove("enabled"), Some(json!(true)));
         assert_eq!(settings("1-wire", "store.yaml"), wired);
@@ -309,7 +310,7 @@ fn migration_step_manifests_match_the_guide() {
         assert_differ(kit, &step("3-flip"), &step("3-back"), &["runtime.yaml"], false);
         let mut back = block(&guide, "Roll back the flip").clone();
         if store == "etcd" {
-            // The guide shows the rollback for Consul.
+            // The guide's example rolls back to Consul, so substitute etcd.
             back["multi_kv_config"]["primary"] = store.into();
         }
         assert_eq!(settings("3-back", "runtime.yaml"), back);
@@ -335,7 +336,7 @@ fn migration_step_manifests_match_the_guide() {
     }
 }
 
-/// The settings in a cell of a table: `` `cluster_label: prod`, `accepted_labels: [old]` ``.
+/// Parses the settings in a Markdown table cell, such as `` `cluster_label: prod`, `accepted_labels: [old]` ``.
 fn cell(text: &str) -> BTreeMap<String, Value> {
     let spans = text.split('`').skip(1).step_by(2).filter_map(|span| span.split_once(": "));
     let value = |text: &str| match text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) {
@@ -358,7 +359,7 @@ fn label_rollout_manifests_match_the_guide() {
     ] {
         let section = text.split_once(heading).unwrap().1;
         for folder in folders {
-            // The row that begins with the same number and word.
+            // Find the table row that starts with the folder's step number and name.
             let begin = format!("| {} |", folder.split_once('/').unwrap().1.replace('-', " "));
             let row = section.lines().find(|line| line.starts_with(&begin)).unwrap();
             let said = row.split('|').nth(2).unwrap();

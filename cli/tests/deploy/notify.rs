@@ -33,7 +33,7 @@ impl Unit {
         unit
     }
 
-    /// Reads one message more.
+    /// Reads the next notification.
     fn read(&mut self) -> Result<(), std::io::Error> {
         let mut bytes = [0; 4096];
         let length = self.socket.recv(&mut bytes)?;
@@ -66,7 +66,7 @@ const RING: &str = "rings: [{ name: ingester, replication_factor: 1, min_ready_d
 
 #[test]
 fn sd_notify_reports_ready_reloading_and_stopping() {
-    // An abstract name, as containers have it.
+    // Use an abstract socket name, as container runtimes do.
     let name = format!("annulus-test-{}", std::process::id());
     let socket = UnixDatagram::bind_addr(&SocketAddr::from_abstract_name(&name).unwrap()).unwrap();
     let mut unit = Unit::start(socket, &format!("@{name}"), RING, "");
@@ -101,7 +101,7 @@ fn watchdog_pings_stop_when_the_node_hangs() {
 
     assert_eq!(unit.request("POST", "/api/v1/drills/heartbeat/ingester?fault=hang"), 200);
     unit.until("STATUS=the node's thread is stalled");
-    // Three seconds later the liveness probe fails too. All earlier notifications are then ready to read.
+    // The liveness probe fails too, after three seconds. By then, every earlier notification has reached the socket.
     assert_eq!(unit.request("GET", "/live"), 503);
     unit.socket.set_nonblocking(true).unwrap();
     let nothing_more = loop {

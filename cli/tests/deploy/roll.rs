@@ -6,8 +6,8 @@ use std::process::Command;
 
 use annulus_testkit::root;
 
-/// Each pod is a file with its revision and readiness. A pod of the new revision becomes ready when it is waited for. A
-/// pod of the old revision never does.
+/// A fake `kubectl`. Each pod is a file that holds its revision and readiness. Waiting for a pod makes it ready if it
+/// has the new revision. A pod with the old revision never becomes ready.
 const KUBECTL: &str = r#"#!/bin/sh
 cd "$PODS" || exit 9
 [ -z "$NAMESPACE" ] || { [ "$1 $2" = "-n $NAMESPACE" ] && shift 2; } || exit 9
@@ -55,7 +55,7 @@ fn ready_pod_is_restarted_only_while_all_others_are_ready() {
     let all = "annulus-zone-a-0 of 3 that serve\nannulus-zone-b-0 of 3 that serve\nannulus-zone-c-0 of 3 that serve\n";
     assert_eq!(roll(["old True"; 3], ""), (true, all.to_owned()));
     assert_eq!(roll(["new True"; 3], "ring"), (true, String::new()), "no pod needs a restart");
-    // The new revision fixes c, so c restarts before the healthy pods.
+    // Pod c is not ready on the old revision, so it restarts before the healthy pods.
     let first = "annulus-zone-c-0 of 2 that serve\nannulus-zone-a-0 of 3 that serve\n";
     assert_eq!(roll(["old True", "new True", "old False"], "ring"), (true, first.to_owned()));
     // A new pod from an interrupted run is still starting.

@@ -20,7 +20,7 @@ fn unit() -> PathBuf {
     root().join("deploy/systemd/annulus.service")
 }
 
-/// `systemd-analyze`: installed, or unpacked by `scripts/fetch-peers`.
+/// Runs `systemd-analyze`, either from the system or as unpacked by `scripts/fetch-peers`.
 fn analyze(arguments: &[&str]) -> Option<Output> {
     let fetched = std::env::var_os("ANNULUS_SYSTEMD_ANALYZE").map(PathBuf::from);
     let unpacked = root().join("target/peers/systemd-analyze/run");
@@ -51,7 +51,7 @@ fn unit_passes_systemd_analyze_verify_and_the_security_threshold() {
 struct Systemd {
     /// The process that made the namespaces.
     outside: ChildGuard,
-    /// Its first process.
+    /// The process ID of the first process inside the namespaces.
     inside: u32,
     group: PathBuf,
     folder: TempDir,
@@ -95,7 +95,8 @@ exec env -i container=annulus-test PATH=/usr/bin:/usr/sbin:/bin:/sbin SYSTEMD_UN
 "#;
 
 impl Systemd {
-    /// Boots systemd. Returns the reason if it is missing or may not be started.
+    /// Boots systemd. Returns an error message if systemd is not installed or this environment does not allow starting
+    /// it.
     fn boot(config: &str, drop_in: &str) -> Result<Self, String> {
         if !["/usr/lib/systemd/systemd", "/lib/systemd/systemd"].iter().any(|path| Path::new(path).exists()) {
             return Err("systemd is not installed here".to_owned());
@@ -107,7 +108,7 @@ impl Systemd {
         fs::write(units.join("annulus.yaml"), config).unwrap();
         fs::create_dir(units.join("annulus.service.d")).unwrap();
         fs::write(units.join("annulus.service.d/test.conf"), drop_in).unwrap();
-        // systemd takes over every process in its cgroup.
+        // Give systemd its own cgroup, because it takes over every process in the cgroup where it starts.
         let group = own_group().ok_or("there are no cgroups of version 2 here")?;
         let group = group.join(format!("annulus-test-{}", std::process::id()));
         fs::create_dir(&group).map_err(|error| format!("no cgroup can be made here: {error}"))?;
@@ -203,7 +204,7 @@ fn systemd_starts_reloads_watches_and_stops_the_unit() {
     let drop_in = "[Service]\nWatchdogSec=2\nStandardError=append:/run/annulus.log\n";
     let systemd = match Systemd::boot(config, drop_in) {
         Ok(systemd) => systemd,
-        // `notify.rs` still tests the agent's notifications.
+        // Skip this test. `notify.rs` covers the agent's notifications without a real systemd.
         Err(reason) => return annulus_testkit::skip(&reason),
     };
     let started = systemd.until("it is started", |unit| unit["ActiveState"] == "active");

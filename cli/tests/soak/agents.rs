@@ -21,7 +21,7 @@ pub(crate) struct Agents {
     pub(crate) shell: &'static str,
     /// Additional configuration.
     pub(crate) more: String,
-    /// Whether they have a directory for their tokens and their state, which outlives them.
+    /// Whether each agent has a data directory, so that its tokens and state survive a restart.
     pub(crate) have_disks: bool,
     heartbeat: Duration,
 }
@@ -108,7 +108,7 @@ impl Agents {
         self.list.iter().map(|agent| agent.id.clone()).collect()
     }
 
-    /// Waits until each sees exactly these instances alive, and is ready.
+    /// Waits until every agent is ready and sees exactly these instances as alive.
     pub(crate) async fn see(&self, ids: &[String]) {
         for agent in &self.list {
             let mut seen = Vec::new();

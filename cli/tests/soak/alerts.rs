@@ -291,7 +291,7 @@ impl OnCall {
         self.watched.cure("AnnulusSuspectedMerge", "stranger-2").await;
         self.watched.wait_until_healthy().await;
 
-        // These three alerts share one cause.
+        // The next two alerts are both triggered by pausing Consul.
         self.watched.consul.pause();
         let writes = self.writes();
         for alert in ["AnnulusMirrorLag", "AnnulusOutboxGrowing"] {
@@ -378,7 +378,7 @@ fn client() -> reqwest::Client {
     annulus_testkit::http_client().build().unwrap()
 }
 
-/// Sends a request ten times a second, each with the next number.
+/// Sends a request ten times a second, passing `request` a counter that increases each time.
 fn again(
     request: impl Fn(&reqwest::Client, u64) -> reqwest::RequestBuilder + Send + 'static,
 ) -> tokio::task::JoinHandle<()> {

@@ -51,7 +51,7 @@ async fn chaos_of_actors_nodes_and_flips_loses_nothing() {
         if rng.random_bool(0.5) {
             now = 1 - now;
             runtime.write(PRIMARY[now].1);
-            // Actors may die in the middle of it.
+            // Make an actor fail while the flip is in progress.
             drill(fleet.nodes.choose(&mut rng).unwrap(), &mut rng);
             drills += 1;
             fleet.primary(PRIMARY[now].0).await;

@@ -11,7 +11,7 @@ use annulus_testkit::{PortLease, skip_or_fail, wait_until};
 const SERVERS: usize = 3;
 
 struct Server {
-    /// HTTP, server RPC, serf LAN.
+    /// The ports for HTTP, server RPC and Serf LAN, in that order.
     ports: Vec<u16>,
     data: tempfile::TempDir,
     child: Option<Child>,
@@ -98,7 +98,7 @@ impl ConsulCluster {
             let Ok(answer) = self.client.get(url).send().await else { continue };
             let text = answer.text().await.ok()?;
             let leader = self.servers.iter().position(|server| text == format!("\"127.0.0.1:{}\"", server.ports[1]));
-            // A server may still name a killed leader.
+            // A server may still report a killed server as the leader.
             if let Some(leader) = leader.filter(|leader| self.servers[*leader].child.is_some()) {
                 let url = format!("http://127.0.0.1:{}/v1/kv/leader-check", self.servers[number].ports[0]);
                 let written = self.client.put(url).body("x").send().await;

@@ -13,7 +13,8 @@ const LOSSES: [f64; 3] = [0.0, 0.1, 0.3];
 /// nodes, and the percentage of updates that never do.
 type Expected = (u64, u64, f64);
 
-/// An event simulation of memberlist's queue of broadcasts, 200 ms and three nodes a round: by size, for each loss.
+/// Predictions from an event simulation of memberlist's broadcast queue, which gossips to three nodes every 200 ms.
+/// Each row has a cluster size and one prediction per loss rate.
 const MEMBERLIST: [(usize, [Expected; 3]); 5] = [
     (9, [(230, 480, 4.2), (260, 570, 8.6), (320, 780, 27.0)]),
     (30, [(390, 650, 0.6), (420, 730, 1.2), (540, 950, 7.1)]),
@@ -22,7 +23,8 @@ const MEMBERLIST: [(usize, [Expected; 3]); 5] = [
     (5000, [(950, 1100, 0.0), (1050, 1330, 2.5), (1330, 1590, 10.0)]),
 ];
 
-/// The logistic curve of Serf's convergence simulator: the time until this part of the nodes has an update.
+/// Returns the time until the fraction `part` of the nodes has an update, according to the logistic curve of Serf's
+/// convergence simulator.
 fn serf(nodes: usize, loss: f64, part: f64) -> Duration {
     let rounds = ((nodes + 1) as f64 * part / (1.0 - part)).ln() / (1.5 * (1.0 - loss));
     Duration::from_millis(200) * rounds.ceil() as u32
@@ -49,10 +51,11 @@ fn updates_reach_every_node_as_fast_as_the_models_predict() {
                 "SOAK convergence: {nodes} nodes, loss {loss}: to all in {p50} ms (model {median}); {late} of {updates} \
                  later than {slow} ms, the slowest {last}"
             );
-            // Updates that the model loses are repaired here, but arrive late. Allow three standard deviations.
+            // Annulus repairs the updates that the model loses, but they arrive late. So expect the model's slowest 1 %
+            // plus its lost updates to be late, and allow three standard deviations more.
             let late_there = updates as f64 * (1.0 + never) / 100.0;
             assert!(p50 <= median && late as f64 <= late_there + 3.0 * late_there.sqrt());
-            // A percentile needs some samples beyond it.
+            // Check only the percentiles that have at least two samples above them.
             for part in [0.5, 0.99, 0.9999].into_iter().filter(|part| to_one.len() as f64 * (1.0 - part) >= 2.0) {
                 assert!(quantile(&to_one, part) <= serf(nodes, loss, part), "{part}: {:?}", quantile(&to_one, part));
             }

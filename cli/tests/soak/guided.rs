@@ -150,7 +150,7 @@ impl Scenario {
         self.pass(pause);
     }
 
-    /// Whether the fleet rests at a stage, as a node sees it.
+    /// Returns whether `node` sees all nodes at `stage`, with no transition in progress.
     fn rests_at(&self, node: usize, stage: Stage) -> bool {
         let status = self.cluster.run(self.cluster.node(node).guide_status()).expect("guided migration is enabled");
         let is_there = |epoch: &annulus::migration::Epoch| epoch.step == Step::Rest && epoch.stage == stage;
@@ -160,7 +160,7 @@ impl Scenario {
             && nodes.values().all(|ack| ack.as_ref().is_some_and(|ack| ack.stage == stage))
     }
 
-    /// Applies the operator's remedy for data that only the old store has.
+    /// Requests a restore, as an operator would when only the old store has some data.
     fn restore(&mut self, node: usize) {
         println!("seed {}: restored", self.seed);
         self.tell(format!("node-{node} restores"));

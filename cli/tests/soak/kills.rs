@@ -20,14 +20,14 @@ const NODES: usize = 5;
 /// Entries per key, which bounds the size of a value.
 const OF_KEY: usize = 200;
 
-/// The numbers of the acknowledged writes.
+/// The sequence numbers of the acknowledged writes.
 pub(crate) type Written = Rc<RefCell<BTreeSet<usize>>>;
 
 fn place(write: usize) -> (String, String) {
     (format!("kills-{}", write / OF_KEY), format!("w{write}"))
 }
 
-/// Writes through a node for as long as it lives.
+/// Keeps writing through `node` until that node stops.
 pub(crate) fn write_through(cluster: &Cluster, node: usize, next: &Rc<RefCell<usize>>, written: &Written) {
     let (node, next, written) = (cluster.node(node).clone(), next.clone(), written.clone());
     cluster.run(async {

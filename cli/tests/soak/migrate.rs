@@ -26,7 +26,7 @@ async fn migrate(agent: &Agent, arguments: &[&str]) -> Output {
     tokio::process::Command::from(command).output().await.unwrap()
 }
 
-/// The number of the last decision that an agent knows, and which store it reads.
+/// Returns the number of the last migration decision that the agent knows, and the name of its primary store.
 async fn stands(agent: &Agent) -> Option<(u64, String)> {
     let read = async |path: &str| -> Option<Value> {
         let (_, text) = Some(agent.get(path).await).filter(|(status, _)| *status == 200)?;
@@ -39,7 +39,7 @@ async fn stands(agent: &Agent) -> Option<(u64, String)> {
 /// Runs one migration. The leader is killed at a different decision each time.
 async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str, store: &str) {
     let (all, last) = (agents.ids().into_iter().collect::<BTreeSet<_>>(), agents.list.len() - 1);
-    // A killed process may lose a write that it just acknowledged, so do not write through this one.
+    // Write through the last agent, which is never killed. A killed process may lose a write that it just acknowledged.
     writer.write_to(&agents.list[last]);
     let begun = migrate(&agents.list[0], &[order, "--no-wait"]).await;
     assert!(begun.status.success(), "{order}: {begun:?}");

@@ -14,7 +14,8 @@ use annulus_testkit::cluster::guided;
 
 use crate::sized;
 
-/// Five nodes. Those that start after `reused` was set belong to another fleet, with its own label and old store.
+/// Starts a cluster of five nodes. Nodes that start after `reused` is set belong to a second fleet, which has its own
+/// cluster label and its own old store.
 fn fleet(seed: u64, reused: &Rc<Cell<bool>>) -> Cluster {
     let (is_other, has_other_store, stores) = (reused.clone(), reused.clone(), [Memory::new(), Memory::new()]);
     let builder = Cluster::builder(5).seed(seed).configure(move |number, config| {

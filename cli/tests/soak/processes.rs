@@ -18,7 +18,7 @@ async fn cluster_recovers_when_thirty_percent_of_processes_are_killed_at_once() 
     assert_eq!(left.len(), count - doomed.len());
     agents.see(&left).await;
     let forgotten = killed.elapsed();
-    // They come back under the same names.
+    // Restart the killed agents under the same names.
     for id in &doomed {
         agents.spawn(id, "");
         agents.listening().await;

@@ -104,7 +104,7 @@ async fn replayed_packets_and_forged_leave_messages_remove_no_member_permanently
     let recorded = fleet.add(3).await;
     let recorder = Recorder::start(udp, tcp, recorded.gossip_addr().unwrap());
     fleet.complete().await;
-    // A member dies and returns, so replayed packets claim that it is dead.
+    // Stop a member and restart it later, so that the recorded packets include stale reports of its death.
     let doomed = fleet.add(4).await;
     fleet.complete().await;
     fleet.take(&id(4));

@@ -13,7 +13,7 @@ async fn suspended_process_removes_no_instance_when_it_resumes() {
     let all = agents.ids();
     let frozen = agents.list.pop().unwrap();
     frozen.child.pause();
-    // Wait until the others have forgotten it, and then for the configured time.
+    // Wait until the other agents no longer see the suspended one, then keep it suspended for the configured time.
     let others = agents.ids();
     agents.see(&others).await;
     let end = Instant::now() + Duration::from_secs(sized(1, 120));

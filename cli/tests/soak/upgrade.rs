@@ -13,7 +13,7 @@ use crate::agents::Agents;
 use crate::writer::Writer;
 use crate::{is_whole, sized};
 
-/// The tokens of all instances, by their ids.
+/// Returns the tokens of each instance, in the order of `agents.ids()`.
 async fn tokens(agents: &Agents) -> Vec<Value> {
     let ring = agents.list[0].get_json(&format!("/api/v1/kv/{RING_KEY}")).await;
     let of = |id: &String| ring["value"]["instances"][id]["tokens"].clone();
@@ -40,7 +40,8 @@ async fn there_and_back(mut agents: Agents, store: &str, is_well: impl AsyncFn(&
     let writer = Writer::start(&agents, count - 1);
     for version in [&ours, &before] {
         agents.program.clone_from(version);
-        // 0.1.0-alpha.1 does not advertise support for Annulus-only value types, and lacks the setting for them.
+        // While upgrading from 0.1.0-alpha.1, send Annulus-only value types to all members, because that version does
+        // not advertise support for them. Do not pass the setting to alpha.1 itself, which lacks it.
         let is_beside_alpha = *version != before && std::env::var_os("ANNULUS_BEFORE_IS_ALPHA").is_some();
         agents.shell = if is_beside_alpha { "export ANNULUS__MEMBERLIST__OWN_TYPES_TO_ALL=true;" } else { "" };
         for _ in 0..count {
@@ -66,7 +67,7 @@ async fn upgrade_and_downgrade_under_load_lose_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_version_reads_the_others_consul_data_and_runtime_config_cache() {
-    // With a single version, other tests already cover this.
+    // Run only in the full soak. The short soak uses a single Annulus version, and other tests cover that case.
     let Some(consul) = is_whole().then(Consul::start).flatten() else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let stores = format!("kv: {{ store: multi, consul: {{ host: '{}' }} }}", consul.host());

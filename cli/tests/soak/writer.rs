@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::agents::Agents;
 
-/// Keys below this are maps of JSON values.
+/// The API path of the key that is written. Keys under `annulus/kv/` hold maps of JSON values.
 const KEY: &str = "/api/v1/kv/annulus/kv/soak";
 
 /// Writes consecutively numbered entries to the current agent, and counts the acknowledged ones.
@@ -23,7 +23,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Writes through this agent at first.
+    /// Starts writing through the agent at index `at`.
     pub(crate) fn start(agents: &Agents, at: usize) -> Self {
         let target = Arc::new(parking_lot::Mutex::new(agents.list[at].http().to_owned()));
         let (written, refused, stop) = (Arc::<AtomicUsize>::default(), Arc::<AtomicUsize>::default(), Arc::default());
@@ -37,7 +37,7 @@ impl Writer {
                 let answer = client.put(url).body(json!({ format!("n{next:06}"): next }).to_string()).send().await;
                 match answer {
                     Ok(answer) if answer.status().is_success() => written.fetch_add(1, Ordering::Relaxed),
-                    // The same entry is retried.
+                    // `written` stays the same, so the next iteration retries this entry.
                     _ => refused.fetch_add(1, Ordering::Relaxed),
                 };
                 // Slow down in a long run, to stay within Consul's value size limit.

@@ -21,12 +21,12 @@ pub struct Ack {
     pub epoch: EpochId,
     /// The stage that the node has reached.
     pub stage: Stage,
-    /// Whether the decision is a commit that the node does not apply, because it has no record of earlier decisions.
-    /// See [`Follower`](super::Follower).
+    /// Whether the node is holding back from applying this commit, because it started without a record of earlier
+    /// decisions. See [`Follower`](super::Follower).
     pub fresh: bool,
     /// The closed gates that block the node's next stage, by gate name.
     pub closed: BTreeMap<String, Objection>,
-    /// Whether the node would block a rollback. Reported while the fleet is at rest after a flip.
+    /// Whether the node would block a rollback. Reported after a flip, while no transition is in progress.
     #[serde(default)]
     pub no_way_back: bool,
     /// Whether the node leads the migration.
@@ -106,7 +106,8 @@ impl Fleet {
 pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, clocks: &BTreeMap<String, i64>) {
     // Patch versions are compatible.
     let is_compatible = |other: &str| other.split('.').take(2).eq(version.split('.').take(2));
-    // At the goal, evaluate the next stage so that a dry run of the next command can report its blockers.
+    // If no order is in progress, evaluate the next stage, so that a dry run of the next command can report its
+    // blockers.
     let in_progress = latest.filter(|epoch| epoch.step != Step::Rest || epoch.stage != epoch.goal);
     let goal = in_progress.map_or(Stage::Clean, |epoch| epoch.goal);
     for (node, ack) in fleet.nodes.iter_mut().filter_map(|(node, ack)| Some((node, ack.as_mut()?))) {
@@ -139,7 +140,8 @@ impl Ack {
     ) -> Self {
         let mut ack = Self {
             epoch: EpochId::default(),
-            // A prospective leader needs every node's stage, even before the first decision.
+            // Report the stage even before the first decision, because a node needs every node's stage before it can
+            // start leading.
             stage: reached(status, Stage::Wired, stores),
             fresh: false,
             closed: BTreeMap::new(),
@@ -171,7 +173,8 @@ impl Ack {
         };
         let next = match &epoch.step {
             Step::Prepare { next } | Step::Commit { next, .. } => Some(*next),
-            // At the goal, evaluate the next stage for a dry run of the next command.
+            // If the node has reached the goal, evaluate the stage after it, so that a dry run of the next command can
+            // report blockers.
             Step::Rest | Step::Return => ack.stage.toward(epoch.goal).or_else(|| ack.stage.toward(Stage::Clean)),
         };
         ack.closed = held(match follower.is_canary(own) {

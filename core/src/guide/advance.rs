@@ -44,11 +44,12 @@ pub fn advance(
         Step::Rest => match (stage.toward(goal), fleet.blockers(id, |_, ack| stage_mismatch(ack, stage))) {
             (Some(next), _) => issue(stage, Step::Prepare { next }, goal),
             (None, waits) if waits.is_empty() => Next::Done,
-            // A node adopted a rival decision with this number and will never adopt this one.
+            // Some node adopted a conflicting decision with the same number and will never adopt this one. Reissue it
+            // under a new number.
             (None, _) if timed_out && fleet.nodes.values().flatten().any(|ack| is_conflicting(&ack.epoch, id)) => {
                 issue(stage, Step::Rest, goal)
             }
-            // Unresponsive nodes are checked again before the next step.
+            // Finish despite unresponsive nodes. They are checked again before the next step.
             (None, _) if timed_out => Next::Done,
             (None, waits) => Next::Wait(waits),
         },
@@ -68,7 +69,7 @@ pub fn advance(
         }
         Step::Commit { next, only } => {
             let is_included = |node: &str| only.as_ref().is_none_or(|only| only.contains(node));
-            // A canary that died may have been killed by the flip.
+            // A canary that is no longer alive blocks the commit, because the flip may have caused its death.
             let gone = only.iter().flatten().filter(|node| !fleet.nodes.contains_key(*node));
             let gone: Vec<String> = gone.map(|node| format!("canary {node} is not alive")).collect();
             // Canaries must stay healthy.
@@ -78,8 +79,8 @@ pub fn advance(
                 false => stage_mismatch(ack, stage),
             };
             let mut waits = fleet.blockers(id, missing);
-            // If the only blockers are `fresh` nodes, which do not apply the first commit that they see, the commit is
-            // reissued under a new number so that they apply it.
+            // A `fresh` node does not apply the first commit that it sees. If such nodes are the only blockers, the
+            // commit is reissued under a new number so that they apply it.
             let mut but_fresh =
                 fleet.blockers(id, |node, ack| missing(node, ack).filter(|_| !(is_included(node) && ack.fresh)));
             waits.extend(gone.iter().cloned());
@@ -87,7 +88,8 @@ pub fn advance(
             match (waits.is_empty(), only) {
                 (true, None) => issue(*next, Step::Rest, goal),
                 (true, Some(_)) => {
-                    // Check the remaining nodes again: their prepare acknowledgements are old by now.
+                    // Check the gates of the non-canary nodes again, because their acknowledgements of the prepare step
+                    // are old by now.
                     let held = fleet.blockers(id, |_, ack| ack.describe_blockers(latest, names));
                     match soaked {
                         true if held.is_empty() => issue(stage, Step::Commit { next: *next, only: None }, goal),
@@ -110,9 +112,9 @@ pub fn advance(
     }
 }
 
-/// Returns instructions for the operator to reconfigure the members that do not follow decisions, if moving to `next`
-/// requires it. Otherwise those members would end up two stages behind, and one group of nodes would write only to a
-/// store that the other group does not read.
+/// Returns instructions for the operator if moving to `next` requires reconfiguring `others`, the members that do not
+/// take part in guided migrations. Without that, those members would fall two stages behind, and one group of nodes
+/// would write only to a store that the other group does not read.
 fn manual_step(latest: &Epoch, next: Stage, others: &BTreeSet<String>, names: StoreNames) -> Option<String> {
     let leaves_behind = matches!(
         (latest.stage, next),
@@ -146,7 +148,8 @@ fn stage_mismatch(ack: &Ack, stage: Stage) -> Option<String> {
 /// Returns a message if `goal` is an earlier stage and the fleet is sealed or is committing the seal.
 pub fn retarget((id, latest): (&EpochId, &Epoch), goal: Stage, names: StoreNames) -> Result<Epoch, String> {
     let Epoch { stage, step, .. } = latest;
-    // A commit in progress counts as done: some nodes may already have stopped writing the old store.
+    // If a commit is in progress, use the later of its two stages. During the seal, some nodes may already have stopped
+    // writing to the old store.
     let furthest = match step {
         Step::Commit { next, .. } => (*stage).max(*next),
         _ => *stage,

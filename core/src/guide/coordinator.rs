@@ -32,8 +32,9 @@ pub struct CoordinatorConfig {
     pub own: String,
     /// The old store and the new one.
     pub stores: (StoreKind, StoreKind),
-    /// The names of the custom stores. Decisions and acknowledgements hold only placeholders for custom stores. If
-    /// there is a custom store, all those passed in must therefore belong to the same pair of stores.
+    /// The names of the custom stores. Decisions and acknowledgements identify a custom store only by a placeholder. If
+    /// there is a custom store, the caller must therefore pass in only decisions and acknowledgements for this pair of
+    /// stores.
     pub names: StoreNames,
     /// The node's Annulus version.
     pub version: &'static str,
@@ -59,8 +60,9 @@ pub struct MirrorSettings {
 pub struct Adopted {
     /// The state to persist before the node acts on the decision or acknowledges it.
     pub persisted: FollowerState,
-    /// If the decision cancels the migration, the settings to apply once before [`Coordinator::settings`]. The node
-    /// may have missed the rollback, and the runtime file may not name a primary.
+    /// Set if the decision cancels the migration. Apply these settings once, before those from
+    /// [`Coordinator::settings`]. They are needed because the node may have missed the rollback, and the runtime file
+    /// may not name a primary.
     pub last_settings: Option<MirrorSettings>,
 }
 
@@ -202,7 +204,8 @@ impl Coordinator {
             || (file.mirror_enabled.is_some() && file.mirror_enabled != runtime.mirror_enabled)
     }
 
-    /// Returns whether the node is in a state to write acknowledgements.
+    /// Returns whether this node may write acknowledgements. It may once its initial read of the decisions has ended,
+    /// unless it is leaving or its multi store is holding operations back.
     #[must_use]
     pub const fn acknowledges(&self, status: &MigrationStatus) -> bool {
         self.loaded && !self.leaving && !status.waiting_for_runtime

@@ -183,9 +183,10 @@ impl Epoch {
         EpochId { number: self.number, hash }
     }
 
-    /// Returns the successor of this decision, whose ID is `id`. The issuer, reason and timestamp are copied unchanged.
+    /// Returns the decision that follows this one. `id` is this decision's ID. The issuer, reason and timestamp are
+    /// copied unchanged.
     pub(super) fn successor(&self, id: &EpochId, stage: Stage, step: Step, goal: Stage) -> Self {
-        // If the fleet gives up before the goal, control does not return to the runtime file.
+        // A changed goal means that the fleet gave up on the order. Control then does not return to the runtime file.
         let releases = self.releases && goal == self.goal;
         Self {
             number: id.number.saturating_add(1),

@@ -47,11 +47,13 @@ const GATES: &[(&str, &[Transition])] = {
         ("outbox", &[Shadow, Flip, Soak, Back]),
         ("lag", &[Shadow, Flip, Soak, Back]),
         ("parity", &[Shadow, Flip, Soak, Back]),
-        // An old store that rejects writes is a reason to flip. A new store that does is a reason to roll back.
+        // This gate never blocks a flip, because an old store that rejects writes is a reason to flip. If the new store
+        // rejects the canaries' writes, it triggers a rollback.
         ("primary", &[Soak]),
         ("members", &[Mirror, Shadow, Flip, Soak, Seal]),
         ("propagation", &[Mirror, Shadow, Flip, Soak, Seal]),
-        // A flip discards the evidence for the next three gates, so they cannot apply while the canaries are observed.
+        // A node discards the observations behind the next three gates when it flips, so they cannot be checked during
+        // the canaries' soak.
         ("heartbeats", &[Flip]),
         ("mirroring", &[Flip]),
         ("prefix", &[Flip]),
@@ -63,7 +65,7 @@ const GATES: &[(&str, &[Transition])] = {
         (WATCH, &[Soak]),
         (SKEW, &[Flip, Seal]),
         (VERSIONS, &[Mirror, Shadow, Flip, Seal]),
-        // Summarises all gates that block a rollback.
+        // This gate is a summary of the gates that block a rollback, so it lists no transitions of its own.
         (ROLLBACK, &[]),
         // Evaluated for the whole fleet: see `advance`, `Fleet::minority` and `seal`.
         (OTHERS, &[]),
@@ -98,7 +100,8 @@ impl Transition {
 
 /// Returns the stage that a node has reached in a migration from `from` to `to`.
 ///
-/// Some stages use the stores identically, so this returns `target` as soon as the node's settings match it.
+/// Some stages have the same store settings, so the settings alone do not identify the stage. If they match `target`,
+/// this returns `target`.
 #[must_use]
 pub fn reached(status: &MigrationStatus, target: Stage, (from, to): (StoreKind, StoreKind)) -> Stage {
     let is = |stage: Stage| {
@@ -131,8 +134,8 @@ pub(super) fn closed(
         return closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect();
     }
     let age_ms = match status.rollback {
-        // If the configuration lists the new store first, the multi store treats it as the old one and reports rollback
-        // as safe. Check the gates too.
+        // Do not trust `Safe` unless the gates are open too. If the configuration lists the new store first, the multi
+        // store mistakes it for the old one and reports a rollback as safe.
         Rollback::Safe if closed.next().is_none() => return BTreeMap::new(),
         Rollback::Stale { age_ms } => Some(age_ms),
         Rollback::Safe | Rollback::Impossible => None,

@@ -54,7 +54,8 @@ struct StepTimers {
     id: EpochId,
     step: Step,
     since: Instant,
-    /// The timestamp of each canary's latest acknowledgement. It is from the canary's clock, so only changes matter.
+    /// The timestamp of each canary's latest acknowledgement. It comes from the canary's clock, so it is used only to
+    /// detect a new acknowledgement.
     ack_times: Vec<Option<i64>>,
     changed: Instant,
     /// Whether all canaries have flipped.
@@ -165,7 +166,8 @@ impl StepTimers {
         if !self.arrived && acks.iter().all(|ack| ack.is_some_and(is_there)) {
             (self.arrived, self.unhealthy_since) = (true, None);
         }
-        // Every flip triggers a new backfill and comparison. Tolerate their closed gates until the commit timeout.
+        // Every flip starts a new backfill and store comparison, which keep their gates closed for a while. Ignore
+        // these two blockers when judging a canary's health, until the commit timeout has passed.
         let settles = now.saturating_duration_since(self.since) <= patience.commit;
         let is_expected =
             |why: &Objection| matches!(why, Objection::BackfillRuns { .. } | Objection::NotCompared { .. });
@@ -180,8 +182,9 @@ impl StepTimers {
         match &self.step {
             Step::Prepare { .. } => patience.prepare,
             _ if !self.is_canary() => patience.commit,
-            // Neither a briefly unhealthy canary nor a newly started node that has not answered causes a rollback. The
-            // overall limit stops a flapping canary from keeping the fleet split forever.
+            // A canary commit times out at the earliest of three limits: a canary stays unhealthy, the step stays
+            // blocked, or the soak overruns. The first two tolerate a briefly unhealthy canary and a new node that has
+            // not answered yet. The last stops a flapping canary from keeping the fleet split forever.
             _ => {
                 let after = |at: Instant, limit| at.saturating_duration_since(self.since).saturating_add(limit);
                 let to_arrive = if self.arrived { Duration::ZERO } else { patience.commit };

@@ -89,7 +89,7 @@ mod tests {
                 addr: WireIp::NONE,
                 port: 1,
                 meta: Bytes::new(),
-                // Grafana members announce no trailer.
+                // Members running Grafana's databases have no Annulus trailer in their metadata.
                 announced: if *name == "mimir" { Bytes::new() } else { trailer.around(&Bytes::new()) },
                 incarnation: 1,
                 state: *state,

@@ -20,7 +20,7 @@ pub struct RingObservation<'a> {
     pub members: &'a [std::sync::Arc<Member>],
     /// The number of lookups so far for which the two stores gave different results.
     pub mismatches: u64,
-    /// The time until all nodes follow a decision and their writes from that period have been mirrored.
+    /// The time needed for all nodes to apply a decision, and for the writes that they made meanwhile to be mirrored.
     pub window: Duration,
     /// Whether the local node is a canary.
     pub is_canary: bool,
@@ -74,9 +74,9 @@ impl RingGates {
         gates.into_iter().filter_map(|(gate, objection)| Some((gate, objection?))).collect()
     }
 
-    /// Detects a gossip partition, which Consul hides because all sides of the partition write heartbeats to it. An
-    /// instance that has fresh heartbeats but is not in this node's member list is on another side. However small that
-    /// side is, it would miss the decision.
+    /// Evaluates the `islands` gate, which detects a gossip partition. The ring in Consul does not show one, because
+    /// all sides still write heartbeats there. An instance with fresh heartbeats that is missing from this node's
+    /// member list must be on another side. Even one such instance would miss the leader's decisions.
     fn islands(&self, observation: &RingObservation<'_>, now: Now) -> Option<Objection> {
         let beating =
             observation.ring.heartbeats().filter(|(_, beat)| beat.fresh && age(beat.timestamp, now) <= self.overdue);

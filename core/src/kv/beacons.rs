@@ -219,7 +219,8 @@ impl BeaconTracker {
         let since = self.heard.map_or(self.begun, |heard| heard.unix_millis());
         let silent = u64::try_from(now.unix_millis().saturating_sub(since)).unwrap_or_default();
         let silent = Duration::from_millis(silent);
-        // Allow ten intervals: local beacons prove nothing, and one node may write several in a row.
+        // Allow ten intervals of silence. This node's own beacons do not count as arrivals, and it may write several in
+        // a row.
         Arrival { worst: self.latest.iter().max().copied(), silent, overdue: silent > self.interval * 10 }
     }
 }

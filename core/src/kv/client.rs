@@ -252,7 +252,8 @@ fn typed<T: Mergeable>(value: &Value) -> Option<T> {
     Some(typed)
 }
 
-/// A watch that converts its items. Skips values of another type and items that are not fresh.
+/// A watch that converts each item with `map`. Skips values that are not a `T`, and items whose `KeyChange::fresh` is
+/// `false`.
 struct TypedWatch<T, F> {
     watch: Watch,
     map: F,

@@ -47,8 +47,8 @@ pub trait Codec: Send + Sync + 'static {
         self.decode(bytes)
     }
 
-    /// Returns an empty value. The gossip store keeps it for a key that is deleted before its value is known. The
-    /// default is `None`, in which case such a delete is not propagated.
+    /// Returns an empty value. If a key is deleted before this node knows its value, the gossip store keeps the empty
+    /// value in its place. The default is `None`, in which case such a delete is not propagated.
     fn empty(&self) -> Option<Value> {
         None
     }
@@ -89,8 +89,8 @@ pub trait Codec: Send + Sync + 'static {
         new.delta(base, now)
     }
 
-    /// Returns `true` if `change` is exactly the `update` that caused it. The store then forwards the received bytes
-    /// without encoding them again. The default, `false`, is always safe.
+    /// Returns `true` if joining `update` produced a `change` that is identical to `update`. The store then forwards
+    /// the received bytes without encoding them again. The default, `false`, is always safe.
     fn is_all_of(&self, change: &Value, update: &Value) -> bool {
         let _ = (change, update);
         false
@@ -221,7 +221,7 @@ impl Codecs {
 
     fn add(&self, covers: KeyScope, name: &str, codec: Arc<dyn Codec>, apart: bool) {
         let id = guarded("id", || codec.id().to_owned()).unwrap_or_else(|fault| {
-            // An empty id matches no incoming value.
+            // If `id` panics, register the codec with an empty id, which matches no incoming value.
             Label::new(name, self.faults.clone()).record(&fault);
             String::new()
         });
@@ -318,8 +318,9 @@ impl Codecs {
         self.registered.load(Ordering::Acquire)
     }
 
-    /// Returns the registered prefixes and keys, except the gossip-only ones, for listing a shared store. A listed key
-    /// belongs to this node only if [`Codecs::for_key`] returns a codec for it.
+    /// Returns the registered prefixes and keys, except the gossip-only ones. Use them to list this node's keys in a
+    /// store that other programs share. A listed key belongs to this node only if [`Codecs::for_key`] returns a codec
+    /// for it.
     #[must_use]
     pub fn prefixes(&self) -> Vec<String> {
         let routes = self.routes.read();
@@ -389,7 +390,7 @@ mod tests {
             ("rin", None),
             ("", None),
             ("a/ring", None),
-            // A key under the prefix that is not a ring.
+            // This key only starts with the ring's key, so it gets the prefix's codec.
             ("limits/ring.bak", Some("limits")),
             ("limits/", Some("limits")),
             ("limits/flags/a", Some("flags")),

@@ -69,7 +69,7 @@ use crate::clock::Now;
 use crate::wire::compact::is_compact;
 use crate::wire::message::UserBroadcast;
 
-/// The gossip store core. See the [module documentation](self).
+/// The state machine of the gossip store. See the [module documentation](self).
 pub struct GossipStore {
     config: GossipConfig,
     codecs: Arc<Codecs>,
@@ -79,7 +79,7 @@ pub struct GossipStore {
     comparison: ComparisonSchedule,
     /// Recently merged broadcasts, for skipping duplicates.
     duplicates: DuplicateFilter,
-    /// Whether some member needs heartbeats in the full encoding.
+    /// Whether some member does not understand compact heartbeats, and so needs them in the full encoding.
     full_encoding_needed: bool,
 }
 
@@ -264,9 +264,10 @@ impl GossipStore {
         committed.map(drop).map_err(|error| self.failure(key, &error))
     }
 
-    /// Queues the local changes of the last minute for broadcast again. Call this after the actor that holds the
-    /// broadcast queue has died, or its unsent messages would wait for a push/pull. Also call it when the first member
-    /// appears that understands Annulus-only values.
+    /// Queues the local changes of the last minute for broadcast again.
+    ///
+    /// Call this after the actor that holds the broadcast queue has died. Otherwise its unsent changes would spread
+    /// only at the next push/pull. Also call it when the first member that understands Annulus-only values joins.
     pub fn rebroadcast_own(&mut self, now: Now) {
         if self.config.node.is_some() {
             self.comparison.schedule_early(now.mono);

@@ -16,7 +16,8 @@ pub trait HeartbeatTracker: Send + Sync {
     /// Returns the change as heartbeats, if it only advances the timestamps of known entries.
     fn beats(&self, change: &Value) -> Option<Vec<Beat>>;
 
-    /// Converts heartbeats into a delta for `stored`, covering the entries whose timestamps they advance.
+    /// Converts heartbeats into a delta for `stored`. The delta has only the entries for which a heartbeat is newer
+    /// than the stored timestamp.
     fn change(&self, stored: &Value, beats: &[(Arc<str>, i64)]) -> Option<Value>;
 
     /// Returns the fingerprint and timestamp of every tracked entry of `value`.
@@ -25,7 +26,7 @@ pub trait HeartbeatTracker: Send + Sync {
     /// Returns a value with only the named entries, including tombstones.
     fn part(&self, value: &Value, names: &[Arc<str>]) -> Option<Value>;
 
-    /// Returns the names of the entries in `theirs` that are newer in `value`.
+    /// Returns the names of the entries in `theirs` for which `value` has a newer version.
     fn newer(&self, value: &Value, theirs: &Value) -> Vec<Arc<str>>;
 
     /// Returns up to `count` entries whose heartbeats are most overdue, with their known timestamps. Skips entries that

@@ -58,8 +58,9 @@ pub fn check(text: &str) -> Result<(), JsonError> {
     }
 }
 
-/// Whether `serde_json` sorts keys and serialises numbers as numbers. Any crate in the program can change that with the
-/// features `preserve_order` and `arbitrary_precision`. Values are then converted through a temporary tree.
+/// Whether `serde_json` sorts keys and serialises numbers as numbers. Any crate in the program can change that by
+/// enabling the feature `preserve_order` or `arbitrary_precision`. If this is `false`, values are converted through a
+/// temporary tree.
 static IS_STANDARD: LazyLock<bool> = LazyLock::new(|| {
     serde_cbor::to_vec(&serde_json::json!({ "b": 1, "a": 2 })).is_ok_and(|bytes| bytes == b"\xa2\x61a\x02\x61b\x01")
 });
@@ -67,7 +68,7 @@ static IS_STANDARD: LazyLock<bool> = LazyLock::new(|| {
 /// A JSON value as canonical CBOR.
 pub(super) struct EncodedJson {
     bytes: Box<[u8]>,
-    /// Built when the application first reads the value by reference.
+    /// The decoded value. It is built the first time that the application reads the value by reference.
     tree: OnceLock<Box<Json>>,
 }
 

@@ -142,7 +142,7 @@ mod tests {
             self.0 = match RULE {
                 '+' => self.0 + other.0,
                 '<' => other.0,
-                // The result depends on the distance, except in some cases.
+                // Take the minimum of distant values and the maximum of close ones, which is not associative.
                 'd' if (self.0 - other.0).abs() > 2 => self.0.min(other.0),
                 _ => self.0.max(other.0),
             };

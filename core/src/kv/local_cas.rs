@@ -52,7 +52,8 @@ impl CasChannel {
         };
         caller.into_iter().for_each(Waker::wake);
         poll_fn(move |context| {
-            // Hold both locks, so that a caller being dropped either sees the waker or is seen to be gone.
+            // Hold both locks to avoid a lost wake-up. If the caller is dropped concurrently, either it sees this waker
+            // or this poll sees `gone`.
             let state = exchange.0.lock();
             let mut awaited = answer.0.lock();
             if let Some(action) = awaited.action.take() {
@@ -71,7 +72,7 @@ impl CasChannel {
         let mut state = self.0.lock();
         loop {
             match state.requests.pop_front() {
-                // The store dropped its side: it sent a new request or has stopped.
+                // Skip a request that the store has abandoned, because it sent a newer one or has stopped.
                 Some((_, answer)) if Arc::strong_count(&answer) == 1 => {}
                 Some(question) => {
                     state.deciding = Some(question.1.clone());
@@ -127,7 +128,8 @@ where
     let asked = exchange.clone();
     let mut decided = store.at_hand(key).map(|seen| (f(Some(&seen)), seen));
     let decide: Decide = Box::new(move |current| match decided.take() {
-        // As in every store, do not rerun a callback that wrote nothing: callers keep its reason for aborting.
+        // If the callback returned `Keep` or `Abort` for the cached value, do not run it again. Stores never rerun a
+        // callback after those results, and callers rely on that to keep the reason for the abort.
         Some((action @ (CasAction::Keep | CasAction::Abort(_)), _)) => Box::pin(ready(action)),
         Some((action, seen)) if current.as_ref().is_some_and(|current| current.is_same(&seen)) => {
             Box::pin(ready(action))
@@ -140,7 +142,8 @@ where
             if let Poll::Ready(result) = Pin::new(&mut operation).poll(context) {
                 return Poll::Ready(result);
             }
-            // Check after polling, so that a store driven by this task has already sent its request.
+            // Look for a request only after polling the store's future, because that poll may be what sends the
+            // request.
             let Some((current, answer)) = exchange.next(context) else { return Poll::Pending };
             let action = f(current.as_ref());
             exchange.0.lock().deciding = None;

@@ -54,7 +54,8 @@ pub struct Panicked {
 pub(crate) fn guarded<R>(operation: &'static str, f: impl FnOnce() -> R) -> Result<R, Panicked> {
     catch_unwind(AssertUnwindSafe(f)).map_err(|payload| {
         let message = message_of(&*payload);
-        // The payload is application data too. If dropping it panics, leak the new payload.
+        // The panic payload is an application value, so dropping it may panic too. In that case, leak the second
+        // payload.
         if let Err(another) = catch_unwind(AssertUnwindSafe(move || drop(payload))) {
             std::mem::forget(another);
         }

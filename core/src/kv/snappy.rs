@@ -4,8 +4,8 @@ mod packer;
 
 pub(crate) use self::packer::Packer;
 
-/// Decompresses an untrusted block. Before allocating, rejects a block that declares more than `most` bytes or more
-/// than snappy could expand it to.
+/// Decompresses an untrusted block. Before allocating, rejects a block whose declared size exceeds `most` bytes, or is
+/// larger than a block of this length could decompress to.
 pub(crate) fn unpack(block: &[u8], most: usize) -> Result<Vec<u8>, String> {
     let declared = snap::raw::decompress_len(block).map_err(|error| format!("not a snappy block: {error}"))?;
     // Snappy expands 3 bytes to at most 64, so a larger declared size is invalid.

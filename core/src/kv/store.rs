@@ -73,9 +73,9 @@ pub struct KeyChange {
     pub key: Arc<str>,
     /// The key's entry, or `None` if the key does not exist.
     pub entry: Option<Entry>,
-    /// Whether the item comes from a successful read. `false` means that the store is unreachable or, for a single-key
-    /// watch, that the stored value fails to decode. `entry` is then the last known entry, which consumers should keep
-    /// using. The next item with `true` signals recovery.
+    /// Whether the item comes from a successful read. It is `false` if the store is unreachable. For a single-key
+    /// watch, it is also `false` if the stored value fails to decode. `entry` is then the last known entry, which
+    /// consumers should keep using. The next item with `true` signals recovery.
     pub fresh: bool,
 }
 
@@ -205,8 +205,8 @@ pub trait Store: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Checks whether the failed servers have recovered. Nothing else does so while the remaining servers respond. The
-    /// default does nothing.
+    /// Checks whether the failed servers have recovered. No other request goes to them while the remaining servers
+    /// respond. The default does nothing.
     fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }

@@ -25,7 +25,8 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
     /// counts as empty. Entries of `base` that `self` lacks become tombstones with the timestamp `now`.
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self>;
 
-    /// Returns the names of the value's entries. They let a newer broadcast replace an older one that it covers.
+    /// Returns the names of the value's entries. The broadcast queue uses them to drop an older broadcast when a newer
+    /// one contains all the same entries.
     fn content(&self) -> Vec<String>;
 
     /// Returns the names of the entries written or removed since this value was cloned from `earlier`, for
@@ -43,9 +44,9 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
         0
     }
 
-    /// Returns the tombstones that [`Mergeable::remove_tombstones`] would remove, joined with those removed `earlier`.
-    /// The store keeps the result in order to refuse removed entries that reappear. Its size must be bounded. The
-    /// default is `None`, for types that do not need this.
+    /// Returns the tombstones that [`Mergeable::remove_tombstones`] would remove, joined with `earlier`, the result of
+    /// the previous call. The store keeps the result so that it can refuse removed entries that reappear. The result's
+    /// size must be bounded. The default is `None`, for types that do not need this.
     fn forgotten(&self, earlier: Option<&Self>, before_unix_secs: Option<i64>) -> Option<Self> {
         let _ = (earlier, before_unix_secs);
         None
@@ -100,9 +101,9 @@ trait Erased: Send + Sync {
     fn is_empty(&self) -> Result<bool, Panicked>;
 }
 
-/// An application value whose code is only called with panics caught.
+/// Wraps an application value, and catches panics in every call to its code.
 struct Guarded<T: Mergeable> {
-    /// `None` only during drop.
+    /// The application's value. Always `Some` until `Drop` takes it, to catch a panic in its destructor.
     value: Option<T>,
     /// The value's key, once known. Derived values inherit it.
     label: OnceLock<Arc<Label>>,
@@ -134,7 +135,7 @@ impl<T: Mergeable> Guarded<T> {
 impl<T: Mergeable> Drop for Guarded<T> {
     fn drop(&mut self) {
         let value = self.value.take();
-        // The last clone may be dropped anywhere, including under a lock or during unwinding.
+        // Catch panics, because the last clone may be dropped anywhere, including under a lock or during unwinding.
         if let (Err(fault), Some(label)) = (guarded("drop", move || drop(value)), self.label.get()) {
             label.record(&fault);
         }

@@ -72,8 +72,8 @@ impl Backfill {
         shared.requests.cancel_all(Requester::Backfill);
     }
 
-    /// Compares and copies one key again, after an operation with an unknown outcome or a comparison that found missing
-    /// data.
+    /// Compares and copies one key again. Called after an operation on it had an unknown outcome, or after a comparison
+    /// found data missing.
     pub(super) fn recheck(&mut self, shared: &mut Shared, key: &Arc<str>, now: Now) {
         if shared.durable.mirror {
             self.run.get_or_insert_with(|| new_run(shared, false, now)).read(&mut shared.requests, key);
@@ -118,7 +118,7 @@ impl Backfill {
         }
     }
 
-    /// Skips a key that the secondary can never hold. `unstorable` reports it.
+    /// Skips a key that the secondary can never hold. The key is reported through `Shared::unstorable` instead.
     pub(super) fn skip_key(&mut self, requests: &mut Requests, key: &Arc<str>) {
         if let Some(run) = &mut self.run {
             run.skip_key(requests, key);
@@ -186,10 +186,12 @@ impl Backfill {
             }
             (BackfillJob::Read(key), Ok(TaskResult::Value(Some(value)))) => run.check(requests, &key, value),
             (BackfillJob::Read(key), Ok(TaskResult::Value(None))) => {
-                // Nothing to copy. A key is never removed from one store just because the other lacks it.
+                // The primary lacks the key, so there is nothing to copy. Leave the secondary alone: a key is never
+                // removed from one store just because the other lacks it.
                 let seen = run.seen_since(&key, id.0);
                 run.done(requests, &key);
-                // A ring is forgotten when its watch reports the deletion, and not when the store was wiped.
+                // Forget the key's known value, unless it is a ring. Only a ring's watch can tell a deletion from a
+                // wiped store.
                 if !seen && !shared.config.rings.contains_key(&*key) && shared.forget(&key) {
                     shared.signal(Signal::CompareNow);
                 }

@@ -14,7 +14,7 @@ use crate::ring::RingOptions;
 /// Static settings of a multi store.
 #[derive(Clone, Debug)]
 pub struct MultiConfig {
-    /// The store on side A, which is primary until the runtime configuration changes that. Default: Consul.
+    /// The store on side A. It is the primary until the runtime configuration selects the other store. Default: Consul.
     pub primary: StoreKind,
     /// The store on side B. Must differ from `primary`. Default: memberlist.
     pub secondary: StoreKind,
@@ -31,8 +31,8 @@ pub struct MultiConfig {
     /// The key prefixes that a backfill copies. [`Input::Prefixes`](super::Input::Prefixes) changes them later.
     /// Default: the empty prefix, which matches every key.
     pub prefixes: Vec<String>,
-    /// The prefix of all the fleet's keys, including those without a codec on this node. If set, the gate `prefix`
-    /// needs an [`Input::Unmirrored`](super::Input::Unmirrored). Default: `None`.
+    /// The prefix of all the fleet's keys, including those without a codec on this node. If set, the `prefix` gate
+    /// cannot open until an [`Input::Unmirrored`](super::Input::Unmirrored) arrives. Default: `None`.
     pub shared_prefix: Option<String>,
     /// Whether to hold operations until the first runtime configuration arrives, so that a node that starts during a
     /// migration does not write to the wrong primary. Default: false, because a node without a runtime file would wait
@@ -61,8 +61,8 @@ pub struct MultiConfig {
     pub teardown: bool,
     /// Whether the backfill reads each key back and compares it before counting it as copied. Default: true.
     pub verify_backfill: bool,
-    /// How long entry tombstones stay in the core's record of known values. Should be at least the stores' own
-    /// tombstone lifetime. Zero keeps them forever. Default: 5 min.
+    /// How long entry tombstones stay in the known values, which record what this node has read and written. Should be
+    /// at least the stores' own tombstone lifetime. Zero keeps them forever. Default: 5 min.
     pub tombstone_ttl: Duration,
     /// Computes a value's size and limit in each store. Default: no limits.
     pub sizer: Sizer,
@@ -117,7 +117,8 @@ impl MultiConfig {
         self.names.of(self.kind(side))
     }
 
-    /// Returns the kind under which status types report the store on `side`. It may be a placeholder.
+    /// Returns the `StoreKind` that status types use for the store on `side`. For a custom store, this is a
+    /// placeholder.
     #[must_use]
     pub const fn kind(&self, side: Side) -> StoreKind {
         match side {
@@ -132,7 +133,8 @@ impl MultiConfig {
         [Side::A, Side::B].into_iter().find(|side| self.kind(*side) == kind)
     }
 
-    /// Returns `mirror_timeout`, or its default if it is zero. Zero means "no limit", but the core always needs one.
+    /// Returns `mirror_timeout`, or its default if it is zero. In the configuration zero means "no limit", but the
+    /// multi store always needs a timeout.
     pub const fn request_timeout(&self) -> Duration {
         if self.mirror_timeout.is_zero() { DEFAULT_MIRROR_TIMEOUT } else { self.mirror_timeout }
     }

@@ -1,4 +1,4 @@
-//! Owns the state machines, routes inputs to them and runs them in order.
+//! The multi store's main state machine. It owns the smaller ones, routes inputs to them and runs them in order.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -138,7 +138,7 @@ impl MultiCore {
         self.shared.durable.clone()
     }
 
-    /// Returns the current view.
+    /// Returns the current routing state: which store is primary, and whether writes are mirrored.
     #[must_use]
     pub fn view(&self) -> View {
         self.shared.view()
@@ -164,11 +164,11 @@ impl MultiCore {
         }
     }
 
-    /// Takes the result of a read from `side` and returns the value for the caller. That value is never older than one
-    /// this node has already delivered or acknowledged.
+    /// Processes the result of a read from `side`, and returns the value to give the caller. That value is never older
+    /// than one that this node has already delivered or acknowledged.
     ///
-    /// An absent key stays absent unless this node has a write of it queued for the primary, as happens for changes
-    /// seen just before a flip.
+    /// A key that the store lacks is returned as absent, unless this node has a write of it queued for the primary.
+    /// That happens for changes seen just before a flip.
     pub fn read(&mut self, now: Now, key: &Arc<str>, side: Side, found: Option<Value>) -> Option<Value> {
         let found = found.or_else(|| self.shared.queued_for_primary(key, side, now));
         let value = found.map(|found| match self.shared.durable.known.get(key) {
@@ -293,7 +293,8 @@ impl MultiCore {
         self.finish_shutdown(now);
     }
 
-    /// Returns whether the stores may be copied, compared and measured. They may not while draining or restoring.
+    /// Returns whether the backfill, parity check and size check may run. They pause during the shutdown drain and
+    /// during a restore.
     const fn may_inspect(&self) -> bool {
         self.drain_until.is_none() && !self.shared.restoring
     }

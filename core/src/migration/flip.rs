@@ -26,7 +26,8 @@ use super::write_path::outbox::Reason;
 use crate::clock::Now;
 use crate::kv::StoreError;
 
-/// Maximum carry-over rounds before a busy node switches anyway.
+/// Maximum number of rounds of merging known values into the new primary. After the last round, the node switches even
+/// if newer writes are still queued.
 const MAX_ROUNDS: u32 = 4;
 
 /// See the [module documentation](self).
@@ -59,12 +60,12 @@ enum FlipStage {
     /// Sending the known values to the new primary.
     CarryingOver {
         round: u32,
-        /// The outbox position up to which writes must be delivered.
+        /// An outbox position. The current round is complete once all writes up to this position have been delivered.
         up_to: u64,
     },
 }
 
-/// A completed carry-over, which tells the core to switch the primary.
+/// The result of a completed carry-over. The caller must now switch the primary.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Swap {
     pub(super) to: Side,
@@ -97,14 +98,15 @@ impl Flip {
         shared.requests.cancel_all(Requester::Flip);
         (shared.durable.pending, shared.carry_over_to) = (None, None);
         if !shared.durable.mirror {
-            // With mirroring on, the secondary needs this data anyway.
+            // Drop the queued carry-over only if mirroring is off. With mirroring on, the secondary needs this data
+            // anyway.
             shared.durable.outbox[pending.to.index()].drop_carry_over(None);
         }
         shared.event(MigrationEvent::FlipCancelled { stays: shared.primary_name() });
         shared.publish();
     }
 
-    /// Returns whether the gates decide if the flip may proceed.
+    /// Returns whether a pending flip must wait for the gates to open.
     pub(super) fn waits_for_gates(&self, shared: &Shared) -> bool {
         let waits = |pending: &Pending| {
             matches!(pending.stage, FlipStage::WaitingForGates) && shared.describe_unstorable(pending.to).is_none()
@@ -164,7 +166,7 @@ impl Flip {
         }
     }
 
-    /// Reports a failed delivery to `side` as the blocker, if the carry-over goes to that side.
+    /// Records a failed delivery to `side` as the reason why the flip is blocked, if `side` is the new primary.
     pub(super) fn carry_over_failed(&mut self, shared: &mut Shared, side: Side, error: &StoreError) {
         if shared.carry_over_to == Some(side)
             && let Some(pending) = &mut self.0
@@ -213,7 +215,7 @@ impl Pending {
     fn list_old_primary(&mut self, shared: &mut Shared, now: Now) {
         let prefixes = shared.config.prefixes.clone();
         let listed = |key: &&Arc<str>| prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()));
-        // Rings are watched, and only the watch can tell a deletion from a wiped store.
+        // Exclude rings. They are watched, and only the watch can tell a deletion from a wiped store.
         let unwatched = |key: &&Arc<str>| !shared.config.rings.contains_key(&***key);
         let unconfirmed: BTreeSet<_> = shared.durable.known.keys().filter(listed).filter(unwatched).cloned().collect();
         if !shared.durable.mirror || unconfirmed.is_empty() {
@@ -248,7 +250,8 @@ impl Pending {
         shared.publish();
     }
 
-    /// Returns whether the carry-over is complete. A busy node stops after `MAX_ROUNDS` rounds.
+    /// Returns whether the carry-over is complete. If writes were queued during a round, starts another round, up to a
+    /// total of `MAX_ROUNDS`.
     fn is_complete(&mut self, shared: &Shared) -> bool {
         let FlipStage::CarryingOver { round, up_to } = &mut self.stage else { return false };
         let outbox = &shared.durable.outbox[self.to.index()];

@@ -41,7 +41,7 @@ pub(super) const MIRRORING: &str = "mirroring";
 /// `Unknown` if some keys are not mirrored, or if no listing of the keys has succeeded yet.
 pub(super) const PREFIX: &str = "prefix";
 
-/// The fleet-wide gate that checks whether every member has been checked. Its state is `Unknown` while some have not.
+/// The fleet-wide gate that requires every member to have been checked. Its state is `Unknown` while some have not.
 pub(super) const OTHERS: &str = "others";
 
 /// The gate that closes when gossip is slow or does not arrive.
@@ -93,7 +93,8 @@ impl MultiCore {
     /// `heartbeats` gate still blocks the flip until every live instance writes to the secondary.
     pub(super) fn closed_gates(&self, now: Now) -> Vec<Gate> {
         let waits_for = |gate: &Gate| match (&*gate.name, &gate.objection) {
-            // A failing primary is a reason to flip. Outdated members flip regardless, so waiting would split the fleet.
+            // Do not wait for these gates. A failing primary is a reason to flip. Members with an outdated version flip
+            // without waiting, so waiting for `versions` would split the fleet.
             (PRIMARY | VERSIONS | PREFIX, _) | (_, Some(Objection::PrimaryLostEntries { .. })) => false,
             (_, Some(Objection::MirroringUnknown { .. } | Objection::MembersAmbiguous { .. })) => false,
             _ => !gate.open,
@@ -131,8 +132,8 @@ impl MultiCore {
         Rollback::Stale { age_ms: millis(now.mono.saturating_duration_since(since)) }
     }
 
-    /// Returns whether the secondary has all the data and no live instance has stopped writing to it. Missing evidence
-    /// about other members does not count, because a rollback is the remedy for a failed flip.
+    /// Returns whether the secondary has all the data and no live instance has stopped writing to it. A lack of
+    /// evidence about other members does not prevent a rollback, because a rollback is the remedy for a failed flip.
     fn can_roll_back(&self, now: Now) -> bool {
         !self.heartbeats.any_stalled() && self.store_gates(now).iter().all(|gate| gate.open)
     }
@@ -164,7 +165,7 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
         ))
     };
     let mut gate = shared.gate("outbox", state);
-    // The store's error names a key that it keeps rejecting.
+    // Append the store's error, which may name a key that the store keeps rejecting.
     if let Some(error) = outbox.error().filter(|_| !gate.open) {
         gate.reason = format!("{}: {error}", gate.reason);
     }

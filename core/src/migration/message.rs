@@ -1,4 +1,4 @@
-//! The core's inputs and outputs, all of which are plain data.
+//! The inputs and outputs of the multi store's state machine. All of them are plain data.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::kv::beacons::Arrival;
 use crate::kv::{StoreError, StoreKind, Value};
 
 /// The ID of a user operation, chosen by the actor. It must never be reused, even after [`super::MultiCore::resume`],
-/// because intents from before the restart may still be in flight.
+/// because writes from operations before the restart may still be in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct OpId(pub u64);
 
@@ -40,7 +40,7 @@ pub enum OpKind {
 /// The effect of a successful operation on the store where it ran.
 #[derive(Clone, Debug)]
 pub enum OpEffect {
-    /// The store acknowledged a write of this δ.
+    /// The store acknowledged a write of this delta.
     Written(Value),
     /// The operation succeeded without changing the store.
     Unchanged,
@@ -87,15 +87,16 @@ pub enum Input {
         /// The operation's ID.
         id: OpId,
     },
-    /// A compare-and-swap callback produced a δ that the store has not acknowledged yet. The core records it so that it
-    /// survives a failure of the actor or the store. Each retry sends a new intent, which replaces the previous one.
+    /// A compare-and-swap callback produced a delta that the store has not acknowledged yet. The core records this
+    /// intent, so that the delta survives a failure of the actor or the store. Each retry sends a new intent, which
+    /// replaces the previous one.
     Intent {
         /// The operation's ID.
         id: OpId,
         /// The change, relative to the value passed to the callback.
         delta: Value,
     },
-    /// A run requested by [`Output::RunOp`] finished.
+    /// An attempt requested by [`Output::RunOp`] finished.
     OpDone {
         /// The operation's ID.
         id: OpId,
@@ -108,7 +109,7 @@ pub enum Input {
     OpOnCachedDone {
         /// The operation's ID.
         id: OpId,
-        /// The callback's δ, or `None` if it kept the value or aborted.
+        /// The delta that the callback produced, or `None` if it kept the value or aborted.
         delta: Option<Value>,
     },
     /// A task finished. An attempt that exceeds the mirror timeout fails with [`StoreError::Timeout`].
@@ -127,7 +128,8 @@ pub enum Input {
         /// The value, or `None` if the key was reported as deleted.
         value: Option<Value>,
     },
-    /// A caller requested a thorough comparison of the stores. The result is an [`Output::Parity`].
+    /// A caller requested a thorough comparison, which lists and reads both stores in full. The result is an
+    /// [`Output::Parity`].
     ParityRequested {
         /// The request's ID, chosen by the actor.
         id: u64,
@@ -157,7 +159,7 @@ pub enum Input {
 /// The outcome of an operation for its caller.
 #[derive(Clone, Debug)]
 pub enum Verdict {
-    /// The operation succeeded. The caller gets the result of the last run.
+    /// The operation succeeded. The caller gets the result of the last attempt.
     Done,
     /// The operation failed with this error.
     Failed(StoreError),
@@ -211,7 +213,8 @@ pub enum Task {
 /// An action for the actor. Actions must be executed in order.
 #[derive(Clone, Debug)]
 pub enum Output {
-    /// Run the operation on `side`. If it is already running on the other side, drop that run without reporting it.
+    /// Run the operation on `side`. If it is already running on the other side, cancel that attempt and do not report
+    /// its result.
     RunOp {
         /// The operation's ID.
         id: OpId,

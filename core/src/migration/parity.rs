@@ -50,7 +50,7 @@ pub(super) struct Parity {
     run: Option<Run>,
     /// The IDs of requests for a thorough comparison that has not started.
     requested: Vec<u64>,
-    /// When the next continuous comparison is due.
+    /// When the next continuous (periodic background) comparison is due.
     due: Option<Instant>,
     /// The end time and report of the last comparison.
     pub(super) last: Option<(Instant, Arc<ParityReport>)>,
@@ -62,7 +62,8 @@ pub(super) struct Parity {
     owners_differ_since: Option<Instant>,
     /// Secondary-only keys with live entries, and when each was first found.
     secondary_only: BTreeMap<Arc<str>, Instant>,
-    /// The instances that keep writing only to the secondary. They count even if a comparison finds them LEFT.
+    /// The foreign instances: those that keep writing only to the secondary. They count as a difference even if a
+    /// comparison finds them marked LEFT.
     pub(super) foreign: IdsByRing,
     /// When both stores are next listed.
     survey: Option<Instant>,
@@ -80,7 +81,7 @@ impl Parity {
             self.requested.extend(requested);
         }
         shared.requests.cancel_all(Requester::Parity);
-        // A flip reverses every difference, so their start times no longer apply.
+        // A flip swaps the roles of the stores, so the recorded differences and their start times no longer apply.
         *self = Self { requested: std::mem::take(&mut self.requested), ..Self::default() };
     }
 
@@ -89,7 +90,7 @@ impl Parity {
         self.due = Some(now.mono);
     }
 
-    /// Replaces the foreign instances, and compares the stores again if they changed.
+    /// Sets the instances that keep writing only to the secondary, and compares the stores again if that set changed.
     pub(super) fn set_foreign(&mut self, foreign: IdsByRing, now: Now) {
         if self.foreign != foreign {
             self.foreign = foreign;
@@ -141,7 +142,8 @@ impl Parity {
         let requests = &mut shared.requests;
         match (job, result) {
             (ParityJob::List(side, _), Ok(TaskResult::Keys(keys))) => run.listed(requests, side, Some(keys)),
-            // A continuous comparison can proceed without a listing. The primary may be down.
+            // A failed listing does not stop a periodic background comparison, which must work even if the primary is
+            // down.
             (ParityJob::List(side, _), _) if run.thorough.is_none() => run.listed(requests, side, None),
             (ParityJob::Read(reading, key), Ok(TaskResult::Value(value))) => run.read(requests, &key, reading, value),
             (ParityJob::Read(_, key), Err(error)) if !is_outage(&error) => run.unreadable(key),
@@ -163,8 +165,8 @@ impl Parity {
     fn end(&mut self, shared: &mut Shared, now: Now) {
         let Some(mut run) = self.run.take() else { return };
         let grace = shared.grace();
-        // Compare against the values that the secondary would hold after a flip. Only a thorough comparison needs this
-        // adjustment, because a continuous one starts from the known values.
+        // Add the entries that a flip would carry over to the secondary's values. Only a thorough comparison needs
+        // this, because a continuous one starts from the known values, which already include those entries.
         for (key, readings) in run.keys.iter_mut().filter(|_| run.thorough.is_some()) {
             if let Some(carried) = shared.durable.absences.carried_into(key, readings.secondary.as_ref(), now) {
                 readings.secondary = Some(carried);
@@ -190,7 +192,7 @@ impl Parity {
         recheck_incomplete_keys(shared, &run, &report);
         self.error = None;
         self.last = Some((now.mono, report.clone()));
-        // Recheck possibly in-flight differences once they should have been delivered.
+        // If some differences may be writes in flight, compare again as soon as those writes should have arrived.
         let open = report.rings.values().any(|ring| ring.in_flight > 0) || self.unsettled(now, grace);
         let pause = if open { shared.parity_period().min(grace) } else { shared.parity_period() };
         self.due = Some(now.mono + pause.max(FIRST_REREAD_DELAY));
@@ -212,7 +214,7 @@ impl Parity {
             .filter(|(key, readings)| readings.compare(now) == Difference::OnlySecondary && !outbox.deletes(key));
         let differing_since = |key: &Arc<str>| (key.clone(), before.get(key).copied().unwrap_or(now.mono));
         self.secondary_only = only.map(|(key, _)| differing_since(key)).collect();
-        // While such keys exist, list on every comparison to notice when they disappear.
+        // While secondary-only keys exist, list both stores in every comparison, to notice when those keys disappear.
         let pause = shared.config.parity_period * REMOTE_FACTOR;
         self.survey = self.secondary_only.is_empty().then(|| now.mono + pause);
     }
@@ -230,8 +232,8 @@ impl Parity {
     }
 }
 
-/// Recopies the keys that are incomplete in the secondary. It may have been restored from a snapshot or overwritten by
-/// another writer, and those keys may never be written again.
+/// Copies the keys that are incomplete in the secondary again. The secondary may have been restored from a snapshot or
+/// overwritten by another writer, and those keys might never be written again.
 fn recheck_incomplete_keys(shared: &mut Shared, run: &Run, report: &ParityReport) {
     if !shared.durable.mirror || report.equal {
         return;
@@ -241,7 +243,8 @@ fn recheck_incomplete_keys(shared: &mut Shared, run: &Run, report: &ParityReport
         let absent = there && readings.secondary_now.is_none();
         let ring = report.rings.get(&**key).is_some_and(|ring: &RingParity| !ring.secondary_has_all());
         let value = report.values.get(&**key).is_some_and(|value| value.missing_in_secondary > 0);
-        // A store without tombstones accepts a late copy of a removed instance.
+        // Also recheck if the secondary has an instance that the primary removed. A store without tombstones cannot
+        // reject a late copy of a removed instance.
         let primary = readings.last_now.as_ref().and_then(|value| value.downcast_ref::<Desc>());
         let mut extra = report.rings.get(&**key).into_iter().flat_map(|ring| &ring.only_secondary.ids);
         let removed = extra.any(|id| primary.is_some_and(|ring| ring.instances.contains_key(id)));

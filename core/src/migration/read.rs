@@ -35,7 +35,7 @@ impl WatchJoin {
         self.view.primary
     }
 
-    /// Returns whether operations are held, in which case no store watch should be opened yet.
+    /// Returns whether the multi store is holding back operations, in which case no store watch should be opened yet.
     #[must_use]
     pub const fn is_held(&self) -> bool {
         self.view.waiting_for_runtime
@@ -47,7 +47,8 @@ impl WatchJoin {
         std::mem::replace(&mut self.view, view).generation != view.generation
     }
 
-    /// Takes the core's latest corrections. Returns the values that they change, which the user must receive.
+    /// Applies the latest corrections from the multi store. Returns the values that changed as a result, which the
+    /// caller must deliver to the user.
     pub fn correct(&mut self, corrections: Corrections) -> Vec<(Arc<str>, Value)> {
         self.corrections = corrections;
         let keys = self.corrections.keys();
@@ -61,7 +62,8 @@ impl WatchJoin {
         let shown = seen.deliver(self.view.generation, incoming, now).into_value();
         let shown = seen.correct(key, &self.corrections).or(shown);
         if shown.is_none() {
-            // No value needs protecting. Drop the entry, because the set of key names is unbounded.
+            // There is no delivered value to remember. Drop the entry, or the map would grow with every key name ever
+            // seen.
             self.seen.remove(key);
         }
         shown

@@ -42,7 +42,7 @@ use crate::clock::Now;
 use crate::kv::{StoreError, Value};
 use crate::shared_map::SharedMap;
 
-/// The absent entries that are being followed, by key and name. Part of the durable state.
+/// The tracked ring entries that one store lacks, by ring key and entry name. Part of the durable state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Absences(SharedMap<(Arc<str>, Id), Absence>);
 
@@ -52,7 +52,7 @@ pub(super) struct Removals {
     checks: BTreeMap<Arc<str>, Check>,
     /// When the other store is next read for the absent entries.
     follow_at: Option<Instant>,
-    /// When a visible absent entry is next due to be hidden.
+    /// When the next absent entry that readers can still see must be hidden.
     hide_at: Option<Instant>,
     /// The version of the corrections that was last published.
     published: u64,
@@ -61,18 +61,18 @@ pub(super) struct Removals {
 /// The comparison of one known ring with the primary.
 #[derive(Debug, Default)]
 struct Check {
-    /// The latest delivery, if it has not been examined yet.
+    /// The latest ring that a watch delivered, if it has not been examined yet.
     delivered: Option<Ring>,
-    /// The confirming read in progress.
+    /// The read of the primary that is in progress to confirm a difference, if any.
     reading: Option<Reading>,
     /// The earliest time for the next read, after one failed.
     retry_at: Option<Instant>,
-    /// Entries for which the last read found an older version than the known one. They need no further read while the
+    /// Entries for which the primary returned an older version than this node knows. They are not read again while the
     /// known version's heartbeat is recent.
     reverted: BTreeMap<Id, Entry>,
 }
 
-/// The state when a confirming read was requested.
+/// A snapshot of this node's state from when it requested a read to confirm a difference.
 #[derive(Debug)]
 struct Reading {
     side: Side,
@@ -108,7 +108,8 @@ impl Removals {
         shared.durable.corrections.remove_where(|of, _, _| of == &**key);
     }
 
-    /// Drops the corrections that described the old primary. Absent entries stay hidden until the new primary agrees.
+    /// Handles a flip by dropping the corrections that described the old primary. Keeps only the corrections that hide
+    /// an entry that is still tracked as absent.
     pub(super) fn flipped(&mut self, shared: &mut Shared) {
         self.checks.retain(|_, check| check.reading.is_some());
         let absences = &shared.durable.absences.0;
@@ -127,7 +128,7 @@ impl Removals {
         retries.chain([self.follow_at, self.hide_at]).flatten().filter(|at| *at > now).min()
     }
 
-    /// Examines new deliveries, follows absent entries and publishes the corrections.
+    /// Examines newly delivered rings, updates the tracked absent entries and publishes the corrections.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
         for (key, check) in &mut self.checks {
             if check.reading.is_none()
@@ -148,7 +149,8 @@ impl Removals {
         }
     }
 
-    /// Hides the entries whose time is up, drops settled ones, and reads the other store for the rest.
+    /// Updates the absent entries. Hides those whose `shown_until` has passed, drops those that no longer need
+    /// tracking, and looks up the rest in the other store.
     fn follow(&mut self, shared: &mut Shared, now: Now) {
         let due = |at: Option<Instant>| at.is_some_and(|at| at <= now.mono);
         if shared.durable.absences.0.is_empty() {
@@ -211,7 +213,7 @@ impl Removals {
                             self.follow_at = None;
                         }
                     }
-                    // The watch reports a deleted key.
+                    // The key was deleted. Leave that to the watch, which reports it.
                     Some(None) => {}
                     None if reading.side == shared.durable.primary => {
                         check.delivered.get_or_insert(reading.delivered);
@@ -228,7 +230,8 @@ impl Removals {
 }
 
 impl Check {
-    /// Compares a delivery with the known ring, and requests a confirming read if readers see something else.
+    /// Compares a ring that a watch delivered with the known ring, which readers see. If they differ, requests a read
+    /// of the primary to confirm the difference.
     fn examine(&mut self, shared: &mut Shared, key: &Arc<str>, delivered: Ring, now: Now) {
         self.retry_at = None;
         let Some(known) = known_ring(shared, key) else { return };
@@ -255,7 +258,8 @@ impl Check {
                 continue;
             }
             match (local, remote) {
-                // The store keeps no tombstones, so watches learn of this node's removal only through a correction.
+                // This node has a tombstone for the entry, but the store keeps none. Watches therefore learn of the
+                // removal only through a correction.
                 (Some(tombstone), None) if !tombstone.is_live() => {
                     let hides = shared.durable.corrections.get(key, &id).is_some_and(|correction| {
                         correction.entry.is_none() && correction.up_to >= tombstone.timestamp()
@@ -277,8 +281,8 @@ impl Check {
         }
     }
 
-    /// Applies the result of a confirming read. Everything in `reading.known` was in the primary before the read began,
-    /// so the result is the later version.
+    /// Applies `found`, the result of a confirming read. Everything in `reading.known` was in the primary before the
+    /// read began, so where the two differ, `found` is the more recent state.
     fn confirm(&mut self, shared: &mut Shared, key: &Arc<str>, reading: &Reading, found: &Ring, now: Now) {
         let Some(known) = known_ring(shared, key) else { return };
         let timing = timing(&shared.config, key);
@@ -286,7 +290,8 @@ impl Check {
         differences.retain(|(id, ..)| !is_explained(shared, key, id, reading.queued.as_ref()));
         let went_back = differences.iter().any(|(_, local, remote)| {
             let Some((local, remote)) = local.as_ref().zip(remote.as_ref()) else { return false };
-            // Only a recent heartbeat counts. A dead instance stays behind forever after a restore.
+            // An older entry in the store shows that the store was just rolled back only if the known heartbeat is
+            // recent. After a snapshot restore, a dead instance's entry stays older than the known one forever.
             is_recent(local, timing, now)
                 && local.is_live()
                 && remote.timestamp() < local.timestamp()
@@ -299,12 +304,12 @@ impl Check {
             }
         }
         self.reverted.clear();
-        // An entry that changed during the read is examined with the delivery that changed it.
+        // Skip entries that changed during the read. The watch update that changed an entry triggers its own check.
         for (id, local, remote) in differences.into_iter().filter(|(id, local, _)| known.get(id) == *local) {
             let corrected = shared.durable.corrections.get(key, &id).map(|correction| correction.up_to);
             match (local, remote) {
-                // The ring that the watch delivered must lack the entry too. A watch retains lost entries after the
-                // store's version has decreased.
+                // Treat the entry as absent only if the watch's ring lacks it too. After the store's version has
+                // decreased, the watch deliberately retains the entries that were lost.
                 (Some(local), None) if local.is_live() && reading.delivered.get(&id).is_none() => {
                     let cause = if went_back && !local.is_leaving() { Cause::Lost } else { Cause::Removed };
                     let absence = Absence::new(reading.side, local, cause, shared.durable.mirror, timing, now);
@@ -314,7 +319,7 @@ impl Check {
                     if local.same_content(&remote) {
                         continue;
                     }
-                    // Accept the store's older version once the newer one has had a heartbeat timeout to reappear.
+                    // Accept the store's older version if the newer one has not reappeared within a heartbeat timeout.
                     let lasts = !is_recent(&local, timing, now) && reading.delivered.get(&id).as_ref() == Some(&remote);
                     if lasts || remote.timestamp() == local.timestamp() || remote.is_restart_of(&local) {
                         correct(shared, key, &id, local.timestamp(), Some(remote), now);
@@ -360,7 +365,7 @@ fn observe(shared: &mut Shared, key: &Arc<str>, side: Side, found: Option<&Ring>
     }
 }
 
-/// Stores the state of an absent entry, and hides the entry if that state says so.
+/// Stores the state of an absent entry. If `shown_until` is `None`, also hides the entry from readers.
 fn update(shared: &mut Shared, key: &Arc<str>, id: &Id, absence: Absence, now: Now) {
     let up_to = absence.last.timestamp();
     let hidden = shared.durable.corrections.get(key, id).is_some_and(|old| old.entry.is_none() && old.up_to >= up_to);
@@ -378,7 +383,8 @@ fn correct(shared: &mut Shared, key: &Arc<str>, id: &Id, up_to: i64, entry: Opti
         durable.known.insert(key.clone(), corrected);
     }
     durable.outbox[other.index()].edit_delta(key, |delta| durable.corrections.applied(key, delta));
-    // The carry-over skipped the entry if it was hidden when a watch delivered it.
+    // If a flip is in progress, send the entry to the new primary. The carry-over skipped it if it was hidden when a
+    // watch delivered it.
     if let Some((to, entry)) = shared.carry_over_to.zip(entry) {
         shared.enqueue(to, key, &Ring::with_only(id, entry).into_value(), Reason::CarryOver, now);
     }
@@ -388,7 +394,8 @@ fn remove_correction(shared: &mut Shared, key: &str, id: &Id) {
     shared.durable.corrections.remove_where(|of, named, _| of == key && named == id);
 }
 
-/// Returns whether the primary is expected to differ on this entry: it is being followed, or its write is queued.
+/// Returns whether the primary is expected to differ on this entry, because the entry is already tracked as absent or a
+/// write of it is queued.
 fn is_explained(shared: &Shared, key: &Arc<str>, id: &Id, queued: Option<&Ring>) -> bool {
     queued.is_some_and(|ring| ring.get(id).is_some())
         || shared.durable.absences.0.contains_key(&(key.clone(), id.clone()))
@@ -435,8 +442,8 @@ impl Absences {
         })
     }
 
-    /// Returns `found` together with the entries of `key` that the primary lacks but a flip would still carry over, or
-    /// `None` if there are none.
+    /// Returns `found` merged with the entries of `key` that the primary lacks but a flip would still carry over.
+    /// Returns `None` if there are no such entries.
     pub(super) fn carried_into(&self, key: &str, found: Option<&Value>, now: Now) -> Option<Value> {
         let shown = self.0.iter().filter(|((of, _), absence)| **of == *key && absence.shown_until.is_some());
         let entries = shown.map(|((_, id), absence)| Ring::with_only(id, absence.last.clone()).into_value());

@@ -30,7 +30,8 @@ pub(super) struct Requests {
 #[derive(Debug, Default)]
 struct Queue {
     open: BTreeMap<Job, Request>,
-    /// Requests that can be sent now, fewest failed attempts first, because one key may be the cause of the timeouts.
+    /// Requests that can be sent now. Those with the fewest failed attempts go first, so that one key that keeps timing
+    /// out does not block the rest.
     ready: BTreeSet<(u32, Job)>,
     /// Requests scheduled for later.
     delayed: BTreeSet<(Instant, Job)>,
@@ -57,8 +58,8 @@ enum State {
 }
 
 impl Requests {
-    /// Submits a request. An already queued request keeps its place. One that is in flight is reissued, because its
-    /// result may predate this call.
+    /// Submits a request. If the same request is already queued, it keeps its place. If it is in flight, it is sent
+    /// again, because its result may predate this call.
     pub(super) fn submit(&mut self, job: Job, side: Side, task: Task) {
         let waits = |queue: &Queue| queue.open.get(&job).is_some_and(|open| !matches!(open.state, State::InFlight(_)));
         if !self.queues.get(&job.requester()).is_some_and(waits) {
@@ -153,7 +154,8 @@ impl Requests {
                 request.tries = request.tries.saturating_add(1);
                 request.state = State::Ready;
                 queue.ready.insert((request.tries, job.clone()));
-                // Requests that were in flight when the outage began count as one failure.
+                // Increase the backoff only once per retry delay, so that requests that fail together count as one
+                // failure.
                 if queue.retry_at.is_none_or(|at| at <= now.mono) {
                     queue.failures = queue.failures.saturating_add(1);
                     queue.retry_at = Some(now.mono + backoff.delay(queue.failures));

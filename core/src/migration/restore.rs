@@ -111,8 +111,8 @@ impl Run {
         (!self.rings.is_empty()).then(|| self.until.and_then(early).unwrap_or(self.since))
     }
 
-    /// Returns whether all instances in the waiting rings registered around this node's start. Such rings were not lost
-    /// in a crash: their first writes have yet to arrive by gossip.
+    /// Returns whether every instance in the rings that wait to be written registered at about the time this node
+    /// started. If so, the rings were not lost in a crash. Their first writes just have not arrived by gossip yet.
     fn rings_are_new(&self, shared: &Shared, now: Now) -> bool {
         let age = now.mono.saturating_duration_since(self.since) + shared.config.request_timeout();
         let rings = self.rings.values().filter_map(|value| value.downcast_ref::<Desc>());
@@ -152,8 +152,9 @@ fn own_instance(shared: &Shared, key: &str, value: &Value) -> Option<Value> {
     Some(Value::new(Desc { instances: [(id.clone(), instance.clone())].into_iter().collect(), ..Desc::default() }))
 }
 
-/// Returns whether a ring that only the secondary has is still in use. It is if it contains this node's instance. It
-/// also is if some instance's heartbeat is so recent that gossip would still have the tombstone had that instance left.
+/// Returns whether a ring that only the secondary has is still in use. That is the case if it contains this node's
+/// instance, or a heartbeat newer than `tombstone_ttl`. Had such a recent instance left, gossip would still have its
+/// tombstone.
 fn in_use(shared: &Shared, key: &str, value: &Value, now: Now) -> bool {
     let ttl = shared.config.tombstone_ttl.as_secs();
     let recent = |timestamp: i64| ttl == 0 || timestamp.abs_diff(now.unix_secs()) < ttl;
@@ -384,7 +385,8 @@ impl Restore {
         Some(Objection::RestoreRuns { store, primary, joined, keys, error: run.last_error.clone() })
     }
 
-    /// Returns the duration and last error of an automatic restore that no longer holds operations.
+    /// If an automatic restore is still running after it released the held operations, returns its duration and last
+    /// error.
     pub(super) fn overdue(&self, shared: &Shared, now: Now) -> Option<(Duration, String)> {
         let run = self.0.as_ref().filter(|run| !shared.restoring && !run.requested)?;
         Some((now.mono.saturating_duration_since(run.since), run.error_text()))

@@ -43,7 +43,7 @@ pub(super) struct Shared {
     pub(super) unstorable: [BTreeMap<Arc<str>, String>; 2],
     /// The actions for the actor, in order.
     pub(super) effects: VecDeque<Output>,
-    /// The target side of a running carry-over. Newly seen values are sent there too.
+    /// The new primary, while a flip is copying the known values to it. Values seen in the meantime are sent there too.
     pub(super) carry_over_to: Option<Side>,
     /// Whether operations are held while an empty primary is restored.
     pub(super) restoring: bool,
@@ -113,7 +113,7 @@ impl Shared {
         Gate::new(name, state, self.config.names)
     }
 
-    /// Returns the kind under which status types report the primary.
+    /// Returns the `StoreKind` that status types use for the primary. For a custom store, this is a placeholder.
     pub(super) fn primary_kind(&self) -> StoreKind {
         self.config.kind(self.durable.primary)
     }
@@ -123,7 +123,7 @@ impl Shared {
         self.durable.primary.other()
     }
 
-    /// Returns the kind under which status types report the secondary.
+    /// Returns the `StoreKind` that status types use for the secondary. For a custom store, this is a placeholder.
     pub(super) fn other_kind(&self) -> StoreKind {
         self.config.kind(self.other())
     }
@@ -179,10 +179,10 @@ impl Shared {
         }
     }
 
-    /// Queues a δ for `side`. Returns its outbox position.
+    /// Queues a delta in the outbox of `side`. Returns its position in the outbox.
     pub(super) fn enqueue(&mut self, side: Side, key: &Arc<str>, delta: &Value, reason: Reason, now: Now) -> u64 {
         let stamp = self.stamp(now);
-        // An unstorable key would stay queued forever.
+        // Skip a key that the store can never hold, because it would stay queued forever.
         if !self.check_unstorable(side, key) {
             self.durable.outbox[side.index()].push_delta(key, delta, stamp, reason, now);
         }
@@ -192,7 +192,7 @@ impl Shared {
     /// Queues a delete for `side`. Returns its outbox position.
     pub(super) fn enqueue_delete(&mut self, side: Side, key: &Arc<str>, now: Now) -> u64 {
         let stamp = self.stamp(now);
-        // An unstorable key cannot exist there, so it needs no delete.
+        // A key that the store can never hold does not exist there, so it needs no delete.
         if self.config.keys.refusal(side, key).is_none() {
             self.durable.outbox[side.index()].push_delete(key, stamp);
         }
@@ -212,7 +212,8 @@ impl Shared {
     /// Returns the delay of the last mirrored write or the age of the oldest queued write, whichever is greater.
     pub(super) fn mirror_lag(&self, now: Now) -> Duration {
         let waiting = self.durable.oldest_write(now).unwrap_or_default();
-        // A past delay counts only until the next write should have replaced it.
+        // Ignore the last write's delay once it is older than a quarter of the heartbeat timeout. A newer write should
+        // have replaced it by then.
         let memory = self.config.heartbeat_timeout / 4;
         let last = self.durable.totals.last_lag;
         let last = last.filter(|(_, at)| now.mono.saturating_duration_since(*at) <= memory);
@@ -224,7 +225,8 @@ impl Shared {
         self.config.retry_max.saturating_add(self.config.request_timeout())
     }
 
-    /// Returns how long a write may be in flight. Zero if mirroring is off.
+    /// Returns how long a write may differ between the stores because it is still being mirrored. Zero if mirroring is
+    /// off.
     pub(super) const fn grace(&self) -> Duration {
         if self.durable.mirror { self.config.in_flight } else { Duration::ZERO }
     }

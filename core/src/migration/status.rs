@@ -190,7 +190,8 @@ impl std::fmt::Display for GateState {
     }
 }
 
-// Adds `state`. The other fields must follow their attributes on `Gate`, which record the released JSON.
+// Serialises the gate with the extra field `state`. The serde attributes of the other fields must match those on
+// `Gate`, which define the released JSON format.
 impl Serialize for Gate {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(Serialize)]

@@ -154,7 +154,8 @@ impl Instance {
     /// with every heartbeat.
     #[must_use]
     pub fn same_known_content(&self, other: &Self) -> bool {
-        // A heartbeat shares its strings with the previous entry, but `==` would still compare their bytes.
+        // Compare pointers first. An entry written by a heartbeat shares its strings with the previous entry, but `==`
+        // would still compare their bytes.
         let same = |one: &Arc<str>, other: &Arc<str>| Arc::ptr_eq(one, other) || one == other;
         self.state == other.state
             && same(&self.addr, &other.addr)
@@ -317,7 +318,7 @@ impl Serialize for InstanceState {
     }
 }
 
-/// Avoids serde's `rc` feature, which nothing else here needs.
+/// Serialises shared tokens as a sequence. Deriving this would need serde's `rc` feature, which nothing else here uses.
 pub(super) fn serialize_tokens<S: Serializer>(tokens: &Arc<[u32]>, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_seq(tokens.iter())
 }

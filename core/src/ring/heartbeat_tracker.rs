@@ -17,7 +17,7 @@ const DEAD_AFTER_SECS: i64 = 300;
 /// See [`HeartbeatTracker`].
 #[derive(Debug)]
 pub(super) struct RingHeartbeatTracker {
-    /// The key's contribution to every fingerprint.
+    /// The value that the ring's store key contributes to every fingerprint.
     key: u64,
     /// A cheap clone of the last ring seen.
     seen: Desc,
@@ -74,7 +74,7 @@ impl HeartbeatTracker for RingHeartbeatTracker {
     fn beats(&self, change: &Value) -> Option<Vec<Beat>> {
         let change = change.downcast_ref::<Desc>().filter(|change| change.unknown == self.seen.unknown)?;
         let beat = |(id, instance): (&Arc<str>, &Instance)| {
-            // Fingerprints do not cover unknown fields, so such entries are sent in full.
+            // Fingerprints do not cover unknown fields, so an entry that has any is sent in full.
             let known = self.seen.instances.get(id).filter(|known| known.same_content(instance))?;
             let print = self.prints.get(&id_hash(id)).filter(|_| instance.unknown.is_empty())?;
             (known.timestamp < instance.timestamp)
@@ -121,7 +121,8 @@ impl HeartbeatTracker for RingHeartbeatTracker {
 
     fn stalest(&self, value: &Value, now_unix_secs: i64, count: usize) -> Vec<Beat> {
         let Some(ring) = value.downcast_ref::<Desc>() else { return Vec::new() };
-        // A heartbeat is overdue after one and a half periods.
+        // A heartbeat is overdue after one and a half periods. `period` is in sixteenths of a second, and `late` in
+        // seconds.
         let late = self.period * 3 / 32 + 1;
         let lives = |date: i64| (late..DEAD_AFTER_SECS).contains(&now_unix_secs.saturating_sub(date));
         let mut beats: Vec<Beat> = ring

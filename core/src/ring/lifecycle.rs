@@ -152,7 +152,7 @@ enum Phase {
 #[derive(Clone, Debug)]
 pub struct LifecycleDurable {
     phase: Phase,
-    /// The intended entry. Its timestamp is the last one known to be stored.
+    /// The entry that this instance wants to have in the ring. Its timestamp is the last one known to be stored.
     own: Instance,
     /// The tokens last emitted in [`Output::SaveTokens`], or read from the file.
     saved: Arc<[u32]>,
@@ -166,7 +166,8 @@ pub struct LifecycleDurable {
     /// If this instance owns none of its tokens, the instances that own them.
     tokens_lost_to: Vec<Arc<str>>,
     ready_since: Option<Instant>,
-    /// The address of an earlier process with this id that may still be running, and until when it delays readiness.
+    /// The address of an earlier process with this id that may still be running, and the time until which readiness is
+    /// delayed because of that process.
     predecessor: Option<(Arc<str>, Instant)>,
     ready: bool,
     /// A description of the shutdown write that has not succeeded, if any.
@@ -212,7 +213,7 @@ pub struct Lifecycle {
     dirty: bool,
     failures: u32,
     retry_at: Option<Instant>,
-    /// The time of creation or of the last input. Serves as the deadline for immediate work.
+    /// When the lifecycle was created or last received an input. Used as the deadline for work that is due immediately.
     last: Instant,
     outputs: VecDeque<Output>,
 }

@@ -33,12 +33,13 @@ pub struct RingParity {
     pub only_secondary: Ids,
     /// Instances whose entries differ in more than the heartbeat.
     pub differing: Ids,
-    /// Instances whose timestamp in either store is beyond the allowed clock skew. They are never copied to the other
-    /// store, and are not counted above.
+    /// Instances whose timestamp in either store is further in the future than the allowed clock skew. They are never
+    /// copied to the other store, and are not counted as missing or differing.
     pub dated_ahead: Ids,
     /// The number of differing instances, by field.
     pub fields: Fields,
-    /// The number of differences recent enough to be writes in flight. They are not counted above.
+    /// The number of differences recent enough to be writes in flight. These instances are not counted as missing or
+    /// differing.
     pub in_flight: usize,
     /// The gap between each instance's heartbeats in the two stores.
     pub heartbeats: Heartbeats,
@@ -98,8 +99,8 @@ pub struct Heartbeats {
 
 /// Tracks how long each instance has differed between two copies of a ring, across comparisons.
 ///
-/// The age of the entry cannot be used, because heartbeats would make it appear in flight forever. A difference counts
-/// as the same one as long as either side is unchanged.
+/// The entry's timestamp cannot tell how old a difference is: every heartbeat renews it, so the difference would always
+/// look like a write in flight. A difference keeps its age as long as at least one of the two entries is unchanged.
 #[derive(Clone, Debug, Default)]
 pub struct Differences(BTreeMap<Arc<str>, Difference>);
 
@@ -123,9 +124,11 @@ impl RingParity {
         self.only_primary.count == 0 && self.differing.count == 0 && self.dated_ahead.count == 0
     }
 
-    /// Compares the secondary with two reads of the primary, taken before and after it. A difference counts if both
-    /// reads show it and it is older than `in_flight`. It is that old if `dated` has tracked it for that long, or if
-    /// neither side has written the instance for that long.
+    /// Compares the secondary with two reads of the primary, one taken before and one after the read of the secondary.
+    ///
+    /// A difference is reported only if both reads of the primary show it, and it is older than `in_flight`. It is that
+    /// old if `dated` has tracked it for that long, or if the instance has not been written in either store for that
+    /// long.
     #[must_use]
     pub fn compare(
         primary: [&Desc; 2],
@@ -139,7 +142,7 @@ impl RingParity {
         let (now, mono) = (now.unix, now.mono);
         let mut before = std::mem::take(&mut dated.0);
         let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-        // Bound the range above, so that a future timestamp does not appear in flight for hours.
+        // Give the range an upper bound, so that a future timestamp does not look like a write in flight for hours.
         let recent = seconds(now.saturating_sub(in_flight))..=seconds(now + in_flight);
         let mut parity = Self {
             instances: Sides { primary: last.live().count(), secondary: secondary.live().count() },
@@ -176,7 +179,8 @@ impl RingParity {
             let written = match (last.instances.get(id), secondary.instances.get(id)) {
                 // A tombstone is newer than the entry that it removed.
                 (Some(ours), Some(theirs)) => Some(ours.timestamp.max(theirs.timestamp)),
-                // Use the registration time. Frequent heartbeats would make the entry appear in flight forever.
+                // Only one store has the instance, so measure the difference's age from its registration. Measured from
+                // its frequent heartbeats, the entry would look like a write in flight forever.
                 (Some(one), None) | (None, Some(one)) if one.registered_timestamp > 0 => Some(one.registered_timestamp),
                 (one, other) => one.or(other).map(|one| one.timestamp),
             };
@@ -313,7 +317,8 @@ mod tests {
         assert_eq!((parity.only_primary.count, parity.only_primary.ids.clone()), (1, vec!["i128".to_owned()]));
         assert!(!parity.is_equal() && !parity.secondary_has_all());
         assert!((parity.ownership_delta - 0.25).abs() < 0.01, "{}", parity.ownership_delta);
-        // Its own quarter and the previous one, for which it is the second replica.
+        // Half of the keys are affected: the instance's own quarter, and the previous quarter, for which it is the
+        // second replica.
         assert!((parity.replica_set_delta - 0.5).abs() < 0.01, "{}", parity.replica_set_delta);
 
         let more = compare([&theirs, &theirs], &ours);
@@ -360,7 +365,8 @@ mod tests {
         assert_eq!((parity.only_primary.count, parity.in_flight), (0, 1), "the instance just registered");
     }
 
-    /// Compares every five seconds. Each time, the instance writes a heartbeat and the given changes are applied.
+    /// Compares two rings every five seconds. Before each comparison, one instance writes a heartbeat to both, and
+    /// `ours` and `theirs` modify its entry in the respective ring.
     fn goes_on(ours: impl Fn(i64, &mut Instance), theirs: impl Fn(i64, &mut Instance)) -> Vec<bool> {
         let (start, mut dated, options) = (Now::read(), Differences::default(), RingOptions::default());
         let at = |second: i64, alter: &dyn Fn(i64, &mut Instance)| {

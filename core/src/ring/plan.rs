@@ -223,7 +223,7 @@ impl Plan {
             }
             primaries += if from.first() == to.first() { 0 } else { keys };
             let moved = from != to;
-            // Count adjacent pieces with the same move as one range.
+            // Count adjacent segments as one range if they have the same replicas before and the same replicas after.
             ranges += u64::from(moved && !(moved_before && from == last_from && to == last_to));
             moved_before = moved;
         }
@@ -244,7 +244,7 @@ impl Plan {
     }
 }
 
-/// The ring with the changes so far applied.
+/// A working copy of the ring, to which the planned changes are applied one by one.
 struct Draft {
     ring: Desc,
     options: RingOptions,

@@ -34,10 +34,11 @@ impl UnknownFields {
         self.0.values().flatten().copied().collect()
     }
 
-    /// Joins `other` into `self` and returns the change, if any. For each field the longer bytes win, then the greater.
-    /// The rule is arbitrary, but as a maximum it is independent of order.
+    /// Joins `other` into `self` and returns the change, if any. For each field, the longer encoding wins, and among
+    /// equal lengths the greater one. The rule is arbitrary, but as a maximum it is independent of order.
     ///
-    /// This is for unversioned messages such as a ring. An instance has a version, and its fields are replaced with it.
+    /// Use this for messages without a version, such as a ring. An instance's entry has a version, so a newer entry
+    /// replaces its unknown fields as a whole.
     pub fn join(&mut self, other: &Self) -> Option<Self> {
         if other.is_empty() {
             return None;

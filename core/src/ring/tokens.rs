@@ -18,8 +18,9 @@ pub enum TokenGenerator {
     /// Uniformly random tokens ([`random_tokens`]). With 128 tokens, an instance owns 75 % to 125 % of its fair share.
     #[default]
     Random,
-    /// dskit's spread-minimizing tokens, derived from the instance and zone numbers ([`spread_tokens`]). With fewer
-    /// than [`SPREAD_TOKENS`], the lowest are used, as in dskit, and they are not evenly spread.
+    /// dskit's spread-minimizing tokens, derived from the instance and zone numbers ([`spread_tokens`]). If fewer than
+    /// [`SPREAD_TOKENS`] tokens are configured, the instance uses the lowest ones, as in dskit. Those are not evenly
+    /// spread.
     Spread {
         /// The instance's number, starting at 0.
         instance: u32,
@@ -134,7 +135,7 @@ mod tests {
 
     #[test]
     fn key_hash_is_fnv_1a() {
-        // From the reference's test suite.
+        // Test vectors from the FNV reference implementation.
         assert_eq!(key_hash(""), 0x811c_9dc5);
         assert_eq!(key_hash("a"), 0xe40c_292c);
         assert_eq!(key_hash(b"foobar"), 0xbf9c_f968);

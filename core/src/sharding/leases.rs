@@ -57,8 +57,8 @@ pub(super) enum LeaseEvent {
 enum Transaction {
     #[default]
     Idle,
-    /// A read is in flight. `floor` is the goal's floor at the time the read was sent. A later floor could reflect
-    /// writes that the response does not include yet.
+    /// A read is in flight. `floor` is the value of `Goal::floor`, the lowest acceptable epoch sum, when the read was
+    /// sent. A later value could reflect writes that the response does not include yet.
     Reading {
         floor: u64,
     },

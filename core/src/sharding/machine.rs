@@ -327,7 +327,8 @@ impl ShardMachine {
     fn update_agreement(&mut self, now: Duration) {
         self.agreement = Agreement::Pending;
         if !self.board_available || self.publisher.error.is_some() {
-            // Claims are not being exchanged, so peers cannot meet their deadlines. Restart them.
+            // This node cannot read or publish claims, so it cannot see whether peers agree. Restart the peers'
+            // deadlines for agreeing on the view.
             return self.restart_deadlines();
         }
         let Some(view) = self.view.filter(|_| self.stage == Stage::Active) else { return };

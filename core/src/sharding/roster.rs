@@ -182,8 +182,8 @@ impl Roster {
         }
     }
 
-    /// If the live participants are a minority of the last stable membership, returns the sizes of both groups,
-    /// including this node.
+    /// Returns `(live, stable)` if fewer than half as many participants are live as in the last stable membership. Both
+    /// counts include this node.
     pub(super) fn minority(&self) -> Option<(usize, usize)> {
         let (live, stable) = (self.live().count() + 1, self.stable.len() + 1);
         (2 * live < stable).then_some((live, stable))

@@ -162,7 +162,7 @@ impl<'a, K: Ord, V> Iterator for Changes<'a, K, V> {
             if self.skip_shared() {
                 continue;
             }
-            // Descend into the higher node first, because it may contain a subtree that the other map shares.
+            // Descend into the taller subtree first, because it may contain a node that the other map shares.
             let highest = old.height().max(new.height());
             if highest == 0 {
                 break (old, new);

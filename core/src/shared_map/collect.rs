@@ -42,7 +42,7 @@ impl<K: Ord + Clone, V> SharedMap<K, V> {
     }
 }
 
-/// Groups sorted entries or children into nodes of `each` items.
+/// Groups sorted entries or children into nodes, with `each` items per node.
 fn nodes<K: Clone, V, T>(list: Vec<(K, T)>, each: usize, node: impl Fn(Vec<(K, T)>) -> Node<K, V>) -> Vec<Child<K, V>> {
     let mut nodes = Vec::with_capacity(list.len().div_ceil(each));
     let mut list = list.into_iter().peekable();

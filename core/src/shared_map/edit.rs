@@ -24,7 +24,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         if let Some(half) = half
             && let Some(left) = self.root.take()
         {
-            // The first child's lower bound is ignored.
+            // The root was split. The first child's lower bound is never read, so any key can stand in for it.
             self.root = Some(Arc::new(Node::inner(vec![(half.0.clone(), left), half])));
         }
         self.len += usize::from(old.is_none());
@@ -170,7 +170,7 @@ fn rebalance<K: Clone, V: Clone>(keys: &mut Arc<[K]>, children: &mut Vec<Arc<Nod
     if width(at) >= min_width(capacity) {
         return;
     }
-    // An inner node without children has no keys either, so there is nothing to merge.
+    // Remove an empty child directly. It has no entries or keys to merge into a sibling.
     if width(at) == 0 {
         remove_child(keys, children, at);
         return;

@@ -28,7 +28,8 @@ fn steps(capacity: usize) -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 0..capacity)
 }
 
-/// Leaves at one depth, nodes neither empty nor too wide, children in order and above their keys.
+/// Checks the tree's invariants: all leaves are at the same depth, no node is empty or too wide, and keys are sorted
+/// and within their bounds.
 fn check<V>(map: &SharedMap<u16, V>) {
     fn node<V>(one: &Node<u16, V>, lowest: Option<u16>, below: Option<u16>) -> (usize, usize) {
         assert!((1..=one.capacity()).contains(&one.width()));
@@ -56,7 +57,7 @@ fn check<V>(map: &SharedMap<u16, V>) {
     assert_eq!(size, map.len());
 }
 
-/// Does the same to both, and returns them with their copies.
+/// The map under test, and a reference map to which the same steps are applied.
 type Pair = (SharedMap<u16, u8>, BTreeMap<u16, u8>);
 
 fn run(steps: &[Step]) -> (Pair, Vec<Pair>) {
@@ -104,7 +105,7 @@ proptest! {
         }
     }
 
-    /// Their leaves have other limits.
+    /// Large entries need their own test, because their leaves have a different capacity.
     #[test]
     fn large_entries_are_kept_like_small_ones(steps in steps(1500)) {
         assert_ne!(max_entries::<u16, [u64; 3]>(), max_entries::<u16, u8>());
@@ -152,7 +153,7 @@ proptest! {
     }
 }
 
-/// This empties whole inner nodes that have full neighbours on both sides.
+/// Removes long key ranges, which empties whole inner nodes that have full neighbours on both sides.
 #[test]
 fn any_part_of_a_map_can_be_removed() {
     let whole: SharedMap<u16, u8> = (0..600).map(|key| (key, 0)).collect();
@@ -173,7 +174,7 @@ fn changes_since_skips_shared_nodes() {
     for key in [5, 50_000, 200_000] {
         new.insert(key, 1);
     }
-    // Three leaves, and not a hundred thousand entries.
+    // The comparison visits at most three leaves, not all hundred thousand entries.
     assert!(new.changes_since(&old).count() <= 3 * (MAX_WIDTH + 1));
     assert_eq!(new.changes_since(&new.clone()).count(), 0);
 }

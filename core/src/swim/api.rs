@@ -56,7 +56,7 @@ pub enum Input {
     },
     /// A peer opened a stream and sent a message. The core responds with exactly one [`Output::RespondStream`].
     StreamRequest {
-        /// Chosen by the caller, top bit set.
+        /// The ID of the exchange. The caller chooses it, with the top bit set.
         exchange: ExchangeId,
         /// The peer's socket address. The port is not its listening port.
         from: SocketAddr,
@@ -77,7 +77,7 @@ pub enum Input {
     UserState {
         /// The exchange that needs it.
         exchange: ExchangeId,
-        /// The state; may be empty.
+        /// The encoded application state. May be empty.
         bytes: Bytes,
     },
     /// Joins the cluster through the given seeds. Completes with [`Output::JoinDone`].
@@ -136,7 +136,7 @@ pub enum Output {
     /// Open a stream, send a request and, if a reply is expected, read one message. Report the result as
     /// [`Input::StreamReply`].
     OpenStream {
-        /// Chosen by the core, top bit clear.
+        /// The ID of the exchange. The core chooses it, with the top bit clear.
         exchange: ExchangeId,
         /// The address to dial.
         to: SocketAddr,
@@ -160,7 +160,7 @@ pub enum Output {
         exchange: ExchangeId,
         /// The maximum size of the state, in bytes. A state that is too long for the peer is omitted entirely.
         room: usize,
-        /// Whether it is a join.
+        /// Whether the exchange is part of a join.
         join: bool,
         /// Whether the peer is known to support Annulus-only value types.
         own_types: bool,
@@ -169,7 +169,7 @@ pub enum Output {
     RemoteState {
         /// The state, never empty.
         bytes: Bytes,
-        /// Whether it came with a join.
+        /// Whether the state arrived as part of a join.
         join: bool,
     },
     /// A message for the application arrived.
@@ -202,8 +202,8 @@ pub enum Output {
         /// Why the address is undialable, as a counter label.
         reason: &'static str,
     },
-    /// Another process had this node's name when this node joined. Emitted at the join, whenever that process responds
-    /// to a ping, and once more when it has stopped responding.
+    /// Another process was using this node's name when this node joined. Emitted at the join, each time that process
+    /// responds to a ping, and once more when it has stopped responding.
     Twin {
         /// The other process's gossip address.
         addr: SocketAddr,

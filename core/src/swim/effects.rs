@@ -43,7 +43,8 @@ impl Effects {
         }
     }
 
-    /// Starts at a small sequence number, which has a shorter encoding. Only for a core that is not being resumed.
+    /// Makes sequence numbers start at a small value, which has a shorter encoding. Do not call this for a resumed
+    /// core.
     pub(super) fn shorten_seq_no(&mut self) {
         self.seq_no &= 0x3f;
     }

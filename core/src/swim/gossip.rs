@@ -24,8 +24,8 @@ use crate::wire::{COMPOUND_HEADER, COMPOUND_PART, encode_message};
 /// Maximum overhead of a heartbeat message, excluding the beats and the sender's name.
 const BEATS_OVERHEAD: usize = 16;
 
-/// Maximum extra packets of heartbeats per member and round. Over UDP this carries about 700 heartbeats per second. At
-/// higher rates, each is retransmitted less often.
+/// Maximum number of extra heartbeat packets per target and round. Over UDP, this carries about 700 heartbeats per
+/// second. At higher rates, each heartbeat is retransmitted less often.
 const MAX_BEAT_PACKETS: usize = 8;
 
 /// Maximum oversized broadcasts streamed per member and round. Each needs a connection.
@@ -68,8 +68,8 @@ impl GossipRounds {
     /// Handles [`Timer::Gossip`] by running a round.
     pub(super) fn due(&mut self, now: Instant, due: Instant, shared: &mut Shared) {
         *self = Self::Idle { last: due };
-        // Skip every other round while only heartbeats are queued. Some always are, and sending them is most of the
-        // work when every packet needs its own connection.
+        // Skip every other round while only heartbeats are queued. Some heartbeats are always queued, and sending them
+        // is most of the work when every packet needs its own connection.
         if !shared.broadcasts.should_skip_round() {
             gossip(now, shared);
         }
@@ -121,10 +121,12 @@ pub(super) fn gossip(now: Instant, shared: &mut Shared) {
     round(now, RoundScope::All, shared.config.gossip_nodes, shared);
 }
 
-/// Runs a round immediately. A local heartbeat goes to only one member, and the regular rounds spread it further.
+/// Runs a round immediately. If the round is only for heartbeats, it goes to one member, and the regular rounds spread
+/// them further.
 pub(super) fn gossip_now(now: Instant, shared: &mut Shared) {
     if shared.broadcasts.take_wrote_beats() && !shared.audience().compact {
-        // The writer is waiting, so leave the full heartbeats of other nodes to the regular round.
+        // The local writer is waiting for this round, so leave other nodes' heartbeats in the full encoding to the
+        // regular round.
         return round(now, RoundScope::Updates, 1, shared);
     }
     let nodes = if shared.broadcasts.has_only_beats() { 1 } else { shared.config.gossip_nodes };
@@ -147,7 +149,7 @@ fn round(now: Instant, scope: RoundScope, nodes: usize, shared: &mut Shared) {
     let readers = targets.iter().filter(|target| target.reads_compact()).count();
     let beats = if scope == RoundScope::All { beats(readers, room, shared) } else { Vec::new() };
     let overflow: Vec<Bytes> = beats.chunks(1).skip(1).flat_map(|message| shared.packets(message, true)).collect();
-    // The targets nearly always get the same parts, so reuse the compressed and encrypted packets.
+    // The targets nearly always get the same messages, so reuse the compressed and encrypted packets.
     let mut last: Option<(Vec<Bytes>, bool, Vec<Bytes>)> = None;
     for target in targets {
         let Some(to) = target.socket_addr() else { continue };

@@ -99,7 +99,8 @@ impl Labels {
             return;
         }
         let heard = Arc::make_mut(&mut self.heard);
-        // Non-members that invent labels must not use up the label indexes that members need.
+        // If there are too many addresses or labels, forget the non-members. Otherwise non-members that invent labels
+        // could use up the label indexes that members need.
         if heard.len() >= members.len() + MAX_UNKNOWN_PEERS || heard.has_no_index_for(label) {
             heard.keep(members.iter().filter_map(|member| member.socket_addr()));
         }

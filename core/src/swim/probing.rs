@@ -31,7 +31,8 @@ pub(super) struct Probing {
     /// The table index of the next candidate.
     cursor: usize,
     current: Option<Probe>,
-    /// Whether an interval elapsed during a stretched probe. If so, the next probe starts as soon as that one ends.
+    /// Whether the next probe became due while the current one was still running. If so, it starts as soon as the
+    /// current one ends.
     overdue: bool,
     detours: Detours,
 }
@@ -106,7 +107,7 @@ impl Probing {
         shared.effects.stats.probes_degraded += u64::from(score > 0);
 
         let seq_no = shared.effects.next_seq_no();
-        // Only the interval grows with the score. The time for the direct ping does not.
+        // A worse health score lengthens the probe as a whole, but not the timeout of the direct ping.
         let deadline = now + shared.config.probe_interval * (score + 1);
         let timeout = (now + shared.config.probe_timeout).min(deadline);
         let timers = [
@@ -183,7 +184,8 @@ impl Probing {
             return None;
         }
         shared.effects.stats.probes_failed += 1;
-        // Each missing nack suggests a local problem. If no nacks were expected, the failed probe counts once.
+        // Each missing nack suggests a local problem and adds one to the health score. If no nacks were expected, the
+        // failed probe adds one.
         let blame = if probe.nacks_expected > 0 { probe.nacks_expected.saturating_sub(probe.nacks) } else { 1 };
         shared.awareness.worsen(blame);
         Some(Suspect { incarnation: probe.incarnation, node: probe.target, from: shared.local.name.clone() })

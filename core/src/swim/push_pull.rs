@@ -117,12 +117,12 @@ impl PushPulls {
     pub(super) fn interval_due(&mut self, now: Instant, due: Instant, shared: &mut Shared) {
         let interval = push_pull_interval(shared.config.push_pull_interval, shared.members.len());
         shared.effects.timers.schedule_next(now, due, interval, Timer::PushPull);
-        // A bridge exchanges state with another zone each time, and with its own.
+        // A bridge exchanges state with two members each time: one in another zone and one in its own.
         self.begin_with_random(now, 1 + usize::from(shared.is_bridge()), Purpose::Periodic, shared);
     }
 
-    /// Handles the loss of the zone's last bridge. Its final updates may not have been relayed in either direction, and
-    /// a full exchange recovers both.
+    /// Starts full state exchanges after the zone has lost its last bridge. The bridge may not have relayed its final
+    /// updates into or out of the zone, and a full exchange recovers both.
     pub(super) fn bridge_lost(&mut self, now: Instant, shared: &mut Shared) {
         if self.bridge_lost_at.is_none_or(|at| now.saturating_duration_since(at) >= BRIDGE_LOSS_INTERVAL) {
             self.bridge_lost_at = Some(now);
@@ -133,7 +133,8 @@ impl PushPulls {
     /// Begins to exchange state with up to `count` random members.
     pub(super) fn begin_with_random(&mut self, now: Instant, count: usize, purpose: Purpose, shared: &mut Shared) {
         let targets = shared.choose(Traffic::State, count, |m| m.state == MemberState::Alive);
-        // Responses to comparisons are addressed by name, so they are useless during a conflict over this node's name.
+        // Compact comparisons are answered by node name, so do not use them while another node is using this node's
+        // name.
         let has_name = shared.name_conflict_at.is_none_or(|at| now.saturating_duration_since(at) > NAME_CONFLICT_TTL);
         let is_compact = Trailer::of(&shared.local.meta).is_some_and(|own| own.compact);
         let use_compact = purpose == Purpose::Periodic && is_compact && has_name;
@@ -210,7 +211,8 @@ impl PushPulls {
             return None;
         }
         let Some(OpenExchange::Inbound(accepted)) = self.close(exchange) else { return None };
-        // Respond before merging, as all implementations do, so that even a rejected peer learns the members.
+        // Respond before merging, as all implementations do, so that the peer gets the member list even if its own
+        // state is rejected.
         let bytes = Some(own_state(accepted.remote.join, user_state, Some(&accepted.label), shared));
         shared.effects.push(Output::RespondStream { exchange, bytes });
         Some(accepted)
@@ -269,7 +271,7 @@ fn is_annulus_newcomer(remote: &PushPull) -> bool {
 /// of them must.
 fn is_annulus_peer(remote: &PushPull, from: SocketAddr) -> bool {
     if let (true, [only]) = (remote.join, &remote.nodes[..]) {
-        // A newcomer lists only itself, so the source address is irrelevant.
+        // A newcomer lists only itself, so there is no need to identify its entry by the source address.
         return Trailer::of(&only.meta).is_some_and(|trailer| trailer.own_types);
     }
     let is_live = |node: &&PushNode| matches!(node.state, Some(MemberState::Alive | MemberState::Suspect));

@@ -172,8 +172,8 @@ impl Swim {
         }
     }
 
-    /// Routes an ack to the state machine that sent the ping. Four of them send pings, but they take their sequence
-    /// numbers from one counter, so at most one recognizes the ack.
+    /// Routes an ack to the state machine that sent the ping. Four state machines send pings, but they take their
+    /// sequence numbers from one counter, so at most one recognizes the ack.
     fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack) {
         let shared = &mut self.shared;
         if !self.probing.ack(now, from, ack, shared)
@@ -303,8 +303,8 @@ impl Swim {
         };
         let has_refuted = self.shared.own_incarnation() != before;
         if dialed.purpose.is_join() && contact == Contact::Answered && has_refuted {
-            // The merge made this node refute. Send the refutation directly, because members that consider this node
-            // dead may never gossip with it.
+            // The peer's state accused this node, which has now refuted the accusation. Send the refutation directly,
+            // because members that consider this node dead may never gossip with it.
             self.contact(now, [dialed.to], Purpose::Periodic);
         }
         self.on_push_pull_end(now, dialed, contact);
@@ -314,7 +314,8 @@ impl Swim {
         let accepted = self.push_pulls.user_state(exchange, user_state, &mut self.shared);
         let Some(AcceptedPushPull { from, remote, .. }) = accepted else { return };
         let peer = merge::sole_node_at(&remote.nodes, from.ip());
-        // The response is already sent, so the peer does not learn if its state is rejected. That is only counted.
+        // The response has already been sent, so the peer is not told if its state is rejected. The rejection is only
+        // counted.
         if merge::check_versions(peer, &mut self.shared).is_ok() {
             self.twin.requested(&remote.nodes, &self.shared);
             self.merge(now, remote, Origin::Request);
@@ -330,7 +331,8 @@ impl Swim {
         if dialed.purpose.is_join() {
             self.twin.joined(now, dialed.to, &remote.nodes, &mut self.shared);
         }
-        // A zone learns about other zones only through its bridge.
+        // A bridge always rebroadcasts the members that it learns, because its zone learns of other zones only through
+        // it.
         let rebroadcast = self.shared.is_bridge() || self.catch_up.should_rebroadcast(dialed.purpose);
         self.merge(now, remote, Origin::Answer { rebroadcast })
     }

@@ -100,7 +100,8 @@ impl Rules {
             }
             return None;
         }
-        // A node that may reuse the name with a different address can start at any incarnation.
+        // Compare incarnations only if the address is unchanged. A node that is allowed to reuse the name at a
+        // different address can start at any incarnation.
         if alive.incarnation <= known.incarnation && known.has_address(alive.addr, alive.port) {
             if known.state != MemberState::Alive {
                 self.reminders.remind(now, &known, shared);
@@ -121,8 +122,8 @@ impl Rules {
         match member.state {
             MemberState::Alive if shared.is_self(&suspect.node) => shared.refute(suspect.incarnation),
             MemberState::Alive => self.start_suspicion(now, suspect, shared),
-            // As in memberlist, a higher incarnation is only another confirmation. If it restarted the timeout, a peer
-            // could keep a dead member in the cluster.
+            // As in memberlist, a suspicion with a higher incarnation counts only as another confirmation. If it
+            // restarted the timeout, a peer could keep a dead member in the cluster.
             MemberState::Suspect => {
                 if self.suspicions.confirm(&suspect.node, &suspect.from, shared) {
                     shared.broadcast_member(suspect.node.clone(), &Message::Suspect(suspect));

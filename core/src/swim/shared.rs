@@ -36,7 +36,7 @@ pub(super) struct Shared {
     pub(super) awareness: Awareness,
     pub(super) broadcasts: Broadcasts,
     pub(super) effects: Effects,
-    /// The cached audience, with the table's change count at which it was computed.
+    /// The member table's change count, and the `Audience` that was computed at that count.
     audience: (u64, Audience),
 }
 

@@ -1,4 +1,4 @@
-//! The core against a virtual network, against single messages, and against random bytes.
+//! Tests the membership core on a virtual network, with single messages, and with random bytes.
 #![allow(clippy::unwrap_used)]
 
 mod broadcasts;

@@ -33,8 +33,8 @@ use super::members::place::{NodeRole, Place, with_role};
 use super::members::table::{MemberTable, sample_indexes};
 use crate::wire::message::{MemberState, NodeName};
 
-/// Maximum number of zones tracked, because zone names are easy to forge. Beyond it, members of the smallest zones are
-/// treated as having no zone.
+/// Maximum number of zones tracked. The limit is needed because zone names are easy to forge. Beyond it, members of the
+/// smallest zones are treated as having no zone.
 pub const MAX_ZONES: usize = 16;
 
 /// Number of consecutive cross-zone probes that must need a fallback before a bridge considers itself cut off. It is
@@ -58,7 +58,7 @@ pub(super) enum Traffic {
 }
 
 impl Traffic {
-    /// Returns whether a member is eligible.
+    /// Returns whether `member` supports this kind of traffic and so can be its target.
     fn is_eligible(self, member: &Member) -> bool {
         match self {
             Self::Gossip | Self::State => true,
@@ -146,7 +146,7 @@ struct Candidates {
     has_bridge: bool,
     /// Whether any zone lacks a live bridge.
     has_gap: bool,
-    /// The number of selections made, and the index of the next zone.
+    /// Two rotation counters: the number of target selections made, and the index of the next zone to pick from.
     turns: [usize; 2],
 }
 
@@ -163,8 +163,8 @@ impl<'a> Zone<'a> {
         self.live.into_iter().chain(self.lost)
     }
 
-    /// Returns the members that handle cross-zone traffic: the live bridges, or else all live members. If there are
-    /// none, the zone may only be partitioned, so returns its suspect and dead members.
+    /// Returns the members that handle cross-zone traffic: the live bridges, or all live members if there is no live
+    /// bridge. If no member is live, returns the suspect and dead members, because the zone may only be partitioned.
     fn gateways(self) -> Vec<NodeName> {
         let first = [self.bridges, self.live, self.lost].into_iter().find(|names| !names.is_empty());
         first.into_iter().flatten().cloned().collect()

@@ -43,7 +43,7 @@ fn key(len: u8) -> Key {
     Key::new(&(0..len).collect::<Vec<u8>>()).expect("a key")
 }
 
-/// Options that the first byte of the input chooses.
+/// Returns the packet options encoded by `choice`, the first byte of the fuzz input.
 fn options(choice: u8) -> PacketOptions {
     PacketOptions {
         label: if choice & 1 == 0 { Label::NONE } else { Label::new("lab").expect("a label") },
@@ -60,20 +60,22 @@ fn options(choice: u8) -> PacketOptions {
     }
 }
 
-/// A packet with any layers. The first byte chooses the options, the rest is the packet.
+/// Fuzzes packet decoding with any combination of layers. The first byte selects the options, and the rest is the
+/// packet.
 pub fn packet(data: &[u8]) {
     let Some((choice, rest)) = data.split_first() else { return };
     let _ = check_packet(&Bytes::copy_from_slice(rest), &options(*choice));
 }
 
-/// A stream with any layers. The first byte selects the options, and the second the side and chunk size.
+/// Fuzzes stream decoding with any combination of layers. The first byte selects the options. The second selects the
+/// side (accepted or dialed) and the chunk size.
 pub fn stream(data: &[u8]) {
     let [choice, cut, rest @ ..] = data else { return };
     let side = if cut & 1 == 0 { StreamSide::Accepted } else { StreamSide::Dialed };
     let _ = check_stream(rest, &options(*choice), side, usize::from(cut >> 1));
 }
 
-/// A label header: the input is a packet, and the start of a stream.
+/// Fuzzes the label header. The input is decoded both as a packet and as the start of a stream.
 pub fn label(data: &[u8]) {
     let packet = Bytes::copy_from_slice(data);
     let any = PacketOptions { verify_label: false, ..PacketOptions::default() };
@@ -96,7 +98,7 @@ pub fn label(data: &[u8]) {
     }
 }
 
-/// Encrypted payloads. The first byte selects the version, key and label. The rest is the plaintext.
+/// Fuzzes encryption. The first byte selects the version, key and label. The rest is the plaintext.
 pub fn encryption(data: &[u8]) {
     let Some((&choice, plain)) = data.split_first() else { return };
     let ours = options(choice & !0b0110_1010 | 4);
@@ -128,7 +130,8 @@ pub fn encryption(data: &[u8]) {
     assert_eq!(decode_packet(&sealed, &other), Err(WireError::NotDecrypted));
 }
 
-/// Compressed data. The first byte chooses the algorithm; the rest is the data, and a text to compress.
+/// Fuzzes compression. The first byte selects the algorithm. The rest is used both as data to decompress and as data to
+/// compress.
 pub fn compression(data: &[u8]) {
     let Some((&algorithm, rest)) = data.split_first() else { return };
     let message = [&[9, 0x82, 0xa4][..], b"Algo", &[algorithm & 3, 0xa3], b"Buf", &raw(rest), rest].concat();
@@ -168,7 +171,7 @@ pub fn compound(data: &[u8]) {
     assert!(heard.eq(payloads));
 }
 
-/// The msgpack body of each message. The first byte is the type.
+/// Fuzzes the msgpack body of each message type. The first byte selects the type.
 pub fn body(data: &[u8]) {
     let Some((&kind, body)) = data.split_first() else { return };
     let bytes = [&[kind & 15], body].concat();
@@ -176,7 +179,7 @@ pub fn body(data: &[u8]) {
     let _ = check_stream(&bytes, &PacketOptions::default(), StreamSide::Dialed, 0);
 }
 
-/// A push/pull. The first byte selects the chunk size, and the rest is the data after the type byte.
+/// Fuzzes push/pull decoding. The first byte selects the chunk size, and the rest is the data after the type byte.
 pub fn push_pull(data: &[u8]) {
     let Some((&cut, rest)) = data.split_first() else { return };
     let bytes = [&[6], rest].concat();
@@ -186,7 +189,7 @@ pub fn push_pull(data: &[u8]) {
     }
 }
 
-/// A connection of dskit's transport. The first byte selects the chunk size.
+/// Fuzzes the framing of dskit's TCP transport. The first byte selects the chunk size.
 pub fn grafana_frame(data: &[u8]) {
     let Some((&cut, bytes)) = data.split_first() else { return };
     const MAX: usize = 4 << 10;
@@ -225,7 +228,7 @@ pub fn grafana_frame(data: &[u8]) {
     }
 }
 
-/// The head of a raw string of this length.
+/// Returns the msgpack header for a raw string with the length of `bytes`.
 fn raw(bytes: &[u8]) -> Vec<u8> {
     [&[0xdb][..], &(bytes.len() as u32).to_be_bytes()].concat()
 }
@@ -245,7 +248,8 @@ fn check_packet(bytes: &Bytes, options: &PacketOptions) -> Result<crate::wire::P
             });
             assert!(payloads.sum::<usize>() <= PACKET_BYTES + bytes.len(), "more than a packet may make");
             let inspected: Vec<Inspected> = packet.messages.iter().cloned().map(Inspected::Packet).collect();
-            // Only the inspector guesses that an empty ping is an encrypted packet.
+            // The two may differ in one case: the inspector guesses that an empty ping is an encrypted packet, and the
+            // decoder does not.
             let guess = seen.error.as_ref().is_some_and(|stop| stop.stage == Stage::Encryption);
             let agree = inspected == seen.messages && seen.is_ok() == packet.refused.is_empty();
             assert!(agree || guess && packet.messages.len() == 1, "the explanation differs");
@@ -258,14 +262,15 @@ fn check_packet(bytes: &Bytes, options: &PacketOptions) -> Result<crate::wire::P
         }
         Err(error) => {
             let stop = seen.error.expect("refused, and the explanation says it is in order");
-            // Only the inspector guesses that an undecodable packet is encrypted.
+            // The errors may differ, because the inspector guesses that an undecodable packet is encrypted and the
+            // decoder does not.
             assert!(stop.error == *error || stop.error == WireError::NoKey || *error == WireError::NotDecrypted);
         }
     }
     decoded
 }
 
-/// Checks the same properties for a stream, with any chunk size.
+/// Checks the properties of `check_packet` for a stream, with any chunk size.
 fn check_stream(
     bytes: &[u8],
     options: &PacketOptions,
@@ -336,7 +341,7 @@ fn check_inspection(seen: &Inspection, len: usize) {
     assert_eq!(json["error"].is_null(), seen.is_ok());
 }
 
-/// The compact encoding: messages survive a round trip, and a store handles any input.
+/// Fuzzes the compact encoding. Decoded messages must survive a round trip, and a gossip store must handle any input.
 pub fn compact(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     if let Ok(message) = Compact::decode(bytes.clone()) {

@@ -1,14 +1,15 @@
-//! Records which node held each shard when, and the writes to a fenced counter per shard.
+//! Records which node held each shard and when. Also records writes to one counter per shard, which rejects writers
+//! with an older epoch.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A history of shard ownership. All times are on one true clock.
+/// A history of shard ownership. All times come from one reference clock, not from the nodes' clocks.
 #[derive(Debug, Default)]
 pub struct History {
-    /// The start of each open span, by node and shard.
+    /// The start time of each ownership period that has not ended, by node and shard.
     open: BTreeMap<(usize, u32), Duration>,
-    /// The closed spans, as shard, start, end and node.
+    /// The ownership periods that have ended, each as `(shard, start, end, node)`.
     spans: Vec<(u32, Duration, Duration, usize)>,
     /// The end of each node's lease.
     leases: BTreeMap<usize, Duration>,
@@ -25,7 +26,8 @@ struct Counter {
 }
 
 impl History {
-    /// Records that a node starts a shard. Raises the shard's fence, and returns its stored value.
+    /// Records that a node starts a shard. From now on, the shard's counter rejects writes with an older epoch. Returns
+    /// the counter's value.
     pub fn begin(&mut self, now: Duration, node: usize, shard: u32, epoch: u64) -> u64 {
         if self.open.insert((node, shard), now).is_some() {
             self.violations.push(format!("overlap: node {node} started shard {shard} twice at {now:?}"));
@@ -47,7 +49,8 @@ impl History {
         }
     }
 
-    /// Records that a node's shards count as held until `until`. If its lease had lapsed, they are held again.
+    /// Records that a node's lease now lasts until `until`. If the lease had lapsed, the node's shards count as held
+    /// again from `now`.
     pub fn extend_lease(&mut self, now: Duration, node: usize, until: Duration) {
         for shard in self.held_by(node) {
             self.end(now, node, shard);

@@ -243,7 +243,8 @@ pub(super) fn write_alive(alive: &Alive) -> Vec<u8> {
     writer.into_bytes()
 }
 
-/// Reads a version array of at least six bytes. An empty one gives `None`, and the message must then not be trusted.
+/// Reads a version array of at least six bytes. Returns `None` if the array is empty, in which case the message must
+/// not be trusted.
 fn read_vsn(reader: &mut Reader<'_, '_>) -> Result<Option<Vsn>, WireError> {
     let bytes = reader.byte_string(MAX_VSN)?;
     let vsn = bytes.first_chunk().copied();
@@ -338,7 +339,8 @@ fn number_of(state: Option<MemberState>) -> usize {
         Some(MemberState::Suspect) => 1,
         Some(MemberState::Dead) => 2,
         Some(MemberState::Left) => 3,
-        // An unknown state is sent as the lowest undefined number. Every receiver ignores it, as this node did.
+        // Send an unknown state as 4, the lowest undefined number. Every receiver ignores such a state, as this node
+        // did.
         None => 4,
     }
 }

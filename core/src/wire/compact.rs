@@ -29,7 +29,8 @@ use super::message::NodeName;
 /// The first byte of every compact message. It is an invalid protobuf tag (field 0, wire type 7).
 pub const MAGIC: u8 = 0x07;
 
-/// Maximum encoded size of a beat whose timestamp is within a minute of the first one, in bytes.
+/// Maximum encoded size of a beat, in bytes, if its timestamp is within a minute of the first beat's in the same
+/// message.
 pub const BEAT_LEN: usize = 10;
 
 /// One cell of a sketch, which summarizes a set of fingerprints. See [`kv::gossip`](crate::kv::gossip).

@@ -12,7 +12,7 @@ pub enum Stage {
     /// The label header.
     #[default]
     Label,
-    /// AES-GCM: the blob of a packet, or the frame of a stream.
+    /// AES-GCM encryption of a packet or of a stream's message.
     Encryption,
     /// The checksum.
     Crc,

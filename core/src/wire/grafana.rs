@@ -207,7 +207,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// Frames written by dskit: a four-letter packet, and one with a label and a checksum.
+    /// Frames written by dskit. The first holds the packet `test`, and the second a packet with a label and a checksum.
     const GO: [(&str, &str, &str); 2] = [
         ("010e3132372e302e302e313a3739343674657374098f6bcd4621d373cade4e832627b4f6", "127.0.0.1:7946", "74657374"),
         (
@@ -248,7 +248,7 @@ mod tests {
             let error = decode(&whole[..len]).unwrap_err();
             assert!(matches!(error, WireError::Truncated | WireError::DigestMismatch), "{len}: {error}");
         }
-        // The address alone is not covered by the digest.
+        // The digest does not cover the sender's address, so start damaging bytes after the address.
         for at in 5..whole.len() {
             let mut damaged = whole.clone();
             damaged[at] ^= 1;

@@ -63,9 +63,9 @@ pub enum Layer {
     Label(Label),
     /// An encryption layer.
     Encryption {
-        /// Its version: 0 with padding, 1 without.
+        /// The encryption version: 0 with padding, 1 without.
         version: u8,
-        /// The zero-based index of the key that decrypted it.
+        /// The zero-based index of the keyring key that decrypted the blob.
         key: usize,
         /// Length of the encrypted blob, in bytes.
         len: usize,
@@ -95,7 +95,7 @@ pub enum Layer {
     },
 }
 
-/// One part of a compound.
+/// One part of a compound, which is a packet that holds several messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Part {
@@ -181,7 +181,8 @@ fn inspect_packet(seen: &mut Inspection, bytes: &Bytes, options: &PacketOptions)
     let label = label::split(bytes).ok().flatten().map_or(Label::NONE, |(label, _)| Label::received(label));
     let unsealed = unseal(bytes, options, &mut trace);
     let unpacked = unsealed.and_then(|Unsealed { bytes, maybe_encrypted, .. }| {
-        // Without the right key, an encrypted packet looks like a damaged ping.
+        // An encrypted packet starts with 0 or 1, which are also the type bytes of pings. Without the right key, it
+        // therefore looks like a damaged ping.
         let sealed = maybe_encrypted || options.keyring.is_empty() && looks_encrypted(&bytes);
         unpack(bytes, &mut budget, &mut trace).map(|bytes| (bytes, sealed, maybe_encrypted))
     });
@@ -217,7 +218,8 @@ fn looks_encrypted(bytes: &[u8]) -> bool {
     matches!(bytes.first(), Some(&(kind::PING | kind::INDIRECT_PING))) && bytes.len() >= MIN_ENCRYPTED_LEN
 }
 
-/// Detects an empty ping, which a random nonce can decode as. Real pings have sequence numbers from 1 up.
+/// Returns `true` for an empty ping. The random nonce of an encrypted packet can decode as one, whereas real pings have
+/// sequence numbers from 1 up.
 fn is_blank(message: &Message) -> bool {
     match message {
         Message::Ping(ping) => ping.seq_no == 0 && ping.node.is_empty(),
@@ -266,7 +268,8 @@ fn inspect_stream(seen: &mut Inspection, bytes: &[u8], options: &PacketOptions, 
     let mut decoder = StreamDecoder::new(options, side);
     let polled = decoder.feed(bytes).and_then(|()| decoder.poll());
     let trace = decoder.trace();
-    // A dialed stream has no label header. Its decoder holds the local label, which is not a layer.
+    // A dialed stream has no label header. Its decoder returns this node's own label, which must not be reported as a
+    // layer of the input.
     let label = if side == StreamSide::Accepted { decoder.label().clone() } else { Label::NONE };
     seen.record_layers(label, &trace);
     match polled {

@@ -64,7 +64,7 @@ struct Inner {
     digest: [u8; 32],
 }
 
-// The sizes differ, but a key lives behind an `Arc`, and there are few.
+// The variants differ in size. That is acceptable, because keys are few and each lives behind an `Arc`.
 #[allow(clippy::large_enum_variant)]
 enum Cipher {
     Aes128(AesGcm<Aes128, U12>),
@@ -332,7 +332,7 @@ mod tests {
     #[test]
     fn key_is_found_by_its_sha256_prefix_id() {
         let ring = Keyring::new([key(1), Key::new(&[1; 32]).unwrap()]).unwrap();
-        // The beginning of the SHA-256 of sixteen bytes 01.
+        // The id is the first four bytes of the key's SHA-256. This key is the byte 0x01, repeated 16 times.
         assert_eq!(key(1).id(), "cc8cd41c");
         assert_eq!(ring.find(&key(1).id()), Ok(&key(1)));
         assert_eq!(ring.find(&key(2).id()), Err(KeyError::Unknown));

@@ -42,8 +42,8 @@ impl From<String> for NodeName {
     }
 }
 
-/// Writes the name unchanged, so `to_string` can serve as a key. The exception is control characters, which are escaped.
-/// No member's name contains one, because the decoder and the configuration reject them.
+/// Writes the name with control characters escaped. The decoder and the configuration reject names that contain them,
+/// so a member's name is written unchanged and `to_string` can serve as a key.
 impl fmt::Display for NodeName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0.contains(char::is_control) { f.pad(&crate::escape::printable(&self.0)) } else { f.pad(&self.0) }
@@ -127,7 +127,8 @@ impl fmt::Debug for WireIp {
     }
 }
 
-/// The six version bytes of a member: protocol min, max, current; delegate min, max, current.
+/// The six version bytes of a member: the minimum, maximum and current version of the memberlist protocol, followed by
+/// the same three for the application's protocol, which memberlist calls the delegate.
 pub type Vsn = [u8; 6];
 
 /// The default versions of Annulus: it supports protocols 1 to 5, uses protocol 2, and has delegate version 0.
@@ -260,26 +261,28 @@ pub enum Message {
 
 /// An application message for all members, with the information needed to drop the broadcasts that it supersedes.
 ///
-/// A queued broadcast is dropped when newer ones with the same `key` and at least the same `version` together cover all
-/// of its `content`.
+/// A queued broadcast is dropped once every name in its `content` also appears in a newer broadcast. Only newer
+/// broadcasts with the same `key` and an equal or higher `version` count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UserBroadcast {
     /// The key that changed.
     pub key: Arc<str>,
-    /// The names of the entries of the key's value that the message contains.
+    /// The names of the entries that the message carries, out of all entries in the key's value.
     pub content: Vec<String>,
     /// The local version of the value, which increases with each change.
     pub version: u64,
     /// Whether the change originated on this node. Local changes are sent before relayed ones, and a leaving node waits
     /// until they have been sent.
     pub local: bool,
-    /// Whether the value has an Annulus-only type. If so, it is not sent to other members.
+    /// Whether only Annulus can decode the value's type. If so, the message is not sent to members that run other
+    /// software.
     pub annulus_only: bool,
     /// The encoded message. Empty if only `beats` needs to be sent.
     pub payload: Bytes,
     /// The same change in the [`compact`](super::compact) encoding, if it consists only of heartbeats.
     pub beats: Vec<Beat>,
-    /// The former fingerprints of entries that changed. Queued heartbeats for them are obsolete.
+    /// The fingerprints that the changed entries had before this change. Queued heartbeats with these fingerprints are
+    /// obsolete.
     pub retires: Vec<u64>,
 }
 
@@ -332,14 +335,14 @@ pub struct PushNode {
     pub vsn: Option<Vsn>,
 }
 
-/// The full state of one side (type 6).
+/// The full state that one side of a push/pull exchange sends (type 6).
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct PushPull {
     /// Whether the initiator is joining.
     pub join: bool,
-    /// In a response, the responder's label if it differs from the dialer's. A response has no label header, so this is
-    /// how a dialer detects that it reached another cluster that accepts any label. Go ignores this field and never
-    /// sends it, so it is `None` from Go peers.
+    /// In a response, the responder's label if it differs from the dialer's. Responses have no label header, so the
+    /// dialer needs this field to detect that it reached a different cluster, one that accepts any label. Go ignores
+    /// this field and never sends it, so it is `None` from Go peers.
     pub label: Option<Label>,
     /// Every member the sender knows, itself and the dead included.
     pub nodes: Vec<PushNode>,
@@ -354,7 +357,7 @@ pub enum StreamMessage {
     Ping(Ping),
     /// Type 2, the response to a ping.
     Ack(Ack),
-    /// Type 6, both directions.
+    /// Type 6, used for both the request and the response.
     PushPull(PushPull),
     /// Type 8: bytes for the application.
     User(Bytes),

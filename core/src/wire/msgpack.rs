@@ -27,7 +27,8 @@ use super::message::{NodeName, WireIp};
 const MAX_FIELDS: u64 = 16;
 /// Maximum key length. The protocol's longest key has twelve bytes.
 const MAX_KEY: usize = 255;
-/// Maximum length read for an address. Larger than any valid one, so that the error can report the actual length.
+/// Maximum number of bytes read for an IP address. This exceeds the longest valid address (16 bytes), so that
+/// `BadAddress` can report the actual length of an invalid one.
 const MAX_ADDRESS: usize = 255;
 /// Longest node name, in bytes.
 pub(super) const MAX_NAME: usize = 255;
@@ -41,7 +42,7 @@ pub(super) struct Reader<'a, 'b> {
     field: &'static str,
     /// The total length of the input.
     len: usize,
-    /// Where the value that is being read begins, for errors.
+    /// The offset of the value that is being read, for error reports.
     value_at: usize,
 }
 
@@ -142,7 +143,7 @@ impl<'a, 'b> Reader<'a, 'b> {
         }
     }
 
-    /// Reads a length of at most `max`. Unlike with `uint`, the error reports the excessive value.
+    /// Reads a length of at most `max`. Unlike `uint`, this includes the rejected number in the error.
     pub(super) fn length(&mut self, max: usize) -> Result<usize, WireError> {
         let len = self.uint(i64::MAX as u64)?;
         match usize::try_from(len) {
@@ -207,8 +208,8 @@ impl<'a, 'b> Reader<'a, 'b> {
         Ok(NodeName::from(name))
     }
 
-    /// Reads the name of a message's sender. Go accepts names that [`Self::name`] rejects, and reports from such
-    /// members are still valid, so an invalid name is replaced with the empty one.
+    /// Reads the name of a message's sender, and returns the empty name if it is invalid. This is not an error, because
+    /// Go accepts names that [`Self::name`] rejects, and reports from such members are still valid.
     pub(super) fn sender_name(&mut self) -> Result<NodeName, WireError> {
         let name = std::str::from_utf8(self.borrowed()?).unwrap_or_default();
         let name = if name.len() > MAX_NAME || name.chars().any(char::is_control) { "" } else { name };

@@ -40,8 +40,9 @@ use super::msgpack::write::Writer;
 pub struct PacketOptions {
     /// The label that this node sends and accepts.
     pub label: Label,
-    /// Whether to reject packets with a different or missing label. `false` accepts any label, like the option to skip
-    /// the check in Grafana's fork of memberlist. Use it only while a cluster changes its label.
+    /// Whether to reject packets with a different or missing label. `false` accepts any label, like the option in
+    /// Grafana's fork of memberlist that skips the label check. Set it to `false` only while a cluster changes its
+    /// label.
     pub verify_label: bool,
     /// Labels to accept in addition to [`label`](Self::label). This is safer for changing a label than disabling the
     /// check. Include [`Label::NONE`] to accept unlabeled packets.
@@ -154,8 +155,8 @@ pub fn decode_packet(bytes: &Bytes, options: &PacketOptions) -> Result<Packet, W
 pub(super) struct Unsealed {
     pub(super) label: Label,
     pub(super) bytes: Bytes,
-    /// The packet looked encrypted, but no key decrypted it. It is treated as plaintext because `verify_incoming` is
-    /// off.
+    /// Whether the packet looked encrypted although no key decrypted it. Such a packet is treated as plaintext if
+    /// `verify_incoming` is off.
     pub(super) maybe_encrypted: bool,
 }
 
@@ -258,7 +259,7 @@ pub(super) fn decode_message(bytes: &Bytes, range: Range<usize>, budget: &mut Bu
         }
         _ => return Err(WireError::UnknownType(kind)),
     };
-    // Make the offset include the type byte.
+    // The error's offset counts from the start of the body. Add 1 for the type byte that precedes the body.
     read.inspect_err(|_| budget.stopped_at += 1)
 }
 
@@ -288,8 +289,9 @@ pub fn encode_message(message: &Message) -> Bytes {
 /// Returns the maximum number of bytes that the label, the encryption and the checksum add to a packet.
 ///
 /// A compound also needs [`COMPOUND_HEADER`](super::COMPOUND_HEADER) bytes, plus
-/// [`COMPOUND_PART`](super::COMPOUND_PART) per part. The checksum is always included, because a packet is filled before
-/// it is known whether it gets one. Go omits it, so its packets can be five bytes too long.
+/// [`COMPOUND_PART`](super::COMPOUND_PART) per part. The result always counts the checksum, because the sender fills a
+/// packet before it knows whether to add one. Go does not count the checksum, so its packets can be five bytes too
+/// long.
 #[must_use]
 pub fn packet_overhead(options: &PacketOptions) -> usize {
     let encryption = options.sealing_key().map_or(0, |_| options.encryption_version.overhead());
@@ -320,7 +322,8 @@ pub fn encode_packets(parts: &[Bytes], options: &PacketOptions, crc: bool, nonce
     compounds.chain(large).map(|packet| wrap(packet, options, crc, nonces)).collect()
 }
 
-/// Shorter packets, such as those of an idle cluster, are not compressed: the layer itself takes about 16 bytes.
+/// Minimum packet length for compression. Shorter packets, such as those of an idle cluster, gain little, because the
+/// compression layer itself takes about 16 bytes.
 const MIN_COMPRESS_LEN: usize = 128;
 
 /// Adds the layers around the message or compound.

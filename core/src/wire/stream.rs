@@ -74,7 +74,7 @@ enum Phase {
 /// The layers removed so far, which determine the layers that may still follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Depth {
-    /// None: the decoder reads raw input.
+    /// No layer has been removed: the decoder reads raw input.
     Arriving,
     /// The input was decrypted, so the rest of the message is already buffered.
     Decrypted,
@@ -86,7 +86,7 @@ enum Depth {
 enum Step {
     /// A complete message.
     Message(StreamMessage),
-    /// A header. Decoding continues with this phase.
+    /// The object was only a header. Decoding continues with the given phase.
     Wait(Phase),
 }
 
@@ -106,7 +106,7 @@ enum Step {
 #[derive(Debug)]
 pub struct StreamDecoder {
     options: PacketOptions,
-    /// The label that the dialer sent, which is authenticated where the stream is encrypted.
+    /// The label that the dialer sent. In an encrypted stream it is part of the authenticated data.
     label: Label,
     phase: Phase,
     depth: Depth,
@@ -115,7 +115,7 @@ pub struct StreamDecoder {
     decompressed: usize,
     push_pull: PushPull,
     refused: Vec<WireError>,
-    /// The offset in the message of the first rejected member's error.
+    /// The byte offset, within the message, of the first error in `refused`.
     refused_at: usize,
     failed: Option<WireError>,
 }
@@ -204,14 +204,15 @@ impl StreamDecoder {
         self.phase != Phase::Label
     }
 
-    /// Returns the size of the decompressed data, which the message occupies in addition to the bytes fed.
+    /// Returns the size of the decompressed data, in bytes. The message uses this much memory in addition to the bytes
+    /// passed to `feed`.
     #[must_use]
     pub fn decompressed(&self) -> usize {
         self.decompressed
     }
 
-    /// Returns the errors of push/pull members that were skipped. An entry that another node accepted but this one
-    /// rejects, such as a non-UTF-8 name or oversized metadata, does not fail the exchange.
+    /// Returns an error for each member of a push/pull that was skipped as invalid, for example for a non-UTF-8 name or
+    /// oversized metadata. Other nodes may accept such members, so they do not fail the exchange.
     #[must_use]
     pub fn refused(&self) -> &[WireError] {
         &self.refused
@@ -311,7 +312,8 @@ impl StreamDecoder {
                 return Err(WireError::NotEncrypted);
             }
             kind::COMPRESS if self.depth < Depth::Decompressed => {
-                // The compressed object may be as long as the stream. The buffer grows only as data arrives.
+                // A compressed object may be as long as the whole stream, so raise the size limit. This allocates
+                // nothing: the buffer grows only as data arrives.
                 self.layer.expect_object(MAX_STREAM);
             }
             kind::PING | kind::ACK | kind::PUSH_PULL | kind::USER | kind::ERROR => {}
@@ -334,7 +336,7 @@ impl StreamDecoder {
     fn decrypt(&mut self, blob: BytesMut, len: u32) -> Result<(), WireError> {
         let opened = crypt::open(blob, &self.options.keyring, &frame_aad(len, &self.label));
         let (plain, opened) = opened.map_err(|error| match error {
-            // The frame's type byte already marked it as encrypted.
+            // The frame's type byte says that it is encrypted, so report a malformed blob as a decryption failure.
             WireError::NotEncrypted | WireError::Empty => WireError::NotDecrypted,
             other => other,
         })?;

@@ -37,7 +37,7 @@ const GOLDEN: [(&str, &str); 10] = [
     ("user", "086869"),
 ];
 
-/// A ping with two suspicions, as Go piggy-backs them.
+/// A compound of a ping and two suspect messages, which Go piggybacks on pings.
 const COMPOUND: &str = "0703003d001f001f0085a44e6f6465a26e32a55365714e6f2aaa536f7572636541646472a47f000001aa536f757263654e6f6465a26e31aa536f75726365506f7274cd490d0383a446726f6da26e31ab496e6361726e6174696f6e03a44e6f6465a26e320383a446726f6da26e31ab496e6361726e6174696f6e03a44e6f6465a26e32";
 
 fn unhex(hex: &str) -> Bytes {
@@ -192,7 +192,8 @@ fn a_packet_that_ends_too_early_is_refused() {
 
 #[test]
 fn truncated_compound_keeps_its_complete_parts() {
-    // Two parts of which the second runs past the end, and a third that would fit but can no longer be found.
+    // The compound declares three parts. The second runs past the end of the packet, so the third is lost too, although
+    // it is short enough to fit.
     let packet = decode_packet(&unhex("0703000200050001086108"), &plain()).unwrap();
     assert_eq!(packet.messages, [Message::User(Bytes::from_static(b"a"))]);
     assert_eq!(packet.refused, [WireError::CompoundTruncated { lost: 2 }]);
@@ -290,7 +291,7 @@ fn versions_are_six_bytes_or_none() {
 
 #[test]
 fn the_order_of_fields_in_arrays_is_that_of_go() {
-    // Each field has a value of its own, so that a swapped pair shows.
+    // Every field has a different value, so that the test fails if two fields are swapped.
     let cases = [
         ("0095 01 a16e a40a000001 02 a173", 0),
         ("0198 01 a40a000001 02 a16e c3 a40a000002 03 a173", 1),

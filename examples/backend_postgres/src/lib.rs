@@ -23,11 +23,13 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Config, Error, NoTls, Row};
 
-/// Keeps a blocked statement from stalling the connection, and makes acknowledged writes durable.
+/// Session settings. The timeout keeps a blocked statement from stalling the connection, and `synchronous_commit` makes
+/// acknowledged writes durable.
 const SESSION: &str = "
     SET statement_timeout = '5s';
     SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'";
-/// The lock serialises nodes that start together. `CREATE TABLE IF NOT EXISTS` would always need the CREATE privilege.
+/// Creates the table if it is missing. The advisory lock serialises nodes that start together. This avoids
+/// `CREATE TABLE IF NOT EXISTS`, which needs the CREATE privilege even if the table exists.
 const SCHEMA: &str = r#"
     SELECT pg_advisory_xact_lock(hashtext('annulus_kv'));
     DO $$ BEGIN IF to_regclass('annulus_kv') IS NULL THEN
@@ -132,7 +134,7 @@ fn version(row: &Row) -> Result<u64, BackendError> {
     Ok(u64::try_from(row.try_get::<_, i64>("version")?)?)
 }
 
-/// Marks a missing permission, or a key that contains a NUL character, as a refusal.
+/// Converts a PostgreSQL error. A missing permission, or a key with a NUL character, is reported as a refused request.
 fn classify(error: Error) -> BackendError {
     let permanent = [SqlState::INSUFFICIENT_PRIVILEGE, SqlState::CHARACTER_NOT_IN_REPERTOIRE];
     match error.as_db_error() {

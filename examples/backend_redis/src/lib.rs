@@ -33,7 +33,8 @@ const CHANNEL: &str = "annulus:changes";
 /// How long a request may take before the client gives up. A node's own request timeout is at most this long.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Arguments: channel, key, value, and the expected version or 0 for a missing key. Returns the new version, or nil.
+/// The Lua script for a conditional write. Its arguments are the channel, the key, the value and the expected version
+/// (0 for a missing key). Returns the new version, or nil on a conflict.
 const WRITE: &str = r"
     if (redis.call('HGET', KEYS[2], ARGV[2]) or '0') ~= ARGV[4] then
         return false
@@ -45,7 +46,7 @@ const WRITE: &str = r"
     return version
 ";
 
-/// Arguments: channel and key.
+/// The Lua script that deletes a key. Its arguments are the channel and the key.
 const DELETE: &str = r"
     redis.call('HDEL', KEYS[1], ARGV[2])
     redis.call('HDEL', KEYS[2], ARGV[2])
@@ -67,7 +68,7 @@ impl RedisBackend {
     /// Fails if the URL is invalid.
     pub fn new(url: &str) -> Result<Self, RedisError> {
         let info = redis::IntoConnectionInfo::into_connection_info(url)?;
-        // Without this, the connection to a host that lost power stays open for about 15 minutes.
+        // Without a TCP user timeout, the connection to a host that lost power stays open for about 15 minutes.
         #[cfg(target_os = "linux")]
         let info = info.set_tcp_settings(redis::io::tcp::TcpSettings::default().set_user_timeout(TIMEOUT));
         let (write, delete) = (Script::new(WRITE), Script::new(DELETE));
@@ -142,7 +143,7 @@ impl Backend for RedisBackend {
     }
 }
 
-/// Marks a missing permission as a refusal.
+/// Converts a Redis error. A missing permission is reported as a refused request.
 fn classify(error: RedisError) -> BackendError {
     if error.code() == Some("NOPERM") { Refusal(error.to_string()).into() } else { error.into() }
 }

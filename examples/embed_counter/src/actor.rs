@@ -10,7 +10,8 @@ use anyhow::{Result, anyhow, ensure};
 
 use crate::storage::{Storage, Values};
 
-/// The counters of one shard. Annulus starts the actor when the shard arrives, and stops it when the shard leaves.
+/// The counters of one shard. Annulus starts the actor when this node gains the shard, and stops it when the node gives
+/// the shard up.
 pub(crate) struct Counters {
     node: String,
     shard: OwnedShard,
@@ -19,7 +20,7 @@ pub(crate) struct Counters {
 }
 
 impl Counters {
-    /// Loads a shard. Its requests wait meanwhile. After an error, Annulus tries again.
+    /// Loads a shard's counters. Requests for the shard wait until this finishes. After an error, Annulus tries again.
     pub(crate) async fn load(node: String, shard: OwnedShard, storage: Rc<Storage>) -> Result<Self> {
         tracing::info!(%node, shard = shard.id(), epoch = shard.epoch(), "loading a shard");
         // Annulus logs only the outermost message, so include the causes in it.
@@ -47,7 +48,8 @@ impl Handler<Get> for Counters {
     type Result = Result<i64>;
 
     fn handle(&mut self, Get(name): Get, _: &mut Context<Self>) -> Self::Result {
-        // Reads do not reach the database, so only the lease protects them from being stale.
+        // Reads are served from memory, so the database cannot reject those of a former owner. Check the lease to avoid
+        // returning a stale value.
         ensure!(self.shard.is_held(), "shard {} is no longer held", self.shard.id());
         Ok(self.value(&name))
     }
@@ -73,7 +75,8 @@ impl Handler<Add> for Counters {
                 Ok(value)
             }
             Err(error) => {
-                // The write may have been applied all the same. Stopping makes Annulus load the shard again.
+                // The database may have applied the write despite the error. Stop the actor, so that Annulus reloads
+                // the shard.
                 tracing::warn!(shard = this.shard.id(), "a write failed: {error:#}");
                 context.stop();
                 Err(error)
@@ -83,8 +86,8 @@ impl Handler<Add> for Counters {
 }
 
 impl Handler<StopShard> for Counters {
-    /// The next owner starts when this response has finished. It is dropped with the actor if the shard is cancelled,
-    /// whereas a `ResponseFuture` would keep running and could overwrite the next owner's counters.
+    /// The shard's next owner starts once this response has finished. If the shard is cancelled, an `AtomicResponse` is
+    /// dropped with the actor. A `ResponseFuture` would keep running and could overwrite the next owner's counters.
     type Result = AtomicResponse<Self, ()>;
 
     fn handle(&mut self, _: StopShard, _: &mut Context<Self>) -> Self::Result {

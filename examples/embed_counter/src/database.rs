@@ -1,8 +1,8 @@
-//! Fenced writes to PostgreSQL.
+//! Fenced writes to PostgreSQL: the database rejects writes from a shard's former owners.
 //!
-//! The table `shards` holds the highest epoch of each shard. A new owner raises it before it reads the counters, and a
-//! write succeeds only while the epoch is the writer's. So each write of an old owner is either seen by the new owner
-//! or rejected.
+//! The table `shards` holds the highest epoch of each shard. A new owner raises that epoch before it reads the
+//! counters. A write succeeds only if the stored epoch equals the writer's. So each write of an old owner is either
+//! seen by the new owner or rejected.
 
 use std::rc::Rc;
 use std::time::Duration;

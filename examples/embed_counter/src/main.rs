@@ -121,7 +121,7 @@ async fn counter(
     sharding: web::Data<Sharding<Addr<Counters>>>,
 ) -> actix_web::Result<web::Json<Reply>> {
     let name = counter_name(request.uri().path()).ok_or_else(|| ErrorNotFound("no such counter"))?.to_owned();
-    // A planned move waits until `actor` is dropped.
+    // A planned handoff of the shard to another node waits until `actor` is dropped.
     let actor = sharding.local(key_hash(&name)).map_err(ErrorServiceUnavailable)?;
     let sent = if request.method() == Method::POST { actor.send(Add(name)).await } else { actor.send(Get(name)).await };
     let value = sent.map_err(ErrorServiceUnavailable)?.map_err(ErrorServiceUnavailable)?;
@@ -161,7 +161,8 @@ async fn main() -> anyhow::Result<()> {
         App::new().app_data(shared.clone()).app_data(sharding.clone()).service((counter, pages)).wrap(layer.clone())
     };
 
-    // The node hands over its shards and leaves first. The server forwards requests until then.
+    // The node hands over its shards and leaves before the server stops. Until then, the server keeps forwarding
+    // requests.
     let running = node.clone();
     let left = async move { drop(running.run_until(signal).await) };
     HttpServer::new(app).workers(2).shutdown_signal(left).listen(listener)?.run().await?;

@@ -1,4 +1,4 @@
-//! Keeps a shard's counters between two owners.
+//! Stores a shard's counters, so that the shard's next owner can load them.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;

@@ -31,7 +31,7 @@ const CLIENTS: usize = 8;
 struct Fleet {
     processes: BTreeMap<usize, ChildGuard>,
     arguments: Vec<String>,
-    /// Holds the log, to which all processes append. The order of its lines is therefore the order of events.
+    /// The directory of the log file. All processes append to that file, so its lines are in the order of events.
     directory: tempfile::TempDir,
     gossip_ports: Vec<u16>,
     clients: Arc<Clients>,
@@ -132,7 +132,8 @@ struct Call {
 struct Clients {
     http: Client,
     ports: Vec<u16>,
-    /// The nodes that receive load. A request holds the lock, as a load balancer drains its connections.
+    /// The nodes that receive load. Each request holds the read lock, so removing a node waits for requests in flight,
+    /// as a load balancer would.
     entries: RwLock<Vec<usize>>,
     history: Mutex<Vec<Call>>,
     stopped: AtomicBool,
@@ -199,8 +200,8 @@ fn assert_no_lost_update(history: &[Call], finals: &[i64]) {
     }
 }
 
-/// Checks that each epoch has one owner, and that no request saw an older epoch or value than a request that had
-/// finished before it was sent. Either would mean that two owners served the shard at once.
+/// Checks that two owners never served a shard at once. Each epoch must have a single owner. If one request finished
+/// before another was sent, the later request must not see an older epoch or value.
 fn assert_no_stale_owner(history: &[Call]) {
     let mut by_shard = BTreeMap::<u32, Vec<_>>::new();
     replies(history).for_each(|(call, reply)| by_shard.entry(reply.shard).or_default().push((call, reply)));
@@ -283,7 +284,8 @@ async fn a_paused_owner_is_replaced_and_fenced(store_flag: &str, store: &str) {
         };
         assert!(wait_until(DEADLINE, is_taken_over).await, "counter {counter} has no new owner:\n{}", fleet.log());
     }
-    // These requests wait in the paused process's sockets, so they reach it before it can learn of its successors.
+    // These requests wait in the paused process's sockets. When it resumes, it handles them before it can learn that
+    // its shards have new owners.
     let queued = owned.keys().flat_map(|&counter| [false, true].map(|adds| clients.call(2, counter, adds, DEADLINE)));
     let resume = async {
         clients.progress(20).await;
@@ -306,8 +308,8 @@ async fn a_paused_owner_is_replaced_and_fenced(store_flag: &str, store: &str) {
     assert!(fleet.table(2).await.unwrap().counters.leases_lost > 0);
     println!("{} requests, {} succeeded", history.len(), replies(&history).count());
 
-    // A pause rarely falls between the lease check and the write, so create that state: a later epoch in the database,
-    // while the owner's lease is valid.
+    // Test the database's epoch check. A pause rarely falls between the lease check and the write, so simulate that
+    // case: raise the epoch in the database while the owner's lease is still valid.
     assert!(wait_until(DEADLINE, async || clients.call(0, 0, true, DEADLINE).await.is_ok()).await);
     database.execute("UPDATE shards SET epoch = epoch + 1000", &[]).await.unwrap();
     let before = stored(0).await;

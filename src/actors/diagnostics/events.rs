@@ -101,9 +101,10 @@ pub enum NodeEvent {
         /// Why it was rejected.
         reason: String,
     },
-    /// The node started with a runtime configuration that names no primary, although an earlier one named a store other
-    /// than the static primary. This means that `multi_kv_config` was removed before the static configuration was
-    /// updated. The node reads and writes the static primary, while other nodes may still use the other store.
+    /// The node started with a runtime configuration that names no primary store, although an earlier one selected a
+    /// different primary than the static configuration does. This means that `multi_kv_config` was removed before the
+    /// static configuration was updated. The node reads and writes the static primary, while other nodes may still use
+    /// the other store.
     RuntimePrimaryGone {
         /// The primary that the runtime configuration last named.
         last: String,
@@ -369,7 +370,7 @@ mod tests {
         assert_eq!(written, 100);
         assert_eq!(line(suspected(), 50), None);
         assert_eq!(line(recovered(), 150), Some(1_901), "includes the suppressed count");
-        // Joins, leaves and local events are not affected by that limit.
+        // The rate limit on suspicions does not apply to joins, failures, leaves or this node's own events.
         assert_eq!(line(NodeEvent::MemberFailed { name: "n".into() }, 150), Some(0));
         assert_eq!(line(NodeEvent::RingChanged { ring: "r".into(), instances: 1 }, 150), Some(0));
         let joined = (0..20_000).filter(|_| line(NodeEvent::MemberJoined { name: "n".into() }, 150).is_some()).count();

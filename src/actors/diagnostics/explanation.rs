@@ -89,7 +89,7 @@ impl Explanation {
         first_sentence(&self.explanation).0
     }
 
-    /// Returns the text for a code that the application raised.
+    /// Returns the explanation for a problem code that the application defined.
     #[cfg(feature = "http")]
     pub(crate) fn of_application(code: &str) -> Self {
         Self {

@@ -107,7 +107,7 @@ impl History {
             }
             NodeEvent::RuntimeConfigChanged { .. } => record(Impact::Neutral, "Runtime file loaded", ""),
             NodeEvent::RuntimeConfigRefused { reason } => record(Impact::Bad, "Runtime file rejected", reason),
-            // Gates open and close often, and the migration page lists them.
+            // Skip gate events: gates open and close often, and the migration page already lists them.
             NodeEvent::Migration { step, what } if !step.starts_with("gate_") => {
                 record(Impact::Neutral, &format!("Migration: {what}"), "");
             }

@@ -72,8 +72,9 @@ pub(crate) async fn run_checks(
     }
 }
 
-/// Returns the problem text if the ring appears isolated. `has_other_instances` is whether the ring has other instances, `others`
-/// is the number of other live members, and `foreign` lists gossiped ring keys that this node does not use.
+/// Returns the problem text if this node appears to use a different ring key than its peers. `has_other_instances` is
+/// whether this node's ring has other instances. `others` is the number of other live members. `foreign` lists gossiped
+/// ring keys that this node does not use.
 fn isolation_warning(key: &str, has_other_instances: bool, others: usize, foreign: &[Arc<str>]) -> Option<String> {
     if has_other_instances || others == 0 || foreign.is_empty() {
         return None;

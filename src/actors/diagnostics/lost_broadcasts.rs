@@ -10,7 +10,8 @@ use super::events::EventHub;
 use super::problem_code::ProblemCode;
 use super::problems::Severity;
 
-/// Consecutive push/pulls with updates, without an update by broadcast in between, before the problem is raised.
+/// Number of consecutive push/pulls that must bring updates before the problem is raised. An update that arrives by
+/// broadcast resets the count.
 const MAX_CONSECUTIVE_PUSH_PULLS: u32 = 4;
 
 /// Lifetime of the problem. An update by broadcast clears it earlier.
@@ -22,7 +23,7 @@ pub(crate) struct UpdateSources {
     own: String,
     broadcasts: AtomicU64,
     push_pulls: AtomicU64,
-    /// Push/pulls that brought updates since the last broadcast that did.
+    /// Number of push/pulls that brought updates since an update last arrived by broadcast.
     in_a_row: AtomicU32,
 }
 

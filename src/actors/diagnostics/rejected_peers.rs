@@ -1,9 +1,9 @@
 //! Reports peers whose gossip is rejected because of their label, keys or transport. They belong to another cluster or
 //! are misconfigured.
 //!
-//! A misconfigured node only sees seeds that do not respond. The nodes that reject it know the cause, so they report it
-//! with its address. If the misconfigured node was a member before, it keeps receiving their packets for a while, and
-//! uses those to explain why its seeds do not respond.
+//! A misconfigured node sees only that its seeds do not respond. The nodes that reject it know the cause, so they
+//! report the cause together with its address. A misconfigured node that used to be a member keeps receiving its former
+//! peers' packets for a while. It uses those packets to explain why its seeds do not respond.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use crate::actors::membership::keys::WireOptions;
 pub(crate) struct RejectedPeers {
     events: EventHub,
     wire: Arc<WireOptions>,
-    /// Each peer's rejected label, or `None` if it was rejected for its keys.
+    /// Limits the reports per peer address. Holds the label for which each peer was rejected, or `None` if the cause
+    /// was its encryption keys.
     limiter: Mutex<PeerReportLimiter<Option<Label>>>,
     /// The peers that use the other transport.
     tcp_peers: Mutex<PeerReportLimiter<()>>,
@@ -79,7 +80,7 @@ impl RejectedPeers {
         }
     }
 
-    /// Returns the label for which `ip` was recently rejected.
+    /// Returns the label that `ip` recently sent and this node rejected, if any.
     pub(crate) fn label_of(&self, ip: IpAddr) -> Option<Label> {
         self.limiter.lock().last_fault(ip.to_canonical()).cloned().flatten()
     }

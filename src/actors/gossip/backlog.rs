@@ -18,16 +18,17 @@ use tokio::sync::oneshot;
 use super::shared::GossipShared;
 use crate::transport::BytePermit;
 
-/// Time that the store works before yielding. A single pair is never interrupted.
+/// How long the actor works on the backlog before yielding. It never yields in the middle of a key-value pair.
 const SLICE: Duration = Duration::from_millis(5);
 
-/// Work caused by a peer.
+/// A unit of work that a peer's message caused.
 pub(super) enum Job {
     /// Gossiped updates.
     Messages { messages: std::vec::IntoIter<Bytes>, _permit: BytePermit },
     /// The unmerged remainder of a peer's state.
     State { state: IncomingState, _permit: BytePermit },
-    /// A request for the local state. `encoded` is the last key encoded so far.
+    /// A request for the local state, to be encoded in at most `room` bytes. `ours` is whether the peer is an Annulus
+    /// node. `encoded` is the last key encoded so far.
     LocalState { room: usize, ours: bool, encoded: Option<Arc<str>>, answer: oneshot::Sender<Bytes> },
 }
 

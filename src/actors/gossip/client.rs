@@ -32,10 +32,11 @@ const CAS_ATTEMPTS: u32 = 100;
 const MAX_CAS_BACKOFF: Duration = Duration::from_millis(50);
 
 /// A handle to the gossip store. Reads are served from the published values. A write is merged in the caller's task,
-/// which then waits until the membership actor has passed it to the transport.
+/// which then waits until the membership actor has passed the update to the transport.
 ///
-/// Writes wait for the first join attempt to finish, so that they build on the cluster's state. So do the reads used to
-/// update another store, which would otherwise mistake the empty store for the complete state.
+/// Writes wait for the first join attempt to finish, so that they build on the cluster's state. Reads whose results are
+/// copied to another store also wait. Otherwise they would mistake the still empty store for the cluster's complete
+/// state.
 pub(crate) struct GossipClient {
     env: Env,
     actor: Addr<Gossip>,
@@ -98,7 +99,7 @@ impl GossipClient {
         }
     }
 
-    /// Records metrics for a compare-and-swap that takes a single attempt.
+    /// Runs a single-attempt compare-and-swap, and counts its outcome in the metrics.
     async fn counted(
         &self,
         operation: impl Future<Output = Result<CasOutcome, StoreError>>,
@@ -112,7 +113,8 @@ impl GossipClient {
     /// Runs the callback on the current value and writes the result if the value is unchanged. Retries otherwise.
     async fn decide_and_write(&self, key: Arc<str>, mut decide: Decide) -> Result<CasOutcome, StoreError> {
         self.joined().await?;
-        // Writers queue in order, so that none starves. A writer that times out in the queue proceeds without its turn.
+        // Writers of a key take turns in arrival order, so that none starves. If the wait times out, this writer
+        // proceeds anyway.
         let mut turn = self.writers.turn(&key, REQUEST_TIMEOUT).await.unwrap_or(Turn::none());
         let mut pause = Duration::from_millis(1);
         for attempt in 1..=CAS_ATTEMPTS {
@@ -134,8 +136,8 @@ impl GossipClient {
 
 const CLOSED: StoreError = StoreError::Closed(StoreKind::Memberlist);
 
-/// Guards updates in transit to the membership actor. A cancelled caller may drop the only copy, so they are
-/// rebroadcast in that case.
+/// Requests a rebroadcast of recent local changes if it is dropped before `done` is set. That happens when a write is
+/// cancelled while sending its updates to the membership actor, which could otherwise lose those updates.
 struct RebroadcastGuard<'a> {
     actor: &'a Addr<Gossip>,
     done: bool,
@@ -192,7 +194,8 @@ impl Store for GossipClient {
         })
     }
 
-    // Used only by the node itself. Its callbacks are fast and never block, so they run under the store's lock.
+    // Only the node's own code calls this method. Those callbacks are fast and never block, so they can run under the
+    // store's lock.
     fn cas(&self, key: &str, mut f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
         let key: Arc<str> = key.into();
         Box::pin(self.counted(async move { self.write(|store, now| store.cas(now, &key, &mut *f)).await }))
@@ -209,7 +212,7 @@ impl Store for GossipClient {
 
     fn at_hand(&self, key: &str) -> Option<Value> {
         let is_ready = self.up_to_date.load(Ordering::Relaxed) && self.actor.connected();
-        // If another writer is active, the value is about to change.
+        // Return `None` while another writer is active on this key, because the value is about to change.
         (is_ready && !self.writers.is_busy(key)).then(|| self.shared.contents.current(key).0)?
     }
 

@@ -18,7 +18,7 @@ const MAX_REPORTED_KEYS: usize = 16;
 /// push/pull may be far off.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The reported keys that did not fit in the last push/pull.
+/// The keys that did not fit in the last push/pull and for which a problem has been raised.
 #[derive(Debug, Default)]
 pub(crate) struct LeftOutKeys(Mutex<State>);
 

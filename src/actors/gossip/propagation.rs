@@ -1,4 +1,5 @@
-//! Measures the gossip propagation delay with beacons that are compatible with dskit's.
+//! Measures how long gossip takes to reach this node. The measurement uses beacons, timestamped values that nodes write
+//! periodically, in a format compatible with dskit's.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -96,8 +97,9 @@ impl Propagation {
         let first = interval.mul_f64(self.env.rng().random());
         tokio::time::sleep(first).await;
         loop {
-            // After writing a beacon, leave the next one to another node, because a node cannot measure its own. Within
-            // two intervals, every other node has checked once since this beacon became stale.
+            // A node cannot measure the delay of its own beacon, so let another node write the next one. Pausing for at
+            // least two intervals after a write achieves that: the beacon becomes stale in the first interval, and
+            // every other node checks it during the second.
             let pause = if self.write(store).await { 2.0 + 0.5 * self.env.rng().random::<f64>() } else { 1.0 };
             tokio::time::sleep(interval.mul_f64(pause)).await;
         }

@@ -12,11 +12,11 @@ use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::BroadcastUpdates;
 use crate::actors::supervision::ask::{AskError, ask};
 
-/// Maximum attempts if the membership actor crashes or no member can be sent to. After that, push/pull must deliver the
-/// updates.
+/// Maximum attempts to send updates, if the membership actor crashes or sending fails for every member. After that,
+/// push/pull must deliver the updates.
 const MAX_ATTEMPTS: u32 = 5;
 
-/// Backoff when no member could be sent to. A full send buffer drains well before the last attempt.
+/// Backoff after sending has failed for every member. A full send buffer drains well before the last attempt.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(160));
 
 /// Lifetime of the `gossip_not_sent` problem.

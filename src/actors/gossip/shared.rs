@@ -106,8 +106,9 @@ impl GossipShared {
         let mut store = self.store();
         let deadline = store.next_deadline();
         let outcome = operation(&mut store, now);
-        // A caller that retries an unsent write finds it already applied locally, so nothing new would be sent.
-        // Rebroadcast the unsent updates, so that the result of this write covers them too.
+        // If an earlier write could not be sent, its caller may be retrying it now. That write is already applied
+        // locally, so the retry produces nothing to send. Rebroadcast the unsent updates, so that this write succeeds
+        // only if they are sent too.
         if self.unsent.swap(false, Ordering::Relaxed) {
             store.rebroadcast_own(now);
         }
@@ -150,7 +151,8 @@ impl GossipShared {
         self.store().store_request(key, change, id)
     }
 
-    /// Sends a compact message without waiting. A lost message is repeated, or the next comparison detects the gap.
+    /// Sends a compact message without waiting for delivery. If it is lost, either it is sent again or the next state
+    /// comparison with a peer finds the missing data.
     pub(crate) fn send_compact(&self, outbound: Outbound) {
         self.compact_sender.do_send(SendCompact(outbound));
     }
@@ -199,7 +201,8 @@ mod tests {
     fn writes_in_one_batch_are_published_once() {
         let codecs = Arc::new(Codecs::default());
         codecs.register("flags", Arc::new(LwwMap::<u8>::codec()));
-        // With a zero buffer, every publication counts as skipped.
+        // With a buffer size of zero, every published change counts as skipped, so the skip counter counts
+        // publications.
         let notifying = NotifyConfig { buffer: 0, ..NotifyConfig::default() };
         let membership = actix::Context::<crate::actors::membership::Membership>::new().address();
         let recipients = (membership.clone().recipient(), membership.recipient());

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 /// Maximum prefixes with their own count of skipped changes. Callers can watch any number of prefixes.
 const MAX_COUNTED_PREFIXES: usize = 32;
 
-/// The name under which all further prefixes are counted.
+/// The shared counter name for all prefixes beyond `MAX_COUNTED_PREFIXES`.
 const OTHERS: &str = "(others)";
 
 /// Settings for notifying watchers.
@@ -47,7 +47,8 @@ struct State {
     by_key: BTreeMap<String, Vec<Weak<Watcher>>>,
     /// Watchers of prefixes, indexed by prefix.
     by_prefix: BTreeMap<String, Vec<Weak<Watcher>>>,
-    /// The number of entries in both maps now, and after the last cleanup.
+    /// Two counts of the watchers in `by_key` and `by_prefix`: the running count, and the count right after the last
+    /// cleanup. `prune_watchers` compares them to decide when to clean up again.
     watchers: (usize, usize),
     /// Keys that changed since the last notification, if notifications are batched.
     unnotified: BTreeSet<Arc<str>>,
@@ -81,7 +82,7 @@ impl State {
                 !watchers.is_empty()
             });
         } else {
-            // The key has fewer prefixes than there are watched prefixes, so look up each of its own.
+            // There are many watched prefixes, so looking up each prefix of the key is cheaper than scanning them all.
             for (end, _) in change.key.char_indices().chain([(change.key.len(), ' ')]) {
                 if let Some(prefix) = change.key.get(..end) {
                     count(prefix, offer(by_prefix, prefix, &change));
@@ -90,8 +91,9 @@ impl State {
         }
     }
 
-    /// Occasionally removes dropped watchers. Notifications alone would not, because callers can watch keys that never
-    /// change.
+    /// Counts a new watcher, and removes all dropped watchers once the count has roughly doubled since the last
+    /// cleanup. Notifying a key also removes its dropped watchers, but that is not enough, because callers can watch
+    /// keys that never change.
     fn prune_watchers(&mut self) {
         self.watchers.0 += 1;
         if self.watchers.0 < 2 * self.watchers.1 + 64 {
@@ -160,7 +162,8 @@ impl Watcher {
                     return None;
                 }
             }
-            // A notification between the check and this await is kept as a permit.
+            // No wake-up is lost: if a notification arrives between the check above and this await, `Notify` stores it
+            // as a permit.
             self.changed.notified().await;
         }
     }
@@ -274,7 +277,8 @@ fn watch(watchers: &mut Vec<Weak<Watcher>>, first: Vec<KeyChange>, closed: bool,
     Box::pin(stream::unfold(watcher, |watcher| async move { watcher.next().await.map(|change| (change, watcher)) }))
 }
 
-/// Notifies the watchers of `of` and removes dropped ones. Returns the number of watchers that are too slow.
+/// Notifies the watchers of the key or prefix `of`, and removes those that were dropped. Returns the number of watchers
+/// that are too slow.
 fn offer(watchers: &mut BTreeMap<String, Vec<Weak<Watcher>>>, of: &str, change: &KeyChange) -> u64 {
     let Some(watching) = watchers.get_mut(of) else { return 0 };
     let behind = offer_all(watching, change);

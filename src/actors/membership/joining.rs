@@ -19,13 +19,13 @@ use super::shared::{JoinState, MembershipShared};
 use crate::actors::protocol::{JoinOutcome, JoinSeeds, SetSeeds};
 use crate::actors::supervision::ask::ask_once;
 
-/// Quick join attempts made before writes are allowed. There are several so that instances that start together find
-/// each other before they register. Slower attempts follow, and seeds are retried in the background indefinitely.
+/// Number of quick join attempts before writes are allowed. Several are needed so that instances that start together
+/// find each other before they register. Slower attempts follow, and seeds are retried in the background indefinitely.
 const QUICK_ATTEMPTS: u32 = 4;
 const QUICK_RETRY: Duration = Duration::from_millis(250);
 
-/// Attempts before a node that must join a minimum number of seeds aborts. They take roughly ten seconds, because DNS
-/// and the first pods need time.
+/// Maximum attempts to join the required minimum number of seeds, if one is configured. The node then aborts. The
+/// attempts take roughly ten seconds, because DNS and the first pods need time.
 const FAST_ATTEMPTS: u32 = 10;
 const FAST_RETRY: Duration = Duration::from_secs(2);
 
@@ -66,14 +66,14 @@ impl Attempt {
         }
     }
 
-    /// Returns whether all seeds resolved and this node is the only one.
+    /// Returns `true` if all seed names resolved and this node is the only seed.
     fn is_alone(&self) -> bool {
         self.joined == 0 && self.problems.is_empty()
     }
 
     /// Returns whether at least `min_seeds` seeds were joined. If this node is itself a seed, it counts as one, as in
-    /// dskit. Returns `false` if all other seeds failed, because counting this node would hide the failure that the
-    /// minimum is meant to detect.
+    /// dskit. The exception is when all other seeds failed: the result is then `false`, because counting this node
+    /// would hide the failure that the minimum is meant to detect.
     fn reaches(&self, min_seeds: u32) -> bool {
         (self.joined > 0 || self.problems.is_empty()) && self.joined + u32::from(self.is_seed) >= min_seeds
     }

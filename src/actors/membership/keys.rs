@@ -10,7 +10,7 @@ use annulus_core::wire::{KeyError, Keyring, Label, PacketOptions};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
-/// The current wire options, and counts of streams received with foreign labels.
+/// The current wire options, and counts of streams that were rejected because of their label.
 #[derive(Debug)]
 pub(crate) struct WireOptions {
     options: ArcSwap<PacketOptions>,

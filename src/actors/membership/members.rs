@@ -26,7 +26,8 @@ pub struct ZoneStatus {
 pub struct Members {
     /// All known members, sorted by name. Includes members that are suspected, dead or have left.
     pub list: Arc<[Arc<Member>]>,
-    /// Lifeguard's local health score: 0 is healthy, higher means that this node itself is slow.
+    /// The local health score of Lifeguard, an extension of SWIM. 0 is healthy; a higher score means that this node
+    /// itself is slow.
     pub health_score: u32,
     /// Number of messages queued for gossip.
     pub queued_broadcasts: usize,

@@ -1,4 +1,5 @@
-//! Reports live members that answer probes only by a fallback, which means that direct packets are lost.
+//! Reports live members that answer probes only by a fallback: over TCP, or through other members. This means that
+//! direct packets are being lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +24,7 @@ const PROBLEM_TTL: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub(super) struct ProbeFallbackReports {
     problems: BTreeSet<(ProblemCode, String)>,
-    /// The number of fallback probes and of affected members at the last check.
+    /// The number of fallback probes and the number of affected members, as of the last check.
     seen: (u64, usize),
 }
 

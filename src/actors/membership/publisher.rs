@@ -14,14 +14,15 @@ use crate::actors::protocol::RebroadcastOwn;
 /// Maximum staleness of the published counters while no member changes.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Maximum staleness of the published labels. It is longer because an idle node keeps seeing new addresses for about as
-/// many seconds as there are members.
+/// Maximum staleness of the published map from peer address to last received cluster label. This exceeds `PERIOD`
+/// because the map keeps growing even on an idle node: hearing from every address takes about one second per member of
+/// the cluster.
 const LABELS_PERIOD: Duration = Duration::from_secs(5);
 
 /// Interval at which rejections are logged as one summary line, so that unknown peers cannot flood the log.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Publishes the members of one core.
+/// Publishes snapshots of the member list and counters of one `Swim` core.
 pub(super) struct Publisher {
     shared: Arc<MembershipShared>,
     /// The core's change counter at the last publication, and the time of the last staleness check.
@@ -32,7 +33,7 @@ pub(super) struct Publisher {
     labels: (u64, Instant),
     /// The rejection counts at the last log summary, and its time.
     pub(super) logged: (BTreeMap<&'static str, u64>, Instant),
-    /// Whether any live peer supports Annulus's own value types.
+    /// Whether any live peer can decode the value types that Annulus has and dskit lacks.
     pub(super) peers_read_own_types: bool,
     /// Peer states dropped because the store was overloaded.
     pub(super) states_dropped: u64,
@@ -45,7 +46,7 @@ impl Publisher {
         let now = shared.env.instant();
         Self {
             shared,
-            // No core reaches this count, so the first check always publishes.
+            // The core's change counter never reaches `u64::MAX`, so the first check always publishes.
             published: (u64::MAX, now),
             list: Arc::default(),
             labels: (0, now),
@@ -66,7 +67,7 @@ impl Publisher {
     /// the actor, so an idle node needs no timer for this. Returns whether a member changed.
     pub(super) fn publish_changes(&mut self, swim: &Swim) -> bool {
         let now = self.shared.env.instant();
-        // Do this first, so that constant member changes cannot postpone it.
+        // Log the rejections first, so that a steady stream of member changes cannot postpone the log line.
         if now.saturating_duration_since(self.logged.1) >= REFUSAL_LOG_INTERVAL {
             self.logged.1 = now;
             self.log_refusals(swim);

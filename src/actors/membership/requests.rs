@@ -70,7 +70,7 @@ impl Handler<BroadcastUpdates> for Membership {
 
     fn handle(&mut self, BroadcastUpdates(broadcasts): BroadcastUpdates, ctx: &mut Context<Self>) -> Self::Result {
         let now = self.shared.env.now();
-        // An update that no peer can decode does not count as unsent.
+        // Ignore Annulus-only updates if no peer can decode them: not sending those is not a failure.
         let peers_read_own_types = self.publisher.peers_read_own_types;
         let own =
             broadcasts.iter().any(|broadcast| broadcast.local && (!broadcast.annulus_only || peers_read_own_types));
@@ -180,7 +180,7 @@ impl Handler<SetMeta> for Membership {
             }
             local_meta.trailer.around(&local_meta.application)
         };
-        // This also publishes the metadata, so a core restored after a crash announces it too.
+        // This call also publishes the metadata, so that a core restored after a crash announces the new metadata too.
         self.input(Input::UpdateMeta(meta), ctx);
         Ok(())
     }

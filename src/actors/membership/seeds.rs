@@ -36,7 +36,7 @@ pub(crate) struct Seeds {
 
 #[derive(Debug, Default)]
 struct Seed {
-    /// The result of the last resolution, with the addresses that the running one has added.
+    /// The result of the last completed resolution, plus any addresses that the resolution in progress has found.
     status: SeedName,
     /// The addresses from the last resolution that had no error.
     last: Vec<SocketAddr>,

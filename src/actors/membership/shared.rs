@@ -43,8 +43,8 @@ pub(crate) struct MembershipShared {
     /// Opens outbound streams.
     pub(crate) streams: Recipient<OpenStream>,
     pub(crate) store: StoreRecipients,
-    /// Whether the previous core had left the cluster; `None` if there was no previous core. Its members are in
-    /// `members`.
+    /// Whether the `Swim` core had left the cluster before the actor restarted, or `None` on the first start. The
+    /// members that it knew are in `members`.
     pub(crate) had_left: Mutex<Option<bool>>,
     /// Names of peers to join, as configured.
     pub(crate) join_members: Vec<String>,
@@ -97,11 +97,12 @@ impl StoreRecipients {
 /// Retry and abort settings for joining.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct JoinPolicy {
-    /// Minimum seeds that the first attempts must join, or else the node ends; `None` for no minimum.
+    /// The minimum number of seeds that the first attempts must join. The node ends if they join fewer. `None` sets no
+    /// minimum.
     pub(crate) fast: Option<u32>,
     /// Maximum attempts after the quick ones; 0 means unlimited.
     pub(crate) max_retries: u32,
-    /// Backoff between those attempts.
+    /// Backoff between the attempts that `max_retries` counts.
     pub(crate) backoff: Backoff,
     /// Whether a node that joins no seed ends instead of starting a new cluster.
     pub(crate) abort: bool,

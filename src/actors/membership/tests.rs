@@ -198,7 +198,8 @@ fn leave_interrupted_by_an_actor_crash_is_retried_and_not_reported_as_done() {
         queue.push(packet(&[alive("n", 2, 1), Message::Ping(Ping { seq_no: 5, node: "me".into(), source })]));
         packets.recv().await.unwrap();
 
-        // Leaving waits until the message was sent often enough, and the actor crashes in the meantime.
+        // A leave request completes only after the leave message has been sent often enough. Crash the actor while the
+        // request is waiting.
         let (left, died) = futures_util::join!(address.send(LeaveCluster), address.send(Drill(Fault::Panic)));
         assert!(left.is_err() && died.is_err(), "{left:?}");
         assert!(!leave(&address).await, "the restarted actor resends the leave, which times out without gossip");

@@ -1,4 +1,5 @@
-//! Reports zones without a live bridge, and this node if it is a bridge that cannot reach other zones.
+//! Reports zones that have no live bridge, a member that carries gossip between zones. Also reports if this node is a
+//! bridge but cannot reach other zones.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,7 +20,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// Tracks zones without a bridge and the problems raised for them.
 #[derive(Debug, Default)]
 pub(super) struct ZoneReports {
-    /// Zones without a live bridge, each with the start time and its member count.
+    /// Zones without a live bridge. Each maps to the time since which it has lacked one, and to its member count.
     lacking: BTreeMap<String, (Instant, usize)>,
     /// Zones with an active problem, and when it was last raised.
     reported: BTreeMap<String, Instant>,

@@ -1,8 +1,8 @@
-//! The guide actor, which coordinates guided migrations by driving the core's `Coordinator`. It performs the
-//! coordinator's reads and writes.
+//! The guide actor, which coordinates guided migrations. It drives the core's `Coordinator` and performs its reads and
+//! writes.
 //!
-//! It sits between the runtime file and the mirror. During a guided migration, decisions select the primary store, and
-//! a conflicting runtime file is reported as a problem.
+//! Settings from the runtime file pass through this actor on their way to the mirror actor. During a guided migration,
+//! the leader's decisions select the primary store instead, and a runtime file that disagrees is reported as a problem.
 
 mod announce;
 pub(crate) mod gates;
@@ -111,7 +111,8 @@ impl Guide {
         }
     }
 
-    /// Updates this node's acknowledgement and returns whether it changed.
+    /// Updates this node's acknowledgement, which reports its migration stage and closed gates to the leader. Returns
+    /// whether it changed.
     fn update_ack(&self) -> bool {
         let mut state = self.shared.state.lock();
         let status = self.shared.mirror.status.load();
@@ -140,7 +141,7 @@ impl Actor for Guide {
             this.shared.state.lock().set_loaded();
             found.into_iter().for_each(|chain| this.handle_chain(&chain, ctx));
             this.apply();
-            // Republish decisions that may survive only on disk.
+            // Write the known decisions to gossip again, because this node's disk may hold the only remaining copy.
             let shared = this.shared.clone();
             ctx.spawn(async move { shared.gossip_decisions().await }.into_actor(this));
         }));

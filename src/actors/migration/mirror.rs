@@ -43,7 +43,8 @@ struct Pending {
     request: UserWrite,
     reply: oneshot::Sender<Result<CasOutcome, StoreError>>,
     last: Option<Result<CasOutcome, StoreError>>,
-    /// The run in progress. A new run replaces it; the old one is cancelled and its result never reported.
+    /// The current attempt to run this operation on a store. A new attempt cancels the old one, whose result is never
+    /// reported.
     run: Option<SpawnHandle>,
 }
 
@@ -137,10 +138,11 @@ impl Mirror {
                 }
             }
         }
-        // Save the state before any effect of these decisions becomes visible; the code above only queued work.
+        // Save the core's state for a restart before any of its outputs takes effect. The code above has only queued
+        // work.
         *self.shared.durable.lock() = Some(self.core.durable());
-        // Computing the status is expensive and deliveries arrive by the thousand, so throttle it. The periodic
-        // publication catches up.
+        // Throttle status updates: computing the status is expensive, and watches can deliver thousands of values in a
+        // burst. The periodic publication covers any skipped update.
         let now = self.shared.env.instant();
         if self.status_at.is_none_or(|at| now.saturating_duration_since(at) >= MIN_STATUS_INTERVAL) {
             self.publish_status();
@@ -148,7 +150,8 @@ impl Mirror {
         self.set_timer(ctx);
     }
 
-    /// Passes newly registered prefixes to the core. Must run before any input that could concern their keys.
+    /// Passes the key prefixes of the registered codecs to the core, if a codec was registered since the last call.
+    /// Must run before the core receives any input about a key under a new prefix.
     fn update_prefixes(&mut self) {
         let registered = self.shared.codecs.registered();
         if std::mem::replace(&mut self.codecs_registered, registered) != registered {
@@ -182,8 +185,8 @@ impl Mirror {
         self.troubles = now;
     }
 
-    /// Runs an operation on the store `side`. If `side` is `None`, the primary cannot be read. The operation's callback
-    /// then runs on the last delivered value, which yields a delta for the other store.
+    /// Runs an operation on the store `side`. `None` means that the primary cannot be read. In that case, runs the
+    /// operation's callback on `base`, the last value delivered to a watcher, to compute a delta for the other store.
     fn run(&mut self, id: OpId, side: Option<Side>, base: Option<Value>, ctx: &mut Context<Self>) {
         // Never rerun the callback of a caller that is gone: the caller may have written a newer value since, and the
         // rerun would get a later timestamp. A first run is allowed to outlive its caller, because that is how

@@ -43,7 +43,8 @@ impl MultiStore {
         answer.unwrap_or(Err(StoreError::Closed(StoreKind::Multi)))
     }
 
-    /// Merges the value `found` in a store with the values already returned to readers.
+    /// Merges `found`, the value read from the store `side`, with the values of this key that readers have already
+    /// seen.
     async fn joined_with_known(
         &self,
         key: &Arc<str>,
@@ -55,7 +56,7 @@ impl MultiStore {
         ask(self.reads.clone(), MAX_ATTEMPTS, read).await.map_err(|_| StoreError::Closed(StoreKind::Multi))
     }
 
-    /// Returns a watch-only handle to the secondary store. Its watches switch sides on a flip.
+    /// Returns a watch-only handle to the secondary store. After a flip, its watches move to the new secondary.
     pub(crate) fn shadow(self: &Arc<Self>) -> Arc<Shadow> {
         Arc::new(Shadow(self.clone()))
     }
@@ -194,7 +195,8 @@ impl Store for MultiStore {
                 let found = result?;
                 let version = found.as_ref().map_or(0, |entry| entry.version);
                 let value = found.map(|entry| entry.value);
-                // Right after a flip, the new primary may lag behind earlier reads. The core merges those in.
+                // Right after a flip, the new primary may be older than values that earlier reads returned. Merge those
+                // values in, so that reads never go back in time.
                 let value = self.joined_with_known(&key, side, value).await?;
                 return Ok(value.map(|value| Entry { value, version }));
             }
@@ -252,7 +254,7 @@ impl Store for MultiStore {
         self.watch(move |store| store.watch_prefix(&prefix))
     }
 
-    /// The core checks at write time whether a key is valid in both stores.
+    /// Always returns `None`. The migration core checks at write time whether a key is valid in both stores.
     fn refuses_key(&self, _: &str) -> Option<String> {
         None
     }
@@ -277,7 +279,8 @@ impl MultiStore {
     }
 }
 
-/// The secondary store. Its watches deliver that store's values unmerged, and restart on the other side after a flip.
+/// A handle to the secondary store. Its watches deliver that store's values without merging in the primary's. After a
+/// flip, they restart on the new secondary.
 pub(crate) struct Shadow(Arc<MultiStore>);
 
 impl Shadow {

@@ -53,11 +53,11 @@ pub(crate) struct Heartbeat {
     members: Arc<[Arc<Member>]>,
     /// Start time of the pending write.
     writing: Option<Instant>,
-    /// Since when the store has been rejecting this node's writes.
+    /// The time since which the store has been rejecting this node's writes.
     refused: Option<Instant>,
     /// The last time that a write was held back because the primary store was not known yet.
     held: Option<Instant>,
-    /// Whether the health clock was suspended at the last check.
+    /// Whether the health clock, which stops during a store outage, was stopped at the last check.
     stopped: bool,
     /// Start time of the final hand-over, while the instance is leaving.
     hand_over_started: Option<Instant>,
@@ -196,7 +196,7 @@ impl Heartbeat {
         let lasts = |since: Option<Instant>, longer: Duration| {
             since.is_some_and(|since| now.mono.saturating_duration_since(since) > longer)
         };
-        // A hanging write counts as rejected.
+        // Treat a write as rejected once it has been pending for a third of the heartbeat timeout.
         if lasts(self.writing, timeout / 3) {
             self.written(false);
         }

@@ -32,8 +32,8 @@ pub(crate) struct PartitionRing {
     seen: bool,
     /// Whether a write is in progress.
     writing: bool,
-    /// Whether the pause after a write is still running. Without it, two nodes with the same id would overwrite each
-    /// other in a tight loop.
+    /// Whether the actor is in the pause that follows each write. Without that pause, two nodes with the same id would
+    /// overwrite each other in a tight loop.
     throttled: bool,
     leaving: bool,
     /// Whether the published ring is current.
@@ -101,7 +101,7 @@ impl PartitionRing {
                 this.throttled = false;
                 this.reconcile(ctx);
             });
-            // A successful write comes back through the watch.
+            // Only a failure needs handling here. After a successful write, the watch delivers the new ring.
             if let Err(error) = written {
                 this.shared.reconciles_failed.fetch_add(1, Ordering::Relaxed);
                 let text = format!(

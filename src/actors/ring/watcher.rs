@@ -29,7 +29,8 @@ use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::{RefreshHealth, RingObserved, drillable};
 
-/// Timeout and interval of the diagnostic read from an unreachable store.
+/// While the store is unreachable, the watcher reads the key to find the cause. This is both the timeout of that read
+/// and the interval between reads.
 const DIAGNOSE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Interval at which an unchanged ring is checked for problems and its instances' health is re-evaluated.
@@ -175,14 +176,15 @@ impl RingWatcher {
 
     /// Arms the timer for the moment when the next instance would become unhealthy.
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
-        // Wake just after the boundary, so that it has passed. Also wake at least once a second: the health clock is
-        // suspended during a store outage, and a long timer wait must not be mistaken for a pause of the process.
+        // Wake 1 ms after the next health change, so that it has taken effect. Also wake at least once a second, for
+        // two reasons: the health clock is suspended during a store outage, and a long sleep must not be mistaken for a
+        // pause of the process.
         let at = self.shared.snapshot.load().next_health_change().unwrap_or(Duration::MAX);
         let wait = at.saturating_sub(self.health_at()).saturating_add(Duration::from_millis(1));
         let wait = wait.clamp(Duration::from_millis(50), REPORT_INTERVAL);
         let at = self.shared.env.instant() + wait;
         match self.timer {
-            // Most heartbeats do not bring the next health change forward.
+            // Keep the current timer if it fires early enough. This is the case after most heartbeats.
             Some((known, _)) if known <= at => return,
             Some((_, timer)) => drop(ctx.cancel_future(timer)),
             None => {}
@@ -234,7 +236,8 @@ impl StreamHandler<KeyChange> for RingWatcher {
         let desc = match change.entry {
             Some(entry) => match entry.value.downcast_ref::<Desc>() {
                 Some(desc) => {
-                    // Compute the digest on the store's value, not on the clone, so that the store keeps it up to date.
+                    // Compute the digest before cloning, so that it is cached in the store's value and not only in the
+                    // clone. Later changes to the store's value then keep the cached digest up to date.
                     let _ = desc.digest();
                     desc.clone()
                 }

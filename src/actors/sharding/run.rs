@@ -101,7 +101,7 @@ impl Run {
     }
 }
 
-/// A run that accepts requests, with the application's handle to it.
+/// A running shard that accepts requests, and the handle that the application provided for it.
 pub(crate) struct Served {
     pub(crate) run: Arc<Run>,
     pub(crate) handle: Box<dyn Any + Send + Sync>,

@@ -180,7 +180,7 @@ pub(crate) enum Control {
 pub(crate) enum ChildEvent {
     /// The actor died and was restarted.
     Restarted { status: Arc<ChildStatus>, death: Death },
-    /// The actor died too often. The guard waits for the decision.
+    /// The actor died too often. The guard waits for the parent to send its answer on `decision`.
     Escalated { status: Arc<ChildStatus>, death: Death, decision: oneshot::Sender<Decision> },
 }
 
@@ -307,10 +307,12 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
     fn restart(&mut self) -> bool {
         let future = &mut self.future;
         let spawned = future.ctx().spawn(actix::fut::ready(())).into_usize();
-        // `restarting` rebuilds the actor; should that panic, the next poll panics too and is counted as a death.
+        // `restart` calls the actor's `restarting`, which rebuilds it. If that panics, the next poll also panics and is
+        // counted as a death.
         let connected = catch_unwind(AssertUnwindSafe(|| future.restart())).unwrap_or(true);
-        // After a restart, actix numbers spawn handles from 1 again but still applies the cancellations pending from
-        // before the crash. These could cancel one of the new instance's first timers, so skip the old handle numbers.
+        // After a restart, actix numbers spawn handles from 1 again, but still applies the cancellations that were
+        // pending before the crash. Those could cancel one of the restarted actor's first timers. Use up the old handle
+        // numbers by spawning empty futures.
         if spawned <= MAX_STARTUP_FUTURES {
             for _ in 0..spawned {
                 self.future.ctx().spawn(actix::fut::ready(()));
@@ -324,7 +326,7 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
 
     fn finish(mut self, state: ActorState) {
         self.status.set_state(state);
-        // Without this, dropping the future would poll a broken actor once more.
+        // Terminate the context first. Otherwise dropping the future would poll the broken actor once more.
         self.future.ctx().terminate();
     }
 }

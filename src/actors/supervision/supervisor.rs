@@ -33,7 +33,7 @@ const ESCALATION_WINDOW: Duration = Duration::from_secs(300);
 /// Lifetime of the `actor_panicked` problem.
 const PANIC_PROBLEM_TTL: Duration = Duration::from_secs(300);
 
-/// The supervised actors, in start order. Survives restarts of the supervisor.
+/// The supervision tree: the supervised actors, in start order. Survives restarts of the supervisor.
 pub(crate) struct Tree {
     children: Mutex<Vec<Guarded>>,
     statuses: Mutex<Vec<Arc<ChildStatus>>>,
@@ -239,7 +239,7 @@ impl Actor for Supervisor {
 }
 
 impl Supervised for Supervisor {
-    // All state is in the tree; `started` resubscribes to its reports.
+    // Nothing to rebuild: all state is in the `Tree`, and `started` resubscribes to the guards' reports.
     fn restarting(&mut self, _: &mut Self::Context) {}
 }
 
@@ -280,7 +280,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the node's exit and the child's state after `work` has run as a guard or as one of the tree's tasks.
+    /// Runs `work` as a task that the tree depends on (if `own_task`), or else in place of a child's guard. Returns the
+    /// node's exit status and the child's state afterwards.
     fn ends(own_task: bool, work: impl Future<Output = ()> + 'static) -> (Exit, ActorState) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         tokio::task::LocalSet::new().block_on(&runtime, async move {

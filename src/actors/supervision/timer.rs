@@ -11,7 +11,8 @@ pub(crate) struct CoreTimer {
 }
 
 impl CoreTimer {
-    /// Arms the timer for `deadline`, or disarms it. `fire` must begin with [`CoreTimer::fired`].
+    /// Arms the timer for `deadline`, or disarms it for `None`. The callback `fire` must call [`CoreTimer::fired`]
+    /// first.
     pub(crate) fn arm<A>(&mut self, deadline: Option<Instant>, ctx: &mut Context<A>, fire: fn(&mut A, &mut Context<A>))
     where
         A: Actor<Context = Context<A>>,

@@ -52,8 +52,8 @@ pub(crate) async fn resolve_advertise_addr(config: &mut Config) -> Result<Option
     }
 }
 
-/// Returns the gossip address to advertise: the configured address, else the bound address, else this machine's
-/// detected address.
+/// Returns the gossip address to advertise. In order of preference, this is the configured address, the bound address,
+/// or an address detected on this host.
 pub(in crate::actors) fn advertised(config: &Config, bound: SocketAddr) -> Result<SocketAddr, StartError> {
     let memberlist = &config.memberlist;
     let port = if memberlist.advertise_port == 0 { bound.port() } else { memberlist.advertise_port };
@@ -107,8 +107,8 @@ fn outgoing_address(v6: bool) -> Option<IpAddr> {
     socket.local_addr().ok().map(|address| address.ip())
 }
 
-/// Picks an address when there is no default route: the only private address or, if there is none, the only public one.
-/// A host on an internal network has just one, and so needs no configuration.
+/// Picks an address when there is no default route. Prefers private addresses to public ones, and fails unless there is
+/// exactly one candidate. A host on an internal network has just one, and so needs no configuration.
 fn only_address(all: &BTreeSet<IpAddr>) -> Result<IpAddr, String> {
     let private: Vec<IpAddr> = all.iter().copied().filter(|ip| is_private(*ip)).collect();
     let public = || all.iter().copied().filter(|ip| is_reachable(*ip) && !is_private(*ip)).collect();

@@ -14,7 +14,7 @@ use crate::stores::timed::Requests;
 /// Checks everything that a node loads when it starts, except for the HTTP server's files.
 pub(crate) fn check(config: &Config) -> ConfigReport {
     let mut report = ConfigReport::of(config);
-    // The loading code expects valid settings.
+    // Load the files only if validation passed, because the loading code expects valid settings.
     if config.validate().is_ok() {
         for (key, store) in config.kv.selections() {
             match store.built_in() {
@@ -85,7 +85,8 @@ fn gossip(mut config: Config, report: &mut ConfigReport) {
     if !has_authority {
         (m.tls_ca_path, m.tls_insecure_skip_verify) = (String::new(), true);
     }
-    // An address that the node resolves or detects at startup may differ from this machine's.
+    // Use only a literal IP address from the configuration. An address that the node resolves or detects at startup may
+    // differ from what this check would find on the current host.
     let address = match m.advertise_addr.as_str() {
         "" => m.bind_addresses().first().copied().filter(|ip| !ip.is_unspecified()),
         advertised => advertised.parse().ok(),

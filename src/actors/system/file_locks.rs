@@ -15,8 +15,8 @@ use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::config::{Config, ConfigProblem};
 
-/// Number of lock attempts and the interval between them: two seconds in total. A node of this process that was just
-/// dropped may still hold the lock.
+/// Number of attempts to take a lock. With the pauses between them, they take two seconds. Retrying is needed because a
+/// node that this process has just dropped may still hold the lock.
 const LOCK_ATTEMPTS: u32 = 100;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 

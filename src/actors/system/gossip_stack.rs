@@ -72,7 +72,7 @@ pub(super) fn bind(
     }
     let memberlist = &config.memberlist;
     let (ips, port) = (memberlist.bind_addresses(), memberlist.bind_port);
-    // On loopback, all peers are local and share one source address, so the per-IP limit is lifted.
+    // If the node listens only on loopback, all peers share one source address, so lift the per-IP limit on streams.
     let alone = ips.iter().all(IpAddr::is_loopback);
     let limits = |limits: Limits| Limits {
         max_streams_per_ip: if alone { limits.max_streams } else { limits.max_streams_per_ip },
@@ -129,11 +129,11 @@ pub(super) fn start_gossip(
     let queue = Arc::new(PacketQueue::default());
     let name = gossip_name(config, &env);
     let (compact, to_all) = (config.memberlist.compact_gossip, config.memberlist.own_types_to_all);
-    // If neither feature is used, peers need not recognize this node as Annulus, and the metadata contains only the
-    // application's bytes.
+    // If `compact_gossip` is off and `own_types_to_all` is on, peers need not recognize this node as Annulus. The
+    // metadata then contains only the application's bytes.
     let front = config.memberlist.zone_aware_routing.place(&config.node.zone).and_then(Place::encode);
     let own_types = compact || !to_all;
-    // With two stores, the mirror actor keeps this report up to date.
+    // The initial mirror setting to announce to peers. With two stores, the mirror actor keeps it up to date.
     let mirroring = match config.kv.store {
         _ if config.kv.is_multi() => Some(Mirroring::Off),
         StoreKind::Memberlist => own_types.then_some(Mirroring::GossipOnly),
@@ -259,12 +259,12 @@ pub(super) fn swim_config(config: &Config) -> Result<SwimConfig, StartError> {
             keyring: keyring(config)?,
             verify_incoming: memberlist.gossip_verify_incoming,
             verify_outgoing: memberlist.gossip_verify_outgoing,
-            // Annulus speaks protocol version 2 and up.
+            // Only memberlist protocol version 1 needs the older format, and Annulus speaks version 2 and up.
             encryption_version: EncryptionVersion::V1,
             compression: memberlist.compression,
             max_unpacked: match memberlist.transport {
                 TransportKind::Udp => PacketOptions::default().max_unpacked,
-                // The same limit as in Grafana members.
+                // The same limit that Mimir, Loki and Tempo use.
                 TransportKind::Tcp => 2 * grafana::MAX_PACKET,
             },
         },

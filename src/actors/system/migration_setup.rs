@@ -25,7 +25,8 @@ use crate::actors::migration::mirror::shared::{MirrorLinks, MirrorShared};
 use crate::actors::migration::multi_store::MultiStore;
 use crate::config::Config;
 
-/// Interval between beacons during a guided migration. It is shortened if a heartbeat timeout is under a minute.
+/// Interval between the beacons that measure gossip delay during a guided migration. It is shortened if a ring's
+/// heartbeat timeout is under a minute.
 const BEACON_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The multi store and its mirror actor.
@@ -56,7 +57,7 @@ pub(super) fn start_mirror(
         mirror_timeout: multi.mirror_timeout,
         prefixes: codecs.prefixes(),
         shared_prefix: Some(config.kv.full_key("")),
-        // A guided migration selects the primary, just as the runtime file does.
+        // Wait until the primary is known if either a runtime file or a guided migration can select it.
         wait_for_runtime: !config.runtime_config.file.is_empty() || config.migration.enabled,
         own: config.node.id.clone(),
         joins: config.rings.iter().filter(|ring| ring.join).map(|ring| config.kv.full_key(&ring.key)).collect(),
@@ -69,7 +70,8 @@ pub(super) fn start_mirror(
         teardown: config.migration.teardown,
         rings: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), options(ring))).collect(),
         heartbeat_timeout,
-        // A recovered store must be detected before the heartbeats in it become stale.
+        // Cap the retry backoff, so that the node notices a store's recovery before the heartbeats in that store become
+        // stale.
         retry_max: defaults.retry_max.min(heartbeat_timeout / 4).max(defaults.retry_min),
         ..defaults
     };
@@ -94,7 +96,8 @@ pub(super) fn start_guide(
     codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::new("annulus.migration.decisions")));
     codecs.register_prefix_apart(&ack_prefix, Arc::new(CborCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
     let mirror = &two_stores.shared;
-    // All nodes must pick the same server, in whichever order they list the two stores.
+    // Pick the non-gossip store that holds the decisions. Choosing by name makes all nodes pick the same store,
+    // whichever of the two they list first.
     let servers = mirror.sides.iter().filter(|side| side.name() != StoreKind::Memberlist);
     let server = servers.min_by_key(|side| side.name()).unwrap_or(&mirror.sides[0]);
     let state_file = GuideShared::state_file(config);
@@ -133,13 +136,13 @@ pub(super) fn start_guide(
     (shared, guide)
 }
 
-/// Pairs a ring with its migration gates.
+/// Pairs a ring with its migration gates, the preconditions for a flip that depend on this ring.
 pub(super) fn gated_ring(config: &Config, ring: &RingEntry) -> GatedRing {
     let gates = RingGates::new(&ring.config.name, ring.config.heartbeat_period, config.migration.steady_for);
     GatedRing { snapshot: ring.shared.snapshot.clone(), shadow: ring.shadow.clone(), gates: Mutex::new(gates) }
 }
 
-/// Returns a check of which keys each store can hold.
+/// Returns a function that checks whether each of the two stores can hold a key.
 fn key_check(sides: &[SharedStore; 2]) -> KeyCheck {
     let sides = sides.clone();
     KeyCheck::new(move |side, key| sides[side.index()].refuses_key(key))

@@ -27,7 +27,8 @@ pub(crate) struct PartitionRingEntry {
     pub(super) actor: Addr<PartitionRingActor>,
 }
 
-/// Registers the codecs of partition rings. Rings that this node is not configured for are still relayed and displayed.
+/// Registers the codecs of partition rings. The node also relays and displays partition rings that are not in its own
+/// configuration.
 pub(super) fn register_partition_rings(config: &Config, codecs: &Codecs) {
     codecs.register_guest(Arc::new(PartitionRingCodec::default()));
     for ring in &config.partition_rings {

@@ -120,13 +120,14 @@ pub(super) fn joined_rings(rings: &[RingEntry]) -> Vec<JoinedRing> {
     joined.map(|ring| JoinedRing { shared: ring.shared.clone(), patience: ring.config.heartbeat_period }).collect()
 }
 
-/// Returns the maximum update delay for a node that receives no broadcasts: three push/pull intervals.
+/// Returns the longest time that an update can take to reach a node that receives no broadcasts: three push/pull
+/// intervals.
 fn max_update_delay(config: &Config) -> Duration {
     if config.kv.uses_gossip() { 3 * config.memberlist.settings().push_pull_interval } else { Duration::ZERO }
 }
 
-/// Creates a ring's health clock. It treats missing writes as a store problem after about two heartbeat periods, before
-/// they could make any instance unhealthy.
+/// Creates a ring's health clock, which stops heartbeats from ageing during a store outage. If no writes arrive for
+/// about two heartbeat periods, the clock assumes a store problem, before any instance could become unhealthy.
 fn health_clock(ring: &RingConfig) -> HealthClock {
     let (timeout, period) = (ring.heartbeat_timeout, ring.heartbeat_period);
     let patience = (timeout / 2).min(timeout.saturating_sub(period)).max(period.mul_f64(1.5));
@@ -150,7 +151,7 @@ fn start_shadow(
         own: None,
         clock: ClockOffset::default(),
         heartbeat: None,
-        // Evaluate both rings with the same member list, or a dead member would show up as a mismatch.
+        // Use the same member list as the primary's ring. Otherwise a dead member would make their lookups differ.
         members: members.cloned(),
         watcher: context.address().recipient(),
     };

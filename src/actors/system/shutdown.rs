@@ -18,7 +18,8 @@ const LEAVE_GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
 impl System {
     /// Runs all shutdown steps and reports those that did not finish.
     pub(super) async fn leave_gracefully(&self) -> LeaveReport {
-        // Shards move while the instance is still in its rings, so that peers wait for them.
+        // Hand over the shards first. While the instance is still in its rings, peers wait for it to release its
+        // shards.
         let mut unfinished = self.sharding.leave().await;
         unfinished.extend(self.leave_rings().await);
         unfinished.extend(self.leave_partitions().await);
@@ -58,7 +59,8 @@ impl System {
                 }
             }
         }
-        // Nothing is written before the first join has finished, so there is nothing to remove either.
+        // A gossip node writes nothing before its first join has finished. It then has no ring entries to remove, so
+        // report no failures.
         let unwritten = self.config.kv.store == StoreKind::Memberlist
             && self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying);
         if unwritten { Vec::new() } else { unfinished }
@@ -115,7 +117,8 @@ impl System {
                 () = accelerate_gossip(membership) => false,
             }
         };
-        // The core has the same timeout and gives a more precise result, so allow it an extra second.
+        // The membership core also times out after `limit`, and gives a more precise result. Wait one second longer, so
+        // that the core times out first.
         if !matches!(tokio::time::timeout(limit + Duration::from_secs(1), left).await, Ok(true)) {
             unfinished.push("gossip: the leave message was not delivered".to_owned());
         }
@@ -129,14 +132,14 @@ impl System {
         unfinished
     }
 
-    /// Returns an error text if the leave message could not be sent: there are live peers, but the transport's count of
-    /// sent packets still equals the earlier count `sent`. The membership core cannot detect this, because it only
-    /// counts the packets that it passes to the transport.
+    /// Returns an error text if the leave message could not be sent: there are live peers, but the transport has sent
+    /// no packet. `sent` is the transport's count of sent packets before leaving. The membership core cannot detect
+    /// this failure, because it counts only the packets that it passes to the transport.
     fn unsent_leave_error(&self, sent: u64) -> Option<String> {
         let members = self.members.load();
         let others = members.list.iter().filter(|one| one.is_live() && one.name.as_str() != self.gossip_name()).count();
         let counters = self.transport.as_ref()?.transport.counters().snapshot();
-        // If both counters are zero, this may be an application's transport that does not count.
+        // A custom transport may not update its counters. If both are zero, assume so and report no error.
         let counts = counters.packets_out > 0 || counters.packet_errors > 0;
         (others > 0 && counts && counters.packets_out == sent).then(|| {
             format!(
@@ -173,7 +176,7 @@ pub(crate) async fn leave(membership: &Addr<Membership>) -> bool {
 async fn accelerate_gossip(membership: &Addr<Membership>) {
     loop {
         tokio::time::sleep(LEAVE_GOSSIP_INTERVAL).await;
-        // The actor may be restarting.
+        // Ignore the error: the actor may be restarting.
         let _ = membership.send(GossipNow).await;
     }
 }

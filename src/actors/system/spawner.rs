@@ -14,7 +14,7 @@ use crate::env::Env;
 /// A fault injector for each actor, by name.
 pub(crate) type Drills = Arc<Mutex<Vec<(String, Box<dyn Fn(Fault) + Send + Sync>)>>>;
 
-/// Spawns actors into a tree.
+/// Spawns actors under the node's supervision tree.
 #[derive(Clone)]
 pub(super) struct Spawner {
     env: Env,
@@ -43,7 +43,8 @@ impl Spawner {
         self.spawn_reporting(context, name.into(), actor, self.tree.reports())
     }
 
-    /// Starts the root of the tree. Its guard has no parent to escalate to, so an escalation ends the node.
+    /// Starts the supervisor, the root of the supervision tree. Its guard has no parent to escalate to, so an
+    /// escalation ends the node.
     pub(super) fn spawn_supervisor(&self) {
         let (reports, mut reported) = mpsc::unbounded_channel();
         let tree = self.tree.clone();

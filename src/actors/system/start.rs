@@ -118,7 +118,8 @@ impl System {
             start_gossip(&spawner, &config, swim, &codecs, &events, &members, transport, own, meta, dns_server)
         });
         let tracker = &config.memberlist.propagation_delay_tracker;
-        // Register the codec even if the tracker is off, so that peers' beacons are relayed and not reported as errors.
+        // Register the beacon codec even if the propagation delay tracker is off, so that peers' beacons are relayed
+        // and not reported as errors.
         codecs.register_apart(BEACONS_KEY, Arc::new(BeaconsCodec));
         let propagation = gossip.as_ref().filter(|_| tracker.enabled || config.migration.enabled).map(|gossip| {
             let propagation = Propagation::new(env.clone(), &config.node.id, tracker);
@@ -234,7 +235,8 @@ impl System {
     }
 }
 
-/// Refuses to start with `migration.enabled` off while a guided migration that this node took part in is unfinished.
+/// Returns an error if `migration.enabled` is off although this node took part in a guided migration that has not
+/// finished.
 fn check_no_unfinished_migration(config: &Config, events: &EventHub) -> Result<(), StartError> {
     if !config.kv.is_multi() || config.migration.enabled || config.node.data_dir.is_empty() {
         return Ok(());

@@ -48,7 +48,7 @@ pub(super) fn open_custom_store(
     let options = StoreOptions {
         request_timeout: request_timeout(config, MAX_CUSTOM_TIMEOUT),
         watch_patience: watch_idle_timeout(config, MAX_CUSTOM_TIMEOUT, Duration::ZERO),
-        // Two stores converge only when a removal is visible in both.
+        // A migration needs tombstones: its two stores converge only if each of them records removals.
         keep_tombstones: config.kv.is_multi() && config.kv.multi.keep_tombstones,
         left_timeout: config.memberlist.left_ingesters_timeout,
     };
@@ -58,7 +58,8 @@ pub(super) fn open_custom_store(
 /// Minimum request timeout. A healthy server may need this long.
 const MIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Minimum idle timeout of a watch, however short the heartbeat timeout is. `config check` verifies that this suffices.
+/// Minimum idle timeout of a watch, however short the heartbeat timeout is. `config check` verifies that the heartbeat
+/// timeout is long enough for this minimum.
 const MIN_WATCH_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Returns the request timeout. A hanging server must be detected before missing heartbeats make instances look dead.
@@ -67,9 +68,10 @@ fn request_timeout(config: &Config, longest: Duration) -> Duration {
     longest.min(shortest.max(MIN_REQUEST_TIMEOUT))
 }
 
-/// Returns how long a watch may be idle before it probes the server. The probe has the same timeout, so detecting a
-/// hung server takes twice this time. Detection must finish, with a margin, before the first blocked heartbeat times
-/// out, so that the health clock is suspended in time. `pause` is the watch's delay between requests.
+/// Returns how long a watch may be idle before it probes the server. `pause` is the watch's delay between requests.
+///
+/// The probe has the same timeout, so detecting a hung server takes twice the returned time. Detection must finish,
+/// with a margin, before any instance's last heartbeat times out, so that the health clock is suspended in time.
 fn watch_idle_timeout(config: &Config, longest: Duration, pause: Duration) -> Duration {
     // Heartbeats can be a tenth of their period late, and their timestamps have a resolution of one second.
     let beat = |ring: &RingConfig| ring.heartbeat_period.saturating_add(ring.heartbeat_period / 10);
@@ -91,7 +93,7 @@ fn consul_store(
     let consul = &config.kv.consul;
     let defaults = ConsulOptions::from(consul);
     let settings = ConsulOptions {
-        // Two stores converge only when a removal is visible in both.
+        // A migration needs tombstones: its two stores converge only if each of them records removals.
         keep_tombstones: multi,
         left_timeout: config.memberlist.left_ingesters_timeout,
         http_client_timeout: request_timeout(config, defaults.http_client_timeout),
@@ -127,7 +129,7 @@ fn etcd_store(
     use crate::stores::etcd::{EtcdOptions, EtcdStore};
     let defaults = EtcdOptions::from(&config.kv.etcd);
     let settings = EtcdOptions {
-        // Two stores converge only when a removal is visible in both.
+        // A migration needs tombstones: its two stores converge only if each of them records removals.
         keep_tombstones: multi,
         left_timeout: config.memberlist.left_ingesters_timeout,
         request_timeout: request_timeout(config, defaults.request_timeout),

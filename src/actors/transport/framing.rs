@@ -31,7 +31,7 @@ impl Framing for GrafanaFraming {
     }
 
     fn frame(&self, from: SocketAddr, packet: &[u8]) -> Vec<u8> {
-        // Encoding fails only for a sender string longer than any socket address.
+        // Encoding fails only if the sender's address is over 255 bytes long, which no socket address is.
         encode_packet(&from.to_string(), packet).unwrap_or_default()
     }
 
@@ -40,7 +40,8 @@ impl Framing for GrafanaFraming {
             WireError::DigestMismatch => FramingError::Damaged,
             other => FramingError::Malformed(other.to_string()),
         })?;
-        // Grafana members always send an IP address and a port. No reply could be sent to anything else.
+        // Mimir, Loki and Tempo always give the sender as an IP address and a port. Reject anything else, because no
+        // reply could be sent to it.
         let from = frame.from.parse().map_err(|_| {
             FramingError::Malformed(format!("the sender `{}` is not an IP address and port", frame.from))
         })?;

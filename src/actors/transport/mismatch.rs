@@ -1,7 +1,7 @@
-//! Detects peers that use the other transport (`memberlist.transport`).
+//! Detects peers whose `memberlist.transport` (`udp` or `tcp`) differs from this node's.
 //!
-//! Such a peer closes the connection or returns an error, like a peer with another label or key. To distinguish the
-//! cases, the dialer sends a ping in the other transport's framing. Only an ack counts as evidence, so a peer whose
+//! Such a peer closes the connection or returns an error, but so does a peer with another label or key. To distinguish
+//! the cases, the dialer sends a ping in the other transport's framing. Only an ack counts as evidence, so a peer whose
 //! label or keys also differ is not detected.
 
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use crate::transport::io::ReadLimits;
 /// Maximum duration of the whole check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long to wait for the peer to close a connection, in addition to twice the time that connecting took.
+/// How long to wait for the peer to close a connection. Twice the time that connecting took is added to this.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Maximum size of the response to the ping, in bytes.
@@ -33,7 +33,8 @@ const MAX_RESPONSE: usize = 4096;
 /// rest, while a peer with `tcp` closes the connection.
 const LABEL_HEADER: u8 = 244;
 
-/// Returns an error if an exchange with `peer` had this `result` because the peer uses the other transport.
+/// Checks whether `result`, the outcome of an exchange with `peer`, was caused by the peer using the other transport.
+/// If so, returns an error that says so.
 pub(super) async fn check(
     shared: &TransportShared,
     peer: SocketAddr,
@@ -66,8 +67,8 @@ pub(super) async fn check(
 
 /// Returns `Some` if the peer acknowledges a ping in dskit's framing.
 async fn uses_tcp(shared: &TransportShared, peer: SocketAddr, deadline: Instant) -> Option<()> {
-    // First rule out that the peer uses `udp`. Such a peer would report this node as misconfigured if it received
-    // dskit's framing.
+    // First rule out that the peer uses `udp`, because such a peer would report this node as misconfigured if it
+    // received dskit's framing. Send only `LABEL_HEADER`, and continue only if the peer then closes the connection.
     let start = Instant::now();
     let mut stream = shared.transport.connect(peer, deadline).await.ok()?;
     let wait = CLOSE_TIMEOUT + 2 * start.elapsed();
@@ -81,8 +82,8 @@ async fn uses_tcp(shared: &TransportShared, peer: SocketAddr, deadline: Instant)
 
 /// Returns `Some` if the peer acknowledges a ping without dskit's framing.
 async fn uses_udp(shared: &TransportShared, peer: SocketAddr, deadline: Instant) -> Option<()> {
-    // The transport adds its framing to every connection, so the check needs a socket of its own. An application's
-    // transport may not use the host's network at all.
+    // Open a raw socket, because the transport would add dskit's framing to the connection. Do so only with the
+    // built-in TCP transport: an application's transport may not use the host's network at all.
     shared.transport.tcp_counters()?;
     let stream = TcpStream::connect(peer).await.ok()?;
     ping(shared, stream, deadline).await

@@ -155,11 +155,11 @@ pub(crate) async fn read(
     let fed = fed.await;
     let label = decoder.is_admitted().then(|| decoder.label().clone());
     let error = match (fed, message) {
-        // Decompression happens in one step, so its memory is charged afterwards. Only one stream at a time can exceed
-        // the budget this way.
+        // Decompression happens in one step, so its memory can be charged to the budget only afterwards. Only one
+        // stream at a time can exceed the budget this way.
         (Ok(_), _) if !permit.try_grow(decoder.decompressed()) => ReadError::Overloaded.into(),
         (Ok(_), Some(message)) => return Ok((decoder.label().clone(), message)),
-        // The decoder knows which part was missing when the peer closed the stream.
+        // The peer closed the stream in the middle of a message. Use the decoder's error, which says what was missing.
         (Err(ReadError::Closed { received }), _) if received > 0 => {
             decoder.finish().map_or_else(StreamError::from, |()| StreamError::NoMessage)
         }
@@ -176,9 +176,11 @@ pub(crate) async fn write(stream: &mut (impl AsyncWrite + Unpin), bytes: &Bytes)
     Ok(())
 }
 
-/// Waits for the peer to close the connection, which it does after reading everything. Closing first with unread data
-/// would discard data still in transit, and with TLS 1.3 there is always unread data after the handshake. A bounded
-/// amount of incoming data is read and ignored.
+/// Waits for the peer to close the connection, which it does after reading everything. Reads and ignores a bounded
+/// amount of incoming data.
+///
+/// If this side closed first while it had unread input, its own data still in transit would be discarded. With TLS 1.3
+/// there is always unread input after the handshake.
 pub(crate) async fn wait_for_close(stream: &mut (impl AsyncRead + Unpin)) {
     let mut rest = [0; 256];
     for _ in 0..256 {

@@ -92,7 +92,7 @@ fn one_way_stream_stays_open_until_the_peer_closes_it() {
         let (mut stream, _) = peer.accept().await.unwrap();
         let mut news = [0; 4];
         stream.read_exact(&mut news).await.unwrap();
-        // Yield more often than the sender needs to finish its remaining work.
+        // Yield enough times that the sender would finish if it were not waiting for this side to close.
         for _ in 0..100 {
             tokio::task::yield_now().await;
         }
@@ -102,7 +102,8 @@ fn one_way_stream_stays_open_until_the_peer_closes_it() {
     });
 }
 
-/// A transport whose loops fail before they work: each first panics, then gets an error.
+/// A transport whose `receive` and `accept` each panic on the first call, return an error on the second, and work from
+/// then on.
 struct Flaky {
     inner: MemoryTransport,
     receives: AtomicU32,
@@ -139,7 +140,7 @@ impl Transport for Flaky {
 
     fn accept(&self) -> BoxFuture<'_, io::Result<(Box<dyn Stream>, SocketAddr)>> {
         Box::pin(async move {
-            // After the other loop's failures, so that each is seen.
+            // Fail only after the receive loop has had its failures, so that the actor sees each failure separately.
             if self.receives.load(Ordering::Relaxed) < 3 {
                 std::future::pending::<()>().await;
             }

@@ -8,7 +8,8 @@ pub(super) fn is_flag(word: &str) -> bool {
     name.is_some_and(|name| name.starts_with(|c: char| c.is_ascii_alphabetic()))
 }
 
-/// Returns the arguments of the commands in a script that have a flag such as `-a.b` or `-a=b`.
+/// Returns the arguments of a script's commands, starting at each command's first flag. Skips a command unless one of
+/// its flags contains `.` or `=`, as in `-a.b` or `-a=b`.
 pub(super) fn in_script(text: &str) -> Result<Vec<String>, String> {
     let has_setting = |words: &Vec<String>| words.iter().any(|word| is_flag(word) && word.contains(['.', '=']));
     let commands = commands(text)?.into_iter().filter(has_setting);
@@ -41,7 +42,7 @@ pub(super) fn commands(text: &str) -> Result<Vec<Vec<String>>, String> {
                         other => word.push(other),
                     }
                 }
-                // The items of a JSON or HCL list end with a comma.
+                // Skip a comma directly after a quoted word, because it separates the items of a JSON or HCL list.
                 chars.next_if(|next| is_whole_word && *next == ',');
             }
             ' ' | '\t' => words.extend(word.take()),

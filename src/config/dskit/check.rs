@@ -1,4 +1,5 @@
-//! Validates the converter's output, whose variables get their values only when the node starts.
+//! Validates the converter's output. The output may contain `${…}` variables, whose values are unknown until the node
+//! starts.
 
 use std::path::Path;
 
@@ -8,7 +9,8 @@ use super::draft::Draft;
 use crate::config::error::{ConfigError, ConfigProblem};
 use crate::config::load::check_text;
 
-/// Replaces a variable in a string during validation. It is a valid ID for every kind of ring.
+/// The text that stands in for a `${…}` variable in a string during validation. It is a valid instance ID for every
+/// kind of ring.
 const STAND_IN: &str = "unexpanded-0";
 
 /// Returns the problems that do not depend on the value of a variable.
@@ -45,7 +47,8 @@ pub(super) fn problems(draft: &Draft, file: &Path) -> Vec<ConfigProblem> {
     problems
 }
 
-/// Replaces the variables in strings. Returns `None` for a variable of another type, such as a number.
+/// Replaces each `${…}` variable in a string with `STAND_IN`. Returns `None` if a variable stands for a non-string
+/// value, such as a number.
 fn without_variables(value: &Yaml) -> Option<Yaml> {
     match value {
         Yaml::Real(text) if text.contains("${") => None,

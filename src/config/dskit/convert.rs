@@ -18,7 +18,7 @@ use crate::config::load::read_file;
 use crate::config::text;
 use crate::config::units::split_list;
 
-/// Endings of the keys that identify one process.
+/// Suffixes of the keys whose values are specific to one process, such as its ID and address.
 const IDENTITY: &[&str] = &[
     ".instance_id",
     ".instance_addr",
@@ -36,11 +36,11 @@ const IDENTITY: &[&str] = &[
 #[derive(Clone)]
 #[must_use = "a converter does nothing until `convert` is called"]
 pub struct Converter {
-    /// `None` stands for Cortex.
+    /// The program whose configuration is converted, or `None` for Cortex.
     program: Option<Program>,
     text: Option<String>,
     file: PathBuf,
-    /// The text describes a running process.
+    /// Whether `text` is the `/config` response of a running process.
     is_response: bool,
     flags: Vec<String>,
     expand: Option<Variables>,
@@ -157,7 +157,7 @@ impl Converter {
     }
 }
 
-/// Returns `true` if the input configures the ingester ring only in Cortex's way.
+/// Returns `true` if the input configures `ingester.lifecycler`, as Cortex does, and not Mimir's `ingester.ring`.
 fn is_cortex(settings: &Settings, arguments: &[String]) -> bool {
     let configures = |dialect: &Dialect, block: &str| {
         settings.has_section(block) || flags::read(dialect, arguments).values.keys().any(|key| key.starts_with(block))

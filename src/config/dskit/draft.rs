@@ -37,7 +37,8 @@ impl Draft {
         self.values.remove(key).is_some()
     }
 
-    /// Returns the text of a string or variable.
+    /// Returns the value of `key` if it is a string or an unquoted `${…}` variable. The latter is stored as
+    /// `Yaml::Real`.
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         match self.values.get(key)? {
             Yaml::String(text) | Yaml::Real(text) => Some(text),

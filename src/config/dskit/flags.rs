@@ -14,11 +14,12 @@ pub(super) struct Flags {
     pub(super) values: BTreeMap<String, Vec<String>>,
     /// The flags that match no key, without their values.
     pub(super) others: Vec<String>,
-    /// The flags that are followed by an argument that is neither their value nor a flag.
+    /// The flags that are followed by a stray argument: one that is neither the flag's value nor another flag.
     pub(super) before_stray: Vec<String>,
 }
 
-/// Flags outside the dskit blocks whose values are converted or inherited, and their keys.
+/// Flags outside dskit's own blocks that the converter needs, each paired with its YAML key. Their values are
+/// converted, or inherited by other settings.
 const OTHER_FLAGS: &[(&str, &str)] = &[
     ("target", "target"),
     ("server.grpc-listen-port", "server.grpc_listen_port"),
@@ -63,7 +64,7 @@ pub(super) fn read(dialect: &Dialect, arguments: &[String]) -> Flags {
     flags
 }
 
-/// Returns `true` if the name of a key that has no Annulus equivalent marks it as a boolean.
+/// Guesses from its name whether a key is a boolean. Used for keys that have no Annulus equivalent.
 pub(super) fn is_boolean(key: &str) -> bool {
     ["enabled", "enable_sharding", "_scheduler_ring", "_unhealthy", "persist_tokens", "_on_shutdown", "_ring_health"]
         .iter()

@@ -17,11 +17,12 @@ pub(in crate::config) struct DskitSetting {
 /// The Annulus equivalent of a dskit setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::config) enum Mapping {
-    /// This key, which accepts the same values.
+    /// The Annulus key that accepts the same values.
     Key(&'static str),
-    /// A key that covers the setting in a different form, and a hint for the user. The converter translates these.
+    /// An Annulus key that covers the setting in a different form, and a hint for the user. The converter translates
+    /// the value to that form.
     Part(&'static str, &'static str),
-    /// No key. The hint describes another way to get the same effect.
+    /// Annulus has no such key. Holds a hint that describes another way to get the same effect.
     Instead(&'static str),
     /// No equivalent is needed, for the given reason.
     Nothing(&'static str),

@@ -13,7 +13,7 @@ use super::settings::Settings;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
 #[strum(serialize_all = "lowercase")]
 pub enum Program {
-    /// Grafana Mimir. Input that configures `ingester.lifecycler` is converted as Cortex's.
+    /// Grafana Mimir. Input that configures `ingester.lifecycler` is treated as a Cortex configuration instead.
     Mimir,
     /// Grafana Loki.
     Loki,
@@ -41,19 +41,19 @@ pub(super) struct Dialect {
     pub(super) name: &'static str,
     /// The program's rings, starting with the ingester ring.
     pub(super) rings: &'static [Ring],
-    /// Targets that stand for several components.
+    /// Values of `-target` that run several components, each with the list of those components.
     pub(super) groups: &'static [(&'static str, &'static [&'static str])],
     /// Targets that use none of the rings.
     pub(super) other_targets: &'static [&'static str],
     /// The flag and key of each setting outside the dskit blocks that affects rings. The flag may be empty.
     pub(super) switches: &'static [(&'static str, &'static str)],
-    /// The store of a ring that names none.
+    /// The default store, for a ring whose configuration names none.
     pub(super) store: &'static str,
     /// The program's gossip defaults that differ from the `grafana` profile, by Annulus key.
     pub(super) gossip: &'static [(&'static str, &'static str)],
     /// Settings that only this program has in its `memberlist`, `kvstore` and ring blocks.
     pub(super) extra: Extra,
-    /// Returns the target of a process that names none.
+    /// Returns the target that the program runs if `-target` is not set.
     pub(super) default_target: fn(&Settings) -> &'static str,
     /// Adds the values that the program derives from other settings. Returns comments on settings that it ignores.
     pub(super) derive: fn(&mut Settings) -> Vec<String>,

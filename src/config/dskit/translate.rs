@@ -32,13 +32,14 @@ const HIDDEN_SECRETS: [&str; 2] = ["********", "<secret>"];
 pub(super) struct Translator {
     dialect: &'static Dialect,
     settings: Settings,
-    /// The keys of the input, as opposed to those that the program derives.
+    /// The keys that the input sets explicitly, as opposed to those that the program derives.
     written: BTreeSet<String>,
     /// Keys that have been handled, even if they only produced a comment.
     used: BTreeSet<String>,
     /// Keys with special handling, for which the mapping table is skipped.
     done: BTreeSet<String>,
-    /// Settings of rings, stores or gossip that are unknown, or that conflict with another ring's.
+    /// Ring, store or gossip settings that were left out, because they are unknown or conflict with another ring's
+    /// settings.
     omitted: BTreeSet<String>,
     draft: Draft,
     /// The instance's host and port, if configured.
@@ -113,13 +114,15 @@ impl Translator {
         self.settings.text(path)
     }
 
-    /// Like [`text`](Self::text), and also excludes the key from the mapping table.
+    /// Like [`text`](Self::text), but also marks the key as specially handled, so that the mapping table is not applied
+    /// to it.
     fn take(&mut self, path: &str) -> Option<String> {
         self.done.insert(path.to_owned());
         self.text(path)
     }
 
-    /// Takes a boolean that has no Annulus key of its own, and therefore cannot remain a variable.
+    /// Like `take`, but parses a boolean. The setting has no Annulus key that could hold a `${…}` variable, so a
+    /// variable is reported as a problem.
     fn take_boolean(&mut self, path: &str) -> Option<bool> {
         let text = self.take(path)?;
         let value = boolean(&text);
@@ -206,7 +209,8 @@ impl Translator {
             let name = if enabled.unwrap_or(compresses) { algorithm.as_deref().unwrap_or("lzw") } else { "none" };
             self.key(path, &name.into(), "memberlist.compression", "memberlist");
         }
-        // A full configuration dump always contains this key.
+        // dskit ignores `advertise_port` unless `advertise_addr` is set, but a full configuration dump always contains
+        // it. Leave the port out in that case.
         let port = "memberlist.advertise_port";
         if self.text("memberlist.advertise_addr").is_none()
             && let Some(shown) = self.take(port)
@@ -228,7 +232,8 @@ impl Translator {
     fn rings(&mut self) {
         let selected = self.select();
         let prefixes: Vec<String> = selected.iter().map(|one| self.prefix(one.ring)).collect();
-        // If the rings' prefixes differ, each prefix becomes part of its ring's key.
+        // Annulus has a single `kv.prefix`. If the rings' prefixes differ, leave it empty and put each prefix in its
+        // ring's key.
         let common = prefixes.first().filter(|first| prefixes.iter().all(|prefix| prefix == *first));
         self.draft.put("kv.prefix", string(common.map_or("", String::as_str)));
         let (mut items, mut counts) = (Vec::new(), [0, 0]);
@@ -274,7 +279,8 @@ impl Translator {
         let at = |key: &str| format!("{}.{key}", ring.path);
         let (store, name) = (ring.store(), self.store(ring));
         self.take(&format!("{store}.store"));
-        // An unsupported store stays in the file, so that the node does not start on the default one.
+        // Write the store's name even if it is unsupported. The node then refuses to start, instead of using the
+        // default store.
         self.draft.set("kv.store", if name.contains("${") { variable(&name) } else { string(&name) });
         self.take(&at("enabled"));
         let periods = at("auto_forget_unhealthy_periods");
@@ -346,12 +352,12 @@ fn is_variable(text: &str) -> bool {
     text.contains("${")
 }
 
-/// Returns the value for a store that is named by a variable.
+/// Returns the YAML value of `kv.store` for a store name that contains a `${…}` variable.
 fn variable(name: &str) -> Yaml {
     to_yaml(schema::Kind::Store, &name.into()).unwrap_or_else(|_| string(name))
 }
 
-/// Replaces the list in a key such as `rings[].name` with one of its items.
+/// Replaces the list prefix of `key` with `item`. For example, `rings[].name` and `rings[0]` give `rings[0].name`.
 fn in_section(key: &str, item: &str) -> String {
     key.split_once("[].").map_or_else(|| key.to_owned(), |(_, name)| format!("{item}.{name}"))
 }

@@ -14,12 +14,13 @@ use crate::config::units::{format_duration, split_list};
 /// # Errors
 /// Returns a message if the key does not accept the value.
 pub(super) fn to_yaml(kind: Kind, value: &Value) -> Result<Yaml, String> {
-    // dskit has no custom stores.
+    // dskit has no custom stores, so the error lists only the built-in ones.
     let expected = || if kind == Kind::Store { crate::config::store_names::expected("", &[]) } else { kind.describe() };
     let refused = || Err(format!("the value must be {}", expected()));
     let scalar = plain(value);
     if let Kind::TextList | Kind::SecretList | Kind::AddressList | Kind::IntegerList(_) = kind {
-        // A variable may hold several items. An address cannot be validated while it contains one.
+        // A single `${…}` variable may expand to several list items, so a scalar that contains one is not split. An
+        // address that contains a variable is written unquoted, and cannot be validated until the variable is expanded.
         let item = |text: &str| match kind {
             Kind::AddressList if text.contains("${") => unquoted(text),
             _ => Some(string(text)),

@@ -138,7 +138,8 @@ fn comment_offset(line: &str) -> usize {
             Some(open) if c == open && before != '\\' => quote = None,
             Some(_) => {}
             None if c == '#' && before.is_whitespace() => return at,
-            // A quote in any other position is an apostrophe.
+            // A quote opens a string only after whitespace or one of these delimiters. Anywhere else it is an
+            // apostrophe.
             None if matches!(c, '"' | '\'') && (before.is_whitespace() || "[{,:=(".contains(before)) => quote = Some(c),
             None => {}
         }

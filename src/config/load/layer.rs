@@ -18,7 +18,8 @@ use crate::config::{StoreName, dskit, interfaces, store_names};
 /// Upper bound on ring indexes in environment variables and `--set`.
 const MAX_RINGS: usize = 64;
 
-/// The custom stores that a source may name. `None` allows any, and leaves the check to the start of the node.
+/// The names of the custom stores that a configuration source may select. `None` allows any name, which is then checked
+/// when the node starts.
 pub(crate) type CustomStores<'a> = Option<&'a [StoreName]>;
 
 /// Checked values by dotted key. Later layers override earlier ones.
@@ -124,7 +125,8 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// Visits a section. `shown` is its name with indexes, `path` its name in the table.
+    /// Visits a section. `shown` is its name with indexes, such as `rings[0]`. `path` is its name in the table of keys,
+    /// such as `rings[]`.
     fn section(
         &self,
         shown: &str,
@@ -156,7 +158,7 @@ impl Walk<'_> {
                     _ => return Err(self.wrong_type(&shown, "a section with keys under it", value, false)),
                 }
             } else if let (true, Some((section, key))) = (schema::find(&path).is_some(), name.split_once('.')) {
-                // A valid dotted key such as `node.id: x`, which must be written as nested sections.
+                // The key is valid but written in dotted form, such as `node.id: x`. A file must use nested sections.
                 let suggestion = Some(format!("{section}: {{ {key}: … }}"));
                 return Err(ConfigError::UnknownKey { origin: self.origin.clone(), key: shown, suggestion });
             } else {
@@ -257,7 +259,8 @@ impl Walk<'_> {
                 ValueKind::String(size.to_string())
             }
             Kind::Text | Kind::Secret => {
-                // An unquoted `id: ${HOSTNAME}` parses as a number if the host is named 1234.
+                // A value may have been parsed as a number, like an unquoted `id: ${HOSTNAME}` on a host named 1234.
+                // Advise quoting it.
                 let in_quotes = || self.wrong_type(key, &format!("{expected} in quotes"), value, kind.is_secret());
                 ValueKind::String(text.ok_or_else(in_quotes)?.to_owned())
             }
@@ -338,7 +341,7 @@ impl Walk<'_> {
         match (&value.kind, self.written) {
             (ValueKind::Float(number), _) => Some(*number),
             (ValueKind::String(text), ValueSyntax::Text) => text.trim().parse().ok(),
-            // The conversion is exact, and no rate limit comes near 2³².
+            // Convert through `u32`, which `f64` represents exactly. No rate limit comes near 2³².
             _ => self.integer(value).and_then(|n| u32::try_from(n).ok()).map(f64::from),
         }
     }

@@ -5,8 +5,8 @@
 //! if the checksum does not match. If a new configuration cannot be saved, the old file is set aside before the new
 //! configuration takes effect. The old file may name the wrong primary, and it is safer for a starting node to wait.
 //!
-//! When the section is removed from the runtime file, a comment in the cache records the last primary. A running node
-//! keeps that primary, but a starting node does not (see [`last_named_primary`]).
+//! When `multi_kv_config` is removed from the runtime file, a comment in the cache records the last primary that it
+//! named. A running node keeps using that primary, but a starting node does not (see [`last_named_primary`]).
 
 use std::io;
 use std::path::{Path, PathBuf};

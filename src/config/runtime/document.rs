@@ -18,7 +18,7 @@ use crate::config::text::yaml::{MERGE, boolean_word};
 
 pub(super) const SECTION: &str = "multi_kv_config";
 
-/// The section from one file. Distinguishes an absent key (`None`) from a null one (`Some(None)`).
+/// The `multi_kv_config` section of one file. Distinguishes an absent key (`None`) from a null one (`Some(None)`).
 ///
 /// Merging needs the difference, because a null in a later file clears an earlier value. A null or absent section
 /// clears nothing, since dskit merges it as an empty map.

@@ -1,9 +1,11 @@
 //! Extracts one section from a YAML file shared with other programs, whatever the other sections contain.
 //!
-//! The file is read as a stream of events. Building a tree would require rules for content that does not concern
-//! Annulus (non-string keys, duplicate keys, tags, other documents), memory for expanded aliases, and a stack as deep
-//! as the nesting. The reader keeps only the wanted section and anchored nodes, which the section may refer to, and
-//! only a few levels deep. Aliases are followed instead of copied, so time and memory are linear in the file size.
+//! The file is read as a stream of events. Building a tree would need rules for content that does not concern Annulus
+//! (non-string keys, duplicate keys, tags, other documents). It would also need memory for expanded aliases, and a
+//! stack as deep as the nesting.
+//!
+//! The reader keeps only the wanted section and the anchored nodes, which the section may refer to. It keeps only their
+//! first few levels. Aliases are followed instead of copied, so time and memory are linear in the file size.
 
 use std::collections::{HashMap, HashSet};
 
@@ -70,8 +72,8 @@ impl Extracted {
         }
     }
 
-    /// Returns the nodes and everything that their merge keys refer to, in order of precedence. Lists are flattened,
-    /// and each anchor is visited once.
+    /// Returns `nodes` and all nodes that their YAML merge keys (`<<`) refer to, in order of precedence. Lists are
+    /// flattened, and each anchor is visited once.
     pub(super) fn sources<'a>(&'a self, nodes: &'a [YamlNode]) -> Vec<&'a YamlNode> {
         let (mut sources, mut seen) = (Vec::new(), HashSet::new());
         let mut left: Vec<&YamlNode> = nodes.iter().rev().collect();
@@ -92,7 +94,7 @@ impl Extracted {
     }
 }
 
-/// An open list or map.
+/// A list or map whose end the parser has not reached yet.
 struct Frame {
     anchor: usize,
     /// Levels to keep below this node. 0 discards it.
@@ -121,9 +123,11 @@ struct Reader<'a> {
     section: &'a str,
     found: Extracted,
     open: Vec<Frame>,
-    /// A description of the first document's root, or an empty string if the root is a map or null.
+    /// The kind of the first document's root, for the error that the file is not a map. Empty if the root is a map or
+    /// null, which is valid.
     top: Option<&'static str>,
-    /// Top-level merge values of the documents that do not contain the section directly.
+    /// The values of top-level merge keys (`<<`) in documents that do not contain the section directly. They may supply
+    /// it.
     merges: Vec<YamlNode>,
 }
 

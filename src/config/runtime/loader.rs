@@ -56,8 +56,8 @@ impl RuntimeLoader {
         self
     }
 
-    /// Accepts the files of a node with this `kv` section: `primary` may name its custom stores and, if it has two
-    /// stores, must name one of them.
+    /// Configures the loader for a node with this `kv` section. `primary` may then name the node's custom stores. If
+    /// the node has two stores, `primary` must name one of them.
     #[must_use]
     pub fn for_node(mut self, kv: &KvConfig) -> Self {
         self.stores = if kv.is_multi() { kv.names() } else { Vec::new() };

@@ -1,5 +1,5 @@
-//! Detects a misspelled or misplaced section, such as `Multi_kv_config`, and its keys outside the section, such as a
-//! `primary` that has lost its indentation.
+//! Detects a misspelled or misplaced `multi_kv_config` section, such as `Multi_kv_config`. Also detects the section's
+//! keys outside of it, such as a `primary` that has lost its indentation.
 //!
 //! Other programs share the file, so unknown sections are ignored and cannot be errors. A flip written in the wrong
 //! place would then silently do nothing, so the node reports such keys.
@@ -17,11 +17,11 @@ use crate::config::text::yaml::{self, MERGE};
 /// Maximum number of keys reported per file.
 const MAX_REPORTED: usize = 8;
 
-/// Maximum number of suspicious keys kept while parsing. Keys under an anchor that an alias uses are filtered out
-/// afterwards.
+/// Maximum number of suspicious keys kept while parsing. Some are filtered out afterwards: those inside an anchored
+/// node that an alias refers to.
 const MAX_CANDIDATES: usize = 1024;
 
-/// The section's name, and the prefix of suspicious names, ignoring case and separators.
+/// The section's name in lowercase and without separators. Any key that starts with `STEM` in that form is suspicious.
 const PLAIN_SECTION: &str = "multikvconfig";
 const STEM: &str = "multikv";
 
@@ -36,9 +36,10 @@ pub(super) fn places(text: &str) -> Vec<String> {
 
 #[derive(Default)]
 struct Finder {
-    /// Suspicious keys, each with the innermost anchor around it, or 0.
+    /// Suspicious keys, each with the ID of the innermost YAML anchor that encloses it, or 0 if there is none.
     found: Vec<(String, usize)>,
-    /// The depth of the current key whose content is skipped, because it is the section or was already reported.
+    /// The depth of the key whose content is being skipped, if any. A key's content is skipped if the key is the real
+    /// section or was already reported.
     skipped: Option<usize>,
     /// Whether the parser is inside the top-level `multi_kv_config` section.
     in_section: bool,
@@ -67,7 +68,7 @@ impl Finder {
     }
 
     /// Returns the suspicious keys, except those under an anchor in `used`. Such keys are not misplaced, because they
-    /// take effect at the alias.
+    /// take effect where an alias refers to the anchor.
     fn places(self, used: &HashSet<usize>) -> Vec<String> {
         self.found
             .into_iter()
@@ -80,7 +81,7 @@ impl Finder {
 
 /// Returns `true` if a key outside the section looks like a failed attempt to write the section or one of its keys.
 fn is_misnamed(entry: &Entry<'_>) -> bool {
-    // A whole file as a string, as in a ConfigMap manifest.
+    // A string value may hold a whole runtime file, as in a ConfigMap manifest. The section has no effect there.
     let opens_section = |line: &str| line.trim_start().strip_prefix(SECTION).is_some_and(|rest| rest.starts_with(':'));
     if entry.text.is_some_and(|text| text.lines().any(opens_section)) {
         return true;
@@ -89,7 +90,7 @@ fn is_misnamed(entry: &Entry<'_>) -> bool {
         return false;
     }
     let name: String = entry.name.chars().filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect();
-    // The key alone, or at the end of a flag or variable such as `kv.multi.primary`.
+    // Match the key on its own, or at the end of a flag or variable name such as `kv.multi.primary`.
     let is_key = |key: &str| name.strip_suffix(key).is_some_and(|rest| rest.is_empty() || rest.ends_with("multi"));
     // Below the top level, `primary` may be the name of a tenant, so it counts only if its value is a store.
     let names_store = || entry.depth == 0 || entry.text.is_some_and(|text| text.parse::<StoreKind>().is_ok());
@@ -99,13 +100,13 @@ fn is_misnamed(entry: &Entry<'_>) -> bool {
         || (name.len().abs_diff(PLAIN_SECTION.len()) <= 2 && edit_distance(&name, PLAIN_SECTION) <= 2)
 }
 
-/// An open list or map of a YAML file.
+/// A YAML list or map whose end the parser has not reached yet.
 #[derive(Default)]
 struct Open {
     map: bool,
-    /// The innermost anchor on or around the node, or 0.
+    /// The ID of the node's own anchor, or else of the innermost anchor that encloses it. 0 if there is none.
     anchor: usize,
-    /// The length of the node's path, and the number of keys in it.
+    /// The length of the node's dotted path. `depth` is the number of keys in that path.
     path: usize,
     depth: usize,
     /// The key whose value comes next.
@@ -137,7 +138,7 @@ fn in_yaml(text: &str) -> Result<Vec<String>, String> {
         path.truncate(parent.path);
         match parent.key.take() {
             None if parent.map => parent.key = Some(text.unwrap_or_else(|| "?".to_owned())),
-            // Merged keys count as keys of the parent.
+            // Keys under a merge key (`<<`) count as keys of the enclosing map.
             Some(name) if name != MERGE => {
                 path.extend([if path.is_empty() { "" } else { "." }, &name]);
                 finder

@@ -72,7 +72,7 @@ fn later_files_override_earlier_ones_key_by_key() {
         (vec!["multi_kv_config: {primary: consul}", "multi_kv_config:"], None, Some("consul")),
         (vec!["multi_kv_config: {primary: consul}", ""], None, Some("consul")),
         (vec!["multi_kv_config:", "multi_kv_config: {primary: consul}"], None, Some("consul")),
-        // A null value replaces a value.
+        // A null value in a later file clears the earlier file's value.
         (
             vec!["multi_kv_config: {primary: consul, mirror_enabled: true}", "multi_kv_config: {primary: }"],
             Some(true),
@@ -161,7 +161,7 @@ fn unreadable_file_is_a_permission_error() {
     let mut files = Files::new(&["multi_kv_config: {}"]);
     let path = files.path(0);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o000)).unwrap();
-    // Root can read any file, so this check does not apply to it.
+    // Skip the check if the file is still readable, as it is for root.
     if fs::read(&path).is_err() {
         assert_eq!(files.error(), RuntimeError::Permission { file: path });
     }
@@ -212,8 +212,8 @@ fn the_hash_depends_on_names_and_order() {
     assert_eq!(hashes[0].len(), 64);
 }
 
-/// Kubernetes: `runtime.yaml -> ..data/runtime.yaml`, `..data -> ..2026_1`, and an update renames a new `..data` over
-/// the old.
+/// Kubernetes mounts a ConfigMap with the symbolic links `runtime.yaml -> ..data/runtime.yaml` and
+/// `..data -> ..2026_1`. An update renames a new `..data` link over the old one.
 #[cfg(unix)]
 #[test]
 fn the_swap_of_a_config_map_is_seen() {

@@ -34,7 +34,7 @@ section! {
         pub multi: TwoStores,
     }
     not_settings {
-        /// The custom store for which `store` holds the placeholder.
+        /// The name of the selected custom store, if `store` holds the placeholder `StoreKind::Multi`.
         custom: Option<StoreName>,
     }
 }
@@ -95,22 +95,26 @@ impl KvConfig {
         }
     }
 
-    /// Returns the table that translates the placeholders in this node's status.
+    /// Returns the table that maps the placeholder `StoreKind` values in this node's status to the names of custom
+    /// stores.
     pub(crate) fn store_names(&self) -> StoreNames {
         StoreNames::new(&self.names())
     }
 
-    /// Returns the kinds under which status types report the configured primary and secondary.
+    /// Returns the `StoreKind` values that represent the configured primary and secondary in status reports. A custom
+    /// store is represented by a placeholder kind.
     pub(crate) fn reported_pair(&self) -> (StoreKind, StoreKind) {
         let names = self.store_names();
         self.multi.names().map(|name| names.reported_as(name).unwrap_or_else(|| name.kind())).into()
     }
 
-    /// Returns the name that sets the records of a guided migration with a custom store apart from all others, such as
-    /// `memberlist.redis`. Returns `None` if both stores are built in.
+    /// Returns a name for the pair of stores, such as `memberlist.redis`, if one of them is custom. Returns `None` if
+    /// both are built in.
     ///
-    /// Such records hold placeholders. Only nodes with the same two stores read and answer them, so all other nodes,
-    /// including those of earlier releases, block the migration.
+    /// A guided migration stores its decisions and acknowledgements under this name, because the records themselves
+    /// refer to a custom store only by a placeholder. Only nodes with the same two stores therefore read and
+    /// acknowledge the decisions. Any other node, including one of an earlier release, never acknowledges them and so
+    /// blocks the migration.
     pub(crate) fn migration_scope(&self) -> Option<String> {
         let [one, other] = self.multi.names();
         (one.is_custom() || other.is_custom()).then(|| format!("{}.{}", one.min(other), one.max(other)))
@@ -248,7 +252,8 @@ section! {
         pub keep_tombstones: bool = true,
     }
     not_settings {
-        /// The custom stores for which `primary` and `secondary` hold the placeholder.
+        /// The names of the custom stores, for whichever of `primary` and `secondary` holds the placeholder
+        /// `StoreKind::Multi`.
         custom: [Option<StoreName>; 2],
     }
 }
@@ -261,7 +266,7 @@ impl TwoStores {
     }
 }
 
-/// Splits a name into the value of a public field and the custom name that goes with it.
+/// Splits a store name into the `StoreKind` for the public field and, for a custom store, the name to keep beside it.
 fn split(name: StoreName) -> (StoreKind, Option<StoreName>) {
     (name.kind(), name.is_custom().then_some(name))
 }

@@ -26,7 +26,7 @@ pub(in crate::config) fn keys(text: &str, visit: &mut dyn FnMut(&Entry<'_>)) -> 
     parser.end()
 }
 
-/// The visitor of one value.
+/// A serde visitor that walks one JSON value and calls `visit` for each key in it.
 struct Walk<'a> {
     visit: &'a mut dyn FnMut(&Entry<'_>),
     path: &'a mut String,

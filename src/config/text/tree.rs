@@ -25,7 +25,7 @@ struct Node {
     height: usize,
 }
 
-/// An unfinished list or map.
+/// A list or map whose end the parser has not reached yet.
 struct Open {
     node: Node,
     anchor: usize,

@@ -14,8 +14,9 @@ pub(in crate::config) const CORE_TAG: &str = "tag:yaml.org,2002:";
 /// Maximum nesting depth of any YAML file, as in Go's parser. It bounds the memory for open lists and maps.
 const MAX_NESTING: usize = 10_000;
 
-/// The parser rejects a colon that is followed only by tabs, although YAML allows it. Each `TAB` is therefore replaced
-/// with `PADDED_TAB` before parsing, and restored where it turns out to be part of a scalar.
+/// A colon followed by a tab. YAML allows this, but the parser rejects a colon that is followed only by tabs. Each
+/// `TAB` is therefore replaced with `PADDED_TAB` before parsing, and restored where it turns out to be part of a
+/// scalar.
 const TAB: &str = ":\t";
 const PADDED_TAB: &str = ":\t \t \t";
 
@@ -42,8 +43,8 @@ pub(in crate::config) fn read(text: &str, mut visit: impl FnMut(Event) -> Result
     catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| Err("the parser failed on this file".to_owned()))
 }
 
-/// Returns the value of a YAML 1.1 boolean other than `true` and `false`. As in Go, these words are booleans only
-/// where a boolean is expected, so a zone can be named `no`.
+/// Parses YAML 1.1's additional boolean words, such as `yes` and `no`. As in Go, these words are booleans only where a
+/// boolean is expected, so a zone can be named `no`.
 pub(in crate::config) fn boolean_word(text: &str) -> Option<bool> {
     match text {
         "y" | "Y" | "yes" | "Yes" | "YES" | "on" | "On" | "ON" => Some(true),

@@ -61,7 +61,7 @@ fn is_loopback(host: &str) -> bool {
 pub(crate) fn problems(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     let mut refuse = |key: String, reason: String| found.push(ConfigProblem { key, reason });
-    // A missing host is filled in at startup.
+    // Skip an address that has only a port, because its host is filled in at startup.
     if let Some(reason) = undialable_host(&config.node.address).filter(|_| !config.node.address.starts_with(':')) {
         refuse("node.address".to_owned(), reason);
     }

@@ -126,7 +126,7 @@ fn files(config: &Config) -> Files {
     ] {
         files.add(key, path, Sharing::Pem);
     }
-    // Added last, so that a conflict is reported under the ring's key.
+    // Add the rings' files last, so that a conflict is reported under the ring's setting.
     for (index, ring) in config.rings.iter().enumerate().filter(|(_, ring)| ring.join) {
         files.add(format!("rings[{index}].tokens_file_path"), &ring.tokens_file_path, Sharing::Exclusive);
     }

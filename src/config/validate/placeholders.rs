@@ -27,12 +27,12 @@ pub(crate) fn placeholder(text: &str) -> Option<&str> {
         .or_else(|| between("$(", ")"))
         .or_else(|| between("{{", "}}"))
         .or_else(|| between("`", "`"))
-        // Output of Go templates and formatting for missing values.
+        // The text that Go's templates and `fmt` package print for a missing value.
         .or_else(|| between("<no value", ">"))
         .or_else(|| between("<nil", ">"))
         .or_else(|| between("%!s(", ")"))
         .or_else(|| between("%!v(", ")"))
-        // Supervisor and Python, ERB, Ruby, Terraform.
+        // The placeholder syntaxes of Supervisor and Python, ERB, Ruby, and Terraform, in that order.
         .or_else(|| between("%(", ")s"))
         .or_else(|| between("<%", "%>"))
         .or_else(|| between("#{", "}"))
@@ -67,7 +67,7 @@ pub(crate) fn refusal(key: &str, text: &str) -> Option<String> {
     Some(format!("contains `{}`: {way} {}", truncate(found), variable_for(key)))
 }
 
-/// Returns the rest of the advice, which names the environment variable for the key.
+/// Returns the end of the advice about a placeholder. It names the environment variable that sets `key`.
 fn variable_for(key: &str) -> String {
     let plain: String = key.replace("].", ".").replace(['[', '.'], "__").replace(']', "");
     format!(
@@ -76,7 +76,8 @@ fn variable_for(key: &str) -> String {
     )
 }
 
-/// Strips a trailing index, because one variable sets a whole list. Ring indexes are followed by a key and are kept.
+/// Strips a trailing list index from an environment variable's name, because one variable sets a whole list. The index
+/// in `RINGS__0__NAME` is kept, because it is not at the end.
 fn list_key(key: &str) -> &str {
     let without = key.trim_end_matches(|c: char| c.is_ascii_digit());
     if without.len() < key.len() { without.trim_end_matches('_') } else { key }

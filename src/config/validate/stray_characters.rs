@@ -62,7 +62,8 @@ fn in_secret(text: &str) -> Option<&'static str> {
 }
 
 fn is_invisible(c: char) -> bool {
-    // The grapheme joiner, Hangul fillers, the blank Braille pattern and variation selectors count as printable.
+    // `unprintable` misses some invisible characters: the grapheme joiner, Hangul fillers, the blank Braille pattern
+    // and variation selectors.
     unprintable(c)
         || matches!(
             c,

@@ -43,9 +43,9 @@ struct Inner {
 }
 
 enum Rule {
-    /// No token is set.
+    /// No token is configured, so only local requests may change state.
     Local,
-    /// The digest of the token.
+    /// Changes need the token that has this digest.
     Token(Digest),
     /// A token file is configured but unusable, so all changes are rejected.
     DenyAll(String),
@@ -283,7 +283,7 @@ mod tests {
         }
         assert_eq!(status(&listed, "/", Some("Ring.Example.com.:8080")), Ok(()));
         assert_eq!(status(&listed, "/", Some("a.ring.example.com")), Err(421));
-        // The host of an absolute URL is checked as well as the header.
+        // If the request target is an absolute URL, its host is checked in addition to the `Host` header.
         assert_eq!(status(&admin(), "http://127.0.0.1/x", Some("localhost")), Ok(()));
         assert_eq!(status(&admin(), "http://evil.example/x", Some("localhost")), Err(421));
     }

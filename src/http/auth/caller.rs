@@ -94,8 +94,8 @@ fn is_cross_site(head: &Parts) -> bool {
     head.headers.get_all("sec-fetch-site").iter().any(|value| value != "same-origin" && value != "none")
 }
 
-/// Returns the value of a single-valued header. A repeated or non-text header yields an invalid value instead of
-/// `None`, so that it is not mistaken for an absent one.
+/// Returns the value of a header that should appear once, or `None` if it is absent. A repeated or non-text header
+/// yields a dummy value that no check accepts, so that it is not mistaken for an absent one.
 fn single_header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     let mut values = headers.get_all(name).iter();
     let first = values.next()?;
@@ -195,7 +195,7 @@ mod tests {
             assert_eq!(is_cross_site(&head("/", &[("sec-fetch-site", site.as_bytes())])), foreign, "{site}");
         }
     }
-    /// Checks a local POST request after modifying it.
+    /// Applies `different` to a local POST request. Returns the reason why the request is then no longer local, if any.
     fn change<T>(different: impl FnOnce(&mut Parts) -> T) -> Option<&'static str> {
         let mut head = in_process(Method::POST, "/", "").unwrap().into_parts().0;
         different(&mut head);
@@ -243,7 +243,7 @@ mod tests {
         assert!(page("http://localhost:8080", "localhost:8080"));
         assert!(page("http://[::1]:8080", "[::1]:8080"));
         assert!(!page("http://evil.example", "127.0.0.1:8080"));
-        // The attacker's own name, pointed at 127.0.0.1 by DNS.
+        // DNS rebinding: the attacker's own domain resolves to 127.0.0.1.
         assert!(!page("http://evil.example:8080", "evil.example:8080"));
         assert!(!page("http://127.0.0.1:3000", "127.0.0.1:8080"));
         assert!(!page("null", "127.0.0.1:8080"));

@@ -119,7 +119,8 @@ mod tests {
         ] {
             assert_eq!(Host::parse(text), None, "{text}");
         }
-        // Browsers normalise these address forms before sending them.
+        // These unusual spellings of 127.0.0.1 are treated as names. Browsers never send them, because they normalise
+        // addresses first.
         for text in ["2130706433", "0x7f.1", "127.1", "0177.0.0.1"] {
             assert!(matches!(Host::parse(text), Some(Host::Name(_))), "{text}");
         }

@@ -99,7 +99,7 @@ pub(crate) fn read(file: &Path) -> Result<TokenFile, AdminError> {
         _ => unusable(TokenError::NoFile),
     })?;
     let metadata = std::fs::metadata(file).map_err(unreadable)?;
-    // `token_of` explains why bytes that cannot be decoded are unusable.
+    // If decoding fails, pass the raw bytes to `token_of`, whose error says why they are unusable.
     let text = text::decode(&bytes);
     match token_of(text.as_deref().map_or(&bytes[..], str::as_bytes)).map_err(unusable)? {
         "" => Err(AdminError::Empty { file: file.to_owned() }),

@@ -13,7 +13,8 @@ pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
     Ok(json(&find(call.node(), call.name("code"))?))
 }
 
-/// Returns the explanation of an alert, of a code of Annulus, or of a code that the application has raised on this node.
+/// Returns the explanation of an alert, a built-in problem code, or a code that the application has raised on this
+/// node.
 pub(crate) fn find(node: &Node, code: &str) -> Result<Explanation, ApiError> {
     let (raised, _) = node.hub().problems().begun();
     if raised.contains_key(code) && ProblemCode::from_name(code).is_none() {

@@ -33,7 +33,7 @@ const CACHE_TTL: Duration = Duration::from_secs(2);
 /// Maximum age of the previous result that a page shows while a query is slow.
 const MAX_STALE: Duration = Duration::from_secs(30);
 
-/// The only finding of a result that stands in for a slow query.
+/// The message that a page shows if the query is still running and no recent result is cached.
 const PENDING: &str = "still waiting for the other nodes to respond";
 
 /// The path requested from each node.
@@ -134,7 +134,8 @@ impl FleetCache {
         })
     }
 
-    /// Returns the verdict of the whole fleet: this node's verdict, unless the query that produced `fleet` found worse.
+    /// Returns the health verdict of the whole fleet. This is this node's own verdict, unless the other nodes' results
+    /// in `fleet` show something worse.
     pub(crate) fn verdict(&self, node: &Node, fleet: &Fleet) -> Verdict {
         let mut verdict = node.verdict();
         if fleet.wrong == [PENDING] {
@@ -149,7 +150,7 @@ impl FleetCache {
             verdict.summary = format!("On {name}: {}", worse.summary);
             verdict.next_command = Some("annulus status".to_owned());
         }
-        // Older nodes report no verdict.
+        // Older nodes report no verdict, so also look for faults in each node's summary.
         let unwell = fleet.nodes.iter().filter(|peer| peer.name != node.id()).find_map(describe_fault);
         if let Some(cause) = fleet.wrong.first().cloned().or(unwell).filter(|_| verdict.health == Health::Healthy) {
             verdict.health = Health::Degraded;
@@ -180,7 +181,7 @@ impl FleetCache {
     }
 }
 
-/// Returns the worst verdict of each ring that is not healthy, by name.
+/// Returns, for each ring that some node reports as unhealthy, the worst verdict reported. Sorted by ring name.
 fn unhealthy_rings<'a>(verdicts: impl Iterator<Item = &'a Verdict>) -> Vec<RingVerdict> {
     let mut rings: Vec<_> =
         verdicts.flat_map(|verdict| &verdict.rings).filter(|ring| ring.health != Health::Healthy).collect();

@@ -52,9 +52,10 @@ pub(crate) async fn live(call: Call) -> Result<Response, ApiError> {
 
 pub(crate) async fn ready(call: Call) -> Result<Response, ApiError> {
     let reasons: Vec<_> = call.node().ready().err().unwrap_or_default().iter().map(ToString::to_string).collect();
-    // Problems of severity `not_ready` are already among the reasons.
+    // List only warnings here, because problems of severity `not_ready` are already in `reasons`.
     let warnings = call.node().problems().into_iter().filter(|problem| problem.severity == Severity::Warning);
-    // The response must not change because other instances died.
+    // Omit the problems about the ring as a whole: this node's readiness response must not change because other
+    // instances died.
     let of_ring =
         [ProblemCode::RingDegraded, ProblemCode::RingFailing, ProblemCode::TooFewInstances, ProblemCode::TooFewZones]
             .map(ProblemCode::as_str);

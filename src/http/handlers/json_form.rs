@@ -5,11 +5,12 @@ use annulus_core::kv::{Codec, CodecError, LwwMap, Value};
 use serde::Serialize;
 use serde_json::Value as Json;
 
-/// Serialises to the result of [`Codec::to_json`].
+/// A stored value in a form that serialises to the same JSON as [`Codec::to_json`] returns.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(crate) enum JsonForm {
-    /// A map of JSON values. It is serialised directly, because its tree could be 100 times as large.
+    /// A map of JSON values. It is serialised directly, because a `serde_json::Value` tree could take 100 times as much
+    /// memory.
     Map(LwwMap<Json>),
     Tree(Json),
 }

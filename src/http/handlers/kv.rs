@@ -172,12 +172,14 @@ pub(crate) async fn write(node: &Node, key: &str, body: &str, condition: Option<
         None => None,
         Some(version) => Some(base(&*store, &*codec, key, version).await?),
     };
-    // Keeps the callback's full error, because the store passes on only the message.
+    // If the callback rejects the write, it saves its full error here, because the store returns only the error's
+    // message.
     let refused = Arc::new(Mutex::new(None));
     let callback = {
         let (refused, env) = (refused.clone(), node.env().clone());
         move |current: Option<&Value>| {
-            // The callback cannot see the version, so compare with the bytes read when the version was checked.
+            // The callback cannot see the key's version. To detect a concurrent change, compare the current value with
+            // `base`, the bytes that were read when the version was checked.
             let written = match &base {
                 Some(base) if current.map(|value| codec.encode(value)).transpose().ok().as_ref() != Some(base) => {
                     Err(ApiError::conflict("the key was changed concurrently; read it again and retry"))
@@ -226,7 +228,8 @@ enum Edit {
 impl Edit {
     fn parse(codec: &dyn Codec, key: &str, text: &str) -> Result<Self, ApiError> {
         json_text::check(text).map_err(unusable)?;
-        // An application may use the same codec with its own value type. The body is then in the codec's JSON form.
+        // Treat the body as edits of map entries only if the codec really holds a `JsonMap`. An application may use the
+        // same codec ID with its own value type, and the body is then in that codec's JSON form.
         if codec.id() == LWW_MAP_CODEC && codec.encode(&Value::new(JsonMap::new())).is_ok() {
             return JsonEdit::parse(text).map(Self::Entries).map_err(unusable);
         }

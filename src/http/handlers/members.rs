@@ -33,7 +33,8 @@ pub(crate) fn membership(node: &Node) -> MembershipStatus {
     }
 }
 
-/// Sets the zones that members do not announce, from this node's configuration and the rings' instances.
+/// Fills in the zone of each member that does not announce one, using this node's configuration and the rings'
+/// instances.
 fn add_zones(node: &Node, members: &mut [MemberStatus]) {
     let snapshots: Vec<_> = node.rings().iter().map(RingHandle::snapshot).collect();
     let zone_of = |id: &str| {
@@ -83,7 +84,8 @@ fn status(member: &Member, members: &Members, own: &str, now: Instant) -> Member
     let reached = member.is_live() && member.name.as_str() != own;
     let since = now.saturating_duration_since(member.since).as_millis();
     let place = member.place();
-    // A dskit member's metadata holds only its zone and role, which are shown separately.
+    // Show the raw metadata only if it may hold more than the zone and role, which have their own fields. A dskit
+    // member's metadata holds only those two.
     let says_more = place.is_none() || Trailer::of(&member.announced).is_some();
     MemberStatus {
         name: member.name.to_string(),
@@ -95,7 +97,8 @@ fn status(member: &Member, members: &Members, own: &str, now: Instant) -> Member
         role: place.map(|place| place.role),
         meta: if says_more { text(&member.meta) } else { String::new() },
         label: members.label_of(member).map(|label| text(label.as_bytes())),
-        // The versions are unknown if the only message about a member was its death.
+        // The protocol versions are all zero, meaning unknown, if the only message received about the member reported
+        // its death.
         protocol: (member.vsn != [0; 6]).then_some(member.vsn),
         reached_by: reached.then(|| detour.map_or(ProbeWay::Packets, |detour| detour.way)),
         since_ms: u64::try_from(since).unwrap_or(u64::MAX),

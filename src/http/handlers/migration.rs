@@ -17,7 +17,7 @@ pub(crate) async fn status(call: Call) -> Result<Response, ApiError> {
     let (store, progress) = match node.migration() {
         Some(status) => (StoreKind::Multi, Progress::Multi(Box::new((*status).clone()))),
         None => {
-            // A single store is reported as the primary.
+            // A node with a single store reports that store as its primary.
             let primary = node.store().kind();
             (primary, Progress::Solo { phase: Solo::Solo, primary, mirror_enabled: false })
         }
@@ -70,7 +70,7 @@ struct GuideResponse {
     #[serde(flatten)]
     status: GuideStatus,
     countdown: Option<Countdown>,
-    /// Always true. Clients check for it, because earlier releases reject the parameter `strict`.
+    /// Always true. Tells clients that this node supports the parameter `strict`, which earlier releases reject.
     accepts_strict: bool,
 }
 

@@ -12,7 +12,7 @@ use crate::http::response::{Response, json};
 use crate::http::types::{ChangePartition, Forgotten, PartitionRingStatus};
 use crate::node::{Node, PartitionRingError, PartitionRingHandle};
 
-/// Adds the owners' health to the released response type.
+/// A `PartitionRingStatus` plus its owners' health. This is a wrapper because the released type must stay unchanged.
 #[derive(Serialize)]
 struct RingWithHealth {
     #[serde(flatten)]
@@ -26,7 +26,8 @@ impl RingWithHealth {
     }
 }
 
-/// Has the fields of [`PartitionRings`](crate::http::types::PartitionRings).
+/// A response with the same fields as [`PartitionRings`](crate::http::types::PartitionRings), whose rings include their
+/// owners' health.
 #[derive(Serialize)]
 struct RingsWithHealth {
     partition_rings: Vec<RingWithHealth>,

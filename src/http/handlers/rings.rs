@@ -85,7 +85,8 @@ pub(crate) async fn make_writable(call: Call) -> Result<Response, ApiError> {
 async fn set_read_only(call: Call, read_only: bool) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
     let ring = ring(call.node(), call.name("name"))?;
-    // The change goes through the store. If the store is unreachable, it is applied after this request has timed out.
+    // The change goes through the store. If the store is unreachable, this request times out, but the change is still
+    // applied later.
     let done = tokio::time::timeout(VISIBILITY_TIMEOUT, ring.set_read_only(read_only)).await;
     let done = done.map_err(|_| {
         ApiError::unavailable("the change is not in the ring yet; it takes effect once the store accepts the write")
@@ -100,7 +101,7 @@ pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
     Ok(json(&WithWarning { outcome: Forgotten { forgotten }, warning }))
 }
 
-/// Adds a field to a released response type.
+/// A response plus an optional `warning` field. This is a wrapper because released response types must stay unchanged.
 #[derive(Serialize)]
 struct WithWarning<T> {
     #[serde(flatten)]
@@ -109,8 +110,9 @@ struct WithWarning<T> {
     warning: Option<String>,
 }
 
-/// Returns a warning if forgetting an instance through this node writes a tombstone to Consul or etcd. Programs that
-/// use only that store are not gossip members, so the node cannot rule out that they exist.
+/// Returns a warning if forgetting an instance through this node writes a tombstone to Consul or etcd. Other programs
+/// that read that store would see the tombstone. They need not be gossip members, so the node cannot tell whether there
+/// are any.
 pub(crate) fn tombstone_warning(node: &Node) -> Option<String> {
     let status = node.migration().filter(|_| node.config().kv.multi.keep_tombstones)?;
     let mut written = std::iter::once(status.primary).chain(status.mirror_enabled.then_some(status.secondary));

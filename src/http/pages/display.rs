@@ -31,7 +31,7 @@ pub(super) fn ago(seconds: i64) -> String {
 /// Formats a fraction from 0 to 1 as a percentage.
 pub(super) fn percent(share: f64) -> String {
     match share * 100.0 {
-        // Rounding must not turn "almost all" into "all".
+        // Do not round a share just below 1 up to "100 %".
         most if (99.5..99.9999).contains(&most) => "> 99 %".to_owned(),
         whole if whole >= 10.0 || whole == 0.0 => format!("{whole:.0} %"),
         part if part >= 0.1 => format!("{part:.1} %"),

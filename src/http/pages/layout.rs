@@ -89,8 +89,8 @@ pub(super) fn page_with_verdict(
     )
 }
 
-/// Renders the banners for a page that is out of date. The script fills in and reveals the first. Without the script,
-/// the style sheet reveals the last after a minute.
+/// Renders the banners for a page that is out of date. The page's script fills in and reveals the first banner. If
+/// scripts are disabled, the style sheet reveals the last banner after a minute.
 fn banners(node: &Node, ended: Option<&str>) -> Markup {
     let members = membership(node).members;
     let others =

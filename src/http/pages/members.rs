@@ -35,7 +35,7 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     Ok(layout::page(&call, "memberlist", "Members", &body))
 }
 
-/// Explains Lifeguard's local health score.
+/// Describes the node's local health score (from SWIM's Lifeguard extension) in words.
 fn health(score: u32) -> &'static str {
     match score {
         0 => "0: this node is healthy",

@@ -136,7 +136,8 @@ fn progress_bar(status: &MigrationStatus, now: Stage, stores: StoreNames) -> Mar
     }
 }
 
-/// Returns the flip's blockers: those of the fleet's verdict, and the nodes that gave no preflight result.
+/// Returns everything that blocks the flip: the blockers in the fleet's verdict, and each node that returned no
+/// preflight result.
 fn flip_blockers(call: &Call, fleet: &Fleet) -> Blockers {
     let reason = |node: &FleetNode| match (&node.summary, &node.error) {
         (_, Some(error)) => Some(format!("The node {error}")),
@@ -192,10 +193,12 @@ fn next(status: &MigrationStatus, blockers: &Blockers, stores: StoreNames) -> Ma
     }
 }
 
-/// Renders the gates that block the flip on any node. The gates that are open on all checked nodes are folded.
+/// Renders the gates that block the flip on any node. Gates that are open on all checked nodes go in a collapsed
+/// section.
 fn gates(status: &MigrationStatus, fleet: &Fleet, blockers: &Blockers, stores: StoreNames) -> Markup {
     let checked = || fleet.nodes.iter().filter_map(|node| node.summary.as_ref()?.preflight.as_ref());
-    // The fleet's result may be older than this node's status.
+    // `blockers` comes from the fleet query, which may be older than this node's `status`. Also list the gates that are
+    // closed in `status` but missing from `blockers`.
     let (open, closed_here): (Vec<_>, Vec<_>) =
         status.gates.iter().filter(|gate| !blockers.blocks(&gate.name)).partition(|gate| gate.open);
     let mut newer = Blockers::default();

@@ -104,7 +104,7 @@ fn problems(node: &Node, root: &str) -> Markup {
 fn nodes(own: &Node, fleet: &Fleet) -> Markup {
     let mut nodes: Vec<_> = fleet.nodes.iter().collect();
     nodes.sort_by_key(|node| (node.error.is_none(), !has_problems(node)));
-    // The fleet contains only the members that may be alive.
+    // `fleet` contains only the members that may be alive, so take the dead ones from the member list.
     let members = membership(own).members;
     let is_listed = |name: &str| fleet.nodes.iter().any(|node| node.name == name);
     let dead = members.iter().filter(|member| member.state == MemberState::Dead && !is_listed(&member.name));

@@ -42,7 +42,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     Ok(page(&call, "ring", &format!("Partition ring {}", visible(&status.name)), &body))
 }
 
-/// Handles the page's forms. Those that change a partition have the fields of dskit's page.
+/// Handles the page's forms. The forms that change a partition use the same field names as dskit's page.
 pub(in crate::http) async fn submit(call: Call) -> Result<Response, ApiError> {
     let form = call.form()?;
     let ring = ring(call.node(), call.name("name"))?;

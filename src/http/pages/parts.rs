@@ -78,12 +78,12 @@ pub(super) fn snippet(text: &str) -> Markup {
     }
 }
 
-/// Renders the result of a form, which the redirect passes in the query.
+/// Renders the outcome of a submitted form. The redirect after the submission passes it in the query parameter `done`.
 pub(super) fn form_result(call: &Call) -> Markup {
     html! { @if let Some(done) = call.parameter("done") { p.done role="status" { (visible(done)) } } }
 }
 
-/// Renders a verdict with its sentence, followed by `details`.
+/// Renders a health verdict with its one-sentence `summary`, followed by `details`.
 pub(super) fn verdict(health: Health, starting: bool, summary: &str, details: &Markup) -> Markup {
     let (tone, label) = Tone::of_verdict(health, starting);
     html! {
@@ -95,13 +95,13 @@ pub(super) fn verdict(health: Health, starting: bool, summary: &str, details: &M
     }
 }
 
-/// Renders the first few of `names`, and counts the others together with `more`.
+/// Renders the first few of `names`, followed by "and N more". N is the number of remaining names plus `more`.
 pub(super) fn names(names: &[impl AsRef<str>], more: usize) -> Markup {
     let shown = names.len().min(MAX_NAMES);
     let more = more + names.len() - shown;
     html! {
         @for (place, one) in names.iter().take(shown).enumerate() {
-            // The span keeps a comma on the line of its name.
+            // The span prevents a line break between a name and its comma.
             @if place + 1 < shown { span.item { (name(one.as_ref())) "," } " " } @else { (name(one.as_ref())) }
         }
         @if more > 0 { " and " (more) " more" }

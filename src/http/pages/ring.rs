@@ -133,7 +133,7 @@ async fn agreement(call: &Call, status: &RingStatus) -> String {
     }
 }
 
-/// Renders the shares of the key space that the verdict is based on.
+/// Renders the figures that the ring's verdict is based on: live instances and the affected shares of the key space.
 fn impact(verdict: &RingVerdict) -> Markup {
     html! {
         dl.figures {

@@ -96,7 +96,7 @@ fn list<'a>(settings: impl IntoIterator<Item = &'a Setting<'a>>) -> Markup {
         dl.settings {
             @for setting in settings {
                 div.changed[setting.is_changed()] {
-                    // A long key wraps between its words.
+                    // Let the browser wrap a long key after each `.` or `_`.
                     dt { code { @for word in setting.key.split_inclusive(['.', '_']) { (visible(word)) wbr; } } }
                     dd { (value(setting.value)) }
                     @if setting.is_changed() { dd.default { "default: " (value(setting.default)) } }

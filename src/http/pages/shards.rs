@@ -84,7 +84,7 @@ fn link(root: &str, table: &ShardingStatus) -> String {
     format!("{root}shards?table={}&ring={}", encode(&table.name), encode(&table.ring))
 }
 
-/// Renders a badge for each of these that the table has: a problem, unowned shards and moving shards.
+/// Renders a badge for each condition that applies to the table: a problem, unowned shards, or moving shards.
 fn condition(table: &ShardingStatus) -> Markup {
     let (moving, unowned) = (table.count(ShardState::Moving), table.count(ShardState::Unowned));
     html! {

@@ -16,7 +16,7 @@ use crate::http::handlers::json_form::JsonForm;
 use crate::http::handlers::kv;
 use crate::http::response::Response;
 
-/// Maximum keys on a page. A longer prefix reveals the others.
+/// Maximum keys on a page. To see the others, the user must choose a longer prefix.
 const MAX_KEYS: usize = 500;
 
 /// Maximum characters of a value on a page. The download has the full value.
@@ -119,7 +119,8 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     Ok(page(&call, "store", &visible(key), &body))
 }
 
-/// A writer that counts all bytes, and keeps enough of them for one character more than a page shows.
+/// A writer that counts all bytes but keeps only the first ones. It keeps enough for one character more than a page
+/// shows.
 #[derive(Default)]
 struct Excerpt {
     start: Vec<u8>,

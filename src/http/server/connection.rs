@@ -33,7 +33,7 @@ use crate::task;
 /// Maximum concurrent connections: twice the limit on event streams.
 const MAX_CONNECTIONS: usize = 512;
 
-/// Extra connections reserved for probes when all others are busy.
+/// Extra connections reserved for the probe routes (`/live`, `/ready` and `/metrics`) when all others are busy.
 const PROBE_CONNECTIONS: usize = 64;
 
 /// Timeout for receiving a request head. It also limits the idle time between requests.
@@ -45,7 +45,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff after an accept error that is not caused by the client, such as running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_secs(1);
 
-/// Backoff after such an error if an idle connection could be closed.
+/// The shorter backoff after an accept error, used if the server was able to close an idle connection.
 const SHORT_ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
 
 /// The server's connection limits and timeouts.
@@ -272,7 +272,7 @@ mod tests {
     use super::*;
     use crate::http::response;
 
-    /// Timeout that only catches hanging tests.
+    /// A generous timeout that exists only to fail a test that hangs.
     const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
     struct TestServer {
@@ -391,7 +391,7 @@ mod tests {
         let mut reader = send_request(&served, "GET /events HTTP/1.1\r\nhost: a\r\n\r\n").await;
         let mut text = String::new();
         let mut buffer = [0; 1024];
-        // Forty events take far longer than each of the limits.
+        // Sending forty events takes far longer than any of the server's timeouts, yet the stream must stay open.
         while text.matches("event").count() < 40 {
             let length = with_timeout(reader.read(&mut buffer)).await.unwrap();
             assert!(length > 0, "closed after {text}");

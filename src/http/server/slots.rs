@@ -17,7 +17,7 @@ pub(crate) struct Slots {
     /// Number of extra slots for probes.
     reserve: usize,
     taken: Mutex<Vec<Arc<Slot>>>,
-    /// Logical clock that orders client activity.
+    /// A counter that serves as a logical clock, to find the connection that has been idle longest.
     clock: AtomicU64,
 }
 

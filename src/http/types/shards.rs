@@ -18,7 +18,7 @@ pub struct ShardTables {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShardDrain {
-    /// Whether other instances run all of the node's shards. If not, repeat the request to keep waiting.
+    /// Whether all of this node's shards have moved to other instances. If not, repeat the request to keep waiting.
     pub finished: bool,
     /// The tables that are being drained.
     #[serde(flatten)]

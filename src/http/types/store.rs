@@ -81,8 +81,8 @@ pub struct GossipedMessage {
     pub deleted: bool,
     /// The size of the value in bytes, or 0 for heartbeats.
     pub bytes: usize,
-    /// The key's local version when the message was sent, or after it was merged. `None` if a received message changed
-    /// nothing.
+    /// This node's version of the key: at the time of sending for a sent message, and after the merge for a received
+    /// one. `None` if a received message changed nothing.
     pub version: Option<u64>,
     /// The number of entries in the value.
     pub entries: usize,

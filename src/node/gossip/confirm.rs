@@ -167,7 +167,8 @@ impl Node {
         waiting.await.unwrap_or(Err(Unconfirmed { concern, by: Vec::new(), silent }))
     }
 
-    /// Returns an empty tally of all live members, and the members that can confirm, shuffled and interleaved by zone.
+    /// Returns a tally with no confirmations yet, and the members to request confirmations from. Those members are
+    /// shuffled and then interleaved by zone.
     fn witnesses(&self, concern: Concern) -> (Tally, Vec<NodeName>) {
         let rings = self.rings();
         let zone_of = |name: &str| {
@@ -217,8 +218,8 @@ impl PendingWrite {
             tokio::select! {
                 _ = again.tick() => {
                     witnesses.retain(|node| !count.by.contains_key(node.as_str()));
-                    // Send to as many nodes as are still needed, moving on through the list in each round. Wrap around,
-                    // because packets can be lost.
+                    // Send one request per missing confirmation, continuing in the list where the previous round
+                    // stopped. Wrap around to retry earlier nodes, because packets can be lost.
                     for _ in 0..witnesses.len().min(count.missing()) {
                         let Some((message, to)) = message.clone().zip(witnesses.get(next % witnesses.len())) else { break };
                         gossip.send_compact(Outbound::ToMember { to: to.clone(), bytes: message });

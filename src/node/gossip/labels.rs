@@ -120,7 +120,7 @@ impl Node {
     }
 }
 
-/// Returns the combined counts of packets and streams rejected because of their label.
+/// Returns the rejections for a foreign cluster label, with the counts for packets and streams added together.
 pub(crate) fn foreign(members: &Members, wire: &WireOptions) -> ForeignLabels {
     let mut foreign = members.foreign_labels.clone();
     foreign.merge(&wire.foreign_streams());
@@ -130,7 +130,7 @@ pub(crate) fn foreign(members: &Members, wire: &WireOptions) -> ForeignLabels {
 fn plan(own: &PacketOptions, to: &Label, check: &LabelCheck, heard: &BTreeMap<String, Option<Label>>) -> LabelPlan {
     let accept: BTreeSet<&str> = check.accept.iter().map(String::as_str).collect();
     let sends = |label: &Label| if label.is_empty() { "sends no label".to_owned() } else { format!("sends {label}") };
-    // Members that joined after the check began were not pinged, so they count as silent.
+    // Members that joined after the check began were not pinged. They are treated as if they had not responded.
     let silent = |name: &str| (!accept.contains(name)).then(|| format!("does not answer under {}", display_name(to)));
     let (step, in_the_way) = if own.label != *to {
         if own.accepts(to) {

@@ -38,7 +38,8 @@ impl Exposition<'_> {
     }
 }
 
-/// Returns whether Grafana's databases add this prefix to the name. Mimir does not prefix memberlist metrics.
+/// Returns whether the metric `name` gets `prefix` in the Grafana database (Mimir, Loki or Tempo) that uses this
+/// prefix. Mimir does not prefix memberlist metrics.
 fn is_prefixed(name: &str, prefix: &str) -> bool {
     match name {
         _ if ["annulus_", "process_"].iter().any(|own| name.starts_with(own)) => false,

@@ -12,7 +12,8 @@ use super::{Metric, Sample};
 /// Clock ticks per second in `/proc` (`USER_HZ`). It is the same on all Linux targets that Rust supports.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Used only on a node's own page by default, because an application's page has its own process metrics.
+/// The `process_…` metrics. By default they appear only on a node's own `/metrics` page, because an application's page
+/// has its own process metrics.
 pub(super) static METRICS: &[Metric] = &[
     counter("process_cpu_seconds", "User and system CPU time", |_| {
         let stat = Stat::read()?;

@@ -8,7 +8,7 @@ pub(super) struct Upstream {
     /// The name without any prefix.
     pub(super) name: &'static str,
     pub(super) kind: MetricType,
-    /// Includes the labels that dskit's rings and lifecyclers add to store metrics (`kv_name`).
+    /// The label names, including those that dskit's rings and lifecyclers add to store metrics (`kv_name`).
     pub(super) labels: &'static [&'static str],
     pub(super) here: Support,
 }

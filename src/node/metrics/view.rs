@@ -122,15 +122,15 @@ impl<'a> NodeView<'a> {
         self.migration.as_ref()?.parity.as_ref()
     }
 
-    /// Returns 1 for this node's phase and 0 for the others. Nodes with one store report too, so that the metric shows
-    /// the progress of a rollout.
+    /// Returns every migration phase, with `true` for the one that this node is in. A node with a single store reports
+    /// the phase `solo`, so that the metric shows the progress of a rollout.
     pub(super) fn phases(&self) -> impl Iterator<Item = (&'static str, bool)> {
         let now = self.migration().map_or(SINGLE_STORE_PHASE, |status| status.phase.as_str());
         let names = std::iter::once(SINGLE_STORE_PHASE).chain(Phase::ALL.iter().map(|phase| phase.as_str()));
         names.map(move |name| (name, name == now))
     }
 
-    /// Returns the seconds since each store last responded to its longest-waiting watch.
+    /// Returns, for each store, the longest time in seconds that any of its watches has gone without a response.
     pub(super) fn watch_ages(&self) -> impl Iterator<Item = (crate::config::StoreName, f64)> {
         let both = self.system.mirror.as_ref().map(|mirror| &mirror.sides[..]);
         let stores = both.unwrap_or(std::slice::from_ref(&self.system.store));
@@ -143,7 +143,7 @@ impl<'a> NodeView<'a> {
         self.rings.iter().map(move |(name, snapshot)| (*name, figure(snapshot)))
     }
 
-    /// Returns 1 for each ring's health and 0 for the other values.
+    /// Returns one sample for each ring and possible health value. It is `true` for the ring's current health.
     pub(super) fn ring_health(&self) -> impl Iterator<Item = ([String; 2], bool)> {
         let rings = self.verdict.rings.iter();
         rings
@@ -207,7 +207,8 @@ impl<'a> NodeView<'a> {
         self.system.rings.iter().filter_map(|ring| Some((ring.config.name.as_str(), &**ring.heartbeat.as_ref()?)))
     }
 
-    /// Returns the durations of the application's hand-overs on leaving.
+    /// Returns histograms of how long the application took to hand over its data when this node's instance left a ring.
+    /// The labels are the ring, the operation (always `transfer`) and the outcome.
     pub(super) fn hand_overs(&self) -> impl Iterator<Item = ([String; 3], HistogramSnapshot)> {
         self.joined().flat_map(|(name, heartbeat)| {
             let of_status = ["success", "fail"].into_iter().zip(&heartbeat.counts.hand_over_durations);
@@ -252,8 +253,8 @@ impl<'a> NodeView<'a> {
         Some(self.system.membership_shared.as_ref()?.lookups())
     }
 
-    /// Returns a counter for each partition ring in which this node owns partitions. One pass reconciles both owned and
-    /// other partitions, so both label values have the same count.
+    /// Returns the value of `counter` for each partition ring in which this node owns partitions. The same count
+    /// appears under `owned-partition` and `other-partitions`, because one pass reconciles both.
     pub(super) fn reconciles(
         &self,
         counter: impl Fn(&PartitionRingShared) -> &AtomicU64,
@@ -286,7 +287,8 @@ impl<'a> NodeView<'a> {
         })
     }
 
-    /// Returns the numbers of shadow lookups and of mismatches, by ring.
+    /// Returns, for each ring, how many lookups were compared with the secondary store's copy of the ring (shadow
+    /// lookups), and how many of them gave a different result.
     pub(super) fn shadows(&self) -> impl Iterator<Item = (&'a str, [u64; 2])> {
         self.system.rings.iter().filter_map(|ring| {
             let status = ring.shadow.as_ref()?.status(&ring.config.name);
@@ -321,18 +323,18 @@ fn state_of(instance: &RingInstance, heartbeat: Heartbeat) -> Cow<'static, str> 
     }
 }
 
-/// The value of a metric without labels.
+/// Returns the single sample of a metric without labels.
 #[allow(clippy::unnecessary_wraps, reason = "what a row returns")]
 pub(super) fn one(value: impl Into<Value>) -> Option<Vec<Sample>> {
     Some(vec![Sample { labels: Vec::new(), value: value.into() }])
 }
 
-/// The values of a metric with one label.
+/// Returns the samples of a metric with one label.
 pub(super) fn each<V: Into<Value>>(values: impl IntoIterator<Item = (impl ToString, V)>) -> Option<Vec<Sample>> {
     labelled(values.into_iter().map(|(label, value)| ([label.to_string()], value)))
 }
 
-/// The values of a metric with labels.
+/// Returns the samples of a metric with `LABELS` labels.
 #[allow(clippy::unnecessary_wraps, reason = "what a row returns")]
 pub(super) fn labelled<V: Into<Value>, const LABELS: usize>(
     values: impl IntoIterator<Item = ([String; LABELS], V)>,

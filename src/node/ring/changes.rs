@@ -24,7 +24,8 @@ impl RingHandle {
         let watch = (self.shared.published.subscribe(), self.exit.clone(), self.snapshot.clone(), None);
         Box::pin(stream::unfold(watch, |(mut published, mut exit, snapshot, last)| async move {
             loop {
-                // Mark as seen before loading, so that an update published in between is not missed.
+                // Mark the notification as seen before loading the snapshot. In the other order, an update published in
+                // between would be missed.
                 published.borrow_and_update();
                 let now = snapshot.load_full();
                 if !last.as_ref().is_some_and(|last| Arc::ptr_eq(last, &now)) {

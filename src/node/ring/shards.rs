@@ -30,8 +30,9 @@ pub fn shard_of(key: u32, shards: u32) -> u32 {
     ((u64::from(key) * u64::from(shards.max(1))) >> 32) as u32
 }
 
-/// Returns the key whose owner gets the shard. The key lies at a pseudo-random offset within the shard, because evenly
-/// spaced keys could line up with evenly spaced tokens and give all shards to one node.
+/// Returns the key that represents a shard: the owner of this key gets the whole shard. The key lies at a pseudo-random
+/// offset within the shard, because evenly spaced keys could line up with evenly spaced tokens and give all shards to
+/// one node.
 fn key_of(shard: u32, shards: u32) -> u32 {
     let begin = (u64::from(shard) << 32).div_ceil(u64::from(shards));
     let width = ((1 << 32) / u64::from(shards)).saturating_sub(1).max(1);
@@ -90,7 +91,7 @@ impl RingHandle {
             };
             (0..shards).filter(is_ours).collect()
         };
-        // Fused, because the stream is polled again after it ends and the last item has been yielded.
+        // Fuse the snapshots: when they end, this stream may yield one last item and then poll them again.
         let begin = (self.snapshots().fuse(), Vec::<u32>::new(), self.snapshot());
         Box::pin(stream::unfold(begin, move |(mut snapshots, had, mut snapshot)| {
             let owned = owned.clone();
@@ -127,7 +128,7 @@ mod tests {
         for tokens in [128_u32, 256] {
             let mut counts = [0; 3];
             for shard in 0..tokens {
-                // Evenly spaced tokens, assigned to three nodes in turn.
+                // Simulate a ring in which three nodes own evenly spaced tokens in turn, and find the shard's node.
                 let place = (u64::from(key_of(shard, tokens)) * u64::from(3 * tokens)) >> 32;
                 counts[(place % 3) as usize] += 1;
             }

@@ -184,7 +184,7 @@ fn forward(mut notifications: Notifications) -> Notifications {
 
 /// Converts a backend's error into a [`Refusal`] or plain text.
 fn detach(error: BackendError) -> BackendError {
-    // The built-in backends return store errors.
+    // The built-in backends report a rejection as a `StoreError` instead of a `Refusal`.
     let refused = matches!(error.downcast_ref(), Some(StoreError::Refused { .. } | StoreError::TooLarge { .. }));
     let text = describe(&*error);
     if refused || error.is::<Refusal>() { Refusal(text).into() } else { text.into() }

@@ -31,7 +31,8 @@ pub struct ConsulBackend {
     pub(super) options: ConsulOptions,
     /// Whether writes use the transaction API. Otherwise they use the key-value API, like dskit.
     transactions: bool,
-    /// The index of the last read that found no key. A write that is sent afterwards gets a higher index.
+    /// Consul's index at the last read that found no key. Any later write gets a higher index, so this gives a lower
+    /// bound for the version of a newly created key.
     absent_index: AtomicU64,
     /// Request durations, excluding the requests of watches.
     pub(super) times: Arc<Latencies>,
@@ -47,7 +48,8 @@ impl ConsulBackend {
         Ok(Self { transactions: true, ..Self::for_store(Env::default(), options)? })
     }
 
-    /// Creates the backend of a `ConsulStore`. The version that a write returns may belong to the next write.
+    /// Creates the backend for a `ConsulStore`. It reads a key's version after writing it, so the returned version may
+    /// belong to a later write.
     pub(super) fn for_store(env: Env, options: ConsulOptions) -> Result<Self, StoreError> {
         let client = Client::new(&options)?;
         Ok(Self { env, client, options, transactions: false, absent_index: AtomicU64::new(0), times: Arc::default() })
@@ -120,7 +122,8 @@ impl Remote for ConsulBackend {
         self.client.refuses_key(key)
     }
 
-    /// Skips the request for the new index, which every mirroring node would otherwise send on every heartbeat.
+    /// Writes the value and returns a lower bound of its version. This saves the request for the exact index, which
+    /// every mirroring node would otherwise send on every heartbeat.
     fn write_join<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
         Box::pin(async move {
             let before = expected.unwrap_or_else(|| self.absent_index.load(Ordering::Relaxed));

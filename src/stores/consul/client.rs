@@ -157,7 +157,8 @@ impl Client {
         {
             return Ok(Some(index));
         }
-        // Other keys start with this name, so the listing's index may belong to one of them.
+        // The listing did not give this key's index, for example because other keys start with the same name. Read the
+        // key itself.
         let reply = self.read(&Target::Key(key.into()), Consistency::Leader, None).await?;
         Ok(reply.pairs.first().map(|pair| pair.version))
     }
@@ -193,9 +194,10 @@ impl Client {
         value: &[u8],
         index: u64,
     ) -> Result<Option<u64>, StoreError> {
-        // Accept only the keys that can be read back.
+        // Validate the key as a read would, so that a transaction cannot write a key that cannot be read back.
         self.key_url("write", key)?;
-        // Consul may keep the index of a write that changes nothing. New flags make every write a change.
+        // If a write changes nothing, Consul may leave the key's index unchanged. Setting `Flags` to the expected index
+        // makes every write a change.
         let mut write = serde_json::json!({
             "Verb": "cas", "Key": key, "Value": BASE64_STANDARD.encode(value), "Index": index, "Flags": index,
         });

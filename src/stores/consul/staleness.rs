@@ -20,7 +20,7 @@ const MAX_GAP: Duration = Duration::from_secs(15);
 /// Tracks how long Consul has been without a leader, across all stale reads of one store.
 #[derive(Debug, Default)]
 pub(super) struct Staleness {
-    /// The send time of the latest request that got a response, and for how long there had been no leader by then.
+    /// When the latest answered request was sent, and how long Consul had been without a leader at that time.
     latest: Option<(Instant, Option<Duration>)>,
 }
 
@@ -52,7 +52,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the staleness in seconds for each response: send time in seconds, `KnownLeader`, `LastContact`.
+    /// Returns the staleness in seconds after each response. A response is a tuple of its request's send time in
+    /// seconds, its `KnownLeader` header and its `LastContact` header.
     fn observe(responses: &[(u64, &str, &str)]) -> Vec<u64> {
         let (start, mut staleness) = (crate::env::Env::default().instant(), Staleness::default());
         let one = |&(sent, known, contact): &(u64, &str, &str)| {

@@ -36,8 +36,8 @@ pub(super) enum IndexChange {
 pub(super) struct WatchPosition {
     /// The index of the last response, or 0 before the first.
     index: u64,
-    /// Whether the next query blocks. It does not after a failure, so that recovery is detected at once. If the index
-    /// was reset meanwhile, blocking on the old index would also use up the whole wait.
+    /// Whether the next query is a blocking one. It is `false` after a failure, so that recovery is detected at once.
+    /// Also, if Consul's index was reset during the failure, blocking on the old index would wait for the full timeout.
     block: bool,
     query_leader: bool,
 }
@@ -78,7 +78,8 @@ impl WatchPosition {
 
 pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Duration) {
     let (client, config, env, target) = (&backend.client, &backend.options, feed.env.clone(), feed.target.clone());
-    // Consul sets the leader headers before it waits, so a lost leader can take two waits to show.
+    // Let each query block for at most half of `patience`, so that a lost leader is detected within `patience`.
+    // Detection can take two queries, because Consul sets the leader headers before a query blocks.
     let wait = (config.http_client_timeout.min(patience) / 2).min(MAX_WAIT);
     let (rate, mut requests) = (config.watch_rate(), TokenBucket::default());
     let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
@@ -111,8 +112,8 @@ pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Durat
             pause(&env, &mut backoff).await;
             continue;
         }
-        // A prefix's index includes the tombstones of deleted keys. It decreases when Consul collects them, but the
-        // keys and their versions stay the same.
+        // A lower index alone does not prove a restore. A prefix's index includes the tombstones of deleted keys, and
+        // decreases when Consul collects them. In that case the keys and their versions stay the same.
         if progress == IndexChange::Back && !feed.view.is_unchanged(&pairs) {
             feed.restored();
         }

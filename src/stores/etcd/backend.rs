@@ -39,7 +39,8 @@ impl EtcdBackend {
 
 impl Backend for EtcdBackend {
     fn capabilities(&self) -> Capabilities {
-        // The length prefixes in a request grow with the value, by a few bytes in all.
+        // The limit is computed for an empty value. Subtract a margin, because the request's length prefixes grow by a
+        // few bytes for a large one.
         let limit = self.client.value_limit(&"k".repeat(KEY_LIMIT), 0).saturating_sub(16);
         Capabilities::default().linearizable(true).max_value_size(limit).max_key_size(KEY_LIMIT)
     }

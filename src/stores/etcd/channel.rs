@@ -149,7 +149,8 @@ impl RpcClient {
         let path = call.path;
         self.attempts(call, move |mut grpc, token, failed_before| {
             let mut request = with_token(Request::new(request.clone()), token);
-            // A call normally waits for an election to end. After a failure, fail at once with the cause instead.
+            // Without a leader, etcd normally holds a call until the election ends. If the previous call to this server
+            // failed, make it fail at once with "no leader" instead.
             if failed_before {
                 require_leader(&mut request);
             }
@@ -362,7 +363,7 @@ pub(super) fn classify(status: &Status) -> ErrorClass {
         | Code::Unauthenticated
         | Code::Unimplemented => ErrorClass::Refusal,
         Code::ResourceExhausted if is_size_error(status.message()) => ErrorClass::Refusal,
-        // For example, "not leader".
+        // All other errors, such as "not leader", count as a failure of this server.
         _ => ErrorClass::Failure,
     }
 }

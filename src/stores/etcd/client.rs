@@ -19,7 +19,8 @@ use super::proto::{
 use crate::stores::remote::Pair;
 use crate::stores::target::Target;
 
-/// Bytes allowed for the header that etcd adds before checking a request's size, excluding the user name in it.
+/// Bytes reserved for the header that etcd adds to a request before checking its size. The user name in that header is
+/// counted separately.
 const REQUEST_OVERHEAD: usize = 128;
 
 /// A response's position in the store's history.
@@ -110,7 +111,8 @@ impl Client {
         }
         let call = Rpc { operation: "write", key, path: path::TXN, idempotent: false };
         let answer: TxnResponse = match self.rpc.unary(&call, request).await {
-            // The server's limit is lower than configured here, and the error does not include it.
+            // The server's size limit is lower than the configured one. Its error does not state the limit, so report
+            // the highest value that it could have.
             Err(StoreError::Refused { reason, .. }) if is_size_error(&reason) => {
                 let limit = size.saturating_sub(1);
                 return Err(StoreError::TooLarge { store: StoreKind::Etcd, key: key.to_owned(), size, limit });

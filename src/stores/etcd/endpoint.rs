@@ -23,7 +23,8 @@ pub(super) fn endpoint(address: &str, config: &EtcdOptions) -> Result<Endpoint, 
     let parsed = StoreAddress::etcd(address).and_then(|parsed| parsed.allowing_tls(config.tls.is_some()));
     let host = parsed.map_err(|reason| unavailable(format!("invalid endpoint: {reason}")))?.host_port;
     let scheme = if config.tls.is_some() { "https" } else { "http" };
-    // The `Dialer` adds TLS. With an `https` address, tonic would add its own if another crate enables that feature.
+    // Always use `http` here, because the `Dialer` adds TLS. Given an `https` address, tonic would add a second TLS
+    // layer if another crate enabled its TLS feature.
     let endpoint = Endpoint::from_shared(format!("http://{host}")).map_err(|_| bad())?;
     let endpoint = endpoint.origin(format!("{scheme}://{host}").parse().map_err(|_| bad())?);
     if endpoint.uri().port_u16().is_none_or(|port| port == 0) {

@@ -80,7 +80,8 @@ pub(super) struct DeleteRangeResponse {
     pub(super) header: Option<ResponseHeader>,
 }
 
-/// Compare.CompareTarget MOD. Compare.CompareResult EQUAL is 0.
+/// The value `MOD` of etcd's `Compare.CompareTarget`. The comparison's result field can be omitted, because
+/// `Compare.CompareResult.EQUAL` is 0.
 pub(super) const COMPARE_MOD: i32 = 2;
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -93,7 +94,7 @@ pub(super) struct Compare {
     pub(super) target: i32,
     #[prost(bytes = "vec", tag = "3")]
     pub(super) key: Vec<u8>,
-    /// 0: the key does not exist.
+    /// The revision that the key must have, or 0 if the key must not exist.
     #[prost(int64, optional, tag = "6")]
     pub(super) mod_revision: Option<i64>,
 }
@@ -127,7 +128,7 @@ pub(super) struct WatchCreateRequest {
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) range_end: Vec<u8>,
-    /// Never 0, which means "from now" and could lose events.
+    /// The first revision to report. Never 0, which means "from now" and could lose events.
     #[prost(int64, tag = "3")]
     pub(super) start_revision: i64,
     /// Requests periodic empty responses, which show that an idle watch is alive.
@@ -144,7 +145,7 @@ pub(super) struct WatchRequest {
     pub(super) create_request: Option<WatchCreateRequest>,
 }
 
-/// Event.EventType DELETE. PUT is 0.
+/// The value `DELETE` of etcd's `Event.EventType`. The other value, `PUT`, is 0.
 pub(super) const EVENT_DELETE: i32 = 1;
 
 /// mvccpb.Event

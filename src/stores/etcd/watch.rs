@@ -105,8 +105,9 @@ impl Follower<'_> {
                     let report = match report {
                         Ok(report) => report,
                         Err(error) => {
-                            // A server without a leader ends the stream, and would then hold a full read for the whole
-                            // request timeout. The probe detects that outage sooner.
+                            // The stream may have ended because the server has no leader. The full read that follows a
+                            // restart would then hang for the whole request timeout, so probe first to detect the
+                            // outage sooner.
                             self.probe(patience).await?;
                             return Err(RestartReason::Stream(error.to_string()));
                         }
@@ -139,14 +140,15 @@ impl Follower<'_> {
     /// timeout.
     async fn probe(&mut self, patience: Duration) -> Result<(), RestartReason> {
         let name = self.feed.target.name().clone();
-        // The key need not exist, but it must not be empty.
+        // etcd rejects an empty key, so probe a dummy key if the watched prefix is empty. It need not exist.
         let key = if name.is_empty() { "0" } else { &*name };
         let late = StoreError::Timeout { store: StoreKind::Etcd, after: patience };
         let answer = tokio::time::timeout(patience, self.client.revision_of(key)).await;
         let revision = answer.unwrap_or(Err(late)).map_err(RestartReason::Store)?.unwrap_or(0);
         self.feed.responded();
         match &self.feed.target {
-            // The stream missed a write. The probe may have reached a different server.
+            // The key's revision differs from the last one seen, so the stream missed a write. This can happen if the
+            // probe reached a different server than the stream.
             Target::Key(key) if self.feed.view.index_of(key) != revision => {
                 Err(RestartReason::Stream("the watch stream missed a change".to_owned()))
             }

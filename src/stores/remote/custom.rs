@@ -28,7 +28,8 @@ pub(crate) struct StoreOptions {
     pub(crate) left_timeout: Duration,
 }
 
-/// Returns a store that runs `backend` behind a guard.
+/// Returns a store on top of `backend`. The backend is wrapped in `Guarded`, which isolates the node from its panics
+/// and hangs.
 pub(crate) fn open(
     env: &Env,
     name: StoreName,

@@ -1,4 +1,4 @@
-//! The point at which a watch task reports its server's responses and failures.
+//! The interface through which a watch task reports its server's responses and failures.
 
 use std::fmt::Display;
 
@@ -43,7 +43,8 @@ impl Feed {
         }
     }
 
-    /// Records that the server returned to an earlier state. Call it before the snapshot that revealed this.
+    /// Records that the server has reverted to an earlier state, for example after a restore. Call this before passing
+    /// the reverted data to `snapshot`.
     pub(in crate::stores) fn restored(&mut self) {
         tracing::warn!(
             target = &**self.target.name(),

@@ -32,7 +32,8 @@ struct Slots {
     /// Keys with an unread change, oldest first.
     order: VecDeque<Arc<str>>,
     latest: HashMap<Arc<str>, KeyChange>,
-    /// The watched key, while the watch retains entries that the store lost.
+    /// The watched key, if the store has lost entries of it (for example in a restore) and the watch still delivers
+    /// them.
     retained: Option<Arc<str>>,
     closed: bool,
 }
@@ -116,7 +117,7 @@ impl Sender {
         *self.0.last_response.lock() = now.mono;
     }
 
-    /// Records the result of `WatchView::retained`.
+    /// Sets the key for which the watch still delivers entries that the store has lost. See `WatchView::retained`.
     pub(in crate::stores) fn retains(&self, key: Option<Arc<str>>) {
         self.0.slots().retained = key;
     }

@@ -22,7 +22,7 @@ use crate::stores::target::Target;
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of notifications in a batch.
 const MAX_BATCH: usize = 128;
-/// Limits the reads that notifications cause, because every node reads after every write.
+/// The rate limit for reads that notifications trigger. Without it, every write would cause a read on every node.
 const READ_RATE: Rate = Rate { per_second: 4.0, burst: 10 };
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
@@ -44,7 +44,7 @@ async fn listen(backend: &dyn Backend, env: &Env, store: &str, target: &Target, 
             Ok(None) => return,
             Ok(Some(notifications)) => {
                 warned = false;
-                // A write may have happened between the last read and the subscription.
+                // Trigger a read, because a write between the last read and this subscription produced no notification.
                 changed.notify_one();
                 let (subscribed, mut batches) = (Instant::now(), notifications.ready_chunks(MAX_BATCH));
                 while let Some(keys) = batches.next().await {
@@ -70,7 +70,8 @@ async fn listen(backend: &dyn Backend, env: &Env, store: &str, target: &Target, 
 async fn poll(backend: &dyn Backend, mut feed: Feed, idle_timeout: Duration, changed: &Notify) {
     let interval = backend.capabilities().poll_interval.min(idle_timeout);
     let (mut last, mut backoff) = (Snapshot::new(), RETRY_BACKOFF);
-    // A read that may have to connect first is limited only by the request timeout.
+    // The timeout for each request of a read. It is `None` at the start and after a failure, because the read may then
+    // have to connect first. Only the request timeout applies in that case.
     let mut limit = None;
     let mut reads = TokenBucket::default();
     loop {
@@ -84,7 +85,7 @@ async fn poll(backend: &dyn Backend, mut feed: Feed, idle_timeout: Duration, cha
                 continue;
             }
         };
-        // A key that vanished during an outage was more likely lost in a restart than deleted.
+        // If the key vanished during an outage, assume that the server lost it in a restart, not that it was deleted.
         let wiped = limit.is_none() && matches!(feed.target, Target::Key(_)) && current.len() < last.len();
         if wiped || has_regressed(&last, &current) {
             feed.restored();

@@ -73,7 +73,7 @@ impl SecretFile {
 }
 
 impl File {
-    /// Returns whether a reload is due and, if so, assigns it to the caller.
+    /// Returns whether the file is due for a reload. If so, restarts the interval, so that only this caller reloads it.
     fn is_due(&self, now: Instant) -> bool {
         let mut last = self.last.lock();
         let is_due = now.saturating_duration_since(last.read) >= READ_INTERVAL;

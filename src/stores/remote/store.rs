@@ -84,7 +84,7 @@ impl RemoteStore {
         Self { env, backend, settings, codecs, watches: Arc::default(), writers: Writers::default() }
     }
 
-    /// Returns `weakest`, unless the settings require linearizable reads.
+    /// Returns `Linearizable` if `consistent_reads` is set, and `weakest` otherwise.
     fn consistency(&self, weakest: Consistency) -> Consistency {
         if self.settings.consistent_reads { Consistency::Linearizable } else { weakest }
     }

@@ -10,7 +10,7 @@ use super::view::WatchView;
 use super::*;
 use crate::stores::target::Target;
 
-/// Counters by name, of which the larger one wins; they have no tombstones.
+/// Named counters without tombstones. A merge keeps the larger count for each name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Counts(BTreeMap<String, u64>);
 
@@ -86,7 +86,7 @@ fn one_key() -> WatchView {
     view(Target::Key("key".into()))
 }
 
-/// The changes as text: `key name=count@version`, with `!` for those that are not fresh.
+/// Formats each change as `key name=count@version`, with `!` if the change is not fresh.
 fn shown(changes: Vec<KeyChange>) -> Vec<String> {
     changes
         .into_iter()
@@ -136,10 +136,10 @@ fn after_the_index_went_back_nothing_older_is_shown_until_the_store_has_caught_u
     view.found(vec![pair("key", "a=5,b=5", 100)], false, now);
     view.index_went_back(now);
     assert_eq!(shown(view.found(vec![pair("key", "a=2", 40)], false, now)), ["key a=5,b=5@101"]);
-    // The next write is built on the old value, but the index grows.
+    // The next write builds on the restored, older value. The store's index grows again.
     assert_eq!(shown(view.found(vec![pair("key", "a=2,c=1", 41)], false, now)), ["key a=5,b=5,c=1@102"]);
     assert_eq!(shown(view.found(vec![pair("key", "a=6,b=6,c=1", 42)], false, now)), ["key a=6,b=6,c=1@103"]);
-    // It has caught up: from now on removals show again.
+    // The store has caught up with the delivered values, so the watch reports removals again.
     assert_eq!(shown(view.found(vec![pair("key", "a=6,c=1", 43)], false, now)), ["key a=6,c=1@104"]);
 }
 

@@ -1,8 +1,8 @@
 //! Tracks the values that a watch has delivered and computes the next changes.
 //!
-//! Responses may come from lagging servers, and restoring a snapshot reverts the whole store. Readers must not see
-//! either. After the index decreases, the last delivered value is merged into each response until the store catches up
-//! or the entries are old enough to have expired anyway.
+//! Readers must never see a value go back in time, although a response may come from a lagging server, and restoring a
+//! snapshot reverts the whole store. After the store's index decreases, the last delivered value is therefore merged
+//! into each response. This ends when the store catches up, or when the entries are old enough to have expired anyway.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,7 +30,8 @@ struct KeyState {
     /// The store's version of the key in the last response, or 0 if the key was absent.
     index: u64,
     found: Option<Value>,
-    /// The value to retain after the index decreased, and its expiry.
+    /// Delivered entries that the store may have lost when its index decreased, and the time at which to drop them.
+    /// Until then they are merged into each response.
     floor: Option<(Value, Instant)>,
     entry: Option<Entry>,
     /// The last delivered version. It never decreases, even across a deletion.
@@ -79,7 +80,8 @@ impl WatchView {
         self.all(false)
     }
 
-    /// Records that the index decreased, so later responses may be older than the delivered values.
+    /// Records that the store's index decreased, for example after a restore. Later responses may be older than the
+    /// values already delivered, so those values are retained for `self.keep`.
     pub(in crate::stores) fn index_went_back(&mut self, now: Now) {
         for shown in self.keys.values_mut() {
             shown.index = 0;
@@ -88,7 +90,8 @@ impl WatchView {
         }
     }
 
-    /// Applies a full response. Returns the changes to deliver, or all keys if the store was unreachable before.
+    /// Applies a response that contains all keys of the target, and returns the changes to deliver. If
+    /// `was_unreachable` is set, unchanged keys are reported too.
     pub(in crate::stores) fn found(&mut self, pairs: Vec<Pair>, was_unreachable: bool, now: Now) -> Vec<KeyChange> {
         let mut pairs: BTreeMap<String, Pair> = pairs.into_iter().map(|pair| (pair.key.clone(), pair)).collect();
         for key in pairs.keys() {
@@ -131,7 +134,8 @@ impl WatchView {
         let changed = shown.update(self.store, key, pair, &self.codecs, now);
         let report = |fresh| KeyChange { key: key.clone(), entry: shown.entry.clone(), fresh };
         if matches!(self.target, Target::Key(_)) && shown.unreadable {
-            // Mark the key as not fresh, so that the reader does not mistake silence for an unchanged value.
+            // The stored value cannot be decoded. Report the key as not fresh, so that the reader does not assume that
+            // its last value is still current.
             return (!was_unreadable || was_unreachable).then(|| report(false));
         }
         ((changed || was_unreachable) && shown.announced).then(|| report(true))
@@ -143,7 +147,8 @@ impl WatchView {
         }
     }
 
-    /// Returns a change for every key, or one for the prefix itself if no key is known.
+    /// Returns the current state of every key as a change. If no key is known, returns one empty change named after the
+    /// watched prefix.
     fn all(&self, fresh: bool) -> Vec<KeyChange> {
         if self.keys.is_empty() {
             return vec![KeyChange { key: self.target.name().clone(), entry: None, fresh }];
@@ -164,7 +169,8 @@ impl KeyState {
         match pair {
             None => {
                 if self.found.take().is_some() {
-                    // The key existed after the index decreased, so this is a real deletion.
+                    // The previous response still had the key, so this is a real deletion and not the effect of a
+                    // restore. Stop retaining its entries.
                     self.floor = None;
                     changed = true;
                 }
@@ -173,7 +179,7 @@ impl KeyState {
                 self.unreadable = false;
             }
             Some(pair) if pair.version == self.index => {
-                // Unchanged. A value that failed to decode is still not announced.
+                // The version is unchanged. If the value failed to decode, there is still nothing to deliver.
                 changed &= self.found.is_some();
             }
             Some(pair) => {
@@ -223,7 +229,8 @@ impl KeyState {
         let Some(found) = &self.found else { return Some(floor.clone()) };
         match found.join(floor, now) {
             Ok(Joined { value, change: Some(lacking) }) => {
-                // Retain only what the store still lacks. An entry that it has caught up with can be removed again.
+                // Keep retaining only the entries that the store still lacks. Once the store has an entry again, a
+                // later removal of that entry must be delivered.
                 *floor = lacking;
                 Some(value)
             }

@@ -24,7 +24,7 @@ pub(crate) struct StreamBudget {
 #[derive(Debug, Default)]
 struct Open {
     total: usize,
-    /// Holds only addresses with open streams, so it is no larger than `total`.
+    /// Open streams by IP address. Addresses without streams are removed, so there are at most `total` entries.
     per_ip: HashMap<IpAddr, usize>,
 }
 

@@ -275,7 +275,7 @@ mod tests {
         assert_eq!(allowed(&sources, now, ip("10.0.0.1"), 1000), 100);
         assert_eq!(allowed(&sources, now, ip("10.0.0.2"), 1000), 6, "it kept its bucket and remaining tokens");
         assert_eq!(allowed(&sources, now, numbered(3_000_000), 10), 0, "newcomers share one bucket");
-        // When the flood is over, there is room again.
+        // A minute after the flood, the idle buckets are evicted and a new source gets its own.
         assert_eq!(allowed(&sources, now + Duration::from_secs(60), numbered(3_000_000), 50), 10);
         assert_eq!(sources.buckets.lock().strangers.len(), 1);
     }

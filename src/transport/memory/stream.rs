@@ -24,14 +24,15 @@ pub(crate) struct MemoryStream {
     hub: Arc<Mutex<Hub>>,
     local: SocketAddr,
     remote: SocketAddr,
-    /// The link's delay at the last read or write. `drop` needs it, and may run while the hub is locked.
+    /// The link's delay as of the last read or write. It is cached because `drop` needs it and may run while the hub is
+    /// locked.
     delay: Duration,
     incoming: Arc<Mutex<Transit>>,
     outgoing: Arc<Mutex<Transit>>,
     arrival: Option<Pin<Box<Sleep>>>,
 }
 
-/// The progress of one direction of a stream.
+/// The numbers of bytes written and read in one direction of a stream, and the delays that still apply to them.
 #[derive(Debug, Default)]
 struct Transit {
     written: u64,
@@ -41,7 +42,7 @@ struct Transit {
 }
 
 impl Transit {
-    /// Delays everything that follows the bytes written so far, including EOF.
+    /// Makes all data written from now on, and EOF, unreadable until `delay` has passed.
     fn hold(&mut self, delay: Duration) {
         if !delay.is_zero() {
             self.holds.push_back((self.written, Instant::now() + delay));

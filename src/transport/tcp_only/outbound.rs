@@ -16,9 +16,11 @@ use crate::transport::counters::add;
 use crate::transport::secure::{Dialed, Refusal};
 use crate::transport::tcp;
 
-/// Timeout for the peer's part of a handshake, and again for the peer to close or reject the connection after the
-/// write. The peer is reachable but may be busy, in which case a plaintext connection would wait in its kernel's
-/// queues. A packet that took longer would be stale.
+/// How long to wait for the peer during a handshake, and again for it to close or reject the connection after the
+/// write.
+///
+/// The peer is reachable by then but may be busy. Without TLS, the packet would simply wait in the peer's kernel
+/// queues. A packet that took longer than this would be stale.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Starts a writer for each packet that is ready. Each writer calls this again when it finishes.
@@ -62,8 +64,8 @@ impl Drop for WriteGuard {
 }
 
 async fn deliver(shared: Arc<Shared>, runtime: Handle, mut writing: WriteGuard) {
-    // Connecting occupies the thread for a while. Yield first, so that a caller waiting for its write to be
-    // acknowledged runs sooner.
+    // Connecting blocks the thread briefly. Yield first, so that a caller waiting for its store write to be
+    // acknowledged can run before that.
     tokio::task::yield_now().await;
     writing.outcome = Some(write(&shared, &writing.job).await);
     drop(writing);
@@ -76,7 +78,7 @@ async fn write(shared: &Shared, job: &ReadyPacket) -> Delivery {
         Ok(dialed) => dialed,
         Err(outcome) => return outcome,
     };
-    // Set before the first packet is queued.
+    // The advertised address is always set before the first packet is queued.
     let Some(from) = shared.advertised.get() else { return Delivery::NotAccepted };
     let frame = shared.framing.frame(*from, &job.packet);
     let write = async {

@@ -26,7 +26,8 @@ pub(super) const MAX_WRITES_PER_DESTINATION: usize = 2;
 const MAX_WAITING: usize = 4096;
 /// Maximum queued bytes in total.
 const MAX_BYTES: usize = 64 << 20;
-/// Maximum time in the queue. There is no benefit in exceeding the probe timeout.
+/// How long a packet may wait in the queue before it is dropped. A probe that waits longer than the probe timeout is
+/// useless anyway.
 const MAX_WAIT: Duration = Duration::from_secs(2);
 /// How long a destination's failure is remembered.
 const FAILURE_TTL: Duration = Duration::from_secs(30);
@@ -224,7 +225,8 @@ impl PacketOutbox {
         }
     }
 
-    /// Bounds the number of remembered failures, because destination addresses come from untrusted gossip.
+    /// Forgets idle destinations once there are many, including recently failed ones if the map is full. The map needs
+    /// a bound because destination addresses come from untrusted gossip.
     fn forget(&mut self, now: Instant) {
         if self.destinations.len() < MAX_WAITING / 4 {
             return;

@@ -11,7 +11,7 @@ use super::*;
 use crate::transport::secure::Refusal;
 use crate::transport::tests::TestFraming;
 
-/// Fails a test that hangs; never reached otherwise, so no test depends on its length.
+/// A timeout that only a hanging test reaches. No test depends on its length.
 const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
@@ -30,7 +30,7 @@ async fn receive(transport: &TcpTransport, count: usize) -> Vec<InboundPacket> {
     packets
 }
 
-/// Writes these bytes to a connection of their own, ends it, and waits until the other side has hung up, too.
+/// Sends `bytes` over a new connection, closes the sending side, and waits until the peer closes too.
 async fn send_raw(to: &TcpTransport, bytes: &[u8]) {
     let mut stream = TcpStream::connect(to.local_addr()).await.unwrap();
     // The other side may hang up before it has read everything.
@@ -39,7 +39,7 @@ async fn send_raw(to: &TcpTransport, bytes: &[u8]) {
     let _ = with_timeout(stream.read_to_end(&mut Vec::new())).await;
 }
 
-/// Lets the other tasks run until this holds.
+/// Yields to other tasks until `condition` is true.
 async fn until(condition: impl Fn() -> bool) {
     with_timeout(async {
         while !condition() {

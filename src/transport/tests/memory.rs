@@ -9,7 +9,7 @@ fn pair() -> (MemoryNetwork, MemoryTransport, MemoryTransport) {
     (network, a, b)
 }
 
-/// Sends an end marker and returns the number of packets queued at `to`.
+/// Returns the number of packets queued at `to`. Sends a marker packet first, so that receiving never blocks.
 async fn waiting(from: &MemoryTransport, to: &MemoryTransport) -> usize {
     from.try_send_packet(to.local_addr(), b"end").unwrap();
     let mut packets = Vec::new();

@@ -25,7 +25,7 @@ async fn a_port_in_use_is_named_with_its_protocol() {
         .unwrap();
     let error = NetTransport::bind(&[LOCAL], port, Limits::default()).unwrap_err();
     assert!(error.hint.starts_with("UDP port"), "{error}");
-    // Nothing stays bound: the TCP half of that port is free.
+    // The failed bind must have released its TCP socket, so the port can be bound again.
     std::net::TcpListener::bind((LOCAL, port)).unwrap();
 }
 

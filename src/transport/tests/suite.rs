@@ -48,7 +48,7 @@ pub(super) async fn streams_go_both_ways_and_end(network: &dyn Network) {
     let mut ours = a.connect(b.local_addr(), test_deadline()).await.unwrap();
     let (mut theirs, from) = with_timeout(b.accept()).await.unwrap();
     assert_eq!(from.ip(), a.local_addr().ip());
-    // More than any buffer on the way holds, so both ends have to work at the same time.
+    // The message is larger than all buffers along the way, so one end must read while the other writes.
     let question = vec![7; 8 << 20];
     let ask = async {
         write_all_deadline(&mut ours, &question, test_deadline()).await.unwrap();
@@ -153,7 +153,8 @@ pub(super) async fn packets_over_their_sources_rate_are_dropped_and_members_may_
                 }
                 tokio::select! {
                     done = b.recv_packets(&mut received, 7) => done.unwrap(),
-                    // A dropped packet wakes no task.
+                    // Also wake up periodically, because a packet dropped by the rate limit does not end the receive
+                    // call.
                     () = tokio::time::sleep(Duration::from_millis(1)) => {}
                 }
             }
@@ -200,7 +201,7 @@ pub(super) async fn the_same_port_can_be_opened_again_after_close(network: &dyn 
     tokio::task::yield_now().await;
     b.close();
     with_timeout(receiving).await.unwrap().unwrap_err();
-    // The old transport still exists, and a stream of it is still open.
+    // The port can be bound again, although the closed transport still exists and one of its streams is open.
     let again = network.open(Some(addr), Limits::default());
     assert_eq!(again.local_addr(), addr);
     a.try_send_packet(addr, b"welcome back").unwrap();

@@ -6,19 +6,20 @@ use annulus::clock::Now;
 use annulus::kv::{Codec, CodecError, Mergeable, Value};
 use serde::{Deserialize, Serialize};
 
-/// Texts by name. A missing text is a tombstone.
+/// A map from names to texts. An entry whose text is `None` is a tombstone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notes(BTreeMap<String, Note>);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct Note {
-    /// Milliseconds since the Unix epoch, or one more than the note that this one replaces.
+    /// The write time in Unix milliseconds. If that is not later than the replaced note's time, it is that time plus
+    /// one.
     at: i64,
     text: Option<String>,
 }
 
 impl Notes {
-    /// The notes of a value, none for a missing one.
+    /// Returns the notes stored in `value`, or empty notes if `value` is `None`.
     ///
     /// # Panics
     /// When the value is of another type.
@@ -26,7 +27,7 @@ impl Notes {
         value.map(|value| value.downcast_ref::<Self>().unwrap().clone()).unwrap_or_default()
     }
 
-    /// One note, written at a moment.
+    /// Returns a map with a single note, timestamped `at`.
     pub fn with_timestamp(name: &str, text: &str, at: i64) -> Self {
         Self(BTreeMap::from([(name.to_owned(), Note { at, text: Some(text.to_owned()) })]))
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A set of facts about one kind of interface.
+/// The lines of a baseline for one kind of interface. Each line is a fact that a program may rely on.
 pub type Facts = BTreeSet<String>;
 
 const REQUIRES: &str = " requires ";
@@ -40,7 +40,7 @@ fn read(path: &Path) -> Facts {
     fs::read_to_string(path).unwrap().lines().map(str::to_owned).collect()
 }
 
-/// Returns the facts of all releases in one set. It is empty while the first baseline of this kind is recorded.
+/// Returns the facts in `KIND.txt` of all releases, as one set. The set is empty if no release has that file yet.
 pub fn promised(kind: &str) -> Facts {
     let files = fs::read_dir(folder()).unwrap().map(|entry| entry.unwrap().path().join(format!("{kind}.txt")));
     files.filter(|file| file.exists()).flat_map(|file| read(&file)).collect()

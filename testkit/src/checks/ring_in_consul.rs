@@ -13,10 +13,10 @@ use serde_json::Value;
 
 use crate::servers::consul::Consul;
 
-/// The key of the ring in both stores and on both sides.
+/// The ring's key. It is the same in Consul and gossip, and for Annulus and dskit.
 pub const RING_KEY: &str = "collectors/ring";
 
-/// An entry is stale from this age on: five heartbeats of the benchmark.
+/// The heartbeat age at which an entry counts as stale: five of the benchmark's heartbeat periods.
 const STALE: Duration = Duration::from_secs(10);
 
 /// Statistics over repeated reads of the ring.
@@ -25,11 +25,11 @@ pub struct RingStats {
     pub looks: u64,
     /// Reads that found a stale entry.
     pub stale_looks: u64,
-    /// Most entries that were stale at one time.
+    /// The largest number of stale entries in a single read.
     pub most_stale: usize,
     /// The largest age of an entry, in seconds.
     pub oldest: i64,
-    /// Fewest instances that were there and not LEFT.
+    /// The smallest number of instances in a single read, not counting LEFT ones.
     pub fewest: Option<usize>,
     /// How often each instance was seen as LEFT.
     pub left: BTreeMap<String, u64>,

@@ -11,7 +11,7 @@ use annulus::ring::{InstanceState, Snapshot};
 
 use crate::cluster::fleet::RING;
 
-/// How often each node is looked at.
+/// The interval between checks of each node's ring.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The state that every watched node must show at all times.
@@ -32,7 +32,7 @@ struct Shared {
     looks: Mutex<BTreeMap<String, u64>>,
 }
 
-/// The witness. It ends when it is dropped.
+/// A background task that checks the nodes' rings for violations. It stops when this is dropped.
 pub struct RingMonitor {
     begin: Instant,
     shared: Arc<Shared>,
@@ -40,7 +40,8 @@ pub struct RingMonitor {
 }
 
 impl RingMonitor {
-    /// Watches these nodes, which all see the whole ring now. From now on every instance stays, with its tokens.
+    /// Starts monitoring `nodes`, which must already see the complete ring. From now on, a missing instance or a change
+    /// of owners is a violation.
     pub fn start(nodes: &[Node]) -> Self {
         let owners = nodes[0].ring(RING).unwrap().snapshot();
         let ids = owners.instances().iter().map(|instance| instance.id.to_string()).collect();
@@ -50,7 +51,7 @@ impl RingMonitor {
         Self { begin: Instant::now(), shared, task }
     }
 
-    /// Watches one more node, which sees the whole ring now.
+    /// Adds a node to the monitor. The node must already see the complete ring.
     pub fn add(&self, node: &Node) {
         self.shared.nodes.lock().unwrap().push(node.clone());
     }
@@ -60,7 +61,8 @@ impl RingMonitor {
         self.shared.nodes.lock().unwrap().retain(|other| other.id() != node.id());
     }
 
-    /// Names the current phase for failure messages. Also prints it with the time, to show where a slow test spends it.
+    /// Sets the name of the current test phase, for failure messages. Also prints the name and the elapsed time, to
+    /// show which phases are slow.
     pub fn phase(&self, phase: &str) {
         println!("{:6.1} s: {phase}", self.begin.elapsed().as_secs_f32());
         phase.clone_into(&mut self.shared.phase.lock().unwrap());

@@ -1,6 +1,7 @@
 //! Helpers that read and write notes in any store, and scenarios that the Consul and etcd tests share.
 //!
-//! [`crate::checks::store_suitere_suite`] tests the contract of every store. This module is for stores whose server a test can stop.
+//! [`crate::checks::store_suite`] tests the contract of every store. This module is for stores whose server a test can
+//! stop.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,7 @@ pub fn with_note(current: Option<&Value>, name: &str, text: &str) -> CasAction {
     CasAction::Write(Value::new(notes))
 }
 
-/// Takes one note out.
+/// Removes the note `name` from the value under `key`, without leaving a tombstone.
 pub async fn forget<S: Store + ?Sized>(store: &Arc<S>, key: &str, name: &'static str) {
     let write = move |current: Option<&Value>| {
         let mut notes = Notes::of(current);
@@ -63,7 +64,7 @@ pub async fn next(watch: &mut Watch) -> KeyChange {
     tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await.expect("no change came").expect("the watch ended")
 }
 
-/// The next change that satisfies the condition; those before it are passed to it as well.
+/// Returns the next change that satisfies `condition`, skipping the others. `condition` is called for every change.
 pub async fn next_where(watch: &mut Watch, mut condition: impl FnMut(&KeyChange) -> bool) -> KeyChange {
     loop {
         let change = next(watch).await;
@@ -78,7 +79,7 @@ pub fn notes(change: &KeyChange) -> Notes {
     Notes::of(change.entry.as_ref().map(|entry| &entry.value))
 }
 
-/// Three writers of two clients count to three times `each`.
+/// Checks that no increment is lost when three writers, spread over two clients, each increment a counter `each` times.
 pub async fn three_writers_lose_no_increment<S: Store + ?Sized>(a: &Arc<S>, b: &Arc<S>, each: u32) {
     let increment = async |store: &Arc<S>| {
         for _ in 0..each {
@@ -95,7 +96,8 @@ pub async fn three_writers_lose_no_increment<S: Store + ?Sized>(a: &Arc<S>, b: &
     assert_eq!(read(a, "counter").await.get("count"), Some((3 * each).to_string().as_str()));
 }
 
-/// Expects the note `a: x` under `key`, and a path to the server that can be closed.
+/// Checks that a watch opened while the server is unreachable starts delivering once the server is reachable. The
+/// server must already hold the note `a: x` under `key`. `way` is the proxy or relay in front of it.
 pub async fn a_watch_begins_when_the_server_appears<S: Store + ?Sized>(way: &StoreLink, open: impl FnOnce() -> Arc<S>) {
     way.set(LinkFault::Down);
     let store = open();
@@ -113,7 +115,8 @@ pub async fn a_watch_begins_when_the_server_appears<S: Store + ?Sized>(way: &Sto
     }
 }
 
-/// `lose_everything` must reset the server, write the note `new: x` under `key`, and return its version.
+/// Checks that a watch keeps the notes it has delivered when the server loses its data. `lose_everything` must reset
+/// the server, write the note `new: x` under `key`, and return that write's version.
 pub async fn a_watch_never_shows_less<S: Store + ?Sized>(store: &Arc<S>, lose_everything: impl AsyncFnOnce() -> u64) {
     for round in 0..20 {
         set(store, "key", "old", &round.to_string()).await.unwrap();
@@ -133,7 +136,7 @@ pub async fn a_watch_never_shows_less<S: Store + ?Sized>(store: &Arc<S>, lose_ev
     .await;
 }
 
-/// `open` makes a client with these codecs.
+/// Checks that dropping a watch ends its background task. `open` must create a client with the given codecs.
 pub async fn a_dropped_watch_ends_its_task<S: Store + ?Sized>(open: impl FnOnce(Arc<Codecs>) -> Arc<S>) {
     let codecs = codecs();
     let store = open(codecs.clone());

@@ -31,7 +31,8 @@ pub async fn run_linearizable(store_a: SharedStore, store_b: SharedStore) {
     run_linearizable_with(store_a, store_b, true).await;
 }
 
-/// Like [`run_linearizable`]. A node keeps tombstones in a remote store only during a migration.
+/// Like [`run_linearizable`], but `keeps_tombstones` states whether the store keeps tombstones. A node keeps them in a
+/// remote store only during a migration.
 pub async fn run_linearizable_with(store_a: SharedStore, store_b: SharedStore, keeps_tombstones: bool) {
     run_with(store_a.clone(), store_b.clone(), keeps_tombstones).await;
     concurrent_increments_are_linearizable(&store_a, &store_b).await;
@@ -79,7 +80,7 @@ async fn read(store: &SharedStore, key: &str) -> Option<BTreeMap<String, i64>> {
     content(store.get(key).await.expect("get").as_ref())
 }
 
-/// Applies `edit` to the map under a key; an empty one if there is none.
+/// Applies `edit` to the map under `key` with a compare-and-swap. Starts from an empty map if the key is missing.
 async fn edit(
     store: &SharedStore,
     key: &str,
@@ -103,7 +104,7 @@ async fn until(what: &str, watch: &mut Watch, mut enough: impl FnMut(&KeyChange)
     within(what, reports.next()).await.expect("a watch does not end")
 }
 
-/// Waits until a client sees exactly this under a key.
+/// Waits until `store` returns exactly `wanted` for `key`. `None` means that the key is missing.
 async fn await_content(store: &SharedStore, key: &str, wanted: Option<BTreeMap<String, i64>>) {
     let what = format!("{key} becoming {wanted:?}");
     until(&what, &mut store.watch_key(key), |change| content(change.entry.as_ref()) == wanted).await;
@@ -311,7 +312,8 @@ async fn watches_are_monotonic_and_converge(a: &SharedStore, b: &SharedStore) {
     }
 }
 
-/// During concurrent writes, a new watch starts immediately, and not with an outdated value.
+/// Checks that a watch opened during concurrent writes yields a value at once, and that this value is no older than a
+/// read made before.
 async fn a_new_watch_is_not_older_than_a_previous_read(store: &SharedStore) {
     let key = "suite/begin";
     for number in 1..=10 {
@@ -370,7 +372,8 @@ async fn a_stale_write_does_not_overwrite_a_recreated_key(a: &SharedStore, b: &S
         tokio::spawn(async move {
             while !done.load(std::sync::atomic::Ordering::SeqCst) {
                 let callback = |old: Option<&Value>| {
-                    // Only modify an existing key, so that each incarnation starts with its creator's write.
+                    // Never create the key here, so that after each deletion its first value comes from the task that
+                    // recreates it.
                     let Some(old) = old else { return CasAction::Keep };
                     let mut map = old.downcast_ref::<Map>().expect("a map").clone();
                     let touched = map.get("touched").copied().unwrap_or(0);

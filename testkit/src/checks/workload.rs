@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use crate::cluster::fleet::{Fleet, RING, WAIT_TIMEOUT};
 use crate::wait_until;
 
-/// Writes after which a writer goes on to the next key, so that no value grows large.
+/// The number of writes after which a writer moves to the next key, so that no value grows large.
 const WRITES_PER_KEY: u64 = 20;
 
 /// Every write that was acknowledged: key → entry → value.
@@ -40,7 +40,7 @@ impl Shared {
     }
 }
 
-/// Lookups, compare-and-swaps and a watch on the ring, on every node, until it is stopped.
+/// A background load that runs lookups, compare-and-swaps and a ring watch on every node until it is stopped.
 pub struct Workload {
     shared: Arc<Shared>,
     tasks: Vec<(String, tokio::task::JoinHandle<()>)>,
@@ -49,7 +49,7 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Lookups and compare-and-swaps on these nodes.
+    /// Starts running lookups and compare-and-swaps on these nodes.
     pub fn start(nodes: &[Node]) -> Self {
         Self::with_pause(nodes, Some(Duration::from_millis(20)))
     }
@@ -67,7 +67,8 @@ impl Workload {
         workload
     }
 
-    /// Adds load on a new or returning node, whose ring must be complete. Every instance in its ring must stay there.
+    /// Adds load on a new or restarted node, which must already see the complete ring. If an instance later disappears
+    /// from that node's ring, the workload records a failure.
     pub fn add(&mut self, node: &Node) {
         self.shared.retired.lock().unwrap().remove(node.id());
         let mut spawn = |task| self.tasks.push((node.id().to_owned(), task));
@@ -147,7 +148,8 @@ pub struct Report {
 }
 
 impl Report {
-    /// Fails the test unless every lookup found owners and every compare-and-swap was acknowledged, with some of each.
+    /// Asserts that at least one lookup and one compare-and-swap ran, that every lookup found owners, and that every
+    /// compare-and-swap was acknowledged.
     pub fn assert_no_failures(&self) {
         self.assert_lookups();
         let failed = self.shared.writes_failed.lock().unwrap();
@@ -182,7 +184,7 @@ impl Report {
         }
     }
 
-    /// Acknowledged writes that a node does not see now.
+    /// Returns the acknowledged writes that are currently missing on `node`.
     pub async fn missing(&self, node: &Node) -> Vec<String> {
         let acknowledged = self.shared.acknowledged.lock().unwrap().clone();
         let kv = node.kv::<LwwMap<Value>>(JSON_PREFIX);

@@ -178,7 +178,7 @@ impl Agent {
             return false;
         };
         self.url = format!("http://{http}");
-        // This line is logged first.
+        // The agent logs its gossip address before its HTTP address, so that line is already there.
         self.gossip = self.logged_address("gossip is listening");
         true
     }

@@ -27,7 +27,7 @@ pub const RING_KEY: &str = "collectors/ring";
 /// A timeout that only a hang reaches, even on a busy machine. Tests assert nothing about shorter times.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Waits for a condition; fails the test with its name when it does not come true.
+/// Waits until `condition` is true. On timeout, fails the test with a message that includes `what`.
 pub async fn until(what: &str, condition: impl AsyncFnMut() -> bool) {
     assert!(wait_until(WAIT_TIMEOUT, condition).await, "timed out after {WAIT_TIMEOUT:?} waiting until {what}");
 }
@@ -94,7 +94,7 @@ type Customise = Box<dyn Fn(usize, &mut Config) + Send + Sync>;
 pub struct Fleet {
     /// The store of `kv.store: inmemory`.
     pub memory: Memory,
-    /// The nodes that were started and not taken out, in the order of their starts.
+    /// The nodes in start order, excluding those removed with `take`.
     pub nodes: Vec<Node>,
     customise: Customise,
 }
@@ -115,7 +115,7 @@ impl Fleet {
         fleet
     }
 
-    /// The configuration of a node that would be started now: it joins through the nodes that are there.
+    /// Returns the configuration for a new node with this number. Its seeds are the fleet's current nodes.
     pub fn config(&self, number: usize) -> Config {
         let mut config = config(number);
         config.memberlist.join_members =
@@ -124,7 +124,7 @@ impl Fleet {
         config
     }
 
-    /// A builder with that configuration and the shared store.
+    /// Returns a builder for a new node with this number, using the fleet's configuration and in-memory store.
     pub fn builder(&self, number: usize) -> NodeBuilder {
         let config = self.config(number);
         Node::builder(config).memory_store(self.memory.clone())
@@ -197,7 +197,7 @@ impl Fleet {
         }
     }
 
-    /// Waits until the mirror of every node is on, has copied everything and has nothing left to send.
+    /// Waits until every node has mirroring enabled, has finished its backfill and has no queued writes.
     pub async fn mirrored(&self) {
         for node in &self.nodes {
             until_with_state(
@@ -213,7 +213,7 @@ impl Fleet {
         }
     }
 
-    /// Waits until every node has written two more heartbeats, and the last one without an error.
+    /// Waits until every node has written two more heartbeats and its latest heartbeat has succeeded.
     pub async fn wait_for_heartbeats(&self) {
         let own = |node: &Node| node.ring(RING).unwrap().own().unwrap();
         // Take all baselines first, so that the waits overlap.
@@ -306,7 +306,7 @@ pub fn all_identities(fleet: &Fleet) -> Vec<Identities> {
     fleet.nodes.iter().map(identities).collect()
 }
 
-/// Every node sees the same instances as before, with the tokens and the registration they had.
+/// Asserts that every node sees the same instances as in `before`, with the same tokens and registration times.
 pub fn assert_same_identities(fleet: &Fleet, before: &[Identities]) {
     for (node, before) in fleet.nodes.iter().zip(before) {
         assert_eq!(identities(node), *before, "instance identities changed, seen from {}", node.id());

@@ -27,14 +27,15 @@ pub fn fleet_with(nodes: usize, seed: u64, customise: impl Fn(&mut Config) + 'st
     builder.build_with(move |_, builder| builder.memory_store(memory.clone())).start()
 }
 
-/// Applies the settings of such a node.
+/// Configures a node as `fleet` does: it keeps its ring in a shared store and also gossips.
 pub fn configure(config: &mut Config) {
     two_stores(config, StoreKind::InMemory, StoreKind::Memberlist);
     config.migration.enabled = true;
     config.migration.steady_for = Duration::from_secs(10);
 }
 
-/// Returns the stage of the node's latest decision, if the fleet has settled there.
+/// Returns the stage of the node's latest migration decision, if the migration has stopped at its goal, this node is
+/// not leading it, and every node has acknowledged that stage.
 fn settled_stage(cluster: &Cluster, node: &Node) -> Option<Stage> {
     let status = cluster.run(node.guide_status()).unwrap();
     let epoch = status.epoch.filter(|epoch| epoch.step == Step::Rest && epoch.stage == epoch.goal && !status.leads)?;

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::child_process::{ChildGuard, clean_command};
 use crate::cluster::fleet::{WAIT_TIMEOUT, until};
 
-/// The host commands that are stubbed.
+/// The system commands that are replaced by `STUB_SCRIPT` on each simulated host.
 const STUBBED_COMMANDS: [&str; 3] = ["systemctl", "chronyc", "ufw"];
 
 const STUB_SCRIPT: &str = "#!/bin/sh
@@ -24,7 +24,7 @@ while [ -e \"$ASKED/$$\" ]; do sleep 0.05; done
 pub struct Host {
     /// Its name, which is that of its node.
     pub name: String,
-    /// Where everything on it listens.
+    /// The loopback address on which all of the host's ports listen.
     pub ip: Ipv4Addr,
     /// Additional environment variables for its node.
     pub environment: Vec<(String, String)>,
@@ -33,7 +33,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// A file that its node reads.
+    /// Returns the path of a file in the host's directory.
     pub fn file(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
@@ -71,12 +71,12 @@ pub struct HostFleet {
     program: PathBuf,
     directory: TempDir,
     network: [u8; 2],
-    /// In the order of their numbers, from 1 on.
+    /// The hosts in order of their numbers, which start at 1.
     pub hosts: Vec<Host>,
 }
 
 impl HostFleet {
-    /// No hosts yet. `program` is the `annulus` command.
+    /// Creates a fleet without hosts. `program` is the path of the `annulus` command.
     pub fn new(program: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         for folder in ["bin", "asked"] {
@@ -95,13 +95,13 @@ impl HostFleet {
         Self { program: program.into(), directory, network, hosts: Vec::new() }
     }
 
-    /// The address of the host with this number, whether there is one or not.
+    /// Returns the IP address for a host number. The host need not exist yet.
     pub fn ip(&self, number: u8) -> Ipv4Addr {
         let [x, y] = self.network;
         Ipv4Addr::new(127, x, y, number)
     }
 
-    /// Another host, whose node is not started yet.
+    /// Adds a host without starting its node.
     pub fn add(&mut self, name: &str, config: &str) -> &mut Host {
         let ip = self.ip(u8::try_from(self.hosts.len() + 1).unwrap());
         let directory = self.directory.path().join(name);

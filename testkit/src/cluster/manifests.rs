@@ -18,7 +18,7 @@ pub struct Rendered {
     pub folder: String,
     /// The objects, serialised by their Kubernetes types.
     pub objects: Vec<Value>,
-    /// The YAML files in ConfigMaps: by the map's name, then by the file's.
+    /// The YAML files in ConfigMaps, keyed by ConfigMap name and then by file name.
     settings: BTreeMap<String, BTreeMap<String, Value>>,
 }
 
@@ -34,7 +34,7 @@ pub fn render(folders: &[String]) -> Option<Vec<Rendered>> {
     read(folders).map(|lines| lines.map(|line| serde_json::from_str(&line).unwrap()).collect())
 }
 
-/// Reads the blocks of YAML in a page of `docs/`, as [`render`].
+/// Returns the YAML blocks in a page of `docs/`. Like [`render`], returns `None` if Go is not installed.
 pub fn guide(page: &str) -> Option<Guide> {
     #[derive(Deserialize)]
     struct Page {
@@ -195,7 +195,7 @@ impl Pod {
             #[cfg(unix)]
             {
                 use std::os::unix::fs::PermissionsExt as _;
-                // The mode that `fsGroup` gives to a file that only its owner may read.
+                // Use mode 0440, which is what Kubernetes gives an owner-only file when the pod sets `fsGroup`.
                 std::fs::set_permissions(&fresh, std::fs::Permissions::from_mode(0o440)).unwrap();
             }
             std::fs::rename(&fresh, path).unwrap();

@@ -72,7 +72,7 @@ pub async fn dskit_view(peer: &DskitPeer) -> PartitionView {
     answer["partitions"].as_object().unwrap().iter().map(one).collect()
 }
 
-/// Waits until all see these partitions.
+/// Waits until every node and peer sees exactly the expected partitions.
 pub async fn wait_for_partitions(nodes: &[&Node], peers: &[&DskitPeer], wanted: &PartitionView) {
     for node in nodes {
         let what = format!("{} sees the partitions {wanted:?}", node.id());
@@ -83,9 +83,11 @@ pub async fn wait_for_partitions(nodes: &[&Node], peers: &[&DskitPeer], wanted: 
     }
 }
 
-/// Waits until both route keys to the same partitions, in the whole ring and in tenants' shards, then checks that they
-/// agree on the owners. The wait is needed because a Go node recreates its partition at startup, and all nodes briefly
-/// accept that.
+/// Waits until `node` and `peer` route keys to the same partitions, in the whole ring and in tenants' shards. Then
+/// checks that they agree on the owners.
+///
+/// The wait is needed because a Go node recreates its partition at startup, and all nodes briefly accept the recreated
+/// one.
 pub async fn wait_for_same_routing(node: &Node, peer: &DskitPeer) {
     let keys: Vec<u32> = (0..500_u32).map(|key| key_hash(key.to_le_bytes())).collect();
     let tenants: Vec<String> = (0..50).map(|number| format!("tenant-{number}")).collect();

@@ -2,13 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-/// Two stores are configured, and only the primary is used.
+/// The first stage: two stores are configured, but only the primary is used.
 pub const WIRED: &str = "multi_kv_config: {}\n";
 
-/// Everything is written to both.
+/// The mirroring stage: every write goes to both stores.
 pub const MIRROR: &str = "multi_kv_config: { mirror_enabled: true }\n";
 
-/// The ring is read from gossip, and still written to both.
+/// The stage after the flip: reads come from gossip, and writes still go to both stores.
 pub const FLIPPED: &str = "multi_kv_config: { mirror_enabled: true, primary: memberlist }\n";
 
 /// A runtime file that is replaced atomically, by renaming.

@@ -30,7 +30,7 @@ const LATENCY: Duration = Duration::from_micros(500);
 /// Marks the id of an inbound stream. The lower bits are its index in `LargeCluster::streams`.
 const INBOUND: u64 = 1 << 63;
 
-/// Nodes with the gossip of the LAN profile, over UDP.
+/// A simulated cluster whose nodes gossip over UDP with the LAN profile.
 pub struct LargeCluster {
     nodes: Vec<Cores>,
     now: Now,
@@ -40,7 +40,7 @@ pub struct LargeCluster {
     timers: BinaryHeap<Reverse<(Instant, usize)>>,
     /// The node that opened each stream, and its exchange id.
     streams: Vec<(usize, ExchangeId)>,
-    /// When the last update came to each node that has it.
+    /// The times at which the latest update arrived, one for each node that has received it.
     arrivals: Vec<Instant>,
     /// Packet loss rate, from 0 to 1.
     pub loss: f64,
@@ -80,12 +80,12 @@ impl LargeCluster {
         let (under_way, timers, streams, arrivals) = Default::default();
         let mut cluster = Self { nodes, now, rng, under_way, timers, streams, arrivals, loss: 0.0, sent: 0 };
         (0..count).for_each(|n| cluster.handle_outputs(n));
-        // Until all have announced themselves.
+        // Run long enough for every node to announce itself.
         cluster.run(Duration::from_secs(2));
         cluster
     }
 
-    /// Writes a small update at a random node. Returns how long it took to each node, the quickest first.
+    /// Writes a small update at a random node. Returns the time that it took to reach each node, in ascending order.
     ///
     /// # Panics
     /// When it does not reach all within a minute.
@@ -206,7 +206,7 @@ impl LargeCluster {
     }
 }
 
-/// The instances of a ring, which write their heartbeats in turn, each through its node.
+/// Simulates the heartbeats of a ring's instances. They write one after another, each on its own node.
 pub struct Heartbeats {
     ring: Desc,
     period: Duration,
@@ -241,8 +241,8 @@ impl Heartbeats {
         }
     }
 
-    /// Returns the fraction of heartbeats still missing across all nodes, among those written in the second that ended
-    /// `ago`.
+    /// Takes the heartbeats written during a one-second window that ended `ago` before now, and returns the fraction
+    /// that has not arrived yet, averaged over all nodes.
     #[must_use]
     pub fn missing(&self, cluster: &LargeCluster, ago: Duration) -> f64 {
         let is_due = |at: Instant| (ago..ago + Duration::from_secs(1)).contains(&(cluster.now.mono - at));

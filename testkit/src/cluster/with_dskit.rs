@@ -28,7 +28,7 @@ pub fn builder(number: usize, seeds: &[SocketAddr], customise: impl Fn(&mut Conf
     // Try the seeds only once, so that a node that cannot join does not wait.
     config.memberlist.max_join_retries = 1;
     customise(&mut config);
-    // The node's own ring registers its codec. This one covers the other rings under the prefix.
+    // The node registers a codec only for its own ring. Register one for the other rings under the prefix.
     Node::builder(config).codec("collectors/", Arc::new(RingCodec))
 }
 
@@ -54,7 +54,7 @@ pub fn gossip(node: &Node) -> SocketAddr {
     node.gossip_addr().unwrap()
 }
 
-/// Waits until all have exactly these members.
+/// Waits until every node and peer sees exactly the expected members.
 pub async fn members(nodes: &[&Node], peers: &[&DskitPeer], names: &[&str]) {
     for node in nodes {
         let seen = || {
@@ -69,7 +69,7 @@ pub async fn members(nodes: &[&Node], peers: &[&DskitPeer], names: &[&str]) {
     }
 }
 
-/// Waits until all see one ring of exactly these instances.
+/// Waits until every node and peer sees the same ring, with exactly the expected instances.
 pub async fn wait_for_ring(nodes: &[&Node], peers: &[&DskitPeer], ids: &[&str]) {
     for node in nodes {
         let what = format!("{} sees the instances {ids:?}", node.id());
@@ -103,7 +103,7 @@ pub async fn wait_for_address(nodes: &[&Node], peers: &[&DskitPeer], name: &str,
     }
 }
 
-/// The rings under all keys below "collectors/".
+/// Returns typed access to the rings whose keys start with "collectors/".
 pub fn rings(node: &Node) -> Kv<Desc> {
     Kv::new(node.store(), "collectors/")
 }

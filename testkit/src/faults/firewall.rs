@@ -1,4 +1,4 @@
-//! Simulates a firewall in front of a member that is open only for TCP, until the test also allows UDP.
+//! Simulates a firewall in front of a member. It passes only TCP until the test also allows UDP.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinHandle;
 
-/// The port. It ends when it is dropped.
+/// A relay that acts as the firewall for one port. It stops when dropped.
 pub struct Firewall {
     takes_packets: Arc<AtomicBool>,
     tasks: [JoinHandle<()>; 2],

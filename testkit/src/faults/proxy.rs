@@ -24,19 +24,19 @@ pub enum Fault {
     Refuse,
     /// Requests are read, then the connection is closed without an answer.
     Cut,
-    /// Requests with this method are handled, but their answers come later.
+    /// Forwards requests with this method, but delays their responses by `by`.
     Late { method: &'static str, by: Duration },
     /// Like [`Fault::Late`], for a fraction (0 to 1) of requests, selected by the seed and the request number.
     SomeLate { method: &'static str, by: Duration, share: f64, seed: u64 },
-    /// Requests with this method do not reach the server; this is answered instead: status line, headers, body.
+    /// Responds to requests with this method with the given status, headers and body, without contacting the server.
     Answer { method: &'static str, status: &'static str, headers: String, body: String },
-    /// Requests with this method do not reach the server; these bytes are answered as they are, and the connection is
-    /// closed.
+    /// Responds to requests with this method with these raw bytes and closes the connection, without contacting the
+    /// server.
     Raw { method: &'static str, bytes: Vec<u8> },
     /// Requests with this method are handled, and the connection is reset in the middle of the answer.
     ResetMidResponse { method: &'static str },
-    /// Requests with this method are handled, and every other answer waits until a later one has overtaken it, or for
-    /// this long.
+    /// Forwards requests with this method, but holds back every second response until a later response has been sent or
+    /// `at_most` has elapsed.
     Reordered { method: &'static str, at_most: Duration },
     /// Requests are read and never reach the server. The connection stays open, and nothing comes back.
     DropRequests,
@@ -56,7 +56,7 @@ struct Stats {
     requests: Mutex<Vec<String>>,
     /// Requests that matched the fault since it was set.
     matched: AtomicU64,
-    /// Answers that overtook another.
+    /// The number of responses that were sent ahead of a held-back one.
     overtook: watch::Sender<u64>,
     injected: AtomicU64,
 }

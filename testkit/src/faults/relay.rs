@@ -19,11 +19,11 @@ pub enum RelayMode {
     /// Relays them.
     #[default]
     Open,
-    /// Relays nothing more, and keeps everything open.
+    /// Stops relaying data, but keeps all connections open.
     Stuck,
     /// Closes existing and new connections immediately.
     Closed,
-    /// Everything comes this much later, both ways.
+    /// Delays all data by this duration, in both directions.
     Slow(Duration),
     /// Like [`RelayMode::Slow`], but only on every second connection, so that later traffic on the others overtakes it.
     Uneven(Duration),
@@ -59,14 +59,15 @@ enum Direction {
 #[derive(Clone, Copy, Debug, Default)]
 struct State {
     line: RelayMode,
-    /// Counts the closings, because the line may reopen before a connection notices.
+    /// How often the relay has closed its connections. A flag would not do, because the relay may reopen before a
+    /// connection's task notices.
     closed: usize,
 }
 
 /// A point in the clients' data at which the relay pauses.
 #[derive(Debug)]
 struct Hold {
-    /// The bytes that are looked for. They must come in one piece.
+    /// The bytes to search for. They are found only if they arrive within a single read.
     pattern: Vec<u8>,
     /// The occurrence to pause at, counted from 1 across all connections.
     at: usize,
@@ -146,7 +147,7 @@ impl Relay {
         self.seen.connections.load(Ordering::SeqCst)
     }
 
-    /// Connections that were broken or silenced, and pieces that came late.
+    /// Returns the number of injected faults: connections that were broken or blocked, plus chunks that were delayed.
     pub fn injected(&self) -> usize {
         self.seen.injected.load(Ordering::Relaxed)
     }
@@ -203,7 +204,8 @@ async fn accept(
     }
 }
 
-/// Resolves when a connection must end: the line was closed, or it was blocked and has been unblocked.
+/// Completes when a connection must end: either the relay closed its connections, or the mode changed after one that
+/// blocked data.
 async fn broken(states: &mut watch::Receiver<State>, mut before: State) {
     while states.changed().await.is_ok() {
         let now = *states.borrow_and_update();
@@ -229,7 +231,7 @@ async fn relay(
     tokio::try_join!(requests, answers).map(drop)
 }
 
-/// Copies one direction according to the line's state. Delays of consecutive chunks do not add up.
+/// Copies data in one direction, applying the relay's current mode. Delays of consecutive chunks do not add up.
 async fn pump(
     way: Direction,
     mut from: ReadHalf<'_>,
@@ -294,7 +296,7 @@ async fn give(
     to.shutdown().await
 }
 
-/// Counts the pattern, and waits while it is held.
+/// Counts the occurrences of the hold's pattern in `piece`. Once the count reaches `Hold::at`, waits for the release.
 async fn held(piece: &[u8], holds: &mut watch::Receiver<Option<Hold>>, seen: &Stats) {
     if let Some(hold) = &*holds.borrow() {
         let found = piece.windows(hold.pattern.len()).filter(|at| *at == hold.pattern).count();

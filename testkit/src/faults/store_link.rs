@@ -45,13 +45,14 @@ impl LinkFault {
         match self {
             Self::Delay | Self::Reordered => FlipOutcome::Primary,
             Self::Lost | Self::DropRequests | Self::DropResponses | Self::Down => FlipOutcome::Never,
-            // Requests take effect, but the ring may change before the client can confirm that.
+            // Requests reach the store but their responses are cut off. The ring may change again before the node can
+            // confirm its write, so the flip may or may not complete.
             Self::ResetMidResponse => FlipOutcome::Perhaps,
         }
     }
 }
 
-/// Whether a store in trouble can become primary.
+/// Whether a flip to a store can complete while that store's link has a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlipOutcome {
     Primary,

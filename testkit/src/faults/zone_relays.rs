@@ -16,7 +16,7 @@ use tokio::task::JoinHandle;
 /// The first byte of a connection that carries a packet.
 const PACKET: u8 = 1;
 
-/// All lines of a fleet.
+/// The relays of all members of a fleet.
 #[derive(Clone, Debug, Default)]
 pub struct ZoneRelays(Arc<Mutex<State>>);
 
@@ -36,7 +36,7 @@ impl State {
     }
 }
 
-/// The line to one member. It ends when it is dropped.
+/// The relay in front of one member. It stops when dropped.
 #[derive(Debug)]
 pub struct ZoneRelay {
     addr: SocketAddr,
@@ -45,7 +45,7 @@ pub struct ZoneRelay {
 }
 
 impl ZoneRelays {
-    /// A line to a member in this zone, which does not have to run yet.
+    /// Starts a relay for a member in `zone`. The member need not be running yet.
     ///
     /// # Panics
     /// When no port can be bound.

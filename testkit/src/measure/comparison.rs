@@ -19,7 +19,7 @@ pub fn in_rounds(rounds: usize, round: impl Fn() -> anyhow::Result<[Value; 2]>) 
     }))
 }
 
-/// Prints a table. A side that took no part is `Null`.
+/// Prints a comparison table. Pass `Null` for an implementation that was not measured.
 pub fn print(rows: &[Row], ours: &Value, dskit: &Value) {
     println!("| | Annulus | dskit | dskit : Annulus |\n|---|---|---|---|");
     for (what, figure, show) in rows {

@@ -23,7 +23,7 @@ pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time that a child has to exit after the end of its input, before it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The parent's handle to a fleet. The process stops when this is dropped.
+/// A handle to a child process that runs a fleet of nodes. The process stops when this is dropped.
 pub struct FleetProcess {
     child: ChildGuard,
     replies: mpsc::Receiver<String>,

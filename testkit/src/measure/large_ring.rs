@@ -71,7 +71,7 @@ pub fn without(desc: &Desc, index: usize) -> Desc {
     desc
 }
 
-/// When each instance wrote last, in Unix seconds.
+/// Returns each instance's last heartbeat time, in Unix seconds.
 #[must_use]
 pub fn timestamps(desc: &Desc) -> Vec<i64> {
     desc.live().map(|(_, instance)| instance.timestamp).collect()

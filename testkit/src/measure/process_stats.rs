@@ -6,10 +6,10 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-/// Processor time of this process so far, all threads together, in seconds.
+/// Returns the CPU time that all threads of this process have used, in seconds.
 ///
-/// From `/proc/self/schedstat` of every thread, which counts nanoseconds; the ticks of `stat` are too coarse for a few
-/// idle nodes. Threads that ended are not in it: call it while the same threads run.
+/// Sums each thread's `schedstat` in `/proc`, which counts nanoseconds. The ticks in `stat` are too coarse for a few
+/// idle nodes. Threads that have exited are not counted, so compare two results only if the same threads were running.
 pub fn cpu_seconds() -> Result<f64> {
     let mut nanos = 0;
     for thread in fs::read_dir("/proc/self/task")? {

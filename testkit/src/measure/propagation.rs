@@ -67,7 +67,7 @@ async fn run(count: u8, updates: usize, loss: f64, seed: u64) -> Propagation {
     tokio::time::sleep(LOST_AFTER).await;
     network.set_loss(loss, seed);
 
-    // When each node first had each update.
+    // For each update, the times at which the nodes first saw it.
     let seen = Rc::new(RefCell::new(vec![Vec::<Instant>::new(); updates]));
     for node in &nodes {
         let (node, seen) = (node.clone(), seen.clone());

@@ -1,4 +1,4 @@
-//! Servers of Alertmanager: members of a plain memberlist cluster that share silences.
+//! Runs Alertmanager servers, which share silences over a plain memberlist cluster.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -38,15 +38,16 @@ pub fn swim_config() -> SwimConfig {
 /// Debian's builds always read their templates from here, and exit if they are missing.
 const TEMPLATES: &str = "/usr/share/prometheus/alertmanager";
 
-/// Runs a program where `/usr/share` holds nothing but the templates of its own package: in a mount namespace, so that
-/// nothing is written to the machine.
+/// A shell script that hides `/usr/share`, copies the package's templates there and runs the program. It runs in a
+/// mount namespace, so the host's files are not changed.
 const WITH_TEMPLATES: &str = "mount -t tmpfs tmpfs /usr/share && mkdir -p /usr/share/prometheus && \
      cp -r \"$0\" /usr/share/prometheus/alertmanager && exec \"$@\"";
 
 /// Returns a command that runs `program` with its templates in place, or `None` if that is not possible here.
 fn with_templates(program: &Path) -> Option<Command> {
     let templates = program.ancestors().nth(3)?.join(TEMPLATES.trim_start_matches('/'));
-    // As an ordinary user in a user namespace, or as root without one: containers forbid one or the other.
+    // Try with a user namespace (for ordinary users), then without one (for root). Containers often forbid one of the
+    // two.
     for namespaces in ["-Urm", "-m"] {
         let command = || {
             let mut command = Command::new("unshare");
@@ -140,7 +141,7 @@ impl Alertmanager {
         peers
     }
 
-    /// Waits until exactly these are members.
+    /// Waits until the server's members have exactly these addresses, and returns the time taken.
     pub async fn sees(&self, members: &[SocketAddr]) -> Duration {
         let mut wanted: Vec<String> = members.iter().map(ToString::to_string).collect();
         wanted.sort();

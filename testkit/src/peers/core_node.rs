@@ -63,7 +63,7 @@ pub struct CoreNode {
 }
 
 impl CoreNode {
-    /// A node that knows only itself, on this address and port (0 picks one).
+    /// Starts a node that has not joined any cluster, on this address and port. Port 0 picks a free port.
     ///
     /// # Panics
     /// When the port is not free.
@@ -108,7 +108,7 @@ impl CoreNode {
     }
 
     fn command(&self, command: Command) {
-        // A node that was killed does nothing.
+        // Sending fails only if the node was killed, in which case the command is ignored.
         let _ = self.commands.send(command);
     }
 
@@ -131,7 +131,7 @@ impl CoreNode {
         names
     }
 
-    /// Waits until exactly these are alive.
+    /// Waits until the node sees exactly these members as alive, and returns the time taken.
     pub async fn sees(&self, names: &[&str]) -> Duration {
         let mut wanted: Vec<String> = names.iter().map(ToString::to_string).collect();
         wanted.sort();
@@ -151,7 +151,7 @@ impl CoreNode {
         self.view(|view| view.events.iter().any(failed))
     }
 
-    /// Messages for the application, as they arrived.
+    /// Returns the user messages received so far, in order of arrival.
     pub fn messages(&self) -> Vec<Bytes> {
         self.view(|view| view.messages.clone())
     }
@@ -164,7 +164,7 @@ impl CoreNode {
         until(&what, shown, |_: &Vec<Bytes>| self.messages().iter().any(|message| message == wanted)).await
     }
 
-    /// States of peers, as they arrived.
+    /// Returns the user states received from peers in push/pulls, in order of arrival.
     pub fn states(&self) -> Vec<Bytes> {
         self.view(|view| view.states.clone())
     }

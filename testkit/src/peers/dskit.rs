@@ -68,7 +68,7 @@ pub fn annulus_view(node: &Node) -> Identities {
     fleet::identities(node).into_iter().map(|(id, (tokens, registered))| (id, (tokens.to_vec(), registered))).collect()
 }
 
-/// The ring as dskit sees it, without those that left.
+/// Returns the ring as dskit sees it, without LEFT instances.
 pub async fn dskit_view(peer: &DskitPeer) -> Identities {
     let ring = peer.ring(RING_KEY).await.into_iter();
     ring.filter(|(_, it)| it.state != "LEFT").map(|(id, it)| (id, (it.tokens, it.registered))).collect()
@@ -88,7 +88,7 @@ pub async fn same_owners(node: &Node, peer: &DskitPeer) {
     same_shards(node, peer).await;
 }
 
-/// Waits until both give many tenants the same instances.
+/// Waits until Annulus and dskit compute the same shuffle shards for many tenants.
 async fn same_shards(node: &Node, peer: &DskitPeer) {
     let tenants: Vec<String> = (0..60).map(|number| format!("tenant-{number}")).collect();
     for size in [1, 2] {
@@ -209,7 +209,7 @@ impl DskitPeer {
         self.request("/metrics").await.unwrap()
     }
 
-    /// The ring under a key, as its store has it now. Over gossip, instances that left are not in it.
+    /// Returns the ring under `key` in the peer's store. With gossip, instances that have left are omitted.
     pub async fn ring(&self, key: &str) -> BTreeMap<String, Instance> {
         let ring = self.call(&format!("/get?key={key}")).await;
         let empty = serde_json::Map::new();
@@ -245,7 +245,7 @@ impl DskitPeer {
         answer.as_array().unwrap().iter().map(names).collect()
     }
 
-    /// The instances that it gives each tenant, for shards of this size.
+    /// Returns the instances in each tenant's shuffle shard of this size, as the peer computes them.
     pub async fn shards(&self, tenants: &[String], size: usize) -> Vec<Vec<String>> {
         let answer = self.call(&format!("/shards?tenants={}&size={size}", tenants.join(","))).await;
         serde_json::from_value(answer).unwrap()

@@ -6,7 +6,7 @@ use annulus::swim::SwimConfig;
 
 use super::matrix::Scenario;
 
-/// Three clusters of three, in each of which one was killed.
+/// The times to detect a killed member, measured in three clusters of three members each.
 #[derive(Debug)]
 pub struct DetectionTimes {
     /// The time for two Annulus nodes to detect a killed peer.

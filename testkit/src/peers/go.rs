@@ -24,7 +24,8 @@ pub fn build(name: &str, package: &str, options: &[&str]) -> Option<PathBuf> {
         false => (root.join("interop"), format!("./{package}")),
     };
     let (program, fresh) = (directory.join(name), directory.join(format!(".{name}.new")));
-    // Go skips linking, which takes seconds, if the output is up to date. Otherwise it replaces the file.
+    // Give the output path a link to the previous build. If that is up to date, Go skips linking, which takes seconds.
+    // Otherwise Go replaces the file.
     let _ = fs::hard_link(&program, &fresh);
     let built = Command::new("go")
         // Omit debug information, which takes much of the compile and link time.

@@ -14,7 +14,7 @@ use super::peers;
 pub enum Peer {
     /// The newest hashicorp/memberlist.
     Hashicorp,
-    /// Grafana's fork of it.
+    /// Grafana's fork of memberlist.
     Grafana,
     /// Debian 12's Serf.
     Serf09,
@@ -26,7 +26,7 @@ pub enum Peer {
     Alertmanager028,
     /// The Alertmanager of Debian's development branch.
     AlertmanagerSid,
-    /// Grafana's dskit: the same fork over another transport, with stores and rings.
+    /// Grafana's dskit, which runs Grafana's memberlist fork over its own TCP transport and adds stores and rings.
     Dskit,
 }
 

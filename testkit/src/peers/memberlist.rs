@@ -1,5 +1,4 @@
-//! Members on memberlist itself: `interop/memberlist-peer`, built against HashiCorp's library and against Grafana's
-//! fork.
+//! Runs plain memberlist members (`interop/memberlist-peer`), built with HashiCorp's library or Grafana's fork.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
@@ -20,14 +19,14 @@ use crate::skip_or_fail;
 /// Which memberlist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Library {
-    /// The newest of hashicorp/memberlist.
+    /// The latest release of hashicorp/memberlist.
     Hashicorp,
     /// Grafana's fork, as dskit pins it.
     Grafana,
 }
 
 impl Library {
-    /// Its column in the table.
+    /// Returns this library's column in the compatibility matrix.
     pub fn peer(self) -> Peer {
         match self {
             Self::Hashicorp => Peer::Hashicorp,
@@ -148,7 +147,7 @@ impl GoPeer {
         self.lines().into_iter().find(|line| line["event"] == event)
     }
 
-    /// Gives a command and waits for the answer.
+    /// Sends a command to the peer and returns its response, which may be an error.
     pub async fn try_call(&self, command: &str) -> Value {
         let _alone = self.asking.lock().await;
         let before = self.lines().len();
@@ -195,14 +194,14 @@ impl GoPeer {
         self.members().await.into_iter().map(|(name, ..)| name).collect()
     }
 
-    /// Waits until exactly these are members.
+    /// Waits until the peer sees exactly these members, and returns the time taken.
     pub async fn sees(&self, names: &[&str]) -> Duration {
         let mut wanted: Vec<String> = names.iter().map(ToString::to_string).collect();
         wanted.sort();
         until(&format!("{} sees {wanted:?}", self.name), async || self.names().await, |seen| *seen == wanted).await
     }
 
-    /// Waits until it printed such a line.
+    /// Waits until the peer has printed a JSON line that satisfies `wanted`, and returns the time taken.
     pub async fn reports(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Duration {
         let what = format!("{} reports {what}", self.name);
         until(&what, async || self.process_log(), |_| self.lines().iter().any(&wanted)).await
@@ -218,7 +217,7 @@ impl GoPeer {
         self.reports("a message", |line| line["event"] == "message" && line["text"] == text).await
     }
 
-    /// Waits until it was given this state in a push/pull.
+    /// Waits until the peer has received `text` as user state in a push/pull.
     pub async fn receives_state(&self, text: &str) -> Duration {
         self.reports("a state", |line| line["event"] == "state" && line["text"] == text).await
     }

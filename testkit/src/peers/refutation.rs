@@ -31,8 +31,8 @@ pub async fn peer_refutes(ours: &[&CoreNode], name: &str, pause: impl FnOnce(), 
     took
 }
 
-/// Cuts off an Annulus node until the peer logs a suspicion, then reconnects it. Returns the time until a newcomer that
-/// joins through the peer knew of the refutation.
+/// Cuts off an Annulus node until the peer logs that it suspects the node, then reconnects it. `newcomer` then joins
+/// through the peer. Returns the time until `newcomer` has learned of the refutation.
 pub async fn annulus_refutes(
     ours: &CoreNode,
     peer: SocketAddr,

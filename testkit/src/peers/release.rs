@@ -9,7 +9,7 @@ use super::{fetched, package_version};
 /// A version of a program that `scripts/fetch-peers` fetches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Release {
-    /// Its column in the table.
+    /// This version's column in the compatibility matrix.
     pub peer: Peer,
     /// Its name in `scripts/fetch-peers`.
     name: &'static str,

@@ -69,7 +69,7 @@ impl Serf {
         self.process.log()
     }
 
-    /// Runs one of its commands: the first word, then the arguments.
+    /// Runs a `serf` command against this agent. `words` holds the subcommand, followed by its arguments.
     pub fn run(&self, words: &[&str]) -> Output {
         let rpc = format!("-rpc-addr={}", self.rpc);
         Command::new(&self.program).arg(words[0]).arg(rpc).args(&words[1..]).output().unwrap()
@@ -204,7 +204,7 @@ pub fn state_with_event(name: &str, payload: &str, clock: u32) -> Bytes {
 pub fn highest_clock(said: &[Bytes]) -> u32 {
     let mut highest = 0;
     for bytes in said {
-        // A fixstr of five bytes: the whole key, not the end of EventLTime.
+        // Include the msgpack header for a five-byte string, so that only the key `LTime` matches, not `EventLTime`.
         for at in find_all(bytes, b"\xa5LTime") {
             let mut rest = &bytes[at + 6..];
             highest = highest.max(rmp::decode::read_int(&mut rest).unwrap_or(0));
@@ -217,7 +217,7 @@ fn find_all<'a>(bytes: &'a [u8], pattern: &'a [u8]) -> impl Iterator<Item = usiz
     bytes.windows(pattern.len()).enumerate().filter(move |(_, window)| *window == pattern).map(|(at, _)| at)
 }
 
-/// A message of Serf: its type, then a map with sorted keys.
+/// Starts a Serf message: writes its type byte and the header of a map. Append the fields in key order.
 fn message(kind: u8, fields: u32) -> Vec<u8> {
     let mut out = vec![kind];
     rmp::encode::write_map_len(&mut out, fields).unwrap();

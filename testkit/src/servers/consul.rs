@@ -15,7 +15,7 @@ const START_DEADLINE: Duration = Duration::from_secs(60);
 /// A running Consul (`consul agent -dev`). It keeps its data in memory, so a restart loses everything.
 pub struct Consul {
     program: PathBuf,
-    /// HTTP, server RPC, serf LAN, serf WAN, and HTTPS where there are certificates.
+    /// The ports for HTTP, server RPC, Serf LAN and Serf WAN, followed by HTTPS if the server has certificates.
     ports: Vec<u16>,
     /// Its `-hcl` settings.
     settings: Vec<String>,
@@ -210,7 +210,8 @@ impl Consul {
         std::fs::read_to_string(self.log.path()).unwrap_or_default()
     }
 
-    /// Suspends the process, with a short delay. Connections stay open but get no response.
+    /// Suspends the process with SIGSTOP, which may take a moment to take effect. Its connections stay open but get no
+    /// response.
     pub fn pause(&self) {
         self.child.pause();
     }

@@ -22,17 +22,17 @@ pub const VERSIONS: [&str; 2] = ["etcd-3.5", "etcd-3.4"];
 /// A running etcd with a directory of its own, so that a restart keeps everything.
 pub struct Etcd {
     program: PathBuf,
-    /// Clients, other servers, health (without TLS).
+    /// The ports for clients, for other etcd servers, and for health checks (without TLS).
     ports: Vec<u16>,
     arguments: Vec<String>,
     child: ChildGuard,
     directory: tempfile::TempDir,
-    /// Sent with requests once there are accounts.
+    /// The auth token to send with requests, once authentication is enabled.
     token: Option<String>,
 }
 
 impl Etcd {
-    /// Starts the newest server there is. See [`Etcd::start_version`].
+    /// Starts a server of the newest available version. See [`Etcd::start_version`].
     pub fn start() -> Option<Self> {
         let version = VERSIONS.into_iter().find(|version| program(version).is_some()).unwrap_or(VERSIONS[0]);
         Self::start_version(version)
@@ -112,7 +112,8 @@ impl Etcd {
                 return Err(format!("it ended with {status}: {}", self.log()));
             }
             let health = self.exchange(2, "GET", "/health", "");
-            // Another test's server may have taken that port first, and answer in place of this one.
+            // Check the client port too, because another test's server may have taken the health port and responded
+            // instead.
             let listens = || TcpStream::connect(("127.0.0.1", self.ports[0])).is_ok();
             if health.is_ok_and(|answer| answer.contains(r#""health":"true""#)) && listens() {
                 return Ok(());
@@ -122,7 +123,7 @@ impl Etcd {
         Err(format!("it found no leader in time: {}", self.log()))
     }
 
-    /// A call over the JSON gateway, without any of the libraries under test. Blocks for a moment.
+    /// Sends a blocking request to etcd's JSON gateway, so that no code under test is involved.
     ///
     /// # Panics
     /// When the server cannot be reached, or answers with anything but success.
@@ -207,7 +208,8 @@ impl Etcd {
         std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
     }
 
-    /// Suspends the process, with a short delay. Connections stay open but get no response.
+    /// Suspends the process with SIGSTOP, which may take a moment to take effect. Its connections stay open but get no
+    /// response.
     pub fn pause(&self) {
         self.child.pause();
     }

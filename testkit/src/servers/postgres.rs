@@ -64,7 +64,7 @@ impl Postgres {
 
     /// Stops the server without a checkpoint, so that the next start recovers as after a crash.
     pub fn kill(&mut self) {
-        // SIGKILL would leave the server's child processes behind.
+        // Use SIGQUIT, because SIGKILL would leave the server's child processes behind.
         if let Some(mut child) = self.child.take()
             && child.is_running()
         {
@@ -126,7 +126,8 @@ fn programs() -> Option<PathBuf> {
     Some(program.canonicalize().ok()?.parent()?.to_owned())
 }
 
-/// Returns `bin` if every user can reach it. Otherwise, as below root's home, copies the unpacked tree to `directory`.
+/// Returns `bin` if every user can access it. Otherwise, for example if it is in root's home directory, copies the
+/// unpacked package to `directory` and returns the copy's `bin`.
 fn accessible(bin: PathBuf, directory: &Path) -> PathBuf {
     if bin.ancestors().all(|folder| folder.metadata().unwrap().mode() & 1 == 1) {
         return bin;

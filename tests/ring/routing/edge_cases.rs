@@ -57,7 +57,7 @@ async fn go_away(listener: TcpListener, last_stream: u8, requests: Arc<AtomicUsi
 
 #[tokio::test]
 async fn post_is_repeated_after_goaway_only_if_the_server_has_not_processed_it() {
-    // The request is stream 1.
+    // The request uses HTTP/2 stream 1, so a GOAWAY with last stream 0 means that it was not processed.
     for (last_stream, attempts) in [(0, 2), (1, 1)] {
         let ((listener, address), requests) = (listen().await, Arc::new(AtomicUsize::new(0)));
         let (_nodes, layer) = owner_and_gateway(&address).await;

@@ -43,7 +43,8 @@ async fn start_counts(ring: &RingHandle, database: Database) -> Counts {
     Sharding::builder(ring, "counts", SHARDS).start_with(start).await.unwrap()
 }
 
-/// Increments a user's shard after a delay. It holds no guard of its own meanwhile, and so relies on the layer's.
+/// Increments the count of a user's shard after a delay. Holds no shard guard during the delay, so only the routing
+/// layer's guard keeps the shard running.
 async fn increment(counts: &Counts, user: &str) {
     tokio::time::sleep(Duration::from_millis(10)).await;
     *counts.local(key_hash(user)).unwrap().lock() += 1;
@@ -149,7 +150,8 @@ fn request_for_a_dead_owner_waits_for_the_successor() {
     let users = (0..100).map(|user: u32| user.to_string());
     let user = users.into_iter().find(|user| owner(&cluster, 0, user) == "node-2").unwrap();
     cluster.kill(2);
-    // One of the two nodes is the successor, and has to deliver the request to itself.
+    // Send the request to both surviving nodes. One of them takes over the shard, and must forward the request to
+    // itself.
     let requests = [0, 1].map(|number| {
         let (host, path) = (cluster.host(number), format!("/users/{user}"));
         cluster.spawn(number, async move { call(&host, host.address(), "POST", &path, 0).await })

@@ -101,7 +101,8 @@ impl ConvertArgs {
     }
 }
 
-/// Requests `url`, or its `page` if it has no path. A query such as `mode=diff` is dropped, so the response is complete.
+/// Downloads `url`, appending the path `page` if the URL has none. Drops any query, such as `mode=diff`, so that the
+/// response has the complete configuration.
 async fn download(url: &str, page: &str, ca_cert: Option<&Path>) -> anyhow::Result<String> {
     let reason = |(RequestError::Connect(reason) | RequestError::Broken(reason))| anyhow!(reason);
     let endpoint = Endpoint::new("FILE", url, ca_cert)?;

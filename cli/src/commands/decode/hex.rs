@@ -75,8 +75,8 @@ fn starts_dump(line: &str) -> bool {
     Row::of(line).is_some_and(|row| !row.rest.is_empty())
 }
 
-/// Distinguishes offsets from groups of plain digits. An offset ends with a colon, or is wider than the next word on a
-/// line of several words.
+/// Returns whether the rows are a hex dump with offsets, rather than plain groups of digits. The first word of a line
+/// is an offset if it ends with a colon, or if the line has several words and the first is wider than the second.
 fn is_dump(rows: &[Row<'_>]) -> bool {
     let Some(first) = rows.first() else { return false };
     let is_wider = first.offset.len() > first.first_word().len();

@@ -34,7 +34,7 @@ pub(super) struct Cluster {
 struct Slot {
     identity: Identity,
     running: Option<Running>,
-    /// The node's ports, while it is killed.
+    /// Holds the node's ports while the node is down, so that no other process takes them.
     reservation: Option<Reservation>,
 }
 
@@ -159,8 +159,8 @@ impl Slot {
     }
 }
 
-/// Waits until the node is ready and sees at least this many healthy instances in the ring. With a migration, it must
-/// also have a status report from that many nodes, or `annulus migrate plan` would list them as silent.
+/// Waits until the node is ready and sees at least `instances` healthy instances in the ring. During a migration, also
+/// waits for status reports from that many nodes. Otherwise `annulus migrate plan` would list them as not responding.
 pub(super) async fn wait_until_ready(node: &Node, instances: usize) -> anyhow::Result<()> {
     let deadline = Instant::now() + READY_TIMEOUT;
     loop {

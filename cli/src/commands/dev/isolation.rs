@@ -16,7 +16,8 @@ pub(super) async fn start(builder: NodeBuilder, prefix: &str) -> Result<Node, St
     let builder = builder.codec(&own_prefix, Arc::new(LwwMap::<serde_json::Value>::codec()));
     let reject = Arc::new(Reject { own_prefix });
     let node = builder.codec(JSON_PREFIX, reject.clone()).start().await?;
-    // Also exclude these keys from the backfill and the parity check. The builder has no method for that.
+    // Also keep the migration from copying or comparing the keys under `JSON_PREFIX`. The builder has no method for
+    // that.
     node.codecs().register_prefix_apart(JSON_PREFIX, reject);
     Ok(node)
 }

@@ -29,8 +29,8 @@ impl FromStr for CanarySelector {
     }
 }
 
-/// Resolves `picks` to node ids. `zones` maps each node to its zone. A percentage excludes the `leader`, which must
-/// survive a failure of the canaries to roll the fleet back.
+/// Resolves `selectors` to node ids. `zones` maps each node to its zone. A percentage never selects the `leader`,
+/// because the leader must be able to roll the fleet back if the canaries fail.
 ///
 /// # Errors
 /// Fails if `nodes` is empty or a requested zone has no node.

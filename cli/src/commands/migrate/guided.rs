@@ -61,7 +61,7 @@ pub(crate) struct LeadArgs {
     confirms: bool,
 }
 
-/// A node's guided migration status, with the fields that earlier releases do not send.
+/// A node's guided migration status, plus two newer fields that are absent if the node runs an earlier release.
 #[derive(Deserialize)]
 struct Status {
     #[serde(flatten)]
@@ -148,8 +148,8 @@ impl LeadArgs {
         if goal >= Stage::Sealed {
             let status: ApiResponse<Status> = client.get(PATH).await?;
             let stage = current_stage(&status);
-            // Check the order of stages here, because dry runs and nodes of earlier releases have no other check. Newer
-            // nodes check it again when they make the decision.
+            // Reject an order that skips a required stage. This is the only such check for dry runs and for nodes of
+            // earlier releases. Newer nodes repeat it when they make the decision.
             check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
             strict = status.accepts_strict;
             if self.confirms && !self.dry_run && stage < Stage::Sealed {
@@ -273,7 +273,7 @@ async fn follow(
             (check, called_back, goal) = (None, true, Some(stage));
         }
         let status: ApiResponse<Status> = match client.get(PATH).await {
-            // Retry, so that the check keeps running.
+            // Tolerate a briefly unresponsive node, so that the health check keeps running.
             Err(_) if heard.is_some_and(|heard: Instant| heard.elapsed() < UNRESPONSIVE_TIMEOUT) => {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;

@@ -60,7 +60,7 @@ impl Probe {
             Self::Query(query) => timeout(CHECK_INTERVAL, query.run()).await,
         };
         let answer = answer.map_err(|_| format!("timed out after {}", humantime::format_duration(CHECK_INTERVAL)))?;
-        // Truncated because the reason goes into a decision, which every node stores.
+        // Truncate the reason, because it becomes part of a migration decision, which every node stores.
         answer.map_err(|reason| reason.chars().take(240).collect())
     }
 }

@@ -98,7 +98,7 @@ fn rows(epochs: &[Epoch]) -> Vec<Row> {
                 running = Some(Attempt::new(epoch, *next));
             }
             Step::Commit { next, only } => {
-                // A long log is truncated, so the attempt's `Prepare` may be missing.
+                // The log keeps only the latest decisions, so this attempt's `Prepare` may have been dropped.
                 let attempt = running.get_or_insert_with(|| Attempt::new(epoch, *next));
                 attempt.first = only.as_ref().or(attempt.first);
             }
@@ -115,7 +115,8 @@ fn rows(epochs: &[Epoch]) -> Vec<Row> {
                     let outcome = format!("migration aborted{reason}");
                     rows.push([date(epoch.unix_ms), escape(&epoch.issuer), what, escape(&outcome)]);
                 }
-                // A new order. The following decisions show its outcome.
+                // This decision only records an operator's new order. Later decisions show its outcome, so it gets no
+                // row.
                 None => {}
             },
         }

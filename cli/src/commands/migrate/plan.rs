@@ -25,7 +25,7 @@ const STEP_DURATION: Duration = Duration::from_secs(3);
 /// How long the stores must be equal before the new store counts as complete.
 const PARITY_DURATION: Duration = Duration::from_secs(10);
 
-/// The expected course of an order.
+/// A preview of how the fleet would carry out a migration order.
 #[derive(Debug, Serialize)]
 pub(crate) struct MigrationPlan {
     /// The stages from the current one to the goal.
@@ -36,13 +36,13 @@ pub(crate) struct MigrationPlan {
     nodes: BTreeSet<String>,
     /// The nodes that would flip first.
     canary: BTreeSet<String>,
-    /// Members that do not follow decisions and must be changed manually.
+    /// Members that do not take part in guided migrations, and so must be reconfigured manually.
     others: BTreeSet<String>,
     /// Each node's closed gates, with the reasons.
     objections: BTreeMap<String, BTreeMap<String, Objection>>,
     /// Nodes that have not responded and would block the migration.
     silent: BTreeSet<String>,
-    /// Why the node cannot lead, if it sees no more than half of the fleet.
+    /// An error message if the node sees at most half of the fleet, and so cannot lead the migration.
     minority: Option<String>,
     /// Number of keys that the backfill copies.
     keys: usize,
@@ -86,7 +86,8 @@ pub(crate) fn current_stage(status: &GuideStatus) -> Stage {
     }
 }
 
-/// Returns instructions for updating the members that do not follow decisions.
+/// Returns instructions for editing the runtime file of members that do not take part in guided migrations, or an empty
+/// string if there are no such members.
 pub(crate) fn manual_steps(
     status: &GuideStatus,
     (from, to): (StoreKind, StoreKind),
@@ -183,7 +184,8 @@ impl RingSettings {
 }
 
 impl MigrationPlan {
-    /// Builds the plan from a node's state. `checked` is how long a check would keep running after the last step.
+    /// Builds the plan from a node's state. `checked` is how long the user's health check would run after the last
+    /// step.
     pub(crate) async fn build(client: &Client, order: GuideOrder, checked: Duration) -> anyhow::Result<Self> {
         let goal = order.goal;
         let guide: ApiResponse<GuideStatus> = client.get("/api/v1/migration/guide").await?;

@@ -84,7 +84,8 @@ impl Query {
     }
 }
 
-/// Passes only a successful, complete and empty instant vector.
+/// Evaluates a Prometheus response. Returns `Ok` only if the query succeeded with an empty instant vector and no
+/// warnings.
 fn verdict(status: StatusCode, body: &[u8]) -> Result<(), String> {
     match serde_json::from_slice(body) {
         Ok(QueryAnswer::Success { data, warnings }) if status.is_success() && data.result_type == "vector" => {

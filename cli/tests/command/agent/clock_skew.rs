@@ -1,4 +1,5 @@
-//! A clock that is or was wrong loses no write, keeps no dead instance alive, and is reported.
+//! Tests that a wrong clock is reported, and that it neither loses writes nor keeps dead instances alive, even after it
+//! is corrected.
 //!
 //! The tests use real agents under libfaketime, and a real Consul. They take about 30 seconds, because an instance is
 //! dead only after the heartbeat timeout and clocks are reread once per second.
@@ -321,7 +322,7 @@ mod through_consul {
         for agent in &fleet {
             agent.eventually("it reads gossip", |agent| agent.get("/api/v1/migration")["primary"] == "memberlist");
         }
-        // A node that never saw Consul's earlier contents.
+        // Start a new node, which has never seen Consul's earlier contents.
         fleet.push(start("late", fleet.first()));
         for agent in &fleet {
             agent.eventually("the same ring", |agent| {
@@ -358,7 +359,7 @@ mod through_consul {
             agent.eventually("three instances", |agent| agent.healthy() == 3);
         }
         fleet[2].process.child.pause();
-        // Wait longer than the timeout, so that its view of the others expires.
+        // Suspend the agent for longer than the heartbeat timeout, so that the heartbeats it has seen expire.
         std::thread::sleep(Duration::from_secs(5));
         fleet[2].process.child.resume();
         let end = Instant::now() + Duration::from_millis(1500);

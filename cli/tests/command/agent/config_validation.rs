@@ -29,7 +29,7 @@ impl CheckOutput {
     }
 }
 
-/// Checks a file, with variables of the environment and further arguments.
+/// Runs `annulus config check` on a file containing `text`, with these environment variables and extra arguments.
 fn check_with(text: &str, environment: &[(&str, &str)], arguments: &[&str]) -> CheckOutput {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("annulus.yaml");
@@ -268,7 +268,7 @@ fn suspicious_addresses_produce_warnings() {
         ("node: {id: n}\nmemberlist: {bind_addr: 127.0.0.1, join_members: 'a:7946'}\n", "memberlist.bind_addr"),
         ("node: {id: n}\nmemberlist: {advertise_addr: 169.254.1.1}\n", "memberlist.advertise_addr"),
         ("node: {id: n}\nmemberlist: {advertise_addr: '2001:db8::1'}\n", "memberlist.advertise_addr"),
-        // An address that looks as if it had a port.
+        // An IPv6 address without brackets, whose last group looks like a port.
         ("node: {id: n}\nmemberlist: {join_members: ['a:1', 'fd00::1:7946']}\n", "memberlist.join_members[1]"),
         ("node: {id: n}\nmemberlist: {join_members: 10.0.0.1}\n", "memberlist.join_members[0]"),
         ("node: {id: n}\nmemberlist: {bind_port: 7000, join_members: seed}\n", "memberlist.join_members[0]"),
@@ -372,7 +372,7 @@ async fn documented_acl_policy_is_sufficient_and_the_token_file_is_reloaded() {
             if status.is_success() {
                 return serde_json::from_str::<Value>(&text).unwrap_or_default();
             }
-            // A server that has just begun to lead does not know its own tokens yet.
+            // Retry, because a newly elected Consul leader does not know its ACL tokens yet.
             assert!(Instant::now() < end, "{status}: {text}");
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

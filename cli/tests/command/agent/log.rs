@@ -73,7 +73,7 @@ fn a_death_is_a_warning_with_fields_and_every_line_names_the_node() {
     }
     let line = json.json(&["member_failed", r#""member":"n3""#]);
     assert_eq!((&line["level"], &line["fields"]["message"]), (&"WARN".into(), &"member was declared dead".into()));
-    // Released programs read these two values.
+    // Programs written for earlier releases read `event` and `target`, so these values must not change.
     assert_eq!(line["fields"]["event"], r#"MemberFailed { name: "n3" }"#);
     assert_eq!(line["target"], "annulus::actors::events");
     for line in &json.seen {

@@ -113,7 +113,7 @@ async fn log_file_at_the_size_limit_does_not_affect_the_agent() {
         return annulus_testkit::skip_or_fail("prlimit");
     }
     let log = tempfile::NamedTempFile::new().unwrap();
-    // As `ulimit -f` does, once the agent has begun to write.
+    // Set a file size limit, as `ulimit -f` would, after the agent has started writing its log.
     let limit = |child: &mut Child| {
         let arguments = ["--pid", &child.id().to_string(), "--fsize=1"];
         assert!(Command::new("prlimit").args(arguments).status().unwrap().success());
@@ -124,7 +124,7 @@ async fn log_file_at_the_size_limit_does_not_affect_the_agent() {
 #[tokio::test]
 async fn closed_log_pipe_does_not_affect_the_agent() {
     a_log_that_cannot_be_written(&[], Stdio::piped, |child| {
-        // As `2>&1 | head -1` does.
+        // Read one line and close the pipe, as `2>&1 | head -1` does.
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
         assert!(lines.next().unwrap().is_ok());
     })
@@ -262,7 +262,8 @@ async fn idle_http_connections_do_not_block_probes() {
         }
         crowd.push(stream);
     }
-    // Half of the idle connection timeout.
+    // Time out after half the server's idle timeout, so that requests cannot succeed by waiting for idle connections to
+    // close.
     let client = annulus_testkit::http_client().timeout(Duration::from_secs(10)).build().unwrap();
     for path in ["/ready", "/live", "/metrics", "/api/v1/members"] {
         let answer = client.get(format!("{}{path}", agent.url)).send().await;
@@ -363,7 +364,8 @@ async fn leave_message_that_reaches_no_peer_is_reported() {
     });
     let config = gossiping("leaver", &["10.0.0.1:1"]).with(with_ring).build().unwrap();
     let leaver = Node::builder(config).transport(Arc::new(unsent)).start().await.unwrap();
-    // Wait for the other node too. Then a packet has been sent, which shows that this transport counts packets.
+    // Wait until both nodes see both instances. The leaver has then sent a packet, so its transport is known to count
+    // sent packets.
     let both =
         async || [&leaver, &other].iter().all(|node| node.ring("ingester").unwrap().snapshot().instances().len() == 2);
     assert!(wait_until(DEADLINE, both).await);

@@ -26,7 +26,7 @@ pub struct Proposal {
     pub(in crate::guide) epoch: Epoch,
     /// Whether this is the first decision of a migration.
     pub(super) starts: bool,
-    /// Whether this is the first commit of the seal, and the stores have yet to be compared.
+    /// Whether this is the first commit that enters `Sealed`, and the stores have not yet been compared.
     pub(super) seals: bool,
 }
 
@@ -146,7 +146,8 @@ impl Coordinator {
         Decision { follows: proposal.follows, chain }
     }
 
-    /// Puts a decision into effect, regardless of when other nodes receive it.
+    /// Reports that a decision was written, and adds it to this node's log. It is in effect from now on, even if other
+    /// nodes have not received it yet.
     pub fn recorded(&mut self, decision: &Decision, now: Now) {
         self.learn(&decision.chain, now);
         self.waits = Vec::new();
@@ -172,7 +173,8 @@ impl Coordinator {
     /// Records the clock offset of `node`. `clock_ms` is that node's time when it confirmed a decision, and `sent_ms`
     /// is the local time at which the decision was sent. Both are in milliseconds since the Unix epoch.
     pub fn confirmed(&mut self, node: &str, clock_ms: i64, sent_ms: i64, now: Now) {
-        // A correct clock reads a time between sending and receiving, regardless of network delay.
+        // If the node's clock is correct, `clock_ms` lies between `sent_ms` and now, whatever the network delay. Any
+        // distance outside that range is a lower bound on the offset.
         let nearest = clock_ms.min(now.unix_millis()).max(sent_ms);
         self.clocks.insert(node.to_owned(), clock_ms.saturating_sub(nearest));
     }

@@ -13,7 +13,7 @@ pub struct Order {
     pub goal: Stage,
     /// Whether this is a rollback. The order is rejected if `goal` lies in the other direction.
     pub back: bool,
-    /// Whether to reject a seal before the flip, and a finish before the seal.
+    /// Whether to reject an order to seal a fleet that has not flipped, or to finish one that is not sealed.
     pub strict: bool,
     /// Free text for the migration log.
     pub reason: String,
@@ -58,8 +58,8 @@ pub fn check_sequence(stage: Stage, goal: Stage) -> Result<(), String> {
 }
 
 impl Coordinator {
-    /// Returns the decision that carries out `order`. The caller must also pass [`Proposal::check_start`] before it
-    /// issues the decision.
+    /// Returns a proposal for the decision that carries out `order`. The caller may issue it only if
+    /// [`Proposal::check_start`] succeeds.
     ///
     /// # Errors
     /// Returns a message if the order names an unknown node or gate, or if its goal cannot be reached.

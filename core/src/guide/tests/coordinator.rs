@@ -62,7 +62,7 @@ fn only_a_strict_order_must_not_skip_the_flip_or_the_seal() {
     let rolling_back = following(rest(Stage::Flipped, Stage::Shadow));
     let refused = rolling_back.propose(seal.clone(), &Fleet::default(), &status_at(Stage::Flipped)).unwrap_err();
     assert!(refused.contains("rolling back"), "{refused}");
-    // Before the first decision, the node's own stage counts.
+    // If there is no decision yet, the order is validated against the node's own stage.
     let undecided = Coordinator::new(config("a"), Follower::default());
     assert!(undecided.propose(seal.clone(), &Fleet::default(), &status_at(Stage::Dual)).is_err());
     assert!(undecided.propose(seal, &Fleet::default(), &status_at(Stage::Flipped)).is_ok());

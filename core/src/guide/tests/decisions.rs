@@ -100,7 +100,7 @@ fn stage_parses_from_its_display_name_and_its_json_name() {
         (Stage::Clean.to_string(), serde_json::to_string(&Stage::Clean).unwrap()),
         ("finished".to_owned(), "\"clean\"".to_owned())
     );
-    // Stages that metrics can distinguish have the same names as their phases.
+    // Where a metrics phase corresponds to a stage, both have the same name.
     for (phase, stage) in [(Phase::Wired, Stage::Wired), (Phase::Dual, Stage::Dual), (Phase::Flipped, Stage::Flipped)] {
         assert_eq!(phase.as_str(), stage.as_str());
     }
@@ -186,7 +186,7 @@ fn empty_fleet_and_unguided_nodes_do_not_count_as_acknowledgements() {
         panic!()
     };
     assert_eq!(waits.len(), 1);
-    // Nodes that would fall two stages behind must be advanced first.
+    // The operator must first reconfigure unguided members that would otherwise fall two stages behind.
     for (stage, goal, first) in [
         (Stage::Wired, Stage::Dual, None),
         (Stage::Dual, Stage::Shadow, None),
@@ -248,7 +248,7 @@ fn dead_canary_triggers_rollback_and_a_timed_out_abort_does_not_release_the_flee
     panic!("the fleet was never released");
 }
 
-/// A fleet whose canary `b` has reached the goal and is observed for a minute.
+/// A fleet in which canary `b` has flipped and is in its one-minute soak.
 struct SoakingFleet {
     fleet: InstantFleet,
     answers: Fleet,
@@ -325,7 +325,7 @@ fn unhealthy_canary_triggers_a_fleet_rollback() {
     }
     watched.assert_rolls_back(66, "b: ready");
 
-    // The time counts from the canary's flip, which may take up to a minute.
+    // A canary may take up to a minute to flip. The limit on how long it may be unhealthy counts only from its flip.
     let mut watched = SoakingFleet::new();
     let flipped = watched.answers.nodes.insert("b".to_owned(), None).unwrap();
     for seconds in [0, 20] {

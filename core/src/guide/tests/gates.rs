@@ -16,7 +16,7 @@ use crate::ring::{Desc, Instance, RingOptions, Snapshot};
 use crate::swim::{Member, Trailer};
 use crate::wire::message::{MemberState, VSN, WireIp};
 
-/// Node `a` of a ring of four, which has been steady for long.
+/// The ring gates of node `a`, in a ring of four instances that has not changed for a long time.
 struct Fixture {
     gates: RingGates,
     now: Now,
@@ -155,7 +155,7 @@ fn each_gate_blocks_only_its_own_transitions() {
         [(Wired, Dual), (Dual, Shadow), (Shadow, Flipped), (Flipped, Sealed), (Flipped, Shadow), (Shadow, Dual)];
     let transitions = steps.map(|(at, next)| Transition::between(at, next));
     for (gates, expected) in [
-        // The steps above, and the soak.
+        // Each pattern has one column per step above, then one for the soak. An `x` means that the gates block it.
         ("keys size", "xxx.x.x"),
         ("mirror backfill outbox lag parity", ".xx.x.x"),
         ("ready members propagation", "xxxx..x"),

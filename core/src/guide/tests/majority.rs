@@ -31,7 +31,8 @@ fn leader_without_a_majority_issues_no_decision_unless_overridden() {
     let taken = Epoch { overrides, ..first.clone() };
     assert!(matches!(decide(&taken, &["c", "d"], 0), Next::Issue(_)));
 
-    // Nodes that were unreachable do not count as late: the fleet's timeout starts again.
+    // Time spent without a majority does not count against the step. Its timeout restarts when the nodes are visible
+    // again.
     let asked = Epoch { step: Step::Prepare { next: Stage::Shadow }, ..first };
     let looks: [(&[&str], u64); 4] = [(&[], 0), (&["c", "d"], 599), (&[], 700), (&[], 1300)];
     for (gone, seconds) in looks {

@@ -34,7 +34,8 @@ struct ModelConfig {
     numbers: u64,
     /// The maximum number of crashes in one run.
     crashes: u8,
-    /// Injects the bug that the rules prevent: of two decisions with the same number, a node follows the greater.
+    /// Whether to inject a bug: given two decisions with the same number, a node follows the one with the greater ID
+    /// instead of the first that it saw.
     follows_the_greater: bool,
     /// States from which the fleet is known to converge: the last decision, and the decision that each node follows.
     come_to_rest: Mutex<BTreeSet<Known>>,
@@ -63,7 +64,7 @@ impl Hash for State {
 #[derive(Clone, Debug)]
 struct Node {
     coordinator: Arc<Coordinator>,
-    /// `None` while the node is down.
+    /// The stage that the node has reached, or `None` while the node is down.
     at: Option<Stage>,
     /// The node's acknowledgement in gossip.
     said: Option<Ack>,
@@ -161,7 +162,8 @@ impl State {
         (it.at, it.coordinator) = (coordinator.target().map(|(stage, _)| stage), Arc::new(coordinator));
     }
 
-    /// Returns a leader's coordinator and its next proposal, once the soak time or, if `late`, every timeout is over.
+    /// Returns a leader's coordinator and its next proposal. If no proposal is due yet, advances the clock past the
+    /// soak time, or past every timeout if `late` is set.
     fn step(&self, leader: usize, late: bool) -> (Coordinator, Option<Proposal>) {
         let (mut coordinator, fleet) = (started(leader, Follower::default()), self.fleet());
         let known = self.chain[&self.leaders[leader]].latest().unwrap();
@@ -173,7 +175,8 @@ impl State {
 
     /// Stores a leader's decision, unless a competing decision came first and a central store detects the conflict.
     fn issue(&mut self, leader: usize, mut proposal: Proposal, server: bool) -> bool {
-        // The reason affects nothing but the ID, and would multiply the states.
+        // Clear the reason. It affects only the decision's ID, and different reasons would multiply the states to
+        // explore.
         proposal.epoch.reason.clear();
         let decision = started(leader, Follower::default()).sign(proposal, *NOW);
         if server && decision.merge_into(&mut Chain::clone(&self.latest().1), *NOW).is_err() {

@@ -207,7 +207,8 @@ fn fleet_rolls_back_mid_migration() {
 #[test]
 fn fleet_flips_despite_a_consul_snapshot_restore() {
     let all = flips("Consul set back to a snapshot", |seed, world, guides| {
-        // Restore only once the mirror is on. An earlier restore loses the writes since the snapshot, guided or not.
+        // Restore the snapshot only after mirroring is on. An earlier restore loses the writes made since the snapshot,
+        // with or without a guided migration.
         let (at, age) = (secs(ORDER + 6) + world.upto(20_000), secs(1) + world.upto(4000));
         let guides = guides.clone();
         world.plan(at - age, move |world| {
@@ -255,7 +256,8 @@ fn fleet_flips_when_the_leader_is_killed_at_any_decision() {
 #[test]
 fn fleet_finishes_when_the_leader_is_killed_at_any_seal_or_finish_decision() {
     let all = seeds("leader killed after the flip", |seed| {
-        // One decision for the order, and three for each of the two steps.
+        // After the flip's ten decisions, finishing takes seven more: one for the order, and three for each of the two
+        // steps.
         run_guided(seed, Stage::Clean, Fault::None, |_, guides| guides.borrow_mut().deadly = Some(11 + seed % 7))
     });
     assert_eq!(all.count("leader killed over a decision"), *SEEDS, "{all:?}");

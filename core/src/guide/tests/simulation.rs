@@ -29,7 +29,7 @@ const INITIAL_READ_TIMEOUT: Duration = Duration::from_secs(15);
 /// After this long without progress, the operator repeats the order on another node.
 const ORDER_RETRY: Duration = Duration::from_secs(5);
 
-/// Shorter than the production timeouts, which would leave most runs waiting.
+/// Step timeouts. They are shorter than the production ones, which would leave most runs waiting.
 const PATIENCE: Patience = Patience { prepare: Duration::from_secs(60), commit: Duration::from_secs(20) };
 
 /// The state of a guided migration on all nodes and stores.
@@ -41,7 +41,7 @@ pub(super) struct Coordinators {
     /// The operator's target stage and canary nodes.
     wish: Option<(Stage, Vec<usize>)>,
     ordered: Duration,
-    /// The node that issues the decision with this number crashes.
+    /// The number of a decision whose issuer crashes when it issues that decision.
     pub(super) deadly: Option<u64>,
 }
 

@@ -14,7 +14,7 @@ pub(super) struct Route {
     pub(super) covers: KeyScope,
     /// A whole key or a prefix.
     pub(super) name: String,
-    /// Cached at registration, so that codec lookups run no application code.
+    /// The codec's id. Cached at registration, so that codec lookups run no application code.
     pub(super) id: String,
     /// Cached at registration.
     pub(super) goes_first: bool,
@@ -24,7 +24,7 @@ pub(super) struct Route {
     pub(super) apart: bool,
     /// The label for recording faults, if the route covers a single key.
     pub(super) label: Option<Arc<Label>>,
-    /// `None` only during drop.
+    /// The codec. Always `Some` until `Drop` takes it, to catch a panic in its destructor.
     pub(super) codec: Option<Arc<dyn Codec>>,
 }
 
@@ -49,7 +49,7 @@ impl KeyCodec {
         guarded(operation, || f(codec)).inspect_err(|fault| self.label.record(fault))
     }
 
-    /// Like `run`, for fallible calls.
+    /// Like `run`, for codec methods that return a `Result`.
     fn call<R>(
         &self,
         operation: &'static str,
@@ -74,14 +74,16 @@ impl KeyCodec {
     }
 }
 
-/// Forwards every method, including those with defaults. A default would silently replace the codec's own method.
+/// Forwards every method, including those with defaults. Otherwise the trait's default would silently bypass the
+/// wrapped codec's override.
 impl Codec for KeyCodec {
     fn id(&self) -> &str {
         &self.route.id
     }
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
-        // Every stored or sent value passes through here, so label it to attribute later faults to the key.
+        // Label the value with its key, so that later panics are attributed to that key. Every stored or sent value is
+        // encoded here.
         value.set_label(&self.label);
         self.call("encode", |codec| codec.encode(value))
     }
@@ -148,7 +150,8 @@ impl Codec for KeyCodec {
 /// The keys that a registration covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeyScope {
-    /// Exactly this key. A key that only starts with the name may be a copy, a backup or another ring.
+    /// Exactly this key. Longer keys with the same start are not covered, because they may be copies, backups or other
+    /// rings.
     Key,
     /// All keys with this prefix.
     Prefix,

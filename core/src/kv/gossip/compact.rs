@@ -25,10 +25,10 @@ use crate::wire::NodeName;
 use crate::wire::compact::Outbound;
 use crate::wire::compact::{Beat, Compact, CompactMessage, Symbol};
 
-/// Interval between comparisons after a change.
+/// Interval between state comparisons with a peer after the store has changed.
 const COMPARE_INTERVAL_AFTER_CHANGE: Duration = Duration::from_secs(1);
 
-/// Interval between comparisons when idle.
+/// Interval between state comparisons with a peer while the store is idle.
 const COMPARE_INTERVAL_IDLE: Duration = Duration::from_secs(16);
 
 /// Minimum time before the same entry is requested again.
@@ -37,7 +37,7 @@ const REQUEST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of requests for one entry after which repair falls back to push/pull.
 const MAX_REQUEST_ATTEMPTS: u32 = 5;
 
-/// Maximum entries requested in one message, and maximum requests remembered.
+/// The maximum number of entries requested in one message, and the maximum number of past requests remembered.
 const MAX_REQUESTED_ENTRIES: (usize, usize) = (512, 4096);
 
 /// Maximum bytes of entries in one message. A peer that needs more sends another request.
@@ -46,13 +46,14 @@ const MAX_REPAIR_BYTES: usize = 1 << 20;
 /// Maximum number of overdue heartbeats listed in one comparison.
 const MAX_STALE_HEARTBEATS: usize = 8;
 
-/// Maximum bytes of values fingerprinted in one step. If more remain, the comparison is postponed.
+/// Maximum total size of the values fingerprinted in one step, in bytes. If more values remain, the comparison is
+/// postponed.
 const MAX_FINGERPRINT_BYTES: usize = 4 << 20;
 
 /// Entry names and timestamps, grouped by key.
 type TimestampsByKey = BTreeMap<Arc<str>, Vec<(Arc<str>, i64)>>;
 
-/// The state of periodic comparison.
+/// The schedule of this node's periodic state comparisons with peers, and its recent repair requests.
 #[derive(Debug)]
 pub(super) struct ComparisonSchedule {
     /// When the next comparison is due, or `None` if there is nothing to compare.
@@ -60,7 +61,7 @@ pub(super) struct ComparisonSchedule {
     pause: Duration,
     /// Random state for jitter, so that nodes started together compare at different times.
     jitter_state: u64,
-    /// The time and count of requests, by fingerprint.
+    /// For each requested fingerprint: when it was last requested, and how many times.
     asked: BTreeMap<u64, (Instant, u32)>,
 }
 
@@ -74,7 +75,7 @@ impl ComparisonSchedule {
         }
     }
 
-    /// Schedules an early comparison after a change other than a heartbeat, which peers may have missed.
+    /// Schedules an early comparison, because peers may have missed a change. Heartbeats do not trigger this.
     pub(super) fn schedule_early(&mut self, now: Instant) {
         self.pause = COMPARE_INTERVAL_AFTER_CHANGE;
         let at = now + self.with_jitter(COMPARE_INTERVAL_AFTER_CHANGE);
@@ -94,7 +95,8 @@ impl ComparisonSchedule {
         pause * 3 / 4 + pause.mul_f64((self.jitter_state >> 40) as f64 / f64::from(1 << 25))
     }
 
-    /// Returns the fingerprints that may be requested now, and whether any has been requested too often.
+    /// Selects the fingerprints that may be requested now, and records those requests. Also returns whether any of them
+    /// has now exceeded `MAX_REQUEST_ATTEMPTS`.
     fn filter_requests(&mut self, now: Instant, prints: Vec<u64>) -> (Vec<u64>, bool) {
         if self.asked.len() > MAX_REQUESTED_ENTRIES.1 {
             self.asked.retain(|_, (at, _)| now.saturating_duration_since(*at) < REQUEST_RETRY_INTERVAL);
@@ -229,7 +231,8 @@ impl GossipStore {
                 self.send_entries(now, from, &annulus_only, false);
                 self.request_entries(now, from, only_theirs);
             }
-            // A sketch with twice as many symbols as there are entries resolves every difference.
+            // The sketch was too small, so request a larger one. Stop growing at twice as many symbols as there are
+            // entries, which is enough to resolve every difference.
             None if theirs.len() * 4 <= MAX_SYMBOLS && theirs.len() < 2 * self.prints.len().max(FIRST_SYMBOLS) => {
                 self.send_compact(from, CompactMessage::RequestSketch((theirs.len() * 4) as u32));
             }
@@ -263,7 +266,7 @@ impl GossipStore {
         source.is_some_and(|source| *source.key == *key && source.entry.as_deref() == Some(name))
     }
 
-    /// Groups heartbeats by key and entry name. Also returns the unknown fingerprints.
+    /// Groups heartbeats by key and entry name. Also returns the fingerprints that match no local entry.
     fn by_key(&self, beats: &[Beat]) -> (TimestampsByKey, Vec<u64>) {
         let (mut keys, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for Beat { fingerprint: print, timestamp: date } in beats {
@@ -283,7 +286,7 @@ impl GossipStore {
         (keys, unknown)
     }
 
-    /// Applies newer heartbeats and returns the unknown fingerprints.
+    /// Applies the heartbeats that are newer than the stored ones. Returns the fingerprints that match no local entry.
     fn apply_heartbeats(&mut self, now: Now, mut beats: Vec<Beat>) -> Vec<u64> {
         beats.retain(|beat| !self.prints.duplicates.has(beat));
         let (keys, unknown) = self.by_key(&beats);
@@ -349,8 +352,8 @@ impl GossipStore {
         }
     }
 
-    /// Merges the entries that a peer sent for repair. Unless `is_answer` is set, sends back those for which this node
-    /// has a newer version.
+    /// Merges the entries that a peer sent for repair, and replies with any that this node has in a newer version. Does
+    /// not reply if `is_answer` shows that the message is itself a reply.
     fn handle_entries(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
         let mut newer = Vec::new();
         for pair in read_state(pairs, self.config.max_keys) {

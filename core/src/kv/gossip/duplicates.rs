@@ -1,5 +1,5 @@
-//! Duplicate detection. Gossip delivers each heartbeat about a dozen times, and one table lookup is cheaper than
-//! searching for its entry.
+//! Detects duplicate gossip. Each heartbeat arrives about a dozen times, and one lookup in this table is cheaper than
+//! finding the heartbeat's ring entry.
 
 use siphasher::sip::SipHasher13;
 
@@ -9,7 +9,8 @@ use crate::wire::compact::Beat;
 /// Maximum number of slots. Exceeds the number of heartbeats in flight in a ring of thousands.
 const MAX_SLOTS: usize = 4096;
 
-/// How long a whole message counts as a duplicate, at most. Gossip has stopped retransmitting it by then.
+/// The longest time for which a repeat of a whole message counts as a duplicate. Gossip has stopped retransmitting the
+/// message by then.
 const WINDOW_SECS: i64 = 8;
 
 /// Returns the table entry for a whole message: its hash and approximate arrival time.
@@ -36,8 +37,8 @@ impl DuplicateFilter {
         self.set(beat.fingerprint, Some(beat));
     }
 
-    /// Clears the slot of a removed entry. If the entry returns with an earlier timestamp, its heartbeats are new
-    /// again.
+    /// Clears the slot of a removed entry. If the entry is later recreated with an earlier timestamp, its heartbeats
+    /// must not be mistaken for duplicates.
     pub(super) fn forget(&mut self, print: u64) {
         self.set(print, None);
     }

@@ -34,7 +34,7 @@ pub(super) struct Fingerprints {
     sources: BTreeMap<u64, Source>,
     former: BTreeMap<u64, Source>,
     former_in_order: VecDeque<u64>,
-    /// By key: the tracker of per-entry fingerprints, if the value has them.
+    /// Each key's tracker of per-entry fingerprints, or `None` if its value has only one fingerprint.
     rolls: BTreeMap<Arc<str>, Option<Box<dyn HeartbeatTracker>>>,
     wholes: BTreeMap<Arc<str>, u64>,
     /// Keys whose fingerprint is out of date.
@@ -152,12 +152,12 @@ impl Fingerprints {
         }
     }
 
-    /// Resolves a current fingerprint.
+    /// Returns the key or entry that currently has this fingerprint.
     pub(super) fn source(&self, print: u64) -> Option<&Source> {
         self.sources.get(&print)
     }
 
-    /// Resolves an outdated fingerprint.
+    /// Returns the key or entry that had this fingerprint before it changed.
     pub(super) fn former(&self, print: u64) -> Option<&Source> {
         self.former.get(&print)
     }
@@ -166,8 +166,8 @@ impl Fingerprints {
         self.sources.len()
     }
 
-    /// Returns a sketch with this many symbols. The smallest size is maintained incrementally; larger ones visit every
-    /// fingerprint.
+    /// Returns a sketch of all fingerprints with `symbols` symbols. The smallest sketch is kept up to date
+    /// incrementally. Building a larger one visits every fingerprint.
     pub(super) fn sketch(&self, symbols: usize) -> Sketch {
         if symbols == FIRST_SYMBOLS {
             return self.sketch.clone();

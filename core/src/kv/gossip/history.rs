@@ -50,7 +50,8 @@ pub struct RecordedMessage {
     pub names: Vec<String>,
     /// The total number of entries in the message.
     pub entries: usize,
-    /// The key's version at sending, or after merging. 0 for a received message that changed nothing.
+    /// The key's local version when the message was sent, or after it was merged. 0 for a received message that changed
+    /// nothing.
     pub version: u64,
 }
 

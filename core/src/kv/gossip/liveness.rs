@@ -1,4 +1,4 @@
-//! Tracks whether a key exists, as a mergeable register that is sent with every pair.
+//! Tracks whether a key exists. This state is a last-writer-wins register that is sent with every key-value pair.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use crate::kv::pair::KeyValuePair;
 /// A wrong clock therefore never blocks a delete or a creation, and a future timestamp is no reason to refuse a pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Liveness {
-    /// Milliseconds since the Unix epoch, 0 for never.
+    /// When the key was last created or deleted, in milliseconds since the Unix epoch, or 0 for never.
     pub(super) millis: i64,
-    /// Whether that event was a delete.
+    /// Whether the key's latest event was a delete rather than a creation.
     pub(super) deleted: bool,
 }
 
@@ -30,8 +30,8 @@ pub(super) struct InvalidTimestamp;
 const MAX_TIMESTAMP_MILLIS: i64 = 16_725_225_600_000;
 
 impl Liveness {
-    /// Reads the liveness of a pair. A creation with an invalid timestamp counts as having none, so that its value is
-    /// still accepted.
+    /// Reads the liveness from a key-value pair. If a live key's timestamp is invalid, the timestamp is treated as
+    /// missing, so that the value is still accepted.
     pub(super) fn of(pair: &KeyValuePair) -> Result<Self, InvalidTimestamp> {
         match (pair.update_time_millis, pair.deleted) {
             (millis @ 1..MAX_TIMESTAMP_MILLIS, deleted) => Ok(Self { millis, deleted }),
@@ -57,7 +57,8 @@ impl Liveness {
         Self { millis: self.after(now), deleted: false }
     }
 
-    /// Returns a stand-in for purged deletes, so that new keys are timestamped after them.
+    /// Returns a delete at `millis` that stands in for deletes already purged from the store, so that new keys are
+    /// timestamped after them.
     pub(super) const fn purged(millis: i64) -> Self {
         Self { millis, deleted: true }
     }

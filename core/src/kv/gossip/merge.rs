@@ -17,7 +17,8 @@ pub(super) struct Merged {
 /// A function that combines a written value with the stored one, using the codec's rules.
 pub(super) type Combine = fn(&dyn Codec, &Value, &Value, Now) -> Result<Option<Merged>, ValueError>;
 
-/// Returns the first value of a key, normalised as a delta from the empty value, or `None` if it is empty.
+/// Returns the initial value of a new key, or `None` if `incoming` is empty. The value is normalised by taking its
+/// delta from the empty value.
 pub(super) fn first(codec: &dyn Codec, incoming: &Value, now: Now) -> Result<Option<Merged>, ValueError> {
     Ok(codec.delta(incoming, None, now)?.map(|value| Merged { change: value.clone(), value }))
 }
@@ -81,7 +82,8 @@ impl Merged {
         Some(Self { value: self.value.without_tombstones(Some(before)).0, change })
     }
 
-    /// Returns `true` if the change has a tombstone, not in `recent`, for an entry that is live in `stored`.
+    /// Returns `true` if the change has an expired tombstone for an entry that is live in `stored`. `recent` is the
+    /// change without its expired tombstones.
     fn removes_live_entry(&self, stored: &Value, recent: &Value) -> bool {
         let [alive, recent] =
             [&stored.without_tombstones(None).0, recent].map(|value| BTreeSet::from_iter(value.content()));

@@ -24,9 +24,9 @@ pub struct GossipConfig {
     /// peers are dropped, and the key is reported. Rings ([`Codec::goes_first`](crate::kv::Codec::goes_first)) are
     /// exempt. Default 512 MiB.
     pub max_bytes: usize,
-    /// How far in the future a key's creation or delete may be timestamped. A later timestamp is reported as a wrong
-    /// clock, and such a delete is kept for [`obsolete_timeout`](Self::obsolete_timeout) rather than until its
-    /// timestamp has passed. Default 30 minutes.
+    /// How far in the future a key's creation or delete may be timestamped. A timestamp beyond this is reported as a
+    /// clock error. A delete with such a timestamp is kept only for [`obsolete_timeout`](Self::obsolete_timeout), not
+    /// until the timestamp has passed. Default 30 minutes.
     pub max_clock_skew: Duration,
     /// Whether Annulus-only values are sent to all members, as in 0.1.0-alpha.1. Otherwise only members that advertise
     /// support receive them. Default `false`.
@@ -60,7 +60,7 @@ pub enum Input {
     UserMessage(Bytes),
     /// A push/pull brought the state of another node.
     RemoteState {
-        /// The user state as it was received.
+        /// The application part of the peer's state (memberlist's "user state"), still encoded.
         bytes: Bytes,
         /// Whether the exchange was part of a join. If so, new keys are not rebroadcast, because the sender gossips
         /// them to its own peers.

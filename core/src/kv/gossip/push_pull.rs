@@ -78,8 +78,9 @@ impl GossipStore {
         LocalState { bytes: state.freeze(), left_out }
     }
 
-    /// Encodes the next value after the key `after` that has no cached encoding, and returns its key. `None` starts at
-    /// the first key. A push/pull needs all encodings, so call this repeatedly beforehand to avoid one long pause.
+    /// Encodes the first value after the key `after` that has no cached encoding, and returns its key. If `after` is
+    /// `None`, starts at the first key. A push/pull needs every value encoded, so call this repeatedly beforehand to
+    /// avoid one long pause.
     #[must_use]
     pub fn encode_next(&self, after: Option<&str>) -> Option<Arc<str>> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);

@@ -84,7 +84,8 @@ impl GossipStore {
         let taken = self.merge_valid_pair(now, &pair, origin);
         let names = if taken.is_ok() { self.names_in(&pair) } else { Vec::new() };
         self.record_received(now, way, &pair, &names, version);
-        // Include panics that did not affect this pair, such as in dropping the old value. They are likely to recur.
+        // Quarantine the key even if the panic did not prevent the merge, for example if it occurred while dropping the
+        // old value. Such panics are likely to recur.
         if faults.of_key(&pair.key) != before {
             self.stats.panicked += 1;
             faults.quarantine(&pair.key, now.mono);
@@ -100,8 +101,8 @@ impl GossipStore {
         self.stats.entries_refused == refused && sent.is_some_and(|sent| self.covers(now, &sent))
     }
 
-    /// Returns `true` if the pair would add nothing to the stored value. Checking the result is simpler than tracking
-    /// the many reasons for dropping a pair.
+    /// Returns `true` if the stored value already contains everything in the pair. Checking this after a merge is
+    /// simpler than tracking the many reasons why a pair can be dropped.
     fn covers(&self, now: Now, pair: &KeyValuePair) -> bool {
         let Some(stored) = self.lookup(&pair.key) else { return false };
         let adds_nothing = |sent: Value| matches!(merge::joined(&*stored.codec, &stored.value, &sent, now), Ok(None));
@@ -142,9 +143,9 @@ impl GossipStore {
     fn check_timestamp(&mut self, now: Now, key: &str, liveness: Liveness) -> bool {
         let stored = self.contents.lock().entries.get(key).map(|stored| stored.liveness);
         if liveness.expired(now, self.config.obsolete_timeout) {
-            // The delete has expired everywhere, and a peer that sends no timestamps may have recreated the key. Apply
-            // it only to a key known to be older, which happens if the sender's clock is behind or the local one is
-            // ahead.
+            // The delete is old enough to have expired on every node, and a peer that sends no timestamps may have
+            // recreated the key since. So apply it only if the stored key is known to have been created before it. That
+            // happens if the sender's clock is behind or the local clock is ahead.
             return stored.is_some_and(|stored| !stored.deleted && stored.millis > 0 && stored < liveness);
         }
         let Some(ahead) = liveness.ahead(now, self.config.max_clock_skew) else { return true };
@@ -157,7 +158,8 @@ impl GossipStore {
             state.future_reported_at = Some(now.mono);
             state.outputs.push_back(Output::DatedAhead { key: key.into(), ahead });
         }
-        // Reject a future delete of an unknown key, because it would be retained for as long as the clock error.
+        // Reject a delete with a future timestamp if the key is unknown here. Its tombstone would be retained for as
+        // long as the sender's clock is ahead.
         stored.is_some() || !liveness.deleted
     }
 
@@ -229,7 +231,8 @@ impl GossipStore {
                     .and_then(|first| first.without_expired(None, now, left_timeout));
                 let merged = match first {
                     Some(merged) => merged,
-                    // Store the delete even without entries, because the value may arrive later by another path.
+                    // Store the delete even though it has no entries, because the deleted value may still arrive from
+                    // another peer.
                     None if liveness.deleted => Merged::whole(incoming.without_tombstones(None).0),
                     None => return Ok(()),
                 };
@@ -278,8 +281,8 @@ impl GossipStore {
     }
 }
 
-/// Decodes a value. dskit's protobuf codecs never emit zero bytes, but its receivers treat them as the Snappy block of
-/// an empty message, so this does too.
+/// Decodes a value. Empty input is treated as the Snappy block of an empty message, as dskit's receivers do, although
+/// dskit's protobuf codecs never produce empty output.
 fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Value, Rejection> {
     let decoded = match stored {
         Some(stored) => codec.decode_sharing(bytes, stored),

@@ -9,13 +9,14 @@
 
 use crate::wire::compact::Symbol;
 
-/// Size of the first sketch, which fits in a packet and resolves about forty differences.
+/// Number of symbols in the first sketch sent to a peer. Such a sketch fits in a packet and resolves about forty
+/// differences.
 pub(super) const FIRST_SYMBOLS: usize = 64;
 
 /// Maximum sketch size that a peer may request.
 pub(super) const MAX_SYMBOLS: usize = 4096;
 
-/// A sketch of a set of fingerprints.
+/// A compact summary of a set of fingerprints. Comparing two sketches reveals the fingerprints that only one set has.
 #[derive(Clone, Debug)]
 pub(super) struct Sketch(Vec<Symbol>);
 
@@ -56,7 +57,8 @@ impl Sketch {
             if !matches!(count, 1 | -1) || check(sum) != sums {
                 continue;
             }
-            // Forged symbols could otherwise loop forever.
+            // Stop once there are as many differences as symbols. A forged sketch could otherwise keep this loop
+            // running forever.
             if ours.len() + theirs.len() >= left.0.len() {
                 return None;
             }
@@ -80,7 +82,8 @@ fn symbol_indices(print: u64, symbols: usize) -> impl Iterator<Item = usize> {
     std::iter::from_fn(move || {
         let now = place;
         state = state.wrapping_mul(0xda94_2042_e4dd_58b5);
-        // Square roots and products of floats are the same on every machine (IEEE 754).
+        // Floating-point square roots and products are identical on every CPU (IEEE 754), so all nodes compute the same
+        // indices.
         let step = ((now as f64 + 1.5) * (4_294_967_296.0 / (state as f64 + 1.0).sqrt() - 1.0)).ceil();
         place = now.saturating_add((step as usize).max(1));
         (now < symbols).then_some(now)

@@ -69,7 +69,7 @@ impl Contents {
     /// Returns the recorded messages.
     #[must_use]
     pub fn past_messages(&self) -> RecordedMessages {
-        // Copy the messages after releasing the lock: there may be many, and the store waits for it.
+        // Copy the messages after releasing the lock, because there may be many and the lock blocks the store.
         let lists = self.lock().history.lists().map(VecDeque::clone);
         let [sent, received] = lists.map(|list| list.into_iter().map(Arc::unwrap_or_clone).collect());
         RecordedMessages { sent, received }
@@ -87,8 +87,8 @@ impl Contents {
         self.lock().history.clear();
     }
 
-    /// Hold the lock only for map operations, never while codec or value code runs, so that a panic there leaves the
-    /// contents unchanged.
+    /// Locks the data. Hold the lock only for map operations, never while codec or value code runs, so that a panic in
+    /// that code leaves the contents unchanged.
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
@@ -105,14 +105,14 @@ impl fmt::Debug for Contents {
 #[derive(Default)]
 pub(super) struct State {
     pub(super) entries: BTreeMap<Arc<str>, Stored>,
-    /// The sum of the entries' size bounds.
+    /// The sum of `size_bound` over all entries.
     pub(super) bytes: usize,
     /// One counter for all keys, so that versions keep increasing when a key is purged and recreated.
     pub(super) last_version: u64,
     pub(super) outputs: VecDeque<Output>,
     pub(super) next_sweep: Option<Instant>,
-    /// The key after which the current sweep continues. `sweep_again` is whether the sweep has seen anything that
-    /// expires later.
+    /// `sweep_after` is the last key visited by the current sweep for expired tombstones. `sweep_again` is whether that
+    /// sweep has seen anything that will expire later.
     pub(super) sweep_after: Option<Arc<str>>,
     pub(super) sweep_again: bool,
     pub(super) stats: GossipStats,
@@ -123,7 +123,8 @@ pub(super) struct State {
     pub(super) limit_reported_at: Option<Instant>,
     /// When a key with a future timestamp was last reported.
     pub(super) future_reported_at: Option<Instant>,
-    /// The latest timestamp among deleted keys that were purged before their timestamp expired.
+    /// The latest timestamp of any delete that was purged early because it was timestamped in the future. New keys are
+    /// timestamped after it.
     pub(super) purged_ahead: i64,
     /// Keys that peers gossip and this node rejects.
     pub(super) unknown: UnknownKeys,
@@ -134,7 +135,8 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Stores an entry and returns the old one. Drop it after releasing the lock, because that runs application code.
+    /// Stores an entry and returns the old one. Drop the old entry only after releasing the lock, because dropping it
+    /// runs application code.
     pub(super) fn put(&mut self, key: Arc<str>, stored: Stored) -> Option<Stored> {
         self.bytes = self.bytes.saturating_add(stored.size_bound);
         let old = self.entries.insert(key, stored);
@@ -183,7 +185,7 @@ pub(super) struct Stored {
     pub(super) own: Option<OwnChange>,
 }
 
-/// The join of the latest local changes of a key.
+/// This node's recent changes to one key, joined into one value so that they can be broadcast again.
 #[derive(Clone)]
 pub(super) struct OwnChange {
     pub(super) change: Value,

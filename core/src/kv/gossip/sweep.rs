@@ -71,9 +71,9 @@ impl GossipStore {
         }
     }
 
-    /// Returns `true` if a deleted key can be purged. Both its timestamp and the time since it arrived must have
-    /// expired, because either clock may be wrong. If the timestamp is far in the future, only the time since arrival
-    /// counts.
+    /// Returns `true` if a deleted key can be purged. Both the delete's timestamp and its arrival at this node must be
+    /// older than `obsolete_timeout`, because either node's clock may be wrong. If the timestamp is far in the future,
+    /// only the arrival counts.
     fn can_purge(&self, now: Now, stored: &Stored) -> bool {
         let timeout = self.config.obsolete_timeout;
         let heard = stored.deleted_since.map(|since| now.mono.saturating_duration_since(since));

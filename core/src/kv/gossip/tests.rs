@@ -32,7 +32,7 @@ fn store() -> GossipStore {
     GossipStore::new(GossipConfig::default(), codecs())
 }
 
-/// Starts well after 1970, so that moments before the start exist.
+/// Returns a start time well after 1970, so that tests can use earlier timestamps.
 fn start() -> Now {
     Now { unix: Duration::from_secs(1_800_000_000), ..Now::read() }
 }

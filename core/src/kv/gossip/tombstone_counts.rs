@@ -26,7 +26,8 @@ pub struct TombstoneCount {
 pub(super) struct TombstoneCounts(BTreeMap<Arc<str>, TombstoneCount>);
 
 impl TombstoneCounts {
-    /// Lists a key by name if there is room. `present` is its count from the last sweep.
+    /// Starts counting a key under its own name, unless `MAX_NAMED_KEYS` is reached. `present` is the key's tombstone
+    /// count from the last sweep.
     pub(super) fn name(&mut self, key: &Arc<str>, present: u64) {
         if self.0.len() >= MAX_NAMED_KEYS || self.0.contains_key(key) {
             return;

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 /// Maximum number of keys tracked. Peers control how many exist.
 const MAX_KEYS: usize = 16;
 
-/// How long a key is listed after its last pair: five default push/pull intervals.
+/// How long a key stays listed after a peer last gossiped it: five default push/pull intervals.
 const RETENTION: Duration = Duration::from_secs(150);
 
-/// The keys of recent pairs that were rejected because of their key.
+/// The keys that peers recently gossiped and that this node rejected, because it has no codec or a different one for
+/// them.
 #[derive(Debug, Default)]
 pub(super) struct UnknownKeys(BTreeMap<Arc<str>, LastSeen>);
 

@@ -109,7 +109,8 @@ impl GossipStore {
     ) -> Result<u64, CommitError> {
         let Merged { value, change } = merged;
         let beats = self.prints.beats(key, &change).filter(|_| !next.liveness.deleted);
-        // Skip the full encoding if no member needs it.
+        // A change that has only heartbeats is sent in the compact encoding. Skip the full encoding unless a member
+        // needs it.
         let in_short = beats.is_some() && !self.full_encoding_needed;
         let encoded = match encoded {
             Some(encoded) => encoded,
@@ -138,7 +139,8 @@ impl GossipStore {
         next.encoded = None;
         next.settled = false;
         next.deleted_since = next.liveness.deleted.then(|| next.deleted_since.unwrap_or(now.mono));
-        // Without its entry names, a broadcast could be replaced by one that does not cover it.
+        // Fail the commit if the entry names are unavailable. Without them, the broadcast queue could replace this
+        // broadcast with a newer one that lacks its entries.
         let content = if in_short { Vec::new() } else { change.try_content().map_err(CommitError::Panicked)? };
         let payload = if in_short { Bytes::new() } else { wire.to_bytes() };
         let to_note = (origin != Origin::RemoteQuiet && self.history_enabled()).then(|| match in_short {
@@ -199,8 +201,8 @@ impl GossipStore {
         Ok(version)
     }
 
-    /// Returns the maximum size of this key's value under the store-wide limit. An existing value may keep its size,
-    /// and rings are exempt.
+    /// Returns the largest size that this key's value may have without exceeding the store-wide limit. An existing
+    /// value may always keep its current size, and rings are exempt from the limit.
     fn value_capacity(&self, key: &str, codec: &KeyCodec) -> Result<usize, CommitError> {
         let state = self.contents.lock();
         let known = state.entries.get(key).map(|stored| stored.size_bound);
@@ -239,7 +241,8 @@ pub(super) fn empty_entry(codecs: &Codecs, key: &str) -> Option<Stored> {
     Some(new_key(codec, value, Liveness::default()))
 }
 
-/// Joins a change into the recent local changes, discarding those if they have expired.
+/// Joins `change` into `known`, this node's recent changes to the key. Discards `known` if it is older than
+/// `OWN_CHANGE_LIFETIME`.
 fn own_change(known: Option<OwnChange>, change: &Value, now: Now) -> OwnChange {
     let recent = known.filter(|own| now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME);
     let change =

@@ -26,7 +26,8 @@ impl<'a> Canonical<'a> {
         serde_cbor::to_writer(self.out, &value).map_err(E::custom)
     }
 
-    /// Reserves one byte for the head of an array or map, whose length is not known yet. Returns its offset.
+    /// Reserves one byte for the CBOR head (type and length) of an array or map whose length is not known yet. Returns
+    /// the byte's offset.
     fn open(&mut self) -> usize {
         self.out.push(0);
         self.out.len() - 1
@@ -115,7 +116,7 @@ impl<'de> Visitor<'de> for Canonical<'_> {
         let key =
             |entry: &Range<u32>| split_head(bytes(entry)).and_then(|(_, length, rest)| rest.get(..length as usize));
         if !entries.is_sorted_by(|one, next| key(one) < key(next)) {
-            // The last of equal keys sorts first, and is the one that remains.
+            // Among duplicate keys, sort the last occurrence first, so that `dedup_by` keeps it.
             entries.sort_unstable_by(|one, other| key(one).cmp(&key(other)).then(other.start.cmp(&one.start)));
             entries.dedup_by(|one, other| key(one) == key(other));
             let mut sorted = Vec::with_capacity(out.len() - head);

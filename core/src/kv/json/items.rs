@@ -1,6 +1,6 @@
-//! Serialises canonical CBOR with the same calls as its [`serde_json::Value`] would make.
+//! Serialises canonical CBOR by making the same serializer calls as the equivalent [`serde_json::Value`] would.
 //!
-//! A general transcoder would pass on a double that CBOR stores in 32 bits as an `f32`, which prints with fewer digits.
+//! CBOR stores some doubles in 32 bits. A general transcoder would emit those as `f32`, which prints with fewer digits.
 
 use std::cell::Cell;
 use std::iter::repeat_n;
@@ -25,7 +25,7 @@ pub(super) fn split_head(bytes: &[u8]) -> Option<(u8, u64, &[u8])> {
     Some((major, argument.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)), rest))
 }
 
-/// A cursor. Each call of `serialize` consumes one item.
+/// A cursor over canonical CBOR. Each call of `serialize` consumes one item.
 pub(super) struct Items<'a>(Cell<&'a [u8]>);
 
 impl<'a> Items<'a> {

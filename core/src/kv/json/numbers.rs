@@ -3,7 +3,7 @@
 /// This many significant digits identify any double.
 const DOUBLE_DIGITS: usize = 17;
 
-/// No double has more significant digits.
+/// The largest number of significant digits in the exact decimal form of a double.
 const MAX_DIGITS: usize = 767;
 
 /// Iterates over the number literals of a valid JSON text.
@@ -32,7 +32,7 @@ pub(super) fn of(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns `true` if the stored number is the one that the literal denotes.
+/// Returns `true` if parsing and storing the literal preserves its value.
 ///
 /// An integer must be read back with the same digits. A literal with a fraction or an exponent denotes the nearest
 /// double, unless it has more digits than a double holds or is out of range.

@@ -1,4 +1,4 @@
-//! The callback runs where the caller is polled, and nowhere else.
+//! Tests that the callback runs only in the task that polls the caller's future.
 #![allow(clippy::unwrap_used)]
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,7 +10,8 @@ use crate::kv::{BoxFuture, Decide, Entry, LwwMap, StoreKind, Watch};
 #[derive(Default)]
 struct Twice {
     actions: Mutex<Vec<String>>,
-    /// The value found on the first attempt, and the value cached before it.
+    /// `first` is the value that the store finds on its first attempt. `at_hand` is the cached value that it offers
+    /// before that.
     first: Option<Value>,
     at_hand: Option<Value>,
     /// The future that continues the callback request on another task.
@@ -105,8 +106,8 @@ fn cas_callback_runs_once_per_store_attempt_and_may_borrow() {
     assert_eq!(*store.actions.lock(), ["Keep", "Keep"]);
 }
 
-/// Returns the kinds of action that a store receives if it has `at_hand` cached, finds `first`, and the callback
-/// returns `actions`.
+/// Runs a compare-and-swap and returns the variant names of the actions that the store receives. The store has
+/// `at_hand` cached and finds `first` on its first attempt. The callback returns `actions` in order.
 fn taken(at_hand: &Value, first: Option<Value>, actions: [CasAction; 3]) -> Vec<String> {
     let (store, mut actions) =
         (Twice { first, at_hand: Some(at_hand.clone()), ..Twice::default() }, actions.into_iter());

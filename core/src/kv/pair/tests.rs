@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// dskit's layout, written down byte by byte from its protobuf definition.
+/// Key-value pairs in dskit's wire format, in hex. They were written out byte by byte from its protobuf definition.
 const RING: &str = "0a0472696e671201001a0872696e6744657363";
 const DELETED: &str = "0a0472696e671201001a0872696e6744657363200128fbd095ffbc31";
 
@@ -45,7 +45,7 @@ fn state_is_a_sequence_of_length_prefixed_pairs() {
     assert_eq!(read_state(Bytes::new(), 10).count(), 0, "no keys, no bytes");
 }
 
-/// Every object of a vector's decoding that describes a pair.
+/// Collects every JSON object that describes a key-value pair from a test vector's decoded form.
 fn described_pairs<'a>(json: &'a serde_json::Value, found: &mut Vec<&'a serde_json::Value>) {
     match json {
         serde_json::Value::Object(fields) => {

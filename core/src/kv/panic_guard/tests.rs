@@ -73,7 +73,7 @@ impl Mergeable for Bad {
     }
 }
 
-/// Panics in the operation that its id names.
+/// A codec that panics in the operation named by its id.
 struct BadCodec(&'static str);
 
 impl Codec for BadCodec {
@@ -150,7 +150,7 @@ fn value_panics_are_caught_and_reported_with_the_key() {
     {
         let (codecs, told) = codecs("");
         let value = Value::new(Bad(operation));
-        // A value is encoded once before it is stored or sent, and has a name from then on.
+        // Encoding labels the value with its key. Every value is encoded once before it is stored or sent.
         codecs.for_key("bad/k").unwrap().encode(&value).unwrap();
         let other = value.clone();
         let joined = value.join(&other, now);
@@ -242,7 +242,7 @@ fn panic_messages_are_bounded_for_any_payload() {
     assert_eq!(message(Box::new("ä".repeat(400))), "ä".repeat(MAX_MESSAGE / 2));
     assert_eq!(message(Box::new("static")), "static");
     assert_eq!(message(Box::new(7)), "a panic without a message");
-    // The panic payload is application code too.
+    // Dropping the panic payload runs application code, which may panic too.
     assert_eq!(message(Box::new(Bad("drop"))), "a panic without a message");
 }
 

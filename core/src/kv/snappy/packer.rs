@@ -60,7 +60,7 @@ impl Packer {
         if u32::try_from(size).is_err() {
             return Err(Error::TooBig { given: size as u64, max: u32::MAX.into() });
         }
-        // The header usually has the reserved length, so nothing moves.
+        // The size header usually fits the reserved space exactly, so this splice does not shift the data.
         self.packed.splice(..varint(self.expected).len(), varint(size));
         Ok(self.packed)
     }
@@ -107,7 +107,7 @@ mod tests {
         ) {
             let (mut chance, mut all, mut packer) = (SmallRng::seed_from_u64(seed), Vec::new(), Packer::new(expected));
             for (len, kind) in parts {
-                // Nothing to pack, something, and much.
+                // Generate incompressible, moderately compressible or highly compressible data.
                 let part: Vec<u8> = match kind {
                     0 => (0..len).map(|_| chance.random()).collect(),
                     1 => (0..len).map(|_| chance.random_range(0..4)).collect(),

@@ -78,7 +78,7 @@ impl MapEntry for WriterTotals {
 }
 
 impl Counter {
-    /// Returns the sum of all parts. Takes time proportional to the number of writers.
+    /// Returns the counter's value, summed over all writers. Takes time proportional to the number of writers.
     #[must_use]
     pub fn value(&self) -> i128 {
         self.parts.values().map(|part| i128::from(part.added) - i128::from(part.subtracted)).sum()
@@ -115,7 +115,7 @@ impl Counter {
         }
     }
 
-    /// Returns the parts in which `newer` is ahead of `self`.
+    /// Returns the totals of the writers for which `newer` is ahead of `self`.
     fn newer_parts(&self, newer: &Self) -> Self {
         let mut ahead = DigestMap::new();
         for Change { key, before, after } in newer.parts.changes_since(&self.parts) {

@@ -74,7 +74,8 @@ impl<V> DigestMap<V> {
     /// Returns the shared pointers to a key and its entry.
     #[must_use]
     pub fn get_entry(&self, key: &str) -> Option<(&Arc<str>, &Arc<V>)> {
-        // A write usually follows and increments the neighbours' reference counts, so prefetch them.
+        // A write usually follows this lookup and increments the reference counts of the neighbouring entries, so
+        // prefetch those counts.
         let counts = |(name, value): &NamedEntry<V>| Arc::strong_count(name) + Arc::strong_count(value);
         self.entries.get_entry_among(key, |entries| prefetch(entries.iter().map(counts)))
     }
@@ -113,9 +114,9 @@ impl<V> DigestMap<V> {
         self.entries.changes_since_but(&earlier.entries, is_shared)
     }
 
-    /// Iterates over the entries of `other` that this map lacks or does not share, each with the local entry. A join
-    /// needs to examine only these. The cost is proportional to the size of `other` or, for two clones of one map, to
-    /// the writes since cloning.
+    /// Iterates over the entries of `other` that are missing from this map or are not the same allocation here. Each
+    /// comes with this map's entry, if any. A join needs to examine only these. The cost is proportional to the size of
+    /// `other` or, for two clones of one map, to the writes since cloning.
     pub fn news_of<'a>(
         &'a self,
         other: &'a Self,
@@ -123,7 +124,8 @@ impl<V> DigestMap<V> {
         self.differing_entries_by(other, is_shared)
     }
 
-    /// Like `news_of`, but a walk over both maps skips entries for which `same` returns `true`.
+    /// Like `news_of`, but may also skip entries for which `same` returns `true`. It does so when it walks both maps,
+    /// and not when it looks up a few entries.
     pub(crate) fn differing_entries_by<'a>(
         &'a self,
         other: &'a Self,
@@ -156,7 +158,8 @@ impl<V: MapEntry> DigestMap<V> {
         *self.sum.get_or_init(all)
     }
 
-    /// Iterates over the names of all tombstones, in order. The list is maintained like the digest.
+    /// Iterates over the names of all tombstones, in order. The first call builds the list, and later writes update it
+    /// incrementally.
     pub fn tombstones(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &())> {
         let tombstone = |(key, value): (&Arc<str>, &V)| value.is_tombstone().then(|| (key.clone(), ()));
         self.tombstones.get_or_init(|| self.iter().filter_map(tombstone).collect()).iter()
@@ -167,7 +170,7 @@ impl<V: MapEntry> DigestMap<V> {
     #[must_use]
     pub fn replaced_by(&self, entries: Vec<(Arc<str>, Arc<V>)>) -> Self {
         let new: Self = entries.into_iter().collect();
-        // A small update has little to share.
+        // If the new map is much smaller than this one, there is little structure to share.
         if new.len() < self.len() / 2 {
             return new;
         }
@@ -221,7 +224,8 @@ impl<V: MapEntry> DigestMap<V> {
 
     /// Removes the tombstones for which `keep` returns `false`, and returns their number. Visits no other entries.
     pub fn retain_tombstones(&mut self, keep: impl Fn(&V) -> bool) -> usize {
-        // This runs for every heartbeat, and checking one entry is cheaper than building the list.
+        // Fast path for heartbeats, which have a single entry. Checking that entry is cheaper than building the
+        // tombstone list.
         if self.len() == 1 && !self.values().any(V::is_tombstone) {
             return 0;
         }
@@ -233,7 +237,7 @@ impl<V: MapEntry> DigestMap<V> {
         gone.len()
     }
 
-    /// Updates the cached totals after a write.
+    /// Updates the cached digest and tombstone list after a write.
     fn count(&mut self, key: &str, old: Option<&V>, new: Option<&V>) {
         if let Some(tombstones) = self.tombstones.get_mut() {
             match new {

@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 /// initialisation, and maps are cloned constantly.
 pub(crate) enum LazyValue<T> {
     Ready(T),
-    /// The value was not yet computed when this was created.
+    /// A value that was not yet computed when this `LazyValue` was created or cloned.
     Deferred(OnceLock<T>),
 }
 

@@ -21,7 +21,8 @@ use crate::shared_map::Change;
 /// The id of the codec returned by [`LwwMap::codec`].
 pub const LWW_MAP_CODEC: &str = "annulus.lwwmap";
 
-/// The year 2500, in microseconds. A later stamp indicates corruption and would win over every write.
+/// The year 2500, in microseconds since the Unix epoch. A later timestamp indicates corruption, and would win over
+/// every real write.
 const LATEST_MICROS: i64 = 16_725_225_600_000_000;
 
 /// A map from names to values in which the latest write of each entry wins.
@@ -145,7 +146,8 @@ impl<V> LwwMap<V> {
 }
 
 impl<V: LwwValue> LwwMap<V> {
-    /// Writes an entry. Its stamp is `now`, or just after the write that it replaces if that is later.
+    /// Writes an entry with the timestamp `now`. If the existing entry's timestamp is not earlier than that, uses a
+    /// timestamp just after it instead.
     pub fn insert(&mut self, now: Now, key: impl AsRef<str>, value: V) {
         self.write(now, key.as_ref().into(), Some(SlotValue::Plain(value)));
     }

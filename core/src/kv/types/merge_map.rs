@@ -37,7 +37,7 @@ pub struct MergeMap<V> {
     entries: DigestMap<Generation<V>>,
 }
 
-/// One generation of an entry, between two removals. Without a value it is a tombstone.
+/// One lifetime of an entry, from its creation to its removal. A generation without a value is a tombstone.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
 struct Generation<V> {
@@ -63,7 +63,8 @@ impl<V: MergeValue> MapEntry for Generation<V> {
         self == other
     }
 
-    /// Also `true` if the value contains tombstones, so that a sweep finds them.
+    /// Returns `true` if the entry was removed, or if its value contains tombstones. The second case lets the removal
+    /// of expired tombstones find the nested ones.
     fn is_tombstone(&self) -> bool {
         self.value.as_ref().is_none_or(|value| value.clone().remove_tombstones(None) > 0)
     }
@@ -82,7 +83,7 @@ impl<V: MergeValue> Generation<V> {
             std::cmp::Ordering::Less => None,
             std::cmp::Ordering::Equal => match (&self.value, &theirs.value) {
                 (_, None) => None,
-                // The entry was recreated after that removal.
+                // The remote entry was recreated after the removal that the local tombstone records.
                 (None, Some(_)) => Some(theirs.clone()),
                 (Some(mine), Some(theirs)) => {
                     let change = mine.clone().join(theirs, now)?;
@@ -177,7 +178,7 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
                     (Some(base), Some(value)) if old.since == new.since => {
                         value.delta(Some(base), now).map(|value| Generation { value: Some(value), since: new.since })
                     }
-                    // The writer that created the entry saw a map without the tombstone.
+                    // The writer recreated the entry without seeing its tombstone, so carry the removal time over.
                     (None, Some(_)) => Some(Generation { value: new.value.clone(), since: old.since.max(new.since) }),
                     _ => old.change_from(new, now),
                 },

@@ -101,7 +101,7 @@ fn recreated_entry_starts_empty_and_nested_tombstones_are_purged() {
     assert_eq!((map.remove_tombstones(None), map.iter().count()), (2, 1));
 }
 
-/// A compare-and-swap is given the map without tombstones.
+/// The callback of a compare-and-swap receives the map without its tombstones.
 #[test]
 fn writer_that_cannot_see_the_tombstone_can_recreate_the_entry() {
     let mut stored = MergeMap::<Counter>::new();

@@ -26,7 +26,7 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
     }
 
     fn content(&self) -> Vec<String> {
-        // Distinguish a non-empty part without entry names from an empty part.
+        // Give a non-empty part that has no entry names the name `""`, so that it can be told apart from an empty part.
         let whole = |names: Vec<String>, is_empty: bool| {
             if names.is_empty() && !is_empty { vec![String::new()] } else { names }
         };
@@ -34,7 +34,7 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
         numbered(first, second)
     }
 
-    /// Returns the changed names of both parts. A part without entry names contributes none, as it does on its own.
+    /// Returns the names of the changed entries in both parts. A part whose type has no entry names contributes none.
     fn changed_since(&self, earlier: &Self) -> Vec<String> {
         numbered(self.0.changed_since(&earlier.0), self.1.changed_since(&earlier.1))
     }

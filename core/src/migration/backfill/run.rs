@@ -49,8 +49,8 @@ pub(super) struct KeyProgress {
     outages: u32,
     /// Why the key cannot be copied.
     pub(super) error: Option<String>,
-    /// The ID of the last task issued before the key was last seen to exist. Results of tasks up to this ID may be
-    /// stale.
+    /// The ID of the last task issued before the key was last seen to exist. If a task up to this ID finds the key
+    /// missing, that result may be stale.
     last_seen_task: u64,
     /// Whether the `settle` delay has been applied to this key.
     pub(super) settled: bool,

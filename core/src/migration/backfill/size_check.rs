@@ -40,8 +40,8 @@ pub(crate) struct Sizes {
     large: BTreeMap<Arc<str>, ValueSize>,
     /// The error from the last check, if it failed.
     error: Option<String>,
-    /// Each side's limit as learned from a rejection. Cleared when the store accepts a larger value or mirroring is
-    /// turned on again.
+    /// Each store's size limit, as learned from a rejected write. Cleared when the store accepts a larger value or
+    /// mirroring is turned on again.
     learned: [Option<usize>; 2],
 }
 
@@ -159,7 +159,8 @@ impl Sizes {
         for key in over(&before).difference(&over(&self.large)) {
             on_value_fits(shared, key);
         }
-        // Also covers a value that a backfill skipped but that shrank before that run ended.
+        // If no value is too large, have the backfill retry the values that it skipped. Do so after every such check,
+        // because a skipped value may have shrunk before the backfill ended.
         if over(&self.large).is_empty() {
             shared.signal(Signal::RetrySkipped);
         }

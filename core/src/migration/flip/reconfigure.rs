@@ -84,7 +84,8 @@ impl MultiCore {
 
     /// Starts or advances a pending flip.
     pub(crate) fn step_flip(&mut self, now: Now) {
-        // The carry-over must not start with an entry whose removal is being confirmed.
+        // Delay the carry-over while a removal is being confirmed, or it could copy the removed entry to the new
+        // primary.
         if self.shared.carry_over_to.is_none() && self.removals.is_confirming() {
             return;
         }
@@ -94,8 +95,8 @@ impl MultiCore {
         }
     }
 
-    /// Makes the secondary the primary. The new view is published first, because later operations and tasks belong to
-    /// it.
+    /// Makes the secondary the primary. Publishes the new view first, because all later operations and tasks must run
+    /// under that view.
     fn swap(&mut self, now: Now, swap: Swap) {
         let shared = &mut self.shared;
         let from = shared.primary_name();
@@ -123,7 +124,7 @@ impl MultiCore {
         deletions::flipped(shared, now);
         self.ops.flipped(shared, now);
         self.removals.flipped(shared);
-        // Earlier results apply to the opposite direction.
+        // Earlier results are for the old primary and secondary, so discard them.
         self.sizes.restart(shared);
         self.parity.restart(shared);
         self.store_mismatch.restart(shared);

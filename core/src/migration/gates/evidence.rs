@@ -136,7 +136,8 @@ impl MultiCore {
         if let Some((instances, such_as)) = select(live, is_off) {
             return Err(Objection::NotMirroring { store, instances, such_as });
         }
-        // Outdated members close `versions` instead, because they accept an override of that gate.
+        // Leave out members with an outdated Annulus version. They close the `versions` gate instead, because that is a
+        // gate for which the outdated version accepts an override.
         match select(live, |one| matches!(one.kind(), None | Some(PeerKind::Foreign))) {
             Some((instances, such_as)) => Err(Objection::MirroringUnknown { instances, such_as }),
             None => Ok(format!(
@@ -158,8 +159,8 @@ impl MultiCore {
         })
     }
 
-    /// Records a listing of unmirrored keys. A failure keeps the previous result, so that an outage of the primary does
-    /// not block the flip away from it.
+    /// Records a listing of unmirrored keys. If the listing failed, keeps the previous successful result, so that an
+    /// outage of the primary does not block a flip to the other store.
     pub(crate) fn record_unmirrored(&mut self, store: StoreKind, keys: Result<Vec<String>, String>) {
         if store == self.shared.primary_kind() && (keys.is_ok() || !matches!(self.unmirrored, Some(Ok(_)))) {
             self.unmirrored = Some(keys);

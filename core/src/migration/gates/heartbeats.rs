@@ -45,24 +45,25 @@ pub(crate) struct Heartbeats {
 
 #[derive(Debug, Default)]
 struct Ring {
-    /// The instances that the primary has.
+    /// The heartbeat history of each instance that the primary has.
     tracks: BTreeMap<Arc<str>, Track>,
     /// The entries, including tombstones, that only the secondary has.
     extras: BTreeMap<Arc<str>, Extra>,
     /// The primary's instances that had a newer tombstone in the secondary at the last sample.
     removed: Vec<Arc<str>>,
-    /// Whether any live instance was stalled at the last sample.
+    /// Whether, at the last sample, any live instance's heartbeats were not reaching the secondary.
     stalled: bool,
 }
 
 /// One instance's heartbeats in the secondary. Timestamps are Unix seconds.
 #[derive(Debug, Default)]
 struct Track {
-    /// The newest heartbeat that this node sampled or may have copied.
+    /// The newest heartbeat that this node has sampled or may itself have copied. Only newer ones prove that the
+    /// instance writes to the secondary.
     baseline: Option<i64>,
     /// The newest heartbeat that advanced past the baseline.
     confirmed: Option<i64>,
-    /// The number of advances since the last stall.
+    /// How many times the heartbeat has advanced past the baseline since it last stalled.
     advances: u32,
     /// A heartbeat that the primary has and the secondary lacks, and when it was first missed.
     awaited: Option<(i64, Instant)>,
@@ -81,9 +82,9 @@ struct Extra {
 /// The evidence that an instance writes to the secondary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Evidence {
-    /// This many heartbeats have arrived without being copied by this node.
+    /// The number of the instance's heartbeats that reached the secondary without being copied by this node.
     Advances(u32),
-    /// Its heartbeats reach the primary but not the secondary.
+    /// The instance's heartbeats reach the primary but not the secondary.
     Stalled,
 }
 
@@ -118,7 +119,7 @@ impl Heartbeats {
         }
     }
 
-    /// Records a value that this node may copy to the secondary.
+    /// Records a value that this node may copy to the secondary, so that its heartbeats are not counted as evidence.
     pub(crate) fn may_copy(&mut self, key: &Arc<str>, value: &Value) {
         let Some(desc) = value.downcast_ref::<Desc>() else { return };
         let ring = self.rings.entry(key.clone()).or_default();
@@ -198,8 +199,8 @@ impl Heartbeats {
         self.rings.values().any(|ring| ring.stalled)
     }
 
-    /// Returns the instances that wrote only to the secondary for at least `lasting`, and did so within the last
-    /// heartbeat timeout.
+    /// Returns the instances that have written only to the secondary for at least `lasting`, and whose latest such
+    /// write is within the heartbeat timeout.
     pub(crate) fn foreign(&self, shared: &Shared, lasting: Duration, now: Now) -> IdsByRing {
         let of_ring = |(key, ring): (&Arc<str>, &Ring)| {
             let is_foreign = |extra: &Extra| {
@@ -220,7 +221,8 @@ impl Heartbeats {
 }
 
 impl Track {
-    /// Records the instance's heartbeats in both stores. It is stalled once a heartbeat is missing for `limit`.
+    /// Records the instance's latest heartbeat in each store. The instance counts as stalled once the secondary has
+    /// lacked one of the primary's heartbeats for `limit`.
     fn sample(&mut self, primary: i64, secondary: Option<i64>, limit: Duration, now: Instant) {
         if self.baseline.is_some() && secondary > self.baseline {
             self.confirmed = secondary;
@@ -239,7 +241,8 @@ impl Track {
 }
 
 impl Extra {
-    /// Updates the record of an entry. `is_new` states whether a first sighting counts as activity.
+    /// Returns the updated record of an entry that only the secondary has. If there is no earlier record, `is_new`
+    /// determines whether the entry counts as active.
     fn after(before: Option<Self>, entry: &Instance, is_new: bool, now: Instant) -> Self {
         let (timestamp, left) = (entry.timestamp, entry.state.is_left());
         let Some(before) = before else {

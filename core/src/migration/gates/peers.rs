@@ -43,7 +43,7 @@ impl Peer {
     }
 }
 
-/// The member that runs an instance.
+/// The result of matching a ring instance to the gossip member that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Match<'a> {
     Member(&'a Peer),
@@ -54,8 +54,8 @@ pub(crate) enum Match<'a> {
 
 /// Matches the instances of one ring, given as ID and address, to members one to one. Returns one result per instance.
 ///
-/// A member matches if its name is the ID, or the ID with dskit's random suffix. Failing that, it matches if no other
-/// member and no other instance has its IP address.
+/// A member matches an instance if its name is the instance's ID, with or without dskit's random suffix. Failing that,
+/// they match if they have the same IP address and no other member or instance has it.
 pub(crate) fn match_instances<'a>(instances: &[(&str, &str)], peers: &'a [Peer]) -> Vec<Match<'a>> {
     let mut unmatched: BTreeMap<&str, &Peer> = peers.iter().map(|peer| (&*peer.name, peer)).collect();
     let mut found: Vec<_> = instances.iter().map(|(id, _)| unmatched.remove(id)).collect();

@@ -44,8 +44,8 @@ impl FlipVerdict {
         let mut found = Vec::new();
         for (node, gates) in nodes {
             let gate = |name: &str| gates.iter().find(|gate| gate.name == name);
-            // Recognise an outdated node by its missing `heartbeats` gate. Without gossip, nothing else reveals its
-            // version.
+            // Detect a node with an outdated version: it mirrors but has no `heartbeats` gate. Without gossip, nothing
+            // else reveals its version.
             let is_outdated = gate(MIRROR).is_some_and(|gate| gate.open) && gate(HEARTBEATS).is_none();
             let outdated = is_outdated.then(|| {
                 Gate::new(

@@ -27,7 +27,8 @@ pub(crate) fn missing(found: Option<&Value>, wanted: &Value, now: Now) -> Option
     let Some(found) = found else { return Some(all()).filter(|missing| !missing.seen.is_empty()) };
     let delta = match crate::ring::merge::future_timestamps::join(found, wanted, now) {
         Ok(joined) => joined.change?,
-        // The types differ, which a codec should prevent. Prefer the primary's, which readers see.
+        // The values have different types, which a codec should prevent. Prefer the primary's value, because readers
+        // see that one.
         Err(_) => return Some(all()),
     };
     let (mut seen, alive_there) = (live_names(&delta), live_names(found));

@@ -14,7 +14,8 @@ pub(super) struct Readings {
     pub(super) first: Option<Value>,
     pub(super) secondary: Option<Value>,
     pub(super) last: Option<Value>,
-    /// The latest rereads of `secondary` and `last`.
+    /// This field and `last_now` hold the most recent reads of the secondary and the primary. They are updated when a
+    /// key that differs is read again.
     pub(super) secondary_now: Option<Value>,
     pub(super) last_now: Option<Value>,
 }
@@ -29,12 +30,14 @@ pub(super) enum Difference {
 }
 
 impl Readings {
-    /// Returns whether the value is a ring, whose timestamps identify in-flight writes.
+    /// Returns whether the value is a ring. Rings need no rereads, because their timestamps show which writes are in
+    /// flight.
     pub(super) fn ring(&self) -> bool {
         self.last.as_ref().or(self.secondary.as_ref()).is_some_and(|value| value.is::<Desc>())
     }
 
-    /// Returns the difference that all reads of each store confirm.
+    /// Returns how the key differs between the stores. A difference counts only if every read of each store confirms
+    /// it.
     pub(super) fn compare(&self, now: Now) -> Difference {
         let primary_never = self.first.is_none() && self.last.is_none() && self.last_now.is_none();
         let primary_always = self.first.is_some() && self.last.is_some() && self.last_now.is_some();

@@ -14,7 +14,7 @@ use crate::migration::gates::heartbeats::IdsByRing;
 use crate::ring::parity::{Ids, Sides};
 use crate::ring::{Desc, Differences, RingOptions, RingParity};
 
-/// Builds the report of a run. `differing_since` tracks since when each instance has differed, by ring key.
+/// Builds the report of a comparison. `differing_since` records when each instance began to differ, by ring key.
 pub(super) fn report(
     config: &MultiConfig,
     run: &Run,
@@ -57,8 +57,8 @@ pub(super) fn report(
         if readings.ring() {
             let differing_since = differing_since.entry(key.clone()).or_default();
             let mut ring = compare_rings(config, key, readings, grace, now, differing_since);
-            // Add the foreign instances only if the id list is complete. A truncated list cannot show which instances
-            // are already counted.
+            // Add the instances that keep writing only to the secondary (`foreign`), but only if the id list is
+            // complete. A truncated list cannot show which instances are already counted.
             if ring.only_secondary.count == ring.only_secondary.ids.len() {
                 for id in foreign.get(key).into_iter().flatten() {
                     if !ring.only_secondary.ids.iter().any(|listed| **listed == **id) {
@@ -87,7 +87,8 @@ fn summarize(report: &mut ParityReport) {
         && rings.clone().all(RingParity::secondary_has_all);
     report.ownership_delta = rings.clone().map(|ring| ring.ownership_delta).fold(0.0, f64::max);
     report.replica_set_delta = rings.map(|ring| ring.replica_set_delta).fold(0.0, f64::max);
-    // The deltas include writes in flight, which the counts above tolerate.
+    // Any change of ownership makes the stores unequal, even one caused by in-flight writes, which the counts above
+    // ignore.
     report.equal &= report.ownership_delta == 0.0 && report.replica_set_delta == 0.0;
 }
 

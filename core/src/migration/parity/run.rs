@@ -37,7 +37,7 @@ pub(super) struct Run {
 struct Survey {
     /// The number of outstanding listings.
     open: usize,
-    /// Whether a listing failed, which makes the survey inconclusive.
+    /// Whether a listing failed, in which case the comparison cannot identify secondary-only keys.
     failed: bool,
     primary: BTreeSet<String>,
     secondary: BTreeSet<String>,
@@ -206,14 +206,14 @@ impl Run {
         self.rereads.due
     }
 
-    /// Returns the keys whose difference an in-flight write may explain. A continuous comparison does not reread data
-    /// that only the primary lacks.
+    /// Returns the keys whose difference may be due to an in-flight write, and which should be read again. A continuous
+    /// comparison skips data that exists only in the secondary.
     fn unsettled(&self, now: Now) -> impl Iterator<Item = &Arc<str>> {
         let thorough = self.thorough.is_some();
         let unsettled = move |readings: &Readings| match readings.compare(now) {
             Difference::None => false,
             Difference::Entries(entries) if !thorough => entries.missing_in_secondary > 0,
-            // Tracked across comparisons instead.
+            // Do not reread these keys. `Parity` tracks them from one continuous comparison to the next.
             Difference::OnlySecondary if !thorough => false,
             _ => !readings.ring(),
         };

@@ -1,4 +1,4 @@
-//! Follows one entry that the primary lacks, until the other store agrees or the entry returns.
+//! Tracks one ring entry that the primary lacks, until the other store lacks it too or the entry returns.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,8 @@ use crate::migration::config::side::Side;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
     pub(super) heartbeat_timeout: Duration,
-    /// How long stores keep tombstones, and plain readers keep the entries that a restore lost. Zero means forever.
+    /// How long stores keep tombstones. Single-store nodes also keep entries lost in a snapshot restore for this long.
+    /// Zero means forever.
     pub(super) tombstone_ttl: Duration,
     /// How long to wait for an answer from a store.
     pub(super) request_timeout: Duration,
@@ -49,7 +50,7 @@ pub(super) struct Absence {
 }
 
 impl Absence {
-    /// Starts to follow an entry. With mirroring on, it stays visible until the other store has been read.
+    /// Starts tracking an absent entry. With mirroring on, readers still see it until the other store has been read.
     pub(super) fn new(side: Side, last: Entry, cause: Cause, mirror: bool, timing: Timing, now: Now) -> Self {
         let shown_for = match cause {
             Cause::Lost => Some(timing.tombstone_ttl.max(timing.heartbeat_timeout)),
@@ -59,7 +60,8 @@ impl Absence {
         Self { side, last, shown_until, cause, other: OtherStore::Unknown, quiet_since: now.mono }
     }
 
-    /// Takes the other store's version of the entry. Returns whether its heartbeat has advanced there.
+    /// Records the other store's version of the entry. Returns whether the entry's heartbeat has advanced in that
+    /// store.
     pub(super) fn observe(&mut self, found: Option<Entry>, timing: Timing, now: Now) -> bool {
         let first = self.other == OtherStore::Unknown;
         let Some(entry) = found.clone().filter(Entry::is_live) else {
@@ -72,12 +74,14 @@ impl Absence {
         };
         self.other = OtherStore::Live;
         let newer = entry.timestamp() > self.last.timestamp();
-        // The first read may merely show a last heartbeat that this node's watch skipped.
+        // A newer timestamp on the first read is not a sign of life. It may be a final heartbeat that this node's watch
+        // skipped.
         let advanced = newer && !first && !entry.is_leaving();
         if advanced {
             self.shown_until = self.shown_until.max(now.mono.checked_add(timing.heartbeat_timeout));
         } else if first && self.cause == Cause::Removed {
-            // If its latest heartbeat was mirrored, the instance may be alive, so wait for the next one.
+            // If the other store has the instance's latest heartbeat, the instance may still be alive. Keep showing it
+            // while waiting for its next heartbeat.
             let wait = timing.heartbeat_timeout / 2;
             let mirrored = entry.timestamp() >= self.last.timestamp() && !entry.is_leaving();
             let recent = entry.timestamp().abs_diff(now.unix_secs()) <= wait.as_secs();
@@ -97,9 +101,9 @@ impl Absence {
             return None;
         }
         self.quiet_since = now.mono;
-        // The tombstone gets the timestamp of the last heartbeat, so that any later heartbeat wins. It is no older than
-        // `oldest`, because a long-dead instance would otherwise get an expired tombstone, which gossip does not
-        // spread.
+        // Give the tombstone the timestamp of the last heartbeat, so that any later heartbeat wins over it. But use at
+        // least `oldest`. Otherwise a long-dead instance would get a tombstone that has already expired, which gossip
+        // does not spread.
         let oldest = match timing.tombstone_ttl {
             Duration::ZERO => i64::MIN,
             ttl => now.unix_secs().saturating_sub_unsigned((ttl / 2).max(timing.heartbeat_timeout).as_secs()),

@@ -1,4 +1,4 @@
-//! Exceptions to merging, which make a merged ring agree with the primary store.
+//! Corrections: overrides for ring entries, which undo a merge where its result disagrees with the primary store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

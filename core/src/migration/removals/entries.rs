@@ -55,12 +55,12 @@ impl Entry {
         }
     }
 
-    /// Returns whether the entry announces its own removal.
+    /// Returns whether the entry is an instance in the LEAVING state.
     pub(super) fn is_leaving(&self) -> bool {
         matches!(self, Self::Instance(instance) if instance.state == InstanceState::Leaving)
     }
 
-    /// Returns whether the entries differ at most in a heartbeat.
+    /// Returns whether the entries are equal apart from their heartbeat timestamps.
     pub(super) fn same_content(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Instance(one), Self::Instance(other)) => one.same_known_content(other),

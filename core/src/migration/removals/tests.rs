@@ -1,4 +1,4 @@
-//! One node with two stores, beside plain writers that edit its primary directly.
+//! Tests one node with two stores, while single-store writers edit its primary directly.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
@@ -99,7 +99,7 @@ impl Fixture {
         self.stores[side.index()].as_ref().map(|value| desc(value).clone()).unwrap_or_default()
     }
 
-    /// Overwrites a store, as a plain writer does.
+    /// Overwrites the ring in one store without merging, as a single-store node does.
     fn edit(&mut self, side: Side, edit: impl FnOnce(&mut Desc)) {
         let mut ring = self.ring(side);
         edit(&mut ring);

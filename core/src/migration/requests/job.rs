@@ -27,19 +27,19 @@ impl Requester {
             Self::Restore | Self::Backfill => 16,
             Self::Parity => 8,
             Self::Deletions | Self::Sizes | Self::AfterCrash => 4,
-            // Already bounded: one per prefix (`Flip`) or per ring (the others).
+            // These need no limit. `Flip` makes at most one request per prefix, and the others at most one per ring.
             Self::Flip | Self::Removals | Self::StoreMismatch | Self::Heartbeats => usize::MAX,
         }
     }
 
-    /// Returns whether this requester's store requests are retried during an outage, one at a time and with backoff.
-    /// Other requesters receive the error and continue without the result.
+    /// Returns whether this requester's store requests are retried during an outage, one at a time and with backoff. If
+    /// not, the requester receives the error and continues without the result.
     pub(crate) const fn retries_outages(self) -> bool {
         matches!(self, Self::Restore | Self::Backfill)
     }
 }
 
-/// The purpose of a request. Among ready requests, the smallest job is sent first.
+/// The purpose of a request. Ready requests are sent in this type's sort order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Job {
     Restore(RestoreJob),
@@ -75,7 +75,7 @@ impl Job {
     }
 }
 
-/// A request of the restore. Later steps sort first, so that values are not all held in memory at once.
+/// A store request made by a restore. Later steps sort first, so that values are not all held in memory at once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum RestoreJob {
     /// Merges the secondary's value into the primary.
@@ -105,7 +105,7 @@ pub(crate) enum RemovalsJob {
     Follow(Side, Arc<str>),
 }
 
-/// A request of the backfill. Later steps sort first, so that values are not all held in memory at once.
+/// A store request made by the backfill. Later steps sort first, so that values are not all held in memory at once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum BackfillJob {
     /// Reads a key from the secondary.
@@ -116,7 +116,7 @@ pub(crate) enum BackfillJob {
     List(String),
 }
 
-/// A request of a comparison.
+/// A store request made by a comparison of the two stores.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ParityJob {
     /// Lists a store's keys.
@@ -135,14 +135,15 @@ pub(crate) enum Reading {
     First,
 }
 
-/// A request of the size check to the primary. Reads sort before listings, so that started work is finished first.
+/// A request that the size check sends to the primary. Reads sort before listings, so that started work is finished
+/// first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SizesJob {
     Read(Arc<str>),
     List(String),
 }
 
-/// A request of the check after a fleet-wide crash with mirroring off.
+/// A store request made by the check for secondary-only keys, which runs after a fleet-wide crash with mirroring off.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AfterCrashJob {
     /// Reads a key from the secondary.

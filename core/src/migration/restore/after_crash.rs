@@ -21,8 +21,8 @@ use crate::migration::requests::job::{AfterCrashJob, Job, Requester};
 use crate::migration::shared::Shared;
 use crate::migration::write_path::outbox::is_outage;
 
-/// Number of checks that must find keys before they are reported. The node may join a cluster that has them just after
-/// the first check.
+/// Number of checks that must find secondary-only keys before they are reported. One is not enough, because the node
+/// may join a cluster that has those keys just after the first check.
 const REQUIRED_CHECKS: u32 = 2;
 
 /// How long an unreachable store is polled.
@@ -148,7 +148,7 @@ impl AfterCrash {
             return;
         }
         if shared.durable.after_crash == Some(0) && !check.primary_keys.is_empty() {
-            // The gossip cluster has state, so it may have deleted the missing keys on purpose.
+            // The gossip store is not empty, so the cluster survived and may have deleted the missing keys on purpose.
             return;
         }
         for key in check

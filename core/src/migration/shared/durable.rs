@@ -12,7 +12,8 @@ use crate::migration::removals::{Absences, Corrections};
 use crate::migration::write_path::outbox::Outbox;
 use crate::shared_map::SharedMap;
 
-/// The part of a [`crate::migration::MultiCore`] that survives an actor restart: phase, outbox, intents and known values.
+/// The state of a [`crate::migration::MultiCore`] that survives an actor restart. It includes the migration phase, the
+/// queued writes, the changes that running operations are about to make, and the last known value of each key.
 ///
 /// Cloning only increments a few reference counts. The maps are shared, and a later change copies only a small part of
 /// them.
@@ -26,7 +27,7 @@ pub struct Durable {
     pub(crate) pending: Option<Side>,
     /// For each key, the merge of all values delivered to readers or acknowledged to writers.
     pub(crate) known: SharedMap<Arc<str>, Value>,
-    /// The ring entries for which the primary overrules `known`.
+    /// The ring entries for which the primary's state overrides the merged value in `known`.
     pub(crate) corrections: Corrections,
     /// The ring entries that the primary lacks and the other store may still have.
     pub(crate) absences: Absences,
@@ -42,13 +43,13 @@ pub struct Durable {
     pub(crate) totals: Totals,
     /// When the secondary last had all the data.
     pub(crate) safe_at: Option<Instant>,
-    /// After a flip with mirroring on: backfill runs that start before this time delay copying keys that only the new
-    /// primary has.
+    /// Set after a flip with mirroring on. A backfill that starts before this time waits before it copies keys that
+    /// only the new primary has.
     pub(crate) settles_until: Option<Instant>,
     /// The progress of a restore.
     pub(crate) restore_stage: RestoreStage,
-    /// After a start with an empty gossip store and mirroring off: the number of checks that found keys in the
-    /// secondary.
+    /// The number of checks that found keys only in the secondary. Set only if the node started with an empty gossip
+    /// store and mirroring off.
     pub(crate) after_crash: Option<u32>,
     /// The error from a primary that rejects ring writes.
     pub(crate) refused: Option<RefusedWrite>,
@@ -122,8 +123,9 @@ pub(crate) struct UnconfirmedDelete {
     pub(crate) times: u32,
     /// When the next check is due.
     pub(crate) due: Instant,
-    /// When to stop checking. A store that still has the key is checked for a while, because the delete may be in
-    /// flight. Checks of a former primary also end, because other nodes may write the key to the new one.
+    /// When to stop checking. If the store still has the key, checks continue for a while, because the delete may be in
+    /// flight. If the store is no longer the primary, checks must end too, because other nodes may write the key to the
+    /// new primary.
     pub(crate) until: Option<Instant>,
 }
 
@@ -145,7 +147,7 @@ pub(crate) enum RestoreStage {
     None,
     /// Checking whether the primary has any live data.
     Checking,
-    /// Merging the secondary into the primary. The primary is not checked again, because this node may have written its
-    /// data.
+    /// Merging the secondary into the primary. After a restart, the primary is not checked for live data again, because
+    /// this restore may itself have written that data.
     Copying,
 }

@@ -11,7 +11,8 @@ use crate::migration::parity::missing::{Missing, missing};
 
 /// See the [module documentation](self).
 pub(crate) trait Policy: fmt::Debug + Send + Sync {
-    /// Returns the data to send so that a store with `found` contains `wanted`. Never removes secondary-only data.
+    /// Returns the data that must be merged into `found` so that it contains `wanted`. The result never removes data
+    /// that only the secondary has.
     fn missing(&self, found: Option<&Value>, wanted: &Value, now: Now) -> Option<Missing> {
         missing(found, wanted, now)
     }

@@ -20,7 +20,7 @@ const FIRST_HIGH_WATER: usize = 16;
 #[derive(Debug, Default)]
 pub(crate) struct Reporter {
     phase: Option<Phase>,
-    /// Whether each gate is open: (last reported, last seen).
+    /// For each gate: whether it was open when last reported, and whether it was open at the last check.
     gates: BTreeMap<Cow<'static, str>, (bool, bool)>,
     checked_at: Option<Instant>,
     /// The maximum outbox length so far.

@@ -26,7 +26,7 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug, Default)]
 pub(crate) struct StoreMismatch {
     due: Option<Instant>,
-    /// By ring key: since when the fleet has been writing to the secondary, and the instances last seen there.
+    /// For each ring key: when the fleet was first seen writing to the secondary, and the instances last seen there.
     rings: BTreeMap<Arc<str>, Sighting>,
 }
 
@@ -79,7 +79,8 @@ impl StoreMismatch {
         let fresh = secondary_ring.into_iter().flat_map(Desc::live).filter(|(id, one)| {
             ***id != *shared.config.own && one.timestamp.abs_diff(now.unix_secs()) <= timeout.unsigned_abs()
         });
-        // `behind`: instances that are fresh in the secondary but stale in the primary.
+        // Split the instances with a recent heartbeat in the secondary. An instance is `behind` if the primary lacks it
+        // or its heartbeat there is more than half a timeout older. The others are `level`.
         let shown = |id: &Arc<str>| {
             primary_ring.and_then(|primary_ring| primary_ring.instances.get(id)).map_or(i64::MIN, |one| one.timestamp)
         };
@@ -98,8 +99,8 @@ impl StoreMismatch {
         self.rings.insert(key, Sighting { since, count, ids });
     }
 
-    /// Returns a message for each ring where the mismatch has lasted longer than all nodes need to reload a runtime
-    /// file.
+    /// Returns a message for each ring whose mismatch has lasted a heartbeat timeout. That is longer than all nodes
+    /// need to reload a runtime file.
     pub(crate) fn problems(&self, shared: &Shared, now: Now) -> impl Iterator<Item = (&Arc<str>, String)> {
         let (primary, other, mirror) = (shared.primary_name(), shared.other_name(), shared.durable.mirror);
         let timeout = shared.config.heartbeat_timeout;

@@ -24,7 +24,7 @@ fn verified(bench: &Harness) -> bool {
     bench.core.status(bench.now).backfill.verified
 }
 
-/// Turns the mirror on between these stores.
+/// Turns mirroring on and runs the backfill between these stores.
 fn backfilled(stores: &mut Stores) -> Harness {
     let mut bench = Harness::comparing(MultiConfig::default(), Now::read());
     for (key, value) in &stores.0[Side::A.index()] {
@@ -204,7 +204,7 @@ fn key_that_times_out_does_not_block_other_keys() {
         while let Some((id, _, task)) = tasks.pop() {
             let answer = match task {
                 Task::List { .. } => Ok(TaskResult::Keys(vec!["a".into(), "b".into(), "c".into()])),
-                // At first, the store responds for no key.
+                // Reads of every key time out for the first ten seconds. Reads of `a` always do.
                 Task::Get { key } if &*key == "a" || second < 10 => {
                     Err(StoreError::Timeout { store: StoreKind::Consul, after: secs(2) })
                 }

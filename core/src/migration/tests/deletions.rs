@@ -338,7 +338,8 @@ fn key_only_in_the_new_primary_is_copied_back_only_if_it_persists() {
     assert!(matches!(&bench.tasks()[..], [(_, Side::A, Task::Join { .. })]));
 }
 
-/// Sets up a flip to gossip with a key that only the new primary has. The key has been read but not yet reconciled.
+/// Sets up a flip to gossip, with a key that only gossip has. The node has read the key, but has not yet copied it to
+/// the old primary.
 fn settling() -> Harness {
     let mut bench = Harness::new();
     bench.runtime(mirror(true));
@@ -347,7 +348,7 @@ fn settling() -> Harness {
     bench
 }
 
-/// Responds as two stores of which only side B has the key. Returns whether the core tried to create it on side A.
+/// Completes the core's tasks as if only side B had the key. Returns whether the core tried to write the key to side A.
 fn answer(bench: &mut Harness) -> bool {
     let mut created = false;
     let mut tasks = bench.tasks();
@@ -376,7 +377,7 @@ fn rechecks_do_not_extend_the_settling_delay_of_a_key() {
         bench.wait(secs(1));
         answer(&mut bench)
     });
-    // The outbox's maximum backoff plus the duration of one attempt.
+    // The delay, in seconds, is the outbox's maximum backoff plus the duration of one attempt.
     assert_eq!(created, Some(32), "copied only once any in-flight delete must have arrived");
 }
 

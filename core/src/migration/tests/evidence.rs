@@ -1,4 +1,4 @@
-//! Tests the gates that need evidence about the fleet, and the fleet's verdict.
+//! Tests the gates that depend on observing other nodes, and the fleet-wide verdict on whether a flip is safe.
 
 use super::super::*;
 use super::fake_stores::{Stores, report};
@@ -12,7 +12,7 @@ use crate::swim::Mirroring;
 
 const ON: PeerKind = PeerKind::Reports(Mirroring::On);
 
-/// Returns members with these names that report that they mirror.
+/// Returns gossip members with these names, each of which reports that its mirror is on.
 pub(crate) fn mirroring_peers(names: impl IntoIterator<Item = impl Into<String>>) -> Vec<Peer> {
     names.into_iter().map(|name| Peer { name: name.into(), ip: None, kind: ON }).collect()
 }
@@ -44,7 +44,8 @@ impl Scenario {
         self.stores.work(&mut self.bench);
     }
 
-    /// Sets the members. A reader makes up the member count if `c` is not one.
+    /// Sets the gossip members to `a`, `b` and `reader`. If `kind` is set, also adds a member of that kind for instance
+    /// `c`.
     fn set_kind_of_c(&mut self, kind: Option<PeerKind>) {
         let mut peers = mirroring_peers(["a", "b", "reader"]);
         peers.extend(kind.map(|kind| Peer { name: "c-0badf00d".into(), ip: None, kind }));
@@ -207,7 +208,7 @@ fn without_gossip_heartbeats_are_the_only_evidence() {
 fn a_foreign_instance_blocks_steadily_although_it_is_usually_marked_as_left() {
     let mut scenario = Scenario::new(MultiConfig::default());
     for round in 0..12 {
-        // A dskit member overwrites each of its heartbeats with a tombstone.
+        // Simulate a dskit member that keeps overwriting the heartbeats of `z` with tombstones.
         scenario.write(Side::B, "z", if round % 4 == 0 { InstanceState::Active } else { InstanceState::Left });
         scenario.run(5);
         assert_ne!(scenario.blocking(), "", "round {round}");

@@ -1,4 +1,4 @@
-//! Two fake stores that a test fills and that complete a core's tasks.
+//! Two fake stores. A test fills them with values, and they then execute the store tasks that a core requests.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -110,7 +110,8 @@ pub(super) fn closed(bench: &Harness) -> Vec<Cow<'static, str>> {
     bench.core.gates(bench.now).into_iter().filter(|gate| !gate.open).map(|gate| gate.name).collect()
 }
 
-/// Sets up mirroring with a three-instance ring in the primary that this node has seen and backfilled.
+/// Sets up a node with the mirror on. The primary holds a ring of three instances, which the node has already seen and
+/// copied to the secondary.
 pub(super) fn mirroring(require_parity: bool) -> (Harness, Stores) {
     let mut bench = Harness::comparing(MultiConfig { require_parity, ..MultiConfig::default() }, Now::read());
     let mut stores = Stores::default();

@@ -1,5 +1,5 @@
-//! Fleets in virtual time: a full migration with many simultaneous faults, and some specific situations. `scenarios`
-//! tests the faults one at a time.
+//! Tests simulated fleets in virtual time: a full migration with many simultaneous faults, and some specific
+//! situations. The `scenarios` module tests one fault at a time.
 
 use rand::RngExt as _;
 
@@ -15,7 +15,8 @@ fn assert_clean(world: &World, what: &str, seed: u64) {
     assert!(world.violations.is_empty(), "{what}, seed {seed}: {} violations, {shown:#?}", world.violations.len());
 }
 
-/// Runs a full migration: mirror on, a skewed swap, sometimes a rollback halfway, and faults at random times.
+/// Runs a full migration with faults at random times. Nodes turn the mirror on and then flip at different times. Some
+/// runs roll back halfway.
 pub(super) fn migration(seed: u64, fault: Fault) -> World {
     let nodes = 3 + (seed % 3) as usize;
     let mut world = fleet(seed, nodes, fault);
@@ -52,7 +53,7 @@ pub(super) fn migration(seed: u64, fault: Fault) -> World {
             _ => world.plan(at, move |world| world.crash(n)),
         }
     }
-    // One instance leaves, in the second of the flip.
+    // One instance leaves within a second after the flip begins.
     let at = secs(flip_from) + millis(world.rng.random_range(0..1000));
     world.plan(secs(10), |world| {
         world.put(1, RING, "leaver");
@@ -90,7 +91,8 @@ fn fleet_migrates_under_faults_without_losing_an_acknowledged_write() {
     assert!(late > 500 && flips > 900 && failed > 1000 && acked > 50_000, "{late} {flips} {failed} {acked}");
 }
 
-/// A swap with the mirror off: only the carry-over moves anything.
+/// Runs a flip with the mirror off. Data then reaches gossip only because each node carries over its known values when
+/// it flips.
 pub(super) fn plain_swap(seed: u64, fault: Fault) -> World {
     let mut world = fleet(seed, 4, fault);
     let skew = [0, 10, 100, 600][(seed % 4) as usize];
@@ -120,7 +122,7 @@ fn flip_without_mirroring_carries_over_known_keys() {
     }
 }
 
-/// The age of the oldest heartbeat in gossip after Consul was down for two minutes.
+/// Takes Consul down for two minutes with the mirror on, and returns the age of the oldest heartbeat in gossip.
 pub(super) fn starved(fault: Fault) -> std::time::Duration {
     let mut world = fleet(7, 4, fault);
     world.late_permille = 0;

@@ -1,4 +1,4 @@
-//! The mergeable value of the tests: names with the latest write, or tombstone, of each.
+//! A mergeable map for tests. It keeps the latest write or tombstone for each name.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,10 +6,11 @@ use std::sync::Arc;
 use crate::clock::Now;
 use crate::kv::{Mergeable, Value};
 
-/// When, and what is there or `None` for a tombstone.
+/// A timestamp and a value. The value is `None` for a tombstone.
 pub(crate) type Entry = (u64, Option<u64>);
 
-/// Name → entry. The greater pair wins. Copies share: the world makes many.
+/// Maps names to entries. In a merge, the greater entry wins. Clones share their data, because the simulation makes
+/// many.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Map(pub(crate) Arc<BTreeMap<Arc<str>, Entry>>);
 
@@ -41,7 +42,7 @@ impl Map {
         other.0.iter().all(|(name, theirs)| self.has(name, theirs))
     }
 
-    /// Whether the entry is there, or a later one of that name.
+    /// Returns whether the map holds `entry`, or a newer entry, under `name`.
     pub(crate) fn has(&self, name: &str, entry: &Entry) -> bool {
         self.0.get(name).is_some_and(|ours| ours >= entry)
     }

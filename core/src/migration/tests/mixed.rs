@@ -59,7 +59,7 @@ struct Fleet {
     central: Central,
     /// The runtime file that starting nodes read.
     file: RuntimeMulti,
-    /// Whether wired nodes write tombstones to the central store.
+    /// Whether Annulus nodes with both stores (`Kind::Wired`) write tombstones to the central store.
     keep_tombstones: bool,
     /// Whether planned faults, scaling and restarts are cancelled.
     frozen: bool,
@@ -68,8 +68,8 @@ struct Fleet {
     trace: Option<BTreeMap<String, String>>,
 }
 
-/// Returns the seeds of a property: `short` in a normal test run, and 5,000 in a soak. `ANNULUS_SEED` selects a range
-/// such as `100..200`, or one seed to trace.
+/// Returns the seeds on which to check a property: `short` seeds in a normal test run, and 5,000 in a soak. Set
+/// `ANNULUS_SEED` to select a range such as `100..200`, or one seed to trace.
 fn seeds(short: u64) -> Range<u64> {
     let Ok(seeds) = std::env::var("ANNULUS_SEED") else {
         return 0..if std::env::var_os("ANNULUS_SOAK").is_some() { 5000 } else { short };

@@ -1,4 +1,4 @@
-//! Readers never go back in time.
+//! Checks that a reader never sees an older value after a newer one.
 
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ fn deletion_applies_when_it_comes_from_the_store_that_delivered_the_key() {
     let mut watch = watch();
     deliver(&mut watch, 0, Some(Map::one("a", 5, Some(5))));
     assert_eq!(deliver(&mut watch, 0, None), None);
-    // Later values start from a clean state.
+    // The deleted entry `a` must not be merged into later values.
     let read = deliver(&mut watch, 0, Some(Map::one("b", 1, Some(1)))).unwrap();
     assert_eq!(read.live("a"), None);
 }

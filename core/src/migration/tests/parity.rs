@@ -185,7 +185,8 @@ fn data_lost_by_the_secondary_is_recopied_from_the_primary() {
     let once = Map::one("n", 2, Some(2)).value();
     stores.put(Side::A, "map", &once);
     bench.input(Input::Delivered { key: "map".into(), side: Side::A, value: Some(once.clone()) });
-    // A snapshot is restored there: one key is gone, another one is older, and an instance is missing.
+    // Simulate restoring a snapshot of the secondary: first the keys are gone, then they hold older values, in which an
+    // instance is missing.
     for (ring_there, map_there) in [(None, None), (Some(ring(&["a", "k"], bench.now)), Some(Map::default().value()))] {
         stores.0[Side::B.index()].clear();
         for (key, there) in [("ring", ring_there), ("map", map_there)] {
@@ -262,7 +263,7 @@ fn key_delivered_during_a_pending_primary_read_stays_known() {
 fn every_gate_closes_for_its_reason() {
     let (mut bench, mut stores) = mirroring(true);
     assert!(closed(&bench).is_empty());
-    // A write that the secondary does not accept.
+    // Make a write that the secondary does not accept.
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(ring(&["b"], bench.now))));
     bench.wait(secs(3));
@@ -303,7 +304,8 @@ fn instances_only_in_the_secondary_close_the_gate_unless_newly_joined() {
     bench.wait(secs(5));
     stores.work(&mut bench);
     assert!(gate(&bench).open && gate(&bench).warning.is_none());
-    // A long-standing instance either belongs to another cluster or was lost by this one.
+    // An instance that registered long ago but is only in the secondary either belongs to another cluster, or was lost
+    // by the primary.
     stores.put(Side::B, "ring", &ring(&["a", "c", "k", "x"], bench.now));
     bench.wait(secs(5));
     stores.work(&mut bench);
@@ -346,7 +348,7 @@ fn keys_only_in_the_secondary_close_the_gate_and_are_restored_on_request() {
     let (mut bench, mut stores) = mirroring(true);
     let lost = Map::one("n", 1, Some(1)).value();
     stores.put(Side::B, "lost", &lost);
-    // This value has no live entries, so nothing is lost.
+    // The key `empty` holds only a tombstone, so its absence from the primary does not count as a loss.
     stores.put(Side::B, "empty", &Map::one("n", 1, None).value());
     let mut seconds = 0;
     while !closed(&bench).contains(&"parity".into()) {

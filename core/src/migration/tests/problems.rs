@@ -65,13 +65,13 @@ fn known_key_lost_by_the_primary_is_reported_and_restored_on_request() {
 
 #[test]
 fn deleted_key_is_not_reported_as_lost() {
-    // Another node deletes it, and mirrors that a moment later.
+    // Another node deletes the key from the primary, and mirrors the deletion a moment later.
     let (mut bench, mut stores) = with_seen_key();
     stores.0[Side::A.index()].remove("once");
     for _ in 0..30 {
         bench.wait(secs(5));
         stores.work(&mut bench);
-        // The entries are deleted, or the key is.
+        // Once a comparison finds the difference, mirror the deletion by writing a tombstone to the secondary.
         if bench.core.status(bench.now).parity.is_some_and(|parity| !parity.equal) {
             stores.put(Side::B, "once", &Map::one("n", 2, None).value());
         }
@@ -79,7 +79,7 @@ fn deleted_key_is_not_reported_as_lost() {
     }
     assert!(closed(&bench).is_empty());
 
-    // This node deletes it, and the other store refuses that for a while.
+    // This node deletes the key, and the secondary rejects the deletion for a while.
     let (mut bench, mut stores) = with_seen_key();
     bench.input(Input::Op { id: OpId(9), key: "once".into(), kind: OpKind::Delete });
     stores.0[Side::A.index()].remove("once");

@@ -1,4 +1,5 @@
-//! A node that starts on gossip: when it restores values from the other store, and which operations wait for that.
+//! Tests when a node that starts on gossip restores values from the other store, and which operations wait for the
+//! restore.
 
 use super::super::*;
 use super::fake_stores::{Stores, ring, task};
@@ -12,7 +13,7 @@ use crate::ring::{Desc, RingOptions};
 
 const FLIPPED: RuntimeMulti = RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: Some(true) };
 
-/// A node that has started and waits for its runtime file, and a Consul with a key that is written once.
+/// Returns a node that is still waiting for its runtime file, and stores in which only Consul holds the key `once`.
 fn started() -> (Harness, Stores) {
     let config = MultiConfig { wait_for_runtime: true, ..MultiConfig::default() };
     let (bench, mut stores) = (Harness::comparing(config, Now::read()), Stores::default());
@@ -83,7 +84,7 @@ fn restore_waits_briefly_for_an_unavailable_store_and_completes_later() {
     said.extend(work_without_consul(&mut bench, &mut stores));
     assert!(runs(&said).is_some(), "the wait is bounded");
     assert_eq!(bench.core.problems(bench.now)[0].code, MigrationFault::RestoreWaits);
-    // It has written something by now, and its actor dies.
+    // The node writes a new key, and then its actor crashes.
     stores.put(Side::B, "new", &Map::one("n", 2, Some(2)).value());
     let config = bench.core.shared.config.clone();
     bench.core = MultiCore::resume(config, bench.core.durable(), bench.now);
@@ -116,8 +117,8 @@ fn no_restore_without_mirroring_or_from_gossip() {
     }
 }
 
-/// Starts a flipped node with the instance `own` in two rings, and holds one operation. Consul has both rings and two
-/// other keys.
+/// Starts a flipped node whose instance `own` belongs to two rings, and submits one operation that must wait for the
+/// restore. Consul has both rings and two other keys.
 fn with_rings(own: &str) -> (Harness, Stores) {
     let keys = ["ring", "ring2"].map(str::to_owned);
     let config = MultiConfig {
@@ -139,7 +140,7 @@ fn with_rings(own: &str) -> (Harness, Stores) {
     (bench, stores)
 }
 
-/// Returns the restore's writes before the held operation ran, in order.
+/// Returns the keys and values that were restored before the waiting operation ran, in order.
 fn restored(outputs: &[Output]) -> Vec<(String, Value)> {
     let tasks = outputs[..runs(outputs).unwrap()].iter().filter_map(task);
     let write =

@@ -19,7 +19,7 @@ fn gated_flip_is_held_with_a_reason_and_proceeds_when_the_gates_open() {
     assert!(bench.emitted(|event| matches!(event, MigrationEvent::FlipHeld { .. })));
     let reason = bench.core.status(bench.now).pending_flip.unwrap().reason;
     assert!(reason.contains("is missing 0 keys, 2 instances"), "{reason}");
-    // Reported once per set of reasons, not once per comparison.
+    // The blocked flip is reported once per set of reasons, not once per comparison.
     bench.wait(secs(5));
     let said = stores.work(&mut bench);
     assert!(!said.iter().any(|output| matches!(output, Output::Event(MigrationEvent::FlipHeld { .. }))));

@@ -42,11 +42,11 @@ fn down(store: StoreKind) -> StoreError {
 impl Harness {
     pub(super) fn with(config: MultiConfig) -> Self {
         let now = Now::read();
-        // The continuous comparison has its own tests.
+        // Effectively disable the periodic comparison, which has its own tests.
         Self::comparing(MultiConfig { parity_period: Duration::from_secs(100_000), ..config }, now)
     }
 
-    /// Creates a bench that keeps the configured parity comparison period.
+    /// Creates a harness that keeps the configured parity comparison period.
     pub(super) fn comparing(config: MultiConfig, now: Now) -> Self {
         let mut bench = Self { core: MultiCore::new(config, now), now, out: Vec::new() };
         bench.collect();
@@ -57,7 +57,7 @@ impl Harness {
         Self::with(MultiConfig::default())
     }
 
-    /// Creates a bench with mirroring on and an empty backfill completed.
+    /// Creates a harness whose mirror is on and whose backfill has completed without finding any keys.
     pub(super) fn dual() -> Self {
         let mut bench = Self::new();
         bench.runtime(mirror(true));
@@ -121,7 +121,7 @@ impl Harness {
         }
     }
 
-    /// Returns `Some(true)` if the operation was answered with success.
+    /// Returns whether the operation succeeded, or `None` if the core has not replied.
     fn reply(&self) -> Option<bool> {
         self.out.iter().find_map(|output| match output {
             Output::Reply { verdict, .. } => Some(matches!(verdict, Verdict::Done)),

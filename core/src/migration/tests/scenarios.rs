@@ -59,7 +59,7 @@ pub(crate) const STATIC: &str = "collectors/partitions";
 const MIRROR: u64 = 8;
 const FLIP: u64 = 16;
 
-/// Seeds of each scenario.
+/// The number of seeds with which each scenario runs.
 const SEEDS: u64 = 200;
 
 /// The static configuration of the scenarios' nodes.

@@ -44,7 +44,7 @@ fn serve(bench: &mut Harness, primary: &[(&str, u64)], secondary: &[(&str, u64)]
                 TaskResult::Value(held.iter().find(|(held, _)| *held == &*key).map(|(_, count)| entries(*count)))
             }
             Task::Join { key, .. } => {
-                // Both halves of a value are one then.
+                // After the merge, the secondary holds the same value as the primary.
                 secondary.retain(|(held, _)| *held != &*key);
                 secondary.extend(primary.iter().filter(|(held, _)| *held == &*key));
                 joined.push(key);
@@ -175,7 +175,7 @@ fn write_rejected_as_too_large_stays_queued_and_is_reported_once() {
     }
     assert_eq!(joins, 0, "no repeated retries");
     assert_eq!(bench.core.outbox_len(), 1, "the write stays queued");
-    // The limit was learned: another value of that size is known to be too large without trying.
+    // The core has learned the limit, so it flags another value of that size as too large without trying to write it.
     bench.wait(secs(20));
     let list = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::List { .. })).unwrap().0;
     refuse(&mut bench);

@@ -14,7 +14,8 @@ use crate::ring::{Desc, Instance, InstanceState, RingOptions};
 
 const RING: &str = "ring";
 
-/// A node called `own` that joined a ring and has read no runtime file with a section.
+/// Returns a node whose instance `own` has joined a ring. The node has not read a runtime file with a multi store
+/// section.
 fn joiner() -> (Harness, Stores) {
     let config = MultiConfig {
         own: "own".into(),
@@ -26,7 +27,7 @@ fn joiner() -> (Harness, Stores) {
     node
 }
 
-/// Gives the node a runtime file with the section.
+/// Gives the node a runtime file that has the multi store's section.
 fn mirrors((bench, stores): &mut (Harness, Stores)) {
     bench.runtime(mirror(true));
     stores.work(bench);
@@ -41,8 +42,8 @@ fn ring(now: Now, ids: &[&str], age: i64) -> Value {
     Value::new(Desc { instances: ids.iter().map(one).collect(), ..Desc::default() })
 }
 
-/// Runs for two minutes, keeping both stores' rings current. Returns when the problem was reported, and whether it had
-/// cleared by the end.
+/// Runs for two minutes, with the ring `here` in the primary and `there` in the secondary. Returns the second since
+/// which the problem has been reported, or `None` if it is not reported at the end.
 fn goes_on(
     (bench, stores): &mut (Harness, Stores),
     here: impl Fn(Now) -> Value,
@@ -66,7 +67,7 @@ fn goes_on(
 #[test]
 fn non_mirroring_node_reports_live_instances_in_its_secondary() {
     let mut node = joiner();
-    // The other nodes mirror, so this node sees them, but they do not see it.
+    // The other nodes mirror their writes, so this node sees them. They do not see this node.
     let told = goes_on(&mut node, |now| ring(now, &["a", "b", "own"], 3), |now| ring(now, &["a", "b"], 2));
     assert!((60..90).contains(&told.unwrap()), "after a heartbeat timeout: {told:?}");
     let trouble = node.0.core.problems(node.0.now).pop().unwrap();

@@ -1,5 +1,5 @@
-//! Keys that one of the stores cannot hold, and writes that the primary definitely rejected. Neither is queued or
-//! appears anywhere.
+//! Tests writes to keys that one of the stores cannot hold, and writes that the primary definitely rejected. Neither
+//! kind of write may be queued or reach any store.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::kv::{StoreError, StoreKind};
 const BAD: &str = "values/a//b";
 const GOOD: &str = "values/a";
 
-/// The store of side B is a Consul.
+/// Returns a configuration in which side B is Consul, which cannot hold keys that contain `//`.
 fn config() -> MultiConfig {
     let keys =
         KeyCheck::new(|side, key| (side == Side::B && key.contains("//")).then(|| "it has an empty part".to_owned()));
@@ -43,7 +43,7 @@ fn waiting(bench: &Harness) -> usize {
     bench.core.status(bench.now).outbox_len
 }
 
-/// Completes all tasks as two stores would, of which the first holds both keys. Returns the keys that were merged.
+/// Completes all tasks as if side A held both the `BAD` and the `GOOD` key. Returns the keys that the core wrote.
 fn serve(bench: &mut Harness) -> Vec<Arc<str>> {
     let (mut joined, mut tasks) = (Vec::new(), bench.tasks());
     while let Some((id, side, task)) = tasks.pop() {

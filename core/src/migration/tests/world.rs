@@ -124,7 +124,7 @@ pub(crate) struct World {
     removed: BTreeSet<Arc<str>>,
     deleted_keys: BTreeSet<Arc<str>>,
     pub(crate) violations: Vec<String>,
-    /// How long the run continues after the faults end, with and without writes.
+    /// How long the run continues after the faults end: first with writes, then without.
     pub(crate) calm: [Duration; 2],
     pub(crate) tally: Stats,
     /// Whether all writes have stopped.
@@ -180,7 +180,7 @@ impl World {
             quiet: false,
             steps: 0,
         };
-        // Stamps are microseconds of virtual time; start away from zero.
+        // Timestamps are microseconds of virtual time. Start the clock well above zero.
         world.start.unix = secs(1_000_000);
         for n in 0..nodes {
             world.join_fleet(MultiConfig { seed: seed ^ n as u64, ..config.clone() });
@@ -220,7 +220,7 @@ impl World {
         self.push(at.saturating_sub(self.at), SimEvent::Do(Box::new(action)));
     }
 
-    /// Every node writes its own entry of the ring, each period.
+    /// Makes every node write its own ring entry once per `period`.
     pub(crate) fn heartbeats(&mut self, period: Duration) {
         for n in 0..self.nodes.len() {
             self.heartbeats_of(n, period);

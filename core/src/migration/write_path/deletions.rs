@@ -35,7 +35,7 @@ pub(crate) fn settled(shared: &mut Shared, key: &Arc<str>) {
     }
 }
 
-/// Sets a deadline on all open checks after a flip.
+/// Limits how long each unconfirmed delete is still checked after a flip. Existing deadlines are kept.
 pub(crate) fn flipped(shared: &mut Shared, now: Now) {
     let until = now.mono + shared.settle_time();
     for key in shared.durable.unconfirmed.clone().keys() {

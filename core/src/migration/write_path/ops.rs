@@ -27,14 +27,15 @@ enum State {
     Held,
     Running {
         side: Side,
-        /// When to mirror the operation's δ anyway if the store has not responded.
+        /// When to mirror the operation's delta anyway if the store has not responded.
         mirror_at: Option<Instant>,
         /// When to rerun the operation on the new primary, if it is still running on the old one after a flip.
         rerun_at: Option<Instant>,
     },
     /// The primary failed before the callback ran, so the callback is running on the last known value.
     OnCached { failed: Side, error: StoreError },
-    /// Written to the old primary after a flip. Waiting for delivery to the new primary up to `position`.
+    /// The write reached the old primary after a flip. The operation now waits until the outbox has delivered it to the
+    /// new primary. `position` is the write's position in the outbox.
     Joining { wrote: Side, into: Side, position: u64 },
 }
 
@@ -62,9 +63,9 @@ impl Ops {
     }
 
     pub(crate) fn begin(&mut self, shared: &mut Shared, id: OpId, key: Arc<str>, kind: OpKind, now: Now) {
-        // Reject unstorable keys, with two exceptions. Deletes must be able to remove existing ones. Ring keys were
-        // validated with the configuration, and a later rejection by one store must not keep this node out of the
-        // other.
+        // Reject keys that one of the stores cannot hold, with two exceptions. Deletes are allowed, so that such keys
+        // can be removed. Ring keys are allowed because they were validated with the configuration: if one store
+        // rejects a ring key later, this node must still be able to write it to the other store.
         if !matches!(kind, OpKind::Delete)
             && !shared.config.rings.contains_key(&*key)
             && let Some(error) = shared.unstorable_error(&key)
@@ -77,8 +78,9 @@ impl Ops {
         }
     }
 
-    /// Runs or reruns the operation on the current primary. An earlier run's intent stays recorded: if the caller is
-    /// gone there is no further run, and the intent is the only record of the change.
+    /// Runs or reruns the operation on the current primary. The intent (the change that an earlier run was about to
+    /// make) stays recorded. If the caller is gone, the operation never runs again, and the intent is the only record
+    /// of the change.
     fn run(&mut self, shared: &mut Shared, id: OpId, now: Now) {
         let side = shared.durable.primary;
         let Some(op) = self.0.get_mut(&id) else { return };
@@ -182,7 +184,8 @@ impl Ops {
                 shared.forget_deleted(&key);
                 self.acknowledged(shared, id, side, &key, None, now);
             }
-            // "Unchanged" on the old primary does not imply the same on the new one.
+            // The operation changed nothing on the old primary. The new primary may hold another value, so rerun it
+            // there.
             Ok(OpEffect::Unchanged) if !at_primary => self.run(shared, id, now),
             Ok(OpEffect::Unchanged) => {
                 if intent.is_some() {
@@ -198,8 +201,9 @@ impl Ops {
         }
     }
 
-    /// Handles an acknowledged write, or a delete if `delta` is `None`, and queues it for the other side if needed.
-    /// Replies at once if `side` is primary, and otherwise after the new primary also has it.
+    /// Handles a write that `side` acknowledged, or a delete if `delta` is `None`. Queues the change for the other side
+    /// if needed. If `side` is the primary, replies at once. Otherwise replies after the new primary also has the
+    /// change.
     fn acknowledged(
         &mut self,
         shared: &mut Shared,
@@ -218,7 +222,8 @@ impl Ops {
             Some(delta) => shared.enqueue(other, key, delta, Reason::Owed, now),
             None => shared.enqueue_delete(other, key, now),
         };
-        // The key was written before it was known to be unstorable. No delete is sent, so do not wait for one.
+        // If the other store cannot hold the key, no delete is sent to it, so do not wait for one. Such a key was
+        // written before it was known to be unstorable.
         let unstorable = delta.is_none() && shared.config.keys.refusal(other, key).is_some();
         match self.0.get_mut(&id) {
             Some(op) if left_behind && !unstorable => op.state = State::Joining { wrote: side, into: other, position },
@@ -299,7 +304,8 @@ impl Ops {
             _ => false,
         });
         for id in waiting.map(|(id, _)| *id).collect::<Vec<_>>() {
-            // After a failure the write is in the old primary and the outbox, but not yet visible in the new primary.
+            // If the delivery failed, return its error. The write is then in the old primary and the outbox, but is not
+            // yet visible in the new primary.
             self.reply(shared, id, error.cloned().map_or(Verdict::Done, Verdict::Failed));
         }
     }

@@ -1,14 +1,14 @@
 //! The queue of pending writes for one store, with one entry per key.
 //!
-//! A new δ is merged into the queued one, so the outbox is bounded by the number of keys and never drops writes. At
-//! most one task per key is in flight, which keeps deletes and δs in order.
+//! A new delta (δ) is merged into the queued one, so the outbox is bounded by the number of keys and never drops
+//! writes. At most one task per key is in flight, which keeps deletes and deltas in order.
 //!
 //! An outage pauses the whole outbox, and entries take turns probing the store. An error for one key (too large,
 //! undecodable) delays only that key. Oversized values are retried rarely, because they cannot succeed until they
 //! change.
 //!
-//! A store may also fail for one key with an error that looks like an outage, such as a timeout or status 500. If that
-//! recurs while the store acknowledges other keys, the error counts as that key's own.
+//! A store may also fail for just one key with an error that looks like an outage, such as a timeout or status 500. If
+//! that recurs while the store acknowledges other keys, the error is treated as specific to that key.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,14 +26,14 @@ const MAX_IN_FLIGHT: usize = 64;
 /// Retry delay for a value that the store rejected as too large.
 const TOO_LARGE_RETRY: Duration = Duration::from_secs(300);
 
-/// How often a key must fail again, with another key succeeding in between, before its errors count as specific to that
-/// key and not as an outage.
+/// The number of repeated failures after which a key's errors count as specific to that key and not as an outage. A
+/// failure counts only if another key has succeeded since the previous one.
 const LONE_FAILURES: u32 = 2;
 
 /// The position and time at which a write was queued.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stamp {
-    /// The position among all writes queued in this core's outboxes.
+    /// The write's sequence number, called its position. All of this core's outboxes share one sequence.
     pub(crate) seq: u64,
     /// When the write was queued.
     pub(crate) at: Instant,
@@ -42,9 +42,9 @@ pub(crate) struct Stamp {
 /// The reason why a write is queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// A write that must be delivered even if a pending flip is cancelled.
+    /// The write must be delivered even if a pending flip is cancelled.
     Owed,
-    /// A known value for a pending flip. Dropped if the flip is cancelled.
+    /// The write copies a known value to the new primary for a pending flip. It is dropped if the flip is cancelled.
     CarryOver,
 }
 
@@ -65,7 +65,7 @@ enum Work {
 
 #[derive(Clone, Debug, Default)]
 struct Entry {
-    /// The position of a queued delete, which is sent before the δ.
+    /// The position of a queued delete, which is sent before the delta.
     delete: Option<u64>,
     /// The queued δ.
     delta: Option<Value>,
@@ -81,9 +81,10 @@ struct Entry {
     probes: u32,
     /// The store's error, if it rejected the last attempt.
     refusal: Option<Arc<str>>,
-    /// The outbox's `acknowledged` count at this key's last outage error.
+    /// The value of the outbox's `acknowledged` counter when this key last failed with an error that looked like an
+    /// outage.
     failed_at: Option<u64>,
-    /// How often this key had another outage error although a different key had succeeded since the previous one.
+    /// The number of this key's outage-like errors for which another key had succeeded since the previous error.
     lone_failures: u32,
 }
 
@@ -166,7 +167,7 @@ impl Outbox {
         self.oldest.first().is_none_or(|((oldest, _), _)| *oldest > seq)
     }
 
-    /// Returns the merge of the key's queued and in-flight δs.
+    /// Returns the key's queued and in-flight deltas, merged into one.
     pub(crate) fn pending(&self, key: &str, now: Now) -> Option<Value> {
         let entry = self.entries.get(key)?;
         let flying = entry.flight.as_ref().and_then(|flight| match &flight.work {
@@ -185,7 +186,7 @@ impl Outbox {
         self.entries.get(key).is_some_and(|entry| entry.delete.is_some() || flies(entry))
     }
 
-    /// Merges `delta` into the key's queued δ.
+    /// Merges `delta` into the key's queued delta.
     pub(crate) fn push_delta(&mut self, key: &Arc<str>, delta: &Value, stamp: Stamp, reason: Reason, now: Now) {
         self.change(key, |entry| {
             entry.delta = Some(match entry.delta.take() {
@@ -196,14 +197,14 @@ impl Outbox {
         });
     }
 
-    /// Replaces the key's queued δ by the result of `edit`, if there is one.
+    /// If the key has a queued delta, replaces it with the result of `edit`.
     pub(crate) fn edit_delta(&mut self, key: &Arc<str>, edit: impl FnOnce(&Value) -> Option<Value>) {
         if let Some(delta) = self.entries.get(key).and_then(|entry| entry.delta.as_ref()).and_then(edit) {
             self.change(key, |entry| entry.delta = Some(delta));
         }
     }
 
-    /// Queues a delete, which supersedes the key's queued δ.
+    /// Queues a delete, which supersedes the key's queued delta.
     pub(crate) fn push_delete(&mut self, key: &Arc<str>, stamp: Stamp) {
         self.change(key, |entry| {
             entry.delta = None;
@@ -272,7 +273,7 @@ impl Outbox {
             let Some(oldest) = entry.waiting.take() else { return (None, false) };
             let (work, newest) = match (entry.delete.take(), entry.delta.take()) {
                 (Some(seq), delta) => {
-                    // The δ queued after the delete stays queued.
+                    // A delta that was queued after the delete stays queued.
                     entry.waiting = delta.is_some().then_some(oldest);
                     entry.delta = delta;
                     (Work::Delete, seq)
@@ -400,7 +401,8 @@ impl Outbox {
         }
     }
 
-    /// Drops writes that were queued only for a flip: all of them if it was cancelled, or those of one deleted key.
+    /// Drops writes that were queued only for a flip. Pass `None` to drop all of them when the flip is cancelled, or a
+    /// deleted key to drop only that key's.
     pub(crate) fn drop_carry_over(&mut self, only: Option<&Arc<str>>) {
         let drop = |entry: &mut Entry| {
             if !entry.owed {
@@ -422,7 +424,7 @@ impl Outbox {
         }
         match self.retry_at {
             Some(at) if at > now => Some(at),
-            // Entries without a retry time wait for a task to finish.
+            // Entries without a retry time need no deadline, because they are sent when a running task finishes.
             _ => self.delayed.first().map(|((at, _), ())| *at).filter(|at| *at > now),
         }
     }
@@ -439,7 +441,7 @@ impl Entry {
     fn requeue(&mut self, flight: InFlight, now: Now) {
         match flight.work {
             Work::Delete => self.delete = self.delete.max(Some(flight.newest)),
-            // A later delete supersedes the δ.
+            // A later delete supersedes the delta.
             Work::Join(_) if self.delete.is_some() => {}
             Work::Join(value) => {
                 self.delta = Some(match self.delta.take() {

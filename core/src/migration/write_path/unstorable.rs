@@ -13,7 +13,8 @@ use crate::migration::shared::Shared;
 use crate::migration::status::event::MigrationEvent;
 use crate::migration::status::{Gate, MAX_LISTED_KEYS};
 
-/// Maximum number of unstorable keys tracked per store. Other writers control the total, and a gate lists only three.
+/// Maximum number of unstorable keys tracked per store. The limit is needed because other writers can create any number
+/// of them. A gate lists only three.
 const MAX_UNSTORABLE_KEYS: usize = 1000;
 
 impl Shared {

@@ -58,8 +58,8 @@ fn put_number(out: &mut Vec<u8>, tag: u32, number: u64) {
     }
 }
 
-/// Appends packed tokens. Fifteen in sixteen take five bytes, and sorting puts those last, so they are written without
-/// branching.
+/// Appends the tokens as a packed field. Fifteen in sixteen random tokens encode to five bytes. Those come last in a
+/// sorted list, so they are written without branching.
 fn put_tokens(out: &mut Vec<u8>, tokens: &[u32]) {
     if tokens.is_empty() {
         return;
@@ -133,7 +133,7 @@ struct Fields<'a> {
 pub(super) struct Buffers {
     /// Scratch space for tokens.
     tokens: Vec<u32>,
-    /// The first zones that were read.
+    /// The first zone names that were decoded, which later instances share.
     zones: Vec<Arc<str>>,
 }
 

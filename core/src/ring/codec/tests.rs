@@ -54,9 +54,9 @@ fn raw_entry(key: &str, value: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Field 13 as a number, field 20 as two texts, field 4, which is retired, in four bytes.
+/// Unknown fields: 13 as a number, 20 as two strings, and the retired field 4 as four bytes.
 const UNKNOWN: &[u8] = &[0x68, 0x2A, 0xA2, 0x01, 2, b'h', b'i', 0xA2, 0x01, 1, b'!', 0x25, 1, 2, 3, 4];
-/// The same, the fields in order.
+/// The fields of `UNKNOWN`, sorted by field number.
 const CANONICAL: &[u8] = &[0x25, 1, 2, 3, 4, 0x68, 0x2A, 0xA2, 0x01, 2, b'h', b'i', 0xA2, 0x01, 1, b'!'];
 
 fn protobuf(desc: &Desc) -> Vec<u8> {
@@ -267,9 +267,9 @@ fn unusual_but_valid_rings_decode_as_in_go() {
 
 #[test]
 fn a_block_that_declares_more_than_its_bytes_can_hold_is_refused_before_allocating() {
-    // Four gigabytes, in five bytes of header and none of content.
+    // A five-byte header declares four gigabytes, but no content follows.
     assert!(reason(&[0xFF, 0xFF, 0xFF, 0xFF, 0x0F]).contains("declare"));
-    // Within the ratio, but above the cap.
+    // The declared size is plausible for the compressed size, but exceeds the absolute limit.
     let mut large = vec![0x81, 0x80, 0x80, 0x10];
     large.resize(3 << 20, 0);
     assert!(reason(&large).contains("declare"));
@@ -299,12 +299,12 @@ fn hostile_rings_are_refused() {
     let millions = [&[0x32, 0x80, 0x80, 0x80, 0x08][..], &vec![0; 16 << 20]].concat();
     assert!(reason(&block(&raw_entry("a", &millions))).contains("bytes, more than 65536"));
     assert!(reason(&block(&raw_entry("a", &groups))).contains("wire type 3"));
-    // An entry of no fields at all, and one whose key is a number.
+    // A map entry without any fields, and one whose key is a number instead of a string.
     assert!(reason(&block(&[0x0A, 0])).contains("has no id"));
     assert!(reason(&block(&[0x0A, 2, 0x08, 1])).contains("wrong wire type"));
     assert!(reason(&block(&[0x08, 1])).contains("wrong wire type"));
     assert!(reason(&block(&[0x0A, 3, 0x0A, 1, 0xFF])).contains("UTF-8"));
-    // No field number, and one that does not exist.
+    // Invalid field tags: number 0, truncated, and longer than 64 bits.
     assert!(reason(&block(&[0x00, 1])).contains("field number 0"));
     assert!(reason(&block(&[0xFF; 9])).contains("truncated"));
     assert!(reason(&block(&[0xFF; 11])).contains("64 bits"));

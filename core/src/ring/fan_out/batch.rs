@@ -169,7 +169,7 @@ impl<F: Future<Output = Result<(), E>>, E> Batch<F, E> {
     }
 }
 
-/// Only the calls are pinned, and each is boxed.
+/// A `Batch` can be moved safely: only its calls need pinning, and each call is boxed.
 impl<F, E> Unpin for Batch<F, E> {}
 
 impl<F: Future<Output = Result<(), E>>, E> Future for Batch<F, E> {

@@ -5,8 +5,8 @@ use crate::ring::lookup::replication::{RingError, SelectedReplicas};
 /// The keys of a batch grouped by instance, and each key's quorum.
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    /// One element per call: the roster number of the instance to call, and the offset in `places` at which that call's
-    /// key indices end.
+    /// One element per call: the number of the instance to call, and the offset in `places` at which that call's key
+    /// indices end.
     ends: Vec<(u32, usize)>,
     places: Vec<usize>,
     /// By key: the number of replicas, and how many may fail.
@@ -37,7 +37,7 @@ impl Groups {
             if *count > 0 {
                 ends.push((number, end));
             }
-            // From here on, the count is this instance's next write position.
+            // Reuse the counter to hold the next index in `places` to fill for this instance.
             *count = start;
         }
         let mut places = vec![0; end];

@@ -98,7 +98,8 @@ impl ReplicationSet {
         self.snapshot.at(self.chosen.members[place])
     }
 
-    /// Groups instance indices into units that must respond together. Also returns how many units may fail.
+    /// Groups the instances' indices into units, and returns them with the number of units that may fail. A unit is a
+    /// whole zone if zone failures are tolerated, and otherwise a single instance.
     fn units(&self) -> (Vec<Vec<usize>>, usize) {
         if self.max_unavailable_zones() == 0 {
             return ((0..self.len()).map(|place| vec![place]).collect(), self.max_errors());

@@ -21,13 +21,13 @@ pub(super) struct QuorumTracker {
     /// By unit: the number of pending calls, or `None` if one failed.
     waiting: Vec<Option<usize>>,
     asked: usize,
-    /// How many more units must respond, and how many more may fail.
+    /// `missing` is how many more units must respond, and `spare` is how many more may fail.
     missing: usize,
     spare: usize,
 }
 
 impl QuorumTracker {
-    /// `units` yields the size of each unit. `spare` units may fail.
+    /// Creates a tracker. `units` yields the number of instances in each unit, and `spare` is how many units may fail.
     pub(super) fn new(units: impl Iterator<Item = usize>, spare: usize) -> Self {
         let waiting: Vec<_> = units.map(Some).collect();
         Self { asked: 0, missing: waiting.len().saturating_sub(spare).max(1), spare, waiting }

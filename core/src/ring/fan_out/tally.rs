@@ -91,7 +91,8 @@ impl Key {
         let [caller, instance] = self.faults;
         let most = caller.max(instance);
         // The key fails if one kind of error (client or instance) alone exceeds the tolerated failures. It also fails
-        // if both kinds together do, and the pending responses cannot take either kind over that limit.
+        // if the two kinds together exceed that limit, and too few responses are pending for either kind to exceed it
+        // alone.
         most > self.spare || (caller + instance > self.spare && most + self.waiting <= self.spare)
     }
 }

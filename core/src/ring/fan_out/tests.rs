@@ -131,7 +131,7 @@ fn a_batch_ends_when_every_key_has_a_quorum_or_one_cannot_have_it() {
     let (result, rest) = batch(&[("n00", None), ("n01", Some(Err("500"))), ("n02", Some(Err("500")))]).unwrap();
     assert!(result == failed("n02", "500") || result == failed("n01", "500"), "{result:?}");
     assert_eq!(rest, 1);
-    // The third response decides whether this is a client or a server error.
+    // After one client error and one server error, the batch waits for the third response to decide which to report.
     assert_eq!(batch(&[("n00", None), ("n01", Some(Err("400"))), ("n02", Some(Err("500")))]), None);
     let (result, _) =
         batch(&[("n00", Some(Err("400"))), ("n01", Some(Err("400"))), ("n02", Some(Err("500")))]).unwrap();

@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 use super::write_stall::WriteStallDetector;
 use crate::clock::Now;
 
-/// The longest expected gap between calls to [`HealthClock::detect_pause`], which the snapshot publisher makes every second.
+/// The longest expected gap between calls to [`HealthClock::detect_pause`]. The snapshot publisher calls it every
+/// second.
 const MAX_POLL_GAP: Duration = Duration::from_secs(4);
 
 /// The health clock for one store.
@@ -121,7 +122,7 @@ impl HealthClock {
     /// Records that the store is unreachable. The clock stops at the last contact, or at `now` if there was none.
     pub fn store_lost(&mut self, now: Now) {
         if self.frozen.is_none() {
-            // An outage that starts within the previous grace period inherits its lag.
+            // If the outage starts during the previous outage's grace period, the clock stops at its lagged time.
             let contact = self.contact.unwrap_or(now);
             let contact = self.writes.stalled_since(now).unwrap_or(contact);
             self.frozen = Some(self.lagged_time(contact));
@@ -207,7 +208,8 @@ mod tests {
     fn health_clock_skips_a_suspension_or_wall_clock_step() {
         let start = Now::read();
         let suspended = start + MINUTE;
-        // Both clocks advance for a stopped process. Only one does for a suspended machine or a clock step.
+        // If the process is stopped, both the monotonic and the wall clock advance. If the host is suspended or its
+        // clock is set forward, only the wall clock does.
         let set = Now { unix: suspended.unix, ..start + SECOND };
         for back in [suspended, set] {
             let mut health_clock = HealthClock::new(MINUTE);
@@ -239,7 +241,8 @@ mod tests {
         assert_eq!(health_clock.health_at(back + MINUTE * 5), start.unix);
         let again = back + MINUTE * 6;
         health_clock.store_seen(again);
-        // After sixteen minutes of outages in total, a heartbeat from just before the first must not have aged by them.
+        // The outages lasted sixteen minutes in total. That time must not count towards the age of a heartbeat from
+        // just before the first outage.
         assert_eq!(health_clock.health_at(again + SECOND * 30), start.unix + SECOND * 30);
         assert_eq!(health_clock.health_at(again + MINUTE), (again + MINUTE).unix);
     }
@@ -266,7 +269,8 @@ mod tests {
         }
     }
 
-    /// Simulates three instances (the local one first) that try to write every 15 s. `check` receives their ages.
+    /// Simulates three instances (the local one first) that try to write every 15 s. `check` receives the ages of their
+    /// heartbeats.
     fn run(taken: impl Fn(usize, u64) -> bool, check: impl Fn(u64, [Duration; 3], bool)) {
         let start = Now::read();
         let mut health_clock = HealthClock::new(MINUTE + SECOND * 15).with_write_timeout(SECOND * 30);

@@ -97,7 +97,7 @@ impl Offsets {
             .filter_map(|(id, other)| Some((*other.samples.iter().max()?, id)))
             .collect();
         offsets.sort_unstable();
-        // Of two middle values, use the smaller error.
+        // If there are two middle values, use the one closer to zero.
         let (low, high) = (offsets.len().saturating_sub(1) / 2, offsets.len() / 2);
         let (offset_secs, example) =
             [offsets.get(low)?, offsets.get(high)?].into_iter().min_by_key(|(offset, _)| offset.unsigned_abs())?;

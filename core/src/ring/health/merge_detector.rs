@@ -15,7 +15,7 @@ use crate::ring::Snapshot;
 /// How long a suspect counts as recent, in seconds. The suspicion may be wrong, so the problem must end by itself.
 const REPORT_FOR: i64 = 3600;
 
-/// Lower bound of the age at which a registration counts as old, in seconds.
+/// The minimum age, in seconds, at which a registration can count as old.
 const MIN_AGE: i64 = 10;
 
 /// Maximum remembered peers. Peers choose their own names, so the history needs a bound.
@@ -27,7 +27,8 @@ pub struct MergeDetector {
     peers: BTreeMap<Arc<str>, Peer>,
     /// The time of the last observation.
     observed: Option<i64>,
-    /// When this node first saw another instance. The instances that it finds soon afterwards are its own cluster.
+    /// When this node first saw another instance. Instances that appear soon afterwards are assumed to belong to this
+    /// cluster.
     joined: Option<i64>,
     /// Recent reunions, in which peers returned after being out of reach. Maps the time of each reunion to the time at
     /// which those peers became unreachable.
@@ -80,7 +81,8 @@ impl MergeDetector {
             let last_live = if heartbeat.fresh { now } else { heartbeat.timestamp.min(previous - 1) };
             let peer = self.record_peer(&one.id, last_live, previous, now);
             let is_new = !std::mem::replace(&mut peer.was_in_ring, true);
-            // Both timestamps come from the instance's clock, so clock skew does not affect its age.
+            // Convert the registration time to the local clock. The heartbeat and the registration time both come from
+            // the instance's clock, so clock skew does not affect their difference.
             let registered = now.saturating_sub(heartbeat.timestamp.saturating_sub(one.registered_timestamp));
             let is_old = one.registered_timestamp > 0 && peer.first_seen.saturating_sub(registered) > old;
             if is_new && is_old && heartbeat.fresh && peer.first_seen - joined > old {
@@ -104,8 +106,8 @@ impl MergeDetector {
         self.limit_peers(now);
     }
 
-    /// Iterates over the ids of the instances that came under suspicion of belonging to another cluster in the last
-    /// hour.
+    /// Iterates over the ids of the instances that became suspects in the last hour. A suspect may belong to another
+    /// cluster.
     pub fn suspects(&self) -> impl Iterator<Item = &str> {
         self.arrivals.iter().filter(|(_, arrival)| arrival.is_suspect && arrival.is_recent).map(|(id, _)| &**id)
     }

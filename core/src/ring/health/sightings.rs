@@ -70,7 +70,7 @@ struct Sighting {
     timestamp: i64,
     /// The last sign of life, independent of the timestamp.
     sign: Instant,
-    /// Whether gossip has had a member with this name.
+    /// Whether gossip has ever had a member named after this instance.
     member: bool,
     /// The heartbeat's effective timestamp, in Unix seconds as of the last check.
     judged: i64,
@@ -113,9 +113,10 @@ impl Sightings {
         }
     }
 
-    /// Updates the tracker. Call this on every ring change and once a second. It checks changed entries, and once a
-    /// second all tracked ones. It checks every entry only after the clock was set back, which can put heartbeats in
-    /// the future.
+    /// Updates the tracker. Call this on every ring change and once a second.
+    ///
+    /// Each call checks the entries that changed. Once a second, it also checks all tracked instances. It scans the
+    /// whole ring only after the clock was set back, which can put heartbeats in the future.
     pub fn update(&mut self, desc: &Desc, now: Now, verdict: impl Fn(&str) -> MemberVerdict) {
         let set_back = self.last.replace(now).is_some_and(|last| now.unix < last.unix);
         let mut ids: Vec<Arc<str>> = match set_back {
@@ -180,7 +181,8 @@ fn sighting(
     let lives = match verdict {
         MemberVerdict::Live => true,
         MemberVerdict::Gone | MemberVerdict::NoGossip => false,
-        // Trust the timestamp, unless the instance was once a member and has been forgotten.
+        // Gossip has no member with this name. Trust the timestamp, unless there was such a member earlier and gossip
+        // has since forgotten it.
         MemberVerdict::Unknown => !was_member,
     };
     let sign = same.filter(|_| !lives).map_or(now.mono, |known| known.sign);

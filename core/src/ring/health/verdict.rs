@@ -120,14 +120,15 @@ pub struct HealthMonitor {
     started: Instant,
     /// The latest time that any caller has passed. A caller on another thread may have read its clock earlier.
     latest: Now,
-    /// Whether the ring has been healthy. Such a ring never counts as starting again.
+    /// Whether the ring has ever been healthy. If so, it never counts as starting again.
     was_healthy: bool,
     /// Since when the ring has been failing or starting.
     failing_since: Option<Instant>,
-    /// Whether the current failure has become a fault. It stays one until the ring recovers.
+    /// Whether the current failure is reported as a fault. Once set, this stays set until the ring recovers.
     failure_is_fault: bool,
     few_zones_since: Option<Instant>,
-    /// The instances that gossip has declared dead. A heartbeat after this Unix time shows that the instance is alive.
+    /// The instances that gossip has declared dead, each with a Unix time. A heartbeat after that time shows that the
+    /// instance is alive.
     gossip_deaths: BTreeMap<Arc<str>, i64>,
 }
 
@@ -173,14 +174,16 @@ impl HealthMonitor {
         snapshot.heartbeats().filter(is_unreachable).map(|(one, _)| &*one.id).collect()
     }
 
-    /// Returns the verdict. `outage` is whether the store delivers no heartbeats, so that deaths go unnoticed.
+    /// Returns the ring's health verdict. Set `outage` if the store is delivering no heartbeats, in which case deaths
+    /// go unnoticed.
     pub fn verdict(&mut self, snapshot: &Snapshot, outage: bool, now: Now) -> RingVerdict {
         let now = if now.mono < self.latest.mono { self.latest } else { now };
         self.latest = now;
         let (shares, options) = (snapshot.availability(), snapshot.options());
         let mut dead: Vec<_> = snapshot.heartbeats().filter(|(_, heartbeat)| !heartbeat.fresh).collect();
         dead.sort_by_key(|(_, heartbeat)| Reverse(heartbeat.timestamp));
-        // With one or two replicas, every failure stops some writes by design.
+        // With one or two replicas, any failure stops some writes by design. That risk therefore counts as a lack of
+        // redundancy only with three or more replicas.
         let lacks_redundancy = shares.at_risk > 0.0 && options.replication_factor > 2;
         let (blocks_shards, unreachable) = (shards_lack_quorum(snapshot), self.unreachable(snapshot));
         let health = if shares.unwritable > 0.0 || shares.unreadable > 0.0 || blocks_shards {
@@ -234,7 +237,7 @@ impl HealthMonitor {
         let has_lasted = has_held_for(&mut self.failing_since, is_failing, timeout, now.mono);
         self.failure_is_fault = verdict.health == Health::Failing && (self.failure_is_fault || has_dead || has_lasted);
         let fault = match verdict.health {
-            // A store outage has its own problem, and explains why instances are missing.
+            // A store outage is reported as a separate problem, which already explains why instances are missing.
             _ if verdict.starting || (outage && !has_dead) => None,
             Health::Failing if !self.failure_is_fault => None,
             Health::Failing if snapshot.healthy_count(Operation::Write) < majority(snapshot) => {
@@ -251,7 +254,8 @@ impl HealthMonitor {
     }
 }
 
-/// Updates the time `since` which a condition holds, and returns whether it has held for `duration`.
+/// Returns whether a condition has held for `duration`. `holds` is its current value. Updates `since`, the time at
+/// which it began to hold.
 fn has_held_for(since: &mut Option<Instant>, holds: bool, duration: Duration, now: Instant) -> bool {
     *since = holds.then(|| since.unwrap_or(now));
     since.is_some_and(|since| now.saturating_duration_since(since) >= duration)
@@ -293,7 +297,8 @@ fn has_too_few_zones(snapshot: &Snapshot) -> bool {
 
 /// Returns whether so many instances are read-only that no tenant's shard has a write quorum.
 fn shards_lack_quorum(snapshot: &Snapshot) -> bool {
-    // Returns the most healthy replicas that a key can have. A zone holds one, and so does an instance without a zone.
+    // Returns the maximum number of healthy replicas that a key can have. Each zone contributes one replica, and so
+    // does each instance without a zone.
     let replicas = |with_read_only: bool| {
         let serves = |one: &&RingInstance| {
             (with_read_only || !one.read_only)

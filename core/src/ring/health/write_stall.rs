@@ -12,7 +12,7 @@ use crate::clock::Now;
 /// Tracks writes to one ring.
 #[derive(Clone, Debug)]
 pub(crate) struct WriteStallDetector {
-    /// How long no heartbeat must arrive before writes count as stopped.
+    /// How long the ring must go without any heartbeat before writes count as stalled.
     timeout: Duration,
     /// Whether the last local heartbeat failed.
     refused: bool,

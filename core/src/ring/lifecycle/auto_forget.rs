@@ -23,11 +23,12 @@ const MAX_LISTED_IDS: usize = 8;
 /// The criteria by which an [`Edit`](super::Edit) removes dead instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forget {
-    /// The heartbeat age above which an instance is long dead.
+    /// An instance counts as long dead if its heartbeat is older than this.
     pub after: Duration,
-    /// The heartbeat age up to which an instance is alive.
+    /// An instance counts as alive if its heartbeat is no older than this.
     pub timeout: Duration,
-    /// Instances that other evidence shows to be gone, with their last heartbeats. A later heartbeat overrides this.
+    /// Instances known to be gone from gossip or from a long silence, each with its last heartbeat. An instance that
+    /// has sent a later heartbeat does not count as gone.
     pub gone: BTreeMap<Arc<str>, i64>,
     /// Instances silent for longer than `after`, with their last heartbeats. Used when a heartbeat is in the future and
     /// so has no age.
@@ -39,7 +40,7 @@ pub struct Forget {
 /// Long-dead instances that were not removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeferredRemovals {
-    /// The ids of some of them.
+    /// The ids of some of the instances that were not removed.
     pub dead: Vec<Arc<str>>,
     /// The total number.
     pub count: usize,
@@ -47,12 +48,13 @@ pub struct DeferredRemovals {
     pub fresh: usize,
     /// The number of instances in the ring, including this one.
     pub all: usize,
-    /// Whether the reason is that this node was recently suspended or cut off.
+    /// Whether the removals were deferred because this node was recently suspended or cut off from the store.
     pub waits: bool,
 }
 
 impl Forget {
-    /// Removes the instances that qualify. Returns their ids and those held back. `clock` is in Unix seconds.
+    /// Removes the long-dead instances that meet the criteria. Returns their ids, and the removals that were deferred.
+    /// `clock` is in Unix seconds.
     pub(super) fn apply(&self, desc: &mut Desc, own: &str, clock: i64) -> (Vec<Arc<str>>, Option<DeferredRemovals>) {
         // A future timestamp does not show liveness, but one that stops changing shows that the instance is dead.
         let horizon = Horizon::of(desc.live().map(|(_, entry)| entry), clock, MAX_CLOCK_SKEW);
@@ -93,7 +95,7 @@ pub(super) struct Evidence {
     timeout: Duration,
     /// Members that gossip reported as dead or departed and has not seen alive since.
     gone: BTreeSet<Arc<str>>,
-    /// Each instance's last heartbeat, and the value of `watched` when it was first seen.
+    /// Each instance's last heartbeat, and the value of `watched` when that heartbeat was first seen.
     heard: BTreeMap<Arc<str>, (i64, Duration)>,
     /// The last ring delivered by the watch.
     seen: Desc,
@@ -174,7 +176,8 @@ impl Evidence {
         }
     }
 
-    /// Returns the observation time so far. A pause counts as at most one period.
+    /// Returns the total observation time up to `now`. The time since the last successful write counts for at most 1.1
+    /// heartbeat periods, so that a pause of this process is not counted in full.
     fn watched(&self, now: Instant) -> Duration {
         let since = self.confirmed.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
         self.watched + since.min(self.period.mul_f64(1.1))

@@ -24,9 +24,9 @@ pub struct LifecycleConfig {
     pub heartbeat_period: Duration,
     /// The heartbeat age at which an instance becomes unhealthy. Default one minute.
     pub heartbeat_timeout: Duration,
-    /// How long remote writes may take to arrive, if that exceeds the heartbeat timeout plus period. With gossip this
-    /// is a few push/pull intervals, because nodes with the same name see each other's writes only by push/pull.
-    /// Default zero.
+    /// How long other nodes' writes may take to arrive. Matters only if it exceeds the heartbeat timeout plus the
+    /// heartbeat period. With gossip, use a few push/pull intervals, because nodes with the same name see each other's
+    /// writes only by push/pull. Default zero.
     pub propagation_delay: Duration,
     /// How long the instance stays JOINING to detect token conflicts. Default zero, which skips the check.
     pub observe_period: Duration,
@@ -45,14 +45,15 @@ pub struct LifecycleConfig {
     /// Whether the instance removes its entry on shutdown. If not, the entry stays LEAVING and a restart reuses its
     /// tokens. Default `true`.
     pub unregister_on_shutdown: bool,
-    /// How long the node waits for the writes of a shutdown. Each is retried for nearly half of this, and for at
-    /// least a heartbeat period. Default zero.
+    /// How long the node waits for the writes of a shutdown. Each write is retried for nearly half of this time, but
+    /// for at least one heartbeat period. Default zero.
     pub leave_timeout: Duration,
     /// Tokens from the tokens file. Used only if the ring has no entry for the instance.
     pub tokens: Vec<u32>,
-    /// The read-only flag saved by the previous run. Used unless the ring has an entry whose flag is as recent.
+    /// The read-only flag saved by the previous run. Ignored if the flag in the instance's ring entry changed at the
+    /// same time or later.
     pub read_only: bool,
-    /// When that flag last changed, in Unix seconds. Default 0, for never.
+    /// When `read_only` last changed, in Unix seconds. Default 0, for never.
     pub read_only_updated_timestamp: i64,
     /// Removes other instances whose heartbeat is older than this many heartbeat timeouts. This requires that a
     /// majority of the ring, counting this instance, has recent heartbeats, or other evidence that they are gone
@@ -89,8 +90,8 @@ impl LifecycleConfig {
         }
     }
 
-    /// Returns how long a foreign write to this instance's entry counts as evidence of a duplicate id. A live duplicate
-    /// writes again within this time.
+    /// Returns how long another process's write to this instance's entry counts as evidence of a duplicate id. If that
+    /// process is running, it writes again within this time.
     #[must_use]
     pub fn rival_window(&self) -> Duration {
         (self.heartbeat_timeout + self.heartbeat_period).max(self.propagation_delay)

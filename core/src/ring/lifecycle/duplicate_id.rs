@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 use super::edit::Foreign;
 use crate::ring::desc::Instance;
 
-/// Number of distinct foreign entries that indicate a rival.
+/// How many distinct writes by another process show that a rival is running.
 const MIN_FOREIGN_WRITES: u32 = 2;
-/// How long after registration a writer at the replaced entry's address counts as the process that came first, in
-/// multiples of `window`. More than one, because a new member's first updates may be delayed.
+/// If registration replaced an entry with another address, a writer at that address counts as the earlier process for
+/// this many times `window`. The factor exceeds one because a new member's first updates may be delayed.
 const FOUND_WINDOWS: u32 = 3;
 
-/// The conclusions from a foreign entry.
+/// The conclusions drawn from another process's write to this instance's entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DuplicateVerdict {
-    /// Whether there have been enough entries to show that the writer is alive.
+    /// Whether enough writes have been seen to show that the other process is running.
     pub(super) confirmed: bool,
-    /// Whether the writer came first.
+    /// Whether the other process registered before this one.
     pub(super) earlier: bool,
 }
 
@@ -32,8 +32,8 @@ pub(super) struct DuplicateIdDetector {
     signs: u32,
     /// The heartbeat of the last foreign write, and when it was seen.
     last: Option<(i64, Instant)>,
-    /// The address found at registration, and until when writes from it count as the earlier instance's. The age of its
-    /// heartbeat is ignored, because the update may have been delayed.
+    /// The address in the entry that registration replaced, and the time until which a writer at that address counts as
+    /// the earlier process. The age of that entry's heartbeat is ignored, because the update may have been delayed.
     found: Option<(Arc<str>, Instant)>,
 }
 
@@ -47,7 +47,7 @@ impl DuplicateIdDetector {
         self.found = Some((addr, now + self.window * FOUND_WINDOWS));
     }
 
-    /// Records a newer foreign entry.
+    /// Records that another process wrote a newer entry for this instance.
     pub(super) fn record_foreign_write(&mut self, now: Instant, foreign: &Foreign, own: &Instance) -> DuplicateVerdict {
         let recent = |at: Instant| now.saturating_duration_since(at) <= self.window;
         let earlier = match &mut self.found {

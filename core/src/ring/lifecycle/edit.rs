@@ -163,8 +163,8 @@ impl Edit {
 
         let mut desc = current.cloned().unwrap_or_default();
         if let Action::Publish { forget: Some(forget) } = &self.action {
-            // Use the time at which the edit was created. If the process was suspended since, the heartbeats that it
-            // knows are out of date too.
+            // Use the time at which the edit was created. If the process has been suspended since, its view of the
+            // other heartbeats is out of date too, and the current time would make those instances look dead.
             let clock = now.unix_secs().min(self.passed);
             (findings.forgotten, findings.held_back) = forget.apply(&mut desc, &self.id, clock);
         }
@@ -181,7 +181,7 @@ impl Edit {
     fn foreign(&self, current: Option<&Desc>, live: Option<&Instance>, now: Now) -> Option<Foreign> {
         let seen = live.filter(|seen| seen.addr != self.entry.addr && seen.timestamp >= self.entry.timestamp)?;
         if horizon(current, now, seen.timestamp).is_ahead(seen.timestamp) {
-            // Left over from a run in which this instance's clock was wrong.
+            // This instance wrote the entry itself, in an earlier run in which its clock was wrong.
             return None;
         }
         // A LEAVING entry belongs to a process that is shutting down.
@@ -211,7 +211,7 @@ impl Edit {
     ) -> Instance {
         let mut entry = self.entry.clone();
         let Some(old) = live else {
-            // The tokens file may be a copy of another instance's.
+            // Give up tokens that live instances claim, because the tokens file may be a copy of another instance's.
             self.give_up(&mut entry, current, now, Yield::ToAll, findings);
             self.drop_surplus(&mut entry);
             entry.registered_timestamp = now.unix_secs();
@@ -221,7 +221,8 @@ impl Edit {
         };
         // Keep the time even if it is 0 (unknown). Changing it to now would move tenants between shards.
         entry.registered_timestamp = old.registered_timestamp;
-        // The saved flag is newer if its last change never reached the store.
+        // Use the ring's read-only flag unless the saved one is newer, which happens if its last change never reached
+        // the store.
         if old.read_only_updated_timestamp >= entry.read_only_updated_timestamp {
             entry.read_only = old.read_only;
             entry.read_only_updated_timestamp = old.read_only_updated_timestamp;
@@ -231,7 +232,8 @@ impl Edit {
         entry.state = match old.state {
             // The previous run stopped while joining. Start over with the same tokens.
             InstanceState::Joining | InstanceState::Unknown(_) => InstanceState::Pending,
-            // The previous run may have handed over its data.
+            // The previous run may have handed its data to other instances. If hand-over is enabled, `serving`
+            // therefore makes the instance join again.
             InstanceState::Leaving => {
                 self.adjust(&mut entry, current);
                 self.serving()
@@ -298,7 +300,8 @@ impl Edit {
         }
     }
 
-    /// Returns the state for an instance that already has tokens. With hand-over, it must go through the full join.
+    /// Returns the state in which to register an instance that already has tokens. This is ACTIVE, unless hand-over is
+    /// enabled: the instance then starts as PENDING and goes through the full join.
     const fn serving(&self) -> InstanceState {
         if self.hands_over { InstanceState::Pending } else { InstanceState::Active }
     }
@@ -316,7 +319,8 @@ impl Edit {
         let now = clock.max(self.min_timestamp(current, now));
         entry.timestamp = match stored {
             None => now,
-            // While the stored timestamp is in the future, only a new one shows liveness (`ring/health/sightings.rs`).
+            // Keep the stored timestamp only if it is not in the future. A future timestamp must keep changing to show
+            // that the instance is alive (`ring/health/sightings.rs`).
             Some(stored) if stored.same_content(&entry) && stored.timestamp <= clock => now.max(stored.timestamp),
             Some(stored) => now.max(stored.timestamp.saturating_add(1)),
         };
@@ -345,7 +349,8 @@ impl Edit {
     }
 }
 
-/// Returns the horizon for checking timestamps up to `latest`. Scans the ring only if `latest` is in the future.
+/// Returns the `Horizon` that decides whether timestamps up to `latest` count as in the future. Scans the ring only if
+/// `latest` is ahead of the local clock by more than the allowed skew.
 pub(super) fn horizon(desc: Option<&Desc>, now: Now, latest: i64) -> Horizon {
     let plain = Horizon::from_timestamps(std::iter::empty(), now.unix_secs(), MAX_CLOCK_SKEW);
     match desc.filter(|_| plain.is_ahead(latest)) {

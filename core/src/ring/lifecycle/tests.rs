@@ -61,7 +61,7 @@ impl World {
         let written = !self.down || self.writes_when_down;
         let Outcome { desc, findings } = edit.run(Some(&self.store), self.now);
         if let Some(new) = desc.filter(|_| written) {
-            // Applying is repeatable: a compare-and-swap may call back again.
+            // Applying the edit again must give the same result, because a compare-and-swap may rerun its callback.
             assert_eq!(edit.apply(Some(&self.store), self.now).as_ref(), Some(&new));
             let (codec, stored) = (RingRules::default().codec(), Value::new(self.store.clone()));
             if let Some(delta) = codec.delta(&Value::new(new.clone()), Some(&stored), self.now).unwrap() {
@@ -142,7 +142,7 @@ fn a_new_instance_registers_waits_observes_and_becomes_active() {
 
 #[test]
 fn state_changes_within_one_second_get_increasing_timestamps() {
-    // join_after zero: registration and tokens are written in the same second.
+    // With `join_after` at zero, the registration and the tokens are written in the same second.
     let mut world = World::new(config(), Desc::default());
     world.pass(Duration::ZERO);
     assert_eq!((world.own().state, world.own().timestamp), (Active, 1001));
@@ -202,7 +202,7 @@ fn restart_adopts_the_existing_entry_in_each_state() {
     assert_eq!(restart(entry(Joining, 500, &[1, 2, 3, 4])), (Pending, vec![1, 2, 3, 4]));
     assert_eq!(restart(entry(Unknown(5), 500, &[1, 2, 3, 4])), (Pending, vec![1, 2, 3, 4]));
     assert_eq!(restart(entry(Leaving, 500, &[1, 2, 3, 4])), (Active, vec![1, 2, 3, 4]));
-    // With another number of tokens than before.
+    // Restart with a different number of tokens than the stored entry has.
     for serving in [Active, Leaving] {
         let (state, tokens) = restart(entry(serving, 500, &[1, 2]));
         assert!(state == Active && tokens.len() == 4 && tokens.starts_with(&[1, 2]), "{tokens:?}");
@@ -237,9 +237,9 @@ fn tokens_lost_to_a_conflict_while_joining_are_replaced() {
     let mut world = World::new(LifecycleConfig { observe_period: SECOND * 10, ..config() }, Desc::default());
     world.pass(SECOND);
     let first = world.own().tokens.clone();
-    // The other has a smaller id and so the better claim.
+    // Instance `a` has a smaller id than the local one, so it wins the contested tokens.
     world.store.instances.insert("a".into(), entry(Joining, 1000, &[first[0], first[2]]));
-    // Against this larger id, the local instance has the better claim.
+    // Instance `z` has a larger id, so the local instance wins the contested token.
     world.store.instances.insert("z".into(), entry(Joining, 1000, &[first[1]]));
     world.pass(SECOND * 10);
     let second = world.own().tokens.clone();
@@ -337,7 +337,7 @@ fn readiness_needs_an_active_entry_for_a_while_and_then_stays() {
     world.pass(SECOND * 9);
     assert!(world.core.not_ready_reason(world.now).unwrap().contains("PENDING"));
     world.pass(SECOND * 2);
-    // Written, but not shown by the watch.
+    // The entry has been written, but the watch has not delivered it yet.
     assert!(world.core.not_ready_reason(world.now).unwrap().contains("does not show it yet"));
     world.observe();
     world.pass(SECOND * 10);
@@ -382,7 +382,7 @@ fn long_dead_instances_are_forgotten_only_while_a_majority_is_healthy() {
     };
     assert_eq!(forgets(&[("dead", 700), ("b", 1), ("c", -500)]), ["dead"]);
     assert_eq!(forgets(&[("stale", 500), ("b", 1), ("c", 1)]), [""; 0]);
-    // The local instance counts too.
+    // The local instance counts towards the majority of live instances.
     assert_eq!(forgets(&[("dead", 700), ("b", 1)]), ["dead"]);
     // If half of the instances look dead, the local clock or view is the likelier cause.
     assert_eq!(forgets(&[("dead", 700), ("b", 100), ("c", 100)]), [""; 0]);

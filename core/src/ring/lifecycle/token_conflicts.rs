@@ -148,7 +148,7 @@ pub(super) struct MissingTokens {
 }
 
 impl MissingTokens {
-    /// Returns whether any missing token is free, and some of the instances that hold the others.
+    /// Returns whether any missing token is unclaimed, and the ids of some instances that hold missing tokens.
     pub(super) fn check(
         &mut self,
         desc: &Desc,

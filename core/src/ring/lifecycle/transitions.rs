@@ -134,7 +134,7 @@ impl Lifecycle {
                 Some(Action::Join { to })
             }
             Phase::Observing { until } if now.mono >= self.phase_end(until) => Some(Action::Verify),
-            // An instance without tokens has no data, so it joins again.
+            // An ACTIVE instance without tokens holds no data, so it goes through JOINING again to take new tokens.
             Phase::Active if self.regenerate && observes && self.life.own.tokens.is_empty() => {
                 Some(Action::Join { to: InstanceState::Joining })
             }
@@ -159,7 +159,7 @@ impl Lifecycle {
             }
             return;
         }
-        // Every other action leaves an entry. If there is none, it was removed concurrently.
+        // Every action except removal leaves an entry in the ring. If there is none, it was removed concurrently.
         let Some(stored) = stored.filter(|stored| !stored.state.is_left()) else {
             return self.cas_failed(now);
         };
@@ -209,13 +209,14 @@ impl Lifecycle {
 
     fn cas_failed(&mut self, now: Now) {
         self.evidence.failed(now.mono);
-        // The failed write may have carried more than a heartbeat.
+        // The failed write may have contained changes other than a heartbeat, so write the entry again.
         self.dirty = self.life.phase != Phase::Registering;
         let pause = self.backoff();
         self.retry_at = Some(now.mono + pause);
     }
 
-    /// Adopts the values that an edit chose inside the compare-and-swap. A heartbeat chooses none.
+    /// Copies the values that `edit` chose inside the compare-and-swap into the local entry: the tokens and, on
+    /// registration, the registration time, unknown fields and read-only flag. Does nothing for `Publish`.
     fn adopt(&mut self, edit: &Edit, stored: &Instance) {
         if matches!(edit.action, Action::Publish { .. }) {
             return;
@@ -225,7 +226,7 @@ impl Lifecycle {
         if edit.action == Action::Register {
             own.registered_timestamp = stored.registered_timestamp;
             own.unknown.clone_from(&stored.unknown);
-            // Keep the local flag if it changed during registration.
+            // Keep the local read-only flag if it changed during registration.
             if own.read_only_updated_timestamp == edit.entry.read_only_updated_timestamp {
                 own.read_only = stored.read_only;
                 own.read_only_updated_timestamp = stored.read_only_updated_timestamp;
@@ -285,7 +286,8 @@ impl Lifecycle {
 
     /// Handles a write to this instance's entry by another process.
     fn foreign(&mut self, now: Now, foreign: &Foreign) {
-        // A leaving instance may already have a successor.
+        // Ignore the write while registering or shutting down. During a shutdown, it may come from the process that
+        // replaces this one.
         let serves = matches!(self.life.phase, Phase::Waiting { .. } | Phase::Observing { .. } | Phase::Active);
         if !serves {
             return;
@@ -307,19 +309,21 @@ impl Lifecycle {
             return self.repairs.whole();
         }
         let is_ahead = |seen: &Instance| horizon(Some(desc), now, seen.timestamp).is_ahead(seen.timestamp);
-        // A future timestamp is not foreign: this instance wrote it while its clock was wrong, and a peer kept it.
+        // An entry with a future timestamp is not from another process. This instance wrote it while its clock was
+        // wrong, and a peer kept it.
         let seen = desc.instances.get(&self.id);
         let seen = seen.filter(|seen| !seen.state.is_left() && !is_ahead(seen));
         if let Some(seen) = seen.filter(|_| self.wrote && self.failures == 0) {
             let (own, quiet) = (&self.life.own, self.in_flight.is_none());
             let moved = seen.addr != own.addr && seen.timestamp >= own.timestamp;
-            // Even with the same address, a heartbeat newer than the last one written is foreign.
+            // A heartbeat newer than the last one written here is from another process, even if the address is the
+            // same.
             if moved || (quiet && seen.timestamp > own.timestamp) {
                 self.foreign(now, &Foreign::of(seen, own));
             }
         }
         let damaged = match desc.instances.get(&self.id) {
-            // An older entry is not damage, because the watch may lag behind the last write.
+            // An older entry needs no repair, because the watch may lag behind the last write.
             Some(seen) => {
                 is_ahead(seen) || (seen.timestamp >= self.life.own.timestamp && !seen.same_content(&self.life.own))
             }

@@ -138,7 +138,8 @@ impl Snapshot {
             return moves;
         }
         let known = self.numbers_in(before);
-        // Extending the previous move needs no allocation.
+        // Remember the previous segment. An adjacent segment with the same replicas then extends the last move, which
+        // avoids allocating new id lists.
         let mut last: Option<Segment> = None;
         let differs = |piece: &Segment| !same(&piece.before, &piece.after, &known);
         for piece in Segments::skipping_shared(before, self, op).filter(|piece| differs(piece) && counts(piece)) {
@@ -186,14 +187,14 @@ pub(crate) struct Segment {
     pub(crate) after: Members,
 }
 
-/// An iterator over the pieces of the token space, starting at key 0.
+/// An iterator over the segments of the token space, starting at key 0.
 pub(crate) struct Segments<'a> {
     rings: [&'a Snapshot; 2],
     op: Operation,
     /// The remaining tokens of each ring.
     tokens: [Peekable<Cursor<'a, u32, u32>>; 2],
     start: Option<u32>,
-    /// Whether to skip pieces that are known to have the same replicas in both rings.
+    /// Whether to skip segments that are known to have the same replicas in both rings.
     skips: bool,
 }
 
@@ -203,7 +204,7 @@ impl<'a> Segments<'a> {
         Self { rings, op, tokens: rings.map(|ring| ring.tokens_from(0).peekable()), start: Some(0), skips: false }
     }
 
-    /// Like `of`, but skips pieces that the two rings' indexes share.
+    /// Like `of`, but skips the segments for which the two rings share the same index data.
     fn skipping_shared(before: &'a Snapshot, after: &'a Snapshot, op: Operation) -> Self {
         Self { skips: true, ..Self::of(before, after, op) }
     }
@@ -233,8 +234,8 @@ impl Iterator for Segments<'_> {
         }
         self.start = next;
         let range = KeyRange { start, end: next.map_or(u32::MAX, |next| next - 1) };
-        // Any key in the piece works. The middle one is fastest, because the index cannot resolve keys close to a
-        // token.
+        // All keys in the segment have the same replicas. The middle key is fastest to look up, because the index
+        // cannot resolve keys close to a token.
         let key = start + (range.end - start) / 2;
         let [before, after] = self.rings.map(|ring| ring.all_replicas(key, self.op));
         Some(Segment { range, before, after })

@@ -19,7 +19,7 @@ pub(crate) struct Roster {
     instances: Vec<RingInstance>,
     /// The number of each instance, in the same order.
     numbers: Vec<u32>,
-    /// By number: the index into the two lists above.
+    /// For each instance number, that instance's index in `instances` and `numbers`.
     places: Vec<u32>,
 }
 
@@ -95,7 +95,7 @@ impl Roster {
         self.numbers[place]
     }
 
-    /// Returns the index in id order of a number that is in use.
+    /// Returns the index, in id order, of the instance with this number. The number must be in use.
     pub(crate) fn place_of(&self, number: u32) -> u32 {
         self.places[number as usize]
     }

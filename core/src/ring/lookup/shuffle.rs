@@ -32,7 +32,7 @@ const MAX_CACHE_BYTES: usize = 64 << 20;
 /// Memory limit for the token ownership data of shards, in bytes. Most shards never need that data.
 const MAX_TOPOLOGY_BYTES: usize = 256 << 20;
 
-/// Approximate memory per token of that data, and per shard excluding its member list.
+/// Approximate memory use in bytes: per token of a shard's ownership data, and per shard excluding its member list.
 const BYTES_PER_TOKEN: usize = 14;
 const BYTES_PER_SHARD: usize = 512;
 

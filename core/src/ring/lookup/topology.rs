@@ -39,12 +39,12 @@ pub(crate) struct Topology {
     places: Vec<u32>,
     /// The number of zones, including those without tokens.
     zone_count: usize,
-    /// Whether a zone whose instances are all joining or leaving is added to the set in full, as in dskit.
+    /// Whether to add all of a zone's instances to a replica set if they are all joining or leaving, as dskit does.
     gathers_zones: bool,
     /// Bit masks of the states of token owners, by zone and overall.
     states_in_zone: Vec<u32>,
     states_of_owners: u32,
-    /// The number of token owners per zone, without a zone, and in total.
+    /// The number of instances that own tokens: in each zone, without a zone, and in total.
     owners_in_zone: Vec<u32>,
     owners_without_zone: u32,
     owning: usize,
@@ -151,7 +151,8 @@ impl Topology {
         self.claims.from(first)
     }
 
-    /// Returns the number of zones, including those without tokens, and `""` if an instance has no zone.
+    /// Returns the number of zones, including those without tokens. Instances without a zone together count as one
+    /// zone.
     pub(crate) fn zone_count(&self) -> usize {
         self.zone_count
     }
@@ -162,7 +163,8 @@ impl Topology {
         indexed.unwrap_or_else(|| self.stable_ring().replicas(key))
     }
 
-    /// A fast form of `settled` that works for nearly all keys. Returns the replicas and how many are valid.
+    /// A fast form of `settled` that works for nearly all keys. Returns an array of replicas and the number of valid
+    /// elements in it.
     #[inline(always)]
     pub(crate) fn fast_lookup(&self, key: u32) -> Option<([u32; INLINE], usize)> {
         let index = self.index.as_ref()?;

@@ -59,7 +59,7 @@ struct TimestampBounds {
     skew: i64,
     /// Later timestamps are in the future.
     latest: i64,
-    /// Earlier timestamps belong to instances that every node has removed.
+    /// If set, earlier timestamps are stale: every node has already removed an instance with such a heartbeat.
     oldest: Option<i64>,
 }
 
@@ -132,8 +132,9 @@ pub fn admit(
     let mostly = |reason: Reason, quorum: usize, odd: &dyn Fn(i64) -> bool| {
         against.values().any(|found| *found == reason) && holds_for_majority(incoming, known, quorum, odd)
     };
-    // Two entries are enough if both are in the future, as in `future_timestamps::Horizon`. Otherwise, after all clocks
-    // were ahead, a node that rejoins two peers with future timestamps would form its own ring.
+    // If the ring has only two entries and both are in the future, assume that the local clock is wrong, as
+    // `future_timestamps::Horizon` does. Otherwise, after all clocks were ahead, a rejoining node would refuse both of
+    // its peers' entries and form its own ring.
     let all_ahead = mostly(Reason::Future, 2, &|timestamp| dates.is_ahead(timestamp));
     let all_stale = mostly(Reason::Stale, QUORUM, &|timestamp| dates.is_stale(timestamp));
     let mut out = AdmittedRing::default();
@@ -173,7 +174,8 @@ impl AdmittedRing {
     }
 }
 
-/// Returns `true` if `odd` holds for the timestamps of most instances, local and incoming combined.
+/// Returns `true` if `odd` holds for the timestamps of most instances, local and incoming combined. Returns `false` if
+/// there are fewer than `quorum` instances.
 fn holds_for_majority(incoming: &Desc, known: Option<&Desc>, quorum: usize, odd: &dyn Fn(i64) -> bool) -> bool {
     let here = known.into_iter().flat_map(Desc::live).filter(|(id, _)| !incoming.instances.contains_key(id));
     let (mut all, mut odd_ones) = (0_usize, 0_usize);

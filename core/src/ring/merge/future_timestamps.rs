@@ -182,7 +182,7 @@ mod tests {
             kept(without_superseded_future_entries(&stored, &beat, NOW, MAX_CLOCK_SKEW)),
             Some(vec!["b".into(), "c".into()])
         );
-        // It yields neither to other instances' heartbeats nor to another future timestamp.
+        // The future entry is not replaced by another instance's heartbeat, or by another future timestamp.
         assert_eq!(
             without_superseded_future_entries(&stored, &ring([("b", NOW + 1, Active)]), NOW, MAX_CLOCK_SKEW),
             None

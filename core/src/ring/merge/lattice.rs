@@ -29,7 +29,7 @@ impl Mergeable for Desc {
         let unknown = self.unknown.join(&other.unknown);
         let mut change = Vec::new();
         for (id, ours, theirs) in self.instances.differing_entries_by(&other.instances, is_equal) {
-            // Many entries are older, and that is cheaper to check than normalisation.
+            // Skip older entries first. They are common, and this check is cheaper than normalising them.
             if ours.is_some_and(|ours| theirs.timestamp < ours.timestamp) {
                 continue;
             }
@@ -73,7 +73,7 @@ impl Mergeable for Desc {
     }
 
     fn content(&self) -> Vec<String> {
-        // Ring-level fields use the empty name, which no instance can have.
+        // List the ring's own unknown fields under the empty name, which no instance id can have.
         let own = (!self.unknown.is_empty()).then(String::new);
         own.into_iter().chain(self.instances.keys().map(|id| String::from(&**id))).collect()
     }

@@ -48,9 +48,11 @@ impl Default for RingRules {
 }
 
 impl RingRules {
-    /// Returns the rules for a ring that removes instances `after` their last heartbeat and keeps tombstones for
-    /// `tombstones`. An unknown instance is refused from halfway through its tombstone's lifetime. Its removal is
-    /// certain by then, and the rule tolerates a clock skew of a quarter of `tombstones`.
+    /// Returns the rules for a ring that removes an instance once its heartbeat is older than `after`, and keeps
+    /// tombstones for the duration `tombstones`.
+    ///
+    /// An unknown instance is refused if its heartbeat is older than `after` plus half of `tombstones`. It has
+    /// certainly been removed by then, and the rule tolerates a clock skew of a quarter of `tombstones`.
     #[must_use]
     pub fn forgetting(self, after: Duration, tombstones: Duration) -> Self {
         // The rule is unnecessary if tombstones never expire.

@@ -81,7 +81,8 @@ impl RingRules {
                 future_timestamps::without_future_entries(&new, None, theirs.max(now.unix_secs()), skew).unwrap_or(new);
             return Ok(new.delta(None, now).map(Value::new));
         };
-        // `new` contains copies of stored entries, which are not changes.
+        // Remove from the base the future entries that `new` replaces with valid ones. Otherwise the replacements would
+        // look older than the base and be left out of the delta.
         if let Some(rest) = future_timestamps::without_superseded_future_entries(stored, &new, theirs, skew) {
             *stored = rest;
         }

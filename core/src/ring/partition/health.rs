@@ -56,14 +56,15 @@ fn health(id: &str, instances: Option<&Snapshot>) -> OwnerHealth {
     }
 }
 
-/// The faults of a partition ring that have outlasted a restart.
+/// The faults of a partition ring that have lasted longer than an instance restart would take.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionFaults {
     /// Whether no partition is ACTIVE, so that no key can be written.
     pub none_active: bool,
     /// The ACTIVE partitions without a running owner.
     pub unserved: Vec<i32>,
-    /// The INACTIVE partitions that are due for removal, but still have owners, none of which is running.
+    /// The INACTIVE partitions that are due for removal, but are kept because they still have owners. None of those
+    /// owners is running.
     pub retained: Vec<i32>,
 }
 
@@ -79,8 +80,9 @@ pub struct PartitionMonitor {
 }
 
 impl PartitionMonitor {
-    /// Creates a monitor that reports faults after `grace`. A ring gets the additional time `activation` for its first
-    /// ACTIVE partition. `delete_after` is the time after which an INACTIVE partition is removed, or zero for never.
+    /// Creates a monitor that reports a fault once it has lasted for `grace`. A ring without an ACTIVE partition is
+    /// allowed `activation` on top of that. `delete_after` is how long a partition stays INACTIVE before it is removed,
+    /// or zero for never.
     #[must_use]
     pub const fn new(grace: Duration, activation: Duration, delete_after: Duration) -> Self {
         Self { grace, activation, delete_after, none_active_since: None, down_since: BTreeMap::new() }

@@ -1,5 +1,5 @@
-//! Maintains an instance's partitions, like dskit's `PartitionInstanceLifecycler`, as a function of the ring. It runs
-//! repeatedly, so it restores changes that another writer undid or a store lost.
+//! Maintains an instance's partitions, like dskit's `PartitionInstanceLifecycler`. Each run computes the required
+//! changes from the current ring, so it also redoes changes that another writer undid or a store lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub struct PartitionConfig {
     pub several: bool,
     /// The number of owners that a partition needs to leave PENDING. Default 1.
     pub min_partition_owners_count: usize,
-    /// How long those instances must have owned the partition. Default 10 s.
+    /// How long an instance must have owned the partition to count towards `min_partition_owners_count`. Default 10 s.
     pub min_partition_owners_duration: Duration,
     /// How long a partition must be INACTIVE before it is removed, if it has no owners. Its data must no longer be
     /// needed by then. Zero disables removal. Default 13 hours.
@@ -76,8 +76,8 @@ impl PartitionLifecycler {
                             partition.state_timestamp = buried.state_timestamp;
                             partition.set_state(PartitionState::Pending, now);
                         }
-                        // Use the oldest timestamp, so that a node that has not synced yet cannot overwrite the real
-                        // state.
+                        // This node may not have received the partition's existing entry yet. Use the oldest timestamp,
+                        // so that an existing state wins the merge.
                         None => (partition.state, partition.state_timestamp) = (PartitionState::Pending, 1),
                     }
                     ring.partitions.insert(*number, partition);

@@ -1,8 +1,8 @@
 //! Merging of partition rings.
 //!
-//! A partition has two last-writer-wins registers, its state and its lock, and an owner is one register. For writes in
-//! the same second, dskit keeps its local value unless the other is a removal, so two nodes can differ until the next
-//! write. Annulus breaks the tie by content, which is arbitrary but the same on every node.
+//! A partition's state and its lock are separate last-writer-wins registers. An owner entry is a single register. For
+//! writes in the same second, dskit keeps its local value unless the other is a removal, so two nodes can differ until
+//! the next write. Annulus breaks the tie by content, which is arbitrary but the same on every node.
 //!
 //! Source: dskit de1ec7541c44, ring/partition_ring_model.go, `mergeWithTime`.
 

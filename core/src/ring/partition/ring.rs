@@ -19,7 +19,8 @@ use crate::ring::lookup::ring_instance::RingInstance;
 use crate::ring::lookup::snapshot::Snapshot;
 use crate::shared_map::Change;
 
-/// Only ACTIVE partitions serve writes, and other states do not extend the set.
+/// The operation used to look up the partition for a write. Only ACTIVE partitions serve it, and a partition in another
+/// state adds no extra replica.
 pub(super) const WRITE: Operation = Operation::WriteNoExtend;
 
 /// A fixed health time of zero, at which every heartbeat is recent.
@@ -151,14 +152,14 @@ pub(super) fn number_of(one: &RingInstance) -> i32 {
 
 /// Converts a partition to an instance, or returns `None` for a tombstone.
 fn instance(partition: &Partition) -> Option<Instance> {
-    // Shard lookback uses the registration and read-only times, so set them to the last state change. Avoid 0, which
-    // means unknown.
+    // Shard lookback uses the instance's registration time and read-only time, so set them to the partition's last
+    // state change. Avoid 0, which means unknown.
     let changed = partition.state_timestamp.max(1);
     let (state, registered_timestamp, reads_only_since) = match partition.state {
         PartitionState::Deleted => return None,
         PartitionState::Active => (InstanceState::Active, changed, None),
         PartitionState::Inactive => (InstanceState::Leaving, changed, Some(changed)),
-        // Never part of a shard, whatever the lookback.
+        // These values keep the partition out of every shard, whatever the lookback period.
         PartitionState::Pending | PartitionState::Unknown(_) => (InstanceState::Joining, 0, Some(1)),
     };
     Some(Instance {

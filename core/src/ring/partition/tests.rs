@@ -178,7 +178,7 @@ fn partition_replicas_are_its_healthy_owners() {
     assert_eq!((set.max_errors(), set.max_unavailable_zones()), (0, 1));
     let missing = ring.replicas(1, &instances, Operation::Read).unwrap_err();
     assert_eq!(missing, RingError::NoReplica { unhealthy: vec!["a-1".into()] });
-    // Nothing was written to the one that is PENDING, so only the other one is missed.
+    // The PENDING partition holds no data and is skipped, so the error names only partition 1.
     assert_eq!(ring.all_replicas(&instances, Operation::Read).unwrap_err().0, 1);
     assert_eq!(ring.all_replicas(&instances, Operation::Reporting).unwrap().len(), 2);
 
@@ -245,7 +245,7 @@ fn partition_activates_with_enough_owners_and_is_deleted_when_inactive_and_unown
     let without = other.reconcile(Some(&ring), 1301).unwrap();
     assert!(!without.partitions.contains_key(&0));
 
-    // Check the result of a compare-and-swap, and of recreating the partition in the same second.
+    // Remove the partition as a compare-and-swap would, then recreate it in the same second.
     let now = Now { unix: Duration::from_secs(1301), ..Now::read() };
     let delta = without.delta(Some(&ring), now).unwrap();
     ring.join(&delta, now);

@@ -63,7 +63,7 @@ fn removed_instances_keys_are_copied_exactly_once() {
 fn plan_covers_replication_factor_zone_and_token_changes() {
     let ring = ring(6);
     let plan = |changes: &[PlannedChange]| Plan::of(&ring, &options(2, false), changes).unwrap();
-    // A third of the copies are new; the first replica stays where it was.
+    // Going from two replicas to three makes a third of all copies new, and moves no key's first replica.
     let factor = plan(&[PlannedChange::ReplicationFactor(3)]);
     assert_eq!((factor.keys_to_copy, factor.share_of_primaries), (1 << 32, 0.0));
     assert!((factor.share_to_copy - 1.0 / 3.0).abs() < 1e-9);
@@ -74,7 +74,7 @@ fn plan_covers_replication_factor_zone_and_token_changes() {
     let tokens = |count| plan(&[PlannedChange::Tokens { id: None, count }]);
     assert!(tokens(1024).after.deviation < tokens(8).after.deviation);
     assert_eq!(tokens(128).keys_to_copy, 0);
-    // Twice as many tokens, twice as many keys.
+    // Doubling an instance's tokens roughly doubles its keys.
     let bigger = plan(&[PlannedChange::Tokens { id: Some("i3".into()), count: 256 }]);
     assert!((1.4..2.0).contains(&bigger.after.most), "{bigger:?}");
     assert_eq!(plan(&[]), plan(&[add("x", ""), remove("x")]));

@@ -8,7 +8,8 @@ use std::collections::{BTreeSet, BinaryHeap};
 
 use rand::{Rng, RngExt};
 
-/// Each cut is reduced at random by up to one part in this many, so that concurrent joiners choose different tokens.
+/// The width cut from another instance's range is reduced at random by up to `1 / JITTER_DIVISOR`, so that instances
+/// joining at the same time choose different tokens.
 const JITTER_DIVISOR: u64 = 32;
 
 /// An owned range, as its width and start.
@@ -20,8 +21,8 @@ struct Donor {
     weight: u64,
 }
 
-/// Returns `count` more tokens, sorted and not in `taken`, for an instance that has `own`. `others` holds the tokens of
-/// the instances to balance against, without duplicates.
+/// Returns `count` additional tokens, sorted and not in `taken`, for an instance whose current tokens are `own`.
+/// `others` holds the tokens of the instances to balance against, without duplicates.
 pub fn balanced_tokens<'a>(
     count: usize,
     own: &[u32],
@@ -48,7 +49,7 @@ pub fn balanced_tokens<'a>(
         let donor = &mut donors[place];
         // If the widest range cannot be split, none of this donor's ranges can.
         let Some((width, start)) = donor.ranges.pop().filter(|(width, _)| *width > 1) else { continue };
-        // Later tokens make up for a range that is too narrow.
+        // If the range is narrower than wanted, take as much as possible. Later tokens make up the difference.
         let cut = wanted.clamp(1, width - 1);
         let cut = cut - rng.random_range(0..=cut / JITTER_DIVISOR);
         // The new token owns the keys before it.
@@ -62,7 +63,8 @@ pub fn balanced_tokens<'a>(
     chosen.into_iter().collect()
 }
 
-/// Returns the instances that can give up ranges, and the current share of `own`.
+/// Returns the instances that can give up ranges, and the share of the token space that the tokens in `own` currently
+/// cover.
 fn donors<'a>(own: &[u32], others: impl IntoIterator<Item = &'a [u32]>) -> (Vec<Donor>, u64) {
     let others = others.into_iter().filter(|tokens| !tokens.is_empty());
     let mut donors = Vec::new();

@@ -16,8 +16,8 @@ pub const SPREAD_TOKENS: usize = 512;
 /// Maximum number of zones.
 pub const SPREAD_ZONES: u32 = 8;
 
-/// Maximum number of instances. Computing an instance's tokens requires those of all earlier ones, and this many take a
-/// second.
+/// Maximum number of instances. Computing an instance's tokens requires those of all earlier instances, which takes a
+/// second at this limit.
 pub const SPREAD_INSTANCES: u32 = 10_000;
 
 /// Returns an instance's tokens, sorted. Returns none if `instance` is at least [`SPREAD_INSTANCES`] or `zone` is at
@@ -84,7 +84,8 @@ impl TokenSpace {
                 let donor = &mut self.ranges[most.1 as usize];
                 let widest = donor.peek_mut().filter(|widest| (**widest >> 32) as u32 > wanted);
                 let Some(mut widest) = widest else {
-                    // All of this donor's ranges are too narrow. It may still give to the next instance.
+                    // All of this donor's ranges are too narrow for the current instance. The donor may still give to
+                    // the next instance.
                     passed_over.push(PeekMut::pop(most));
                     continue;
                 };

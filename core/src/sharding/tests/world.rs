@@ -194,7 +194,7 @@ impl World {
         self.nodes[node].machine.as_ref().unwrap().summary()
     }
 
-    /// Returns the number of shards that run, counting each owner.
+    /// Returns the number of running shards. A shard that runs on two nodes counts twice.
     pub(super) fn running(&self) -> usize {
         (0..self.nodes.len()).map(|node| self.history.held_by(node).len()).sum()
     }
@@ -322,7 +322,8 @@ impl World {
         self.step(index, Some(Input::Ring(ring)));
     }
 
-    /// Sends the node's board. The periodic rounds always arrive, and a third of the broadcasts do not.
+    /// Sends node `from`'s board to the peers that it can reach. A periodic round, which carries a `heartbeat`, always
+    /// arrives. A third of the other messages are lost.
     fn gossip(&mut self, from: usize, heartbeat: Option<i64>) {
         for to in (0..self.nodes.len()).filter(|to| *to != from) {
             let is_isolated = |node: usize| self.now < self.nodes[node].isolated_until;

@@ -78,7 +78,8 @@ impl Broadcast for MemberBroadcast {
     }
 }
 
-/// A key and the name of an entry in its value. The name is `None` for a broadcast without entries.
+/// Identifies a part of a user broadcast: the store key, and the name of an entry in that key's value. The name is
+/// `None` for a broadcast without entries.
 type UserPart = (Arc<str>, Option<Arc<str>>);
 
 /// An encoded user broadcast.
@@ -107,7 +108,7 @@ impl Broadcast for KeyBroadcast {
         &self.parts
     }
 
-    /// Any broadcast for a key supersedes one without entries.
+    /// Any broadcast for a key also supersedes a broadcast for that key that names no entries.
     fn also_supersedes(&self) -> Option<UserPart> {
         self.parts.first().map(|(key, _)| (key.clone(), None))
     }
@@ -124,11 +125,11 @@ impl Broadcast for KeyBroadcast {
 /// The kinds of live peers in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Audience {
-    /// Whether any supports the compact encoding.
+    /// Whether any live peer supports the compact encoding.
     pub(crate) compact: bool,
-    /// Whether any does not support the compact encoding.
+    /// Whether any live peer does not support the compact encoding.
     pub(crate) others: bool,
-    /// Whether any supports Annulus-only value types.
+    /// Whether any live peer supports Annulus-only value types.
     pub(crate) own_types: bool,
 }
 
@@ -148,13 +149,13 @@ impl UserQueues {
         self.local.len() + self.relayed.len()
     }
 
-    /// Returns their total size as compound parts, in bytes.
+    /// Returns the total size of the queued broadcasts in bytes, including their overhead in a compound message.
     fn size(&self) -> usize {
         self.local.waiting + self.relayed.waiting + COMPOUND_PART * self.len()
     }
 }
 
-/// The queues, and how they share packets.
+/// All broadcast queues, and the state that decides how they share the space in a packet.
 #[derive(Debug)]
 pub(crate) struct Broadcasts {
     pub(crate) members: TransmitQueue<MemberBroadcast>,
@@ -166,7 +167,7 @@ pub(crate) struct Broadcasts {
     /// Heartbeats in the full encoding, for all other members. They use memberlist's lower transmit limit, because a
     /// member that misses one gets the next.
     full_beats: TransmitQueue<KeyBroadcast>,
-    /// Whether user broadcasts go first. Alternates while membership messages are also queued.
+    /// Whether user broadcasts go first in the next packet. Alternates while membership messages are also queued.
     user_first: bool,
     /// Whether the last gossip round was skipped.
     skipped: bool,
@@ -287,8 +288,9 @@ impl Broadcasts {
         self.push_user(broadcast, Audience { others: true, ..Audience::default() })
     }
 
-    /// Fills `budget` bytes of a compound. `limit` and `user_limit` are the transmit limits of membership messages and
-    /// user broadcasts. `own_types` is whether the recipient supports Annulus-only value types.
+    /// Returns queued broadcasts that fill up to `budget` bytes of a compound message. `limit` and `user_limit` are the
+    /// transmit limits of membership messages and user broadcasts. `own_types` is whether the recipient supports
+    /// Annulus-only value types.
     pub(crate) fn fetch(&mut self, budget: usize, [limit, user_limit]: [u32; 2], own_types: bool) -> Vec<Bytes> {
         let user_queued = self.to_all.size() + if own_types { self.to_annulus.size() } else { 0 };
         if user_queued == 0 || self.members.len() == 0 {
@@ -300,7 +302,7 @@ impl Broadcasts {
         }
         self.user_first = !self.user_first;
         if self.user_first {
-            // On this turn, even a user broadcast that needs the whole packet gets it.
+            // User broadcasts go first in this packet, and may fill all of it.
             let mut parts = self.fetch_user(budget, user_limit, own_types);
             parts.extend(self.members.fetch(budget.saturating_sub(size(&parts)), COMPOUND_PART, limit));
             return parts;
@@ -316,7 +318,8 @@ impl Broadcasts {
         self.full_beats.fetch(budget, COMPOUND_PART, limit)
     }
 
-    /// Returns up to `count` full heartbeats longer than `size`, as happens over UDP with a few hundred tokens.
+    /// Returns up to `count` fully encoded heartbeats that are longer than `size`. A heartbeat with a few hundred
+    /// tokens is too long for a UDP packet.
     pub(crate) fn fetch_oversized_full_beats(&mut self, size: usize, count: usize, limit: u32) -> Vec<Bytes> {
         self.full_beats.fetch_longer_than(size, count, limit)
     }

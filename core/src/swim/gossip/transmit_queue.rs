@@ -36,7 +36,8 @@ type Rank = (u32, Reverse<usize>, Reverse<u64>);
 struct Slot<T> {
     rank: Rank,
     item: T,
-    /// The number of its parts that have not been superseded. The broadcast is dropped when this reaches zero.
+    /// The number of this broadcast's parts that have not been superseded. The broadcast is dropped when this reaches
+    /// zero.
     latest: usize,
 }
 
@@ -47,7 +48,7 @@ struct Slot<T> {
 #[derive(Debug)]
 pub(crate) struct TransmitQueue<T: Broadcast> {
     order: BTreeSet<Rank>,
-    /// Keyed by the ID in the rank.
+    /// The queued broadcasts, keyed by ID. The ID is the last element of a broadcast's `Rank`.
     slots: BTreeMap<u64, Slot<T>>,
     /// The ID of the newest queued broadcast for each part.
     newest: BTreeMap<T::Part, u64>,
@@ -99,8 +100,8 @@ impl<T: Broadcast> TransmitQueue<T> {
         self.slots.insert(id, Slot { rank, item, latest });
     }
 
-    /// Marks `part` as superseded in the queued broadcast that holds it. Returns `false` and changes nothing if that
-    /// broadcast has a higher version than `item`.
+    /// Marks `part` as superseded by `item` in the queued broadcast that holds it. Returns `false` and changes nothing
+    /// if that broadcast has a higher version than `item`.
     fn replace(&mut self, part: &T::Part, item: &T) -> bool {
         let Some(id) = self.newest.get(part).copied() else { return true };
         let Some(older) = self.slots.get_mut(&id) else { return true };
@@ -142,8 +143,8 @@ impl<T: Broadcast> TransmitQueue<T> {
         }
     }
 
-    /// Takes messages that fit into `budget` bytes, each costing `overhead` more than its length, and counts a
-    /// transmission for each.
+    /// Returns messages that together fit into `budget` bytes, and counts a transmission for each. Each message takes
+    /// up its length plus `overhead`.
     pub(crate) fn fetch(&mut self, budget: usize, overhead: usize, limit: u32) -> Vec<Bytes> {
         let mut left = budget;
         let mut taken = Vec::new();

@@ -28,7 +28,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// Average delay before the first extra push/pull. It grows by 50% each time.
 const INITIAL_DELAY: Duration = Duration::from_millis(150);
 
-/// Above this many members the delays grow in proportion, because the responses do.
+/// Above this many members, the delays grow in proportion to the cluster size, because the responses grow too.
 const SCALE_ABOVE: usize = 200;
 
 /// The state of the catch-up after a join.
@@ -72,7 +72,8 @@ impl CatchUp {
         other_joins > 0 || self.is_host
     }
 
-    /// Schedules another push/pull if the window is open. Called after a new member or a failed attempt.
+    /// Schedules another push/pull if the catch-up window is open. Called after discovering a new member or after a
+    /// failed attempt.
     pub(crate) fn schedule_push_pull(&mut self, now: Instant, shared: &mut Shared) {
         let is_open = self.until.is_some_and(|until| now < until);
         if !is_open || self.at.is_some() || shared.is_leaving {

@@ -1,7 +1,8 @@
-//! Detects that this node started while another process, its twin, was running under the same name.
+//! Detects that this node started while another process, called its twin, was running under the same name.
 //!
-//! The response to a join lists the name at the twin's address. It does the same after a crash and a restart at
-//! a new address, so the node pings that address. Only a running twin responds.
+//! If there is a twin, the response to a join lists this node's name with the twin's address. The response looks the
+//! same if this node crashed and restarted at a new address. To tell the two apart, the node pings the listed address.
+//! Only a running twin responds.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Twin {
-    /// The end of the startup period. `None` once the order of the two processes is decided.
+    /// The end of the startup period. `None` once it is known which of the two processes started first.
     starting_until: Option<Instant>,
     check: Option<Check>,
 }
@@ -42,7 +43,8 @@ impl Twin {
         Self { starting_until: Some(now + STARTUP_PERIOD), check: None }
     }
 
-    /// Handles the members in a peer's request. If the twin is first seen in a request, this node came first.
+    /// Handles the member list in a peer's push/pull request. If the twin first appears in such a request, this node
+    /// started before the twin.
     pub(crate) fn requested(&mut self, nodes: &[PushNode], shared: &Shared) {
         if self.starting_until.is_some() && other_address(nodes, shared).is_some() {
             self.starting_until = None;
@@ -55,8 +57,8 @@ impl Twin {
             return;
         }
         let Some(addr) = other_address(nodes, shared) else { return };
-        // A twin always lists itself. If this node is already in a cluster, the twin's own response therefore does not
-        // show that this node came later.
+        // A twin always lists itself. So if the response came from the twin and this node is already in a cluster, it
+        // does not prove that this node started later.
         if addr == seed && shared.has_live_peers() {
             return;
         }
@@ -78,7 +80,8 @@ impl Twin {
         shared.effects.timers.schedule(now + PING_INTERVAL, Timer::Twin);
     }
 
-    /// Ends the check if its ping comes back, which means that the other address leads to this node too.
+    /// Ends the check if this node receives the ping that it sent to the twin. The supposed twin's address then leads
+    /// to this node.
     pub(crate) fn pinged(&mut self, ping: &Ping, shared: &mut Shared) {
         if self.check.as_ref().is_some_and(|check| check.ping == *ping) {
             self.end(shared);
@@ -100,7 +103,8 @@ impl Twin {
     }
 }
 
-/// Returns the address at which a peer lists this node's name as alive, unless it is this node's or is not allowed.
+/// Returns the address at which `nodes` lists this node's name as alive. Returns `None` if there is no such entry, or
+/// if the address is this node's own or outside the allowed networks.
 fn other_address(nodes: &[PushNode], shared: &Shared) -> Option<SocketAddr> {
     let node = nodes.iter().find(|node| shared.is_self(&node.name))?;
     let (ip, networks) = (node.addr.to_ip()?, &shared.config.allowed_networks);

@@ -1,9 +1,9 @@
 //! Joining a cluster. A join contacts three seeds at a time until `join_answers` of them (default 3) have responded.
 //! Each response contains the full membership.
 //!
-//! A silent seed holds its place until the stream times out, so the number of concurrent contacts doubles for as long
-//! as too few seeds have responded. The join at startup also reports its result early, shortly after the responses that
-//! it needs, and finishes in the background.
+//! An unresponsive seed occupies one of those three slots until its stream times out. The number of concurrent contacts
+//! therefore keeps doubling while too few seeds have responded. The join at startup reports its result shortly after it
+//! has enough responses, and finishes in the background.
 //!
 //! Source: memberlist v0.6.0, memberlist.go, `Join`, which contacts all seeds sequentially.
 
@@ -160,7 +160,8 @@ impl Joins {
                     shared.effects.timers.schedule(now + JOIN_GRACE, Timer::JoinGrace(id));
                 }
             }
-            // Neither a success nor an error: all nodes usually share one seed list.
+            // Reaching this node's own address is neither a success nor an error, because all nodes usually share one
+            // seed list.
             Contact::OwnAddress => {}
             Contact::Failed(error) => join.errors.push(format!("{to}: {error}")),
         }

@@ -26,7 +26,8 @@ pub(crate) enum Leave {
 }
 
 impl Leave {
-    /// Starts leaving, or returns `false` if that has already begun. If it is complete, emits `LeaveDone` again.
+    /// Starts leaving. Returns `false` if the node is already leaving or has left. If it has left, also emits
+    /// `LeaveDone` again.
     pub(crate) fn begin(&mut self, shared: &mut Shared) -> bool {
         if *self == Self::Done {
             shared.effects.push(Output::LeaveDone);

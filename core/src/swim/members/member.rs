@@ -71,22 +71,24 @@ impl Member {
         self.announced = announced;
     }
 
-    /// Returns whether it supports stream pings, added in protocol 3 (memberlist v0.6.0, state.go, `probeNode`).
+    /// Returns whether the member supports stream pings, added in protocol 3 (memberlist v0.6.0, state.go,
+    /// `probeNode`).
     pub(crate) fn supports_stream_pings(&self) -> bool {
         self.vsn[1] >= 3
     }
 
-    /// Returns whether it sends nacks, added in protocol 4 (memberlist v0.6.0, state.go, `probeNode`).
+    /// Returns whether the member sends nacks, added in protocol 4 (memberlist v0.6.0, state.go, `probeNode`).
     pub(crate) fn sends_nacks(&self) -> bool {
         self.vsn[1] >= 4
     }
 
-    /// Returns whether it supports checksums, added in protocol 5 (memberlist v0.6.0, net.go, `rawSendMsgPacket`).
+    /// Returns whether the member supports checksums, added in protocol 5 (memberlist v0.6.0, net.go,
+    /// `rawSendMsgPacket`).
     pub(crate) fn supports_checksums(&self) -> bool {
         self.vsn[1] >= 5
     }
 
-    /// Returns whether it announced this address. The 4- and 16-byte forms of an IPv4 address are equivalent.
+    /// Returns whether the member announced this address. The 4- and 16-byte forms of an IPv4 address are equivalent.
     pub(crate) fn has_address(&self, addr: WireIp, port: u16) -> bool {
         self.port == port && (self.addr == addr || self.addr.to_ip() == addr.to_ip())
     }

@@ -36,7 +36,8 @@ impl MemberTable {
         self.changes
     }
 
-    /// Replaces the table with `members`, rebuilds the index, and returns `gone`.
+    /// Replaces the table with `members` and rebuilds the index. `gone` holds the members that were removed, and is
+    /// returned unchanged.
     fn keep(&mut self, members: Vec<Arc<Member>>, gone: Vec<Arc<Member>>) -> Vec<Arc<Member>> {
         self.changes += u64::from(!gone.is_empty());
         self.index.clear();

@@ -81,7 +81,8 @@ impl Announcements {
     /// Returns whether the announced address can be dialed at all. An unreachable member would be gossiped to every
     /// node and suspected by all of them for as long as it keeps refuting.
     fn check_dialable(&mut self, now: Instant, alive: &Alive, shared: &mut Shared) -> bool {
-        // The local name with another address is reported as a conflict instead.
+        // Skip this check for this node's own name. An announcement of that name with another address is reported as a
+        // name conflict instead.
         if shared.is_self(&alive.node) {
             return true;
         }
@@ -164,7 +165,8 @@ fn undialable(ip: IpAddr, port: u16) -> Option<&'static str> {
         ip if ip.is_unspecified() => Some("alive_address_unspecified"),
         ip if ip.is_multicast() => Some("alive_address_multicast"),
         IpAddr::V4(ip) if ip.is_broadcast() => Some("alive_address_broadcast"),
-        // The announcement does not include the scope, that is, the link (RFC 4007 §6).
+        // A link-local address cannot be dialed without its interface (RFC 4007 §6), which announcements do not
+        // include.
         IpAddr::V6(ip) if ip.is_unicast_link_local() => Some("alive_address_link_local"),
         _ => None,
     }

@@ -1,4 +1,4 @@
-//! Notifies members that the cluster considers them suspect or dead.
+//! Sends a member the suspect or dead message about it, if the member seems unaware of that accusation.
 //!
 //! A member that announces an incarnation no higher than that of an accusation has restarted or missed the accusation.
 //! Gossip may never reach it, because members that left receive none. It is therefore sent the accusation directly, so

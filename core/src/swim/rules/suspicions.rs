@@ -99,7 +99,7 @@ impl Suspicion {
         self.start + timeout(self.confirmations(), self.needed, self.min, self.max)
     }
 
-    /// Returns whether it has fewer confirmations than expected.
+    /// Returns whether the suspicion has fewer confirmations than expected.
     fn is_unconfirmed(&self) -> bool {
         self.confirmations() < self.needed
     }

@@ -1,4 +1,4 @@
-//! The queues, and how they share packets.
+//! Tests the broadcast queues, and how they share the space in a packet.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

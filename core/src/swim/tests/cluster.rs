@@ -41,7 +41,7 @@ fn ten_and_fifty_nodes_that_join_one_seed_all_know_each_other() {
     }
 }
 
-/// Joins `count` nodes to one slow seed at the same moment, which is more than the seed queues at a time.
+/// Makes `count` nodes join through one slow seed at the same moment. That is more joins than the seed can queue.
 fn storm(count: usize, user_state_takes: Duration, limit: Duration) {
     let mut net = Net::unjoined(4, count, &SwimConfig::lan());
     net.user_state_takes = user_state_takes;
@@ -78,7 +78,8 @@ fn a_killed_node_is_found_dead_by_all_within_the_bounds_of_suspicion() {
         net.run(secs(10));
         let killed = net.elapsed();
         net.nodes[3].up = false;
-        // (2N − 1) probe intervals, the longest suspicion, and some time to spread.
+        // Allow (2N − 1) probe intervals for N nodes, the longest suspicion timeout, and some time for gossip to
+        // spread.
         let bound = secs(19) + secs(24) + secs(2);
         net.until(bound, "all see it dead", |net| net.views("n3").iter().all(|s| *s == Some(MemberState::Dead)));
         for (at, name) in failures(&net) {
@@ -275,7 +276,7 @@ fn user_state_travels_with_push_pull_both_ways() {
     net.nodes[1].user_state = Bytes::from_static(b"one");
     net.join_all_to_first();
     net.run(secs(1));
-    // Once for the join, and again when the joiner checks for members that joined meanwhile.
+    // State is exchanged twice: for the join, and again when the joiner checks for members that joined meanwhile.
     assert_eq!(net.nodes[0].states, [true, false].map(|join| (Bytes::from_static(b"one"), join)));
     assert_eq!(net.nodes[1].states, [true, false].map(|join| (Bytes::from_static(b"zero"), join)));
 }
@@ -321,7 +322,8 @@ fn stream_pings_keep_a_member_alive_when_its_packets_are_lost() {
 
 #[test]
 fn probing_a_dead_member_does_not_degrade_local_health() {
-    // memberlist's helpers send their nacks too late, and the prober's own health suffers.
+    // The members asked to ping the target must send their nacks before the probe ends. memberlist sends nacks too
+    // late, which worsens the probing node's health score.
     let mut net = Net::cluster(14, 6, &SwimConfig::lan());
     net.nodes[5].up = false;
     net.until(secs(60), "it is dead", |net| net.views("n5").iter().all(|s| *s == Some(MemberState::Dead)));

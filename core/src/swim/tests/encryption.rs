@@ -49,7 +49,7 @@ fn cluster_with_key_label_and_compression_works_and_sends_no_plaintext() {
         net.join_all_to_first();
         net.until(secs(60), "the cluster forms", |net| net.all_alive(12));
         for i in 0..40 {
-            // One in eight fits no packet and goes over streams.
+            // One broadcast in eight is too large for a packet, and is sent over streams.
             let len = if i % 8 == 0 { 2_000 } else { 200 };
             let payload = Bytes::from(vec![i as u8 + 1; len]);
             net.broadcast(i % 12, &format!("key{i}"), payload);
@@ -67,7 +67,8 @@ fn cluster_with_key_label_and_compression_works_and_sends_no_plaintext() {
         assert!(wire.len() > 1_000);
         let mut nonces = HashMap::new();
         for bytes in &wire {
-            // A packet behind its label, or a stream, which a dialer labels and an answer does not.
+            // Tell streams from packets by the encryption type byte (10). It follows the label header in a stream
+            // request, and comes first in a response, which has no label.
             let frame = bytes.iter().position(|byte| *byte == 10).filter(|at| [0, 6].contains(at));
             if frame.is_none() {
                 assert!(bytes.len() <= config.packet_budget, "a packet of {} bytes", bytes.len());
@@ -76,8 +77,8 @@ fn cluster_with_key_label_and_compression_works_and_sends_no_plaintext() {
             // One packet may go to several peers, so a nonce may repeat for the same plaintext.
             let known = nonces.insert(bytes.slice(start..start + 12), bytes.clone());
             assert!(known.is_none_or(|known| known == *bytes), "a nonce is never reused for another packet");
-            // Without a key, the version byte reads as the ping type, and one nonce in a few hundred starts like an
-            // empty map.
+            // Without a key, the encryption version byte is read as the ping message type. One nonce in a few hundred
+            // starts like an empty map, so the packet may decode as an empty ping.
             let heard = decode_packet(bytes, &eavesdropper).map_or(Vec::new(), |packet| packet.messages);
             assert!(heard.iter().all(says_nothing), "{heard:?}");
             if let Some(frame) = frame {
@@ -136,7 +137,8 @@ fn a_running_cluster_changes_its_key_in_three_rounds_and_nobody_is_ever_suspecte
         for node in 0..10 {
             net.set_keyring(node, round.clone());
             net.broadcast(node, "key", Bytes::from(format!("{node} of round {round:?}")));
-            // Long enough for probes, gossip and, over a round, push/pulls between nodes before and after the change.
+            // Run long enough for probes and gossip between nodes with old and new keys. Over a whole rollout round,
+            // such nodes also exchange push/pulls.
             net.run(secs(5));
         }
     }

@@ -15,10 +15,10 @@ use crate::test_support::label_step::Step;
 use crate::wire::message::MemberState;
 use crate::wire::{Label, PacketOptions};
 
-/// Seeds per rollout step and kind of other cluster, for about 200 per step.
+/// The number of random seeds for each combination of rollout step and other cluster, which gives about 200 per step.
 const SEEDS: u64 = 67;
 
-/// Seeds for the middle of each rollout round, for about 200 in total.
+/// The number of random seeds for each test in the middle of a rollout round, which gives about 200 in total.
 const SEEDS_OF_A_ROUND: u64 = 34;
 
 /// The number of nodes in each cluster, before and after the swap.
@@ -54,10 +54,11 @@ fn accepts(step: Step, own: &str, label: &str) -> bool {
 /// The rollout step of each node in a cluster. The last element is for the new node.
 type Steps = [Step; SIZE + 1];
 
-/// The ID of the joins to a cluster's original seed address.
+/// The join ID that nodes use when they rejoin through their cluster's original seed address.
 const CALL: u64 = 2;
 
-/// Two clusters that each lost their first node and gained a new node at the address of the other's first node.
+/// Two clusters that have swapped an address. Each lost its first node, and gained a new node at the address of the
+/// other cluster's first node.
 struct Incident {
     net: Net,
     steps: [Steps; 2],
@@ -85,7 +86,8 @@ impl Incident {
         for cluster in [0, 1] {
             net.nodes[cluster].up = false;
         }
-        // Swap before the first nodes are declared dead, while they are dead but still gossiped to, or later.
+        // Vary when the swap happens: before the first nodes are declared dead, while they are dead but still receive
+        // gossip, or later.
         net.run(Duration::from_millis(rng.random_range(0..20_000)));
         for cluster in [0, 1] {
             incident.add(cluster, SIZE, firsts[1 - cluster].port());
@@ -114,8 +116,9 @@ impl Incident {
         }
     }
 
-    /// Returns two flags: whether all nodes of this cluster have seen foreign members and the foreign ring has arrived,
-    /// and whether any foreign data has arrived. Unresponsive members are soon declared dead.
+    /// Returns whether this cluster is fully invaded, and whether it has received any foreign data at all. Fully
+    /// invaded means that every node has seen a foreign member and some node has received the foreign ring. Members
+    /// seen earlier count too, because unresponsive members are soon declared dead.
     fn invaded(&self, cluster: usize) -> (bool, bool) {
         let begins = format!("{}-", NAMES[1 - cluster]);
         let strange = |member: &Member| member.name.as_str().starts_with(&begins);
@@ -130,7 +133,7 @@ impl Incident {
             ]
         };
         let nodes = (1..=SIZE).map(|number| has(2 * number + cluster)).collect::<Vec<_>>();
-        // A store would forward state that one node received over a stream.
+        // It is enough for one node to have the foreign ring, because a real store would forward it to the others.
         let everywhere = nodes.iter().all(|[members, ..]| *members) && nodes.iter().any(|[_, ring, _]| *ring);
         (everywhere, nodes.iter().flatten().any(|has| *has))
     }
@@ -193,7 +196,8 @@ impl Other {
     }
 }
 
-/// A row of the table: the rollout step, whether the other cluster invades this one, and the reverse.
+/// A row of the table in docs/labels.md: the rollout step, whether the other cluster invades this one, and whether this
+/// one invades the other.
 type Row = (Step, bool, bool);
 
 fn at_each_step(other: Other, rows: [Row; 6]) {
@@ -268,7 +272,8 @@ fn beside_a_cluster_at_the_same_step_sending_named_labels_protects_both() {
     );
 }
 
-/// A cluster in the middle of a round is as open as its most open node, and stays one cluster.
+/// In the middle of a rollout round, foreign members can enter only if some node accepts their label. The cluster's own
+/// nodes stay connected.
 #[test]
 fn foreign_members_enter_mid_rollout_only_if_some_node_accepts_their_label() {
     for (before, after) in [

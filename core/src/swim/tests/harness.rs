@@ -37,7 +37,7 @@ pub(super) struct Node {
     pub(super) zone: Option<String>,
     /// Whether everything that the node sends is dropped.
     pub(super) mute: bool,
-    /// Its packets are lost, in and out; its streams work.
+    /// Whether all packets to and from the node are lost. Its streams still work.
     pub(super) no_packets: bool,
     pub(super) events: Vec<(Duration, MemberEvent)>,
     pub(super) heard: BTreeSet<Bytes>,
@@ -147,7 +147,7 @@ impl Net {
         index
     }
 
-    /// `count` nodes; all but the first join the first, and all know each other.
+    /// Builds a cluster of `count` nodes that join through the first, and runs until they all know each other.
     pub(super) fn cluster(seed: u64, count: usize, config: &SwimConfig) -> Self {
         let mut net = Self::unjoined(seed, count, config);
         net.join_all_to_first();
@@ -359,7 +359,7 @@ impl Net {
                 decoder.feed(&bytes).unwrap();
                 let message = match decoder.poll() {
                     Ok(message) => message.expect("a whole message"),
-                    // Closed without an answer, as the transport does.
+                    // Close the stream without a response, as the real transport does.
                     Err(_) => return self.send(Delivery::Reply { to: from, exchange, bytes: None }),
                 };
                 let label = decoder.label().clone();
@@ -447,7 +447,7 @@ fn on_the_wire(output: &Output) -> Option<&Bytes> {
 }
 
 pub(super) fn news(key: &str, payload: Bytes, local: bool) -> UserBroadcast {
-    // Different payloads never replace each other.
+    // Name the content after the payload, so that broadcasts with different payloads never supersede each other.
     let content = vec![format!("{payload:?}")];
     let (beats, retires) = (Vec::new(), Vec::new());
     UserBroadcast { key: Arc::from(key), content, version: 1, local, annulus_only: false, payload, beats, retires }

@@ -37,8 +37,8 @@ fn join(net: &mut Net, node: usize, to: usize) -> (usize, String) {
 
 #[test]
 fn a_node_that_accepts_any_label_cannot_pull_a_verifying_one_into_its_cluster() {
-    // The open node accepts messages from any sender. Stock memberlist would have merged its response, because it
-    // cannot identify the cluster that a response comes from.
+    // The `open` node does not verify labels, so it responds to any sender. The `strict` node must reject that
+    // response. Stock memberlist would merge it, because it cannot identify the cluster that a response comes from.
     for open in ["", "other"] {
         let mut net = Net::new(3);
         let strict = net.add("strict", 7000, &config("prod", true, &[]));
@@ -87,7 +87,7 @@ fn label_check_lists_accepting_members_despite_packet_loss() {
     for i in 1..6 {
         net.add(&format!("open{i}"), 7000 + i, &config("", false, &[]));
     }
-    // Members that were forgotten in the first round.
+    // These members were missed in the first round of the rollout, so they accept only unlabelled traffic.
     net.add("shut1", 7006, &config("", true, &[]));
     net.add("shut2", 7007, &config("", true, &[]));
     net.join_all_to_first();
@@ -190,7 +190,7 @@ fn contact_outcomes_are_classified_and_rejected_senders_are_recorded() {
         Some(ContactErrorKind::Other),
         "the peer is unreachable"
     );
-    // A packet under another label names its sender.
+    // A packet with another label is rejected, and its sender is reported.
     let ping = Message::Ping(Ping { seq_no: 1, node: "friend".into(), source: None });
     let options = PacketOptions { label: label("prdo"), ..PacketOptions::default() };
     let bytes = encode_packets(&[encode_message(&ping)], &options, false, &mut StdRng::seed_from_u64(1)).remove(0);

@@ -98,7 +98,7 @@ fn packet_from_a_disallowed_network_cannot_announce_members_but_can_suspect_them
         one.outputs()
     };
     from_outside(Message::Alive(alive("other", 3, 1)));
-    // As in memberlist: only announcements are checked.
+    // As in memberlist, the allow-list applies only to announcements, so a suspicion from outside is accepted.
     from_outside(Message::Suspect(Suspect { incarnation: 1, node: "n".into(), from: "x".into() }));
     assert_eq!(one.state("other"), None);
     assert_eq!(one.state("n"), Some((MemberState::Suspect, 1)));
@@ -110,7 +110,8 @@ fn a_push_pull_brings_only_those_of_its_members_that_the_allowed_networks_contai
     let mut one = restricted(&["10.0.0.0/30", "10.0.0.9/32"]);
     one.push_pull(vec![push_node("peer", 2, 1, A, Some(VSN)), push_node("far", 8, 1, A, Some(VSN))]);
     assert!(one.state("peer").is_some() && one.state("far").is_none());
-    // A member that is known cannot move out of the networks either, even when its name is free.
+    // A known member cannot move to an address outside the allowed networks either, even after its name has become
+    // free.
     one.packet(Message::Dead(Dead { incarnation: 1, node: "peer".into(), from: "peer".into() }));
     one.packet(Message::Alive(alive("peer", 8, 2)));
     assert_eq!(one.state("peer"), Some((MemberState::Left, 1)));
@@ -243,7 +244,7 @@ fn a_node_that_leaves_waits_no_longer_than_its_leave_timeout_and_contacts_nobody
         .filter_map(|o| if let Output::NeedUserState { exchange, .. } = o { Some(*exchange) } else { None })
         .collect();
     assert_eq!(ids.len(), 3, "three at a time");
-    // One was sent, two still wait for the store's state.
+    // One join request is sent, and the other two are still waiting for the store's state.
     one.swim.handle(one.now, Input::UserState { exchange: ids[0], bytes: Bytes::new() });
     one.outputs();
     one.swim.handle(one.now, Input::Leave);

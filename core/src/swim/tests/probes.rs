@@ -30,7 +30,7 @@ fn ack(seq_no: u32) -> Message {
     Message::Ack(Ack { seq_no, payload: Bytes::new() })
 }
 
-/// Only probes are periodic.
+/// Returns a node that knows these members, and whose only periodic activity is probing.
 fn prober(members: std::ops::Range<u8>) -> One {
     let zero = Duration::ZERO;
     let mut one = One::with(SwimConfig {
@@ -152,7 +152,7 @@ fn a_relayed_ping_passes_the_ack_on_with_the_requesters_number() {
     assert!(sent(&one.tick(Duration::from_millis(399))).is_empty());
     let nack = sent(&one.tick(Duration::from_millis(1)));
     assert_eq!(nack, [(addr(2), vec![Message::Nack(Nack { seq_no: 77 })])]);
-    // ... and one that still comes in time is passed on, once.
+    // ... and an ack that arrives before the timeout is still relayed, but only once.
     assert_eq!(sent(&one.packet(ack(seq_no))), [(addr(2), vec![ack(77)])]);
     assert!(one.packet(ack(seq_no)).is_empty());
 }
@@ -213,7 +213,7 @@ fn helpers_that_stay_silent_lower_local_health() {
     let (seq_no, _) = next_ping(&mut one);
     one.tick(Duration::from_millis(500));
     one.packet(Message::Nack(Nack { seq_no }));
-    // The next probe starts as this one ends. It has three intervals.
+    // The next probe starts as this one ends. With a health score of 2, it may take three intervals.
     let outputs = one.tick(Duration::from_millis(500));
     assert_eq!(one.swim.health_score(), 2);
     let pings = sent(&outputs);
@@ -317,7 +317,7 @@ fn probe_fallback_records_indirect_and_stream_acks_and_clears_on_a_direct_ack() 
     assert_eq!(one.swim.stats().probes_failed, 0);
     assert!(one.swim.stats().probes_saved_by_helpers >= 2);
 
-    // Over a stream: neither the local node nor the helper received a packet.
+    // The probe succeeds only over a stream: neither the local node nor the helper receives an ack by packet.
     loop {
         let (seq_no, target) = next_ping(&mut one);
         if target != first {
@@ -336,7 +336,7 @@ fn probe_fallback_records_indirect_and_stream_acks_and_clears_on_a_direct_ack() 
     }
     assert_eq!(detour(&one, first), Some((ProbeWay::Stream, 1)), "a different path resets the count");
 
-    // A packet from the target itself ends the fallback, however late it arrives.
+    // An ack from the target itself clears the recorded fallback, however late it arrives.
     while detour(&one, first).is_some() {
         let (seq_no, pinged) = next_ping(&mut one);
         one.tick(Duration::from_millis(500));

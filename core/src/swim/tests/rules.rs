@@ -1,4 +1,4 @@
-//! Single messages against one core.
+//! Tests how one core handles individual messages.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -192,7 +192,7 @@ fn a_suspect_dies_when_its_time_is_over_and_sooner_when_others_confirm() {
     }
 }
 
-/// How long it takes until `name` is declared dead, if nothing else happens.
+/// Returns how long it takes until `name` is declared dead, if nothing else happens.
 fn dies_after(one: &mut One, name: &str) -> Duration {
     let start = one.now;
     loop {

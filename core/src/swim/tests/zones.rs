@@ -189,7 +189,8 @@ fn bridge_cut_off_from_other_zones_demotes_itself_and_members_take_over() {
 fn members_without_zone_metadata_send_and_receive_all_updates() {
     for seed in 0..4 {
         let mut metas = three_zones(5, 1);
-        // An Annulus node and a dskit node without the setting, a dskit bridge, and application metadata.
+        // Mix in four special nodes: an Annulus node and a dskit node without zone-aware routing, a dskit bridge, and a
+        // node with only application metadata.
         metas[1] = Trailer { compact: true, ..Trailer::default() }.around(&Bytes::from_static(b"\x01\x01\x01x"));
         metas[7] = Bytes::new();
         metas[10] = Place { zone: "zone-c", role: Bridge }.encode().unwrap();
@@ -216,7 +217,7 @@ fn a_hundred_nodes_in_three_zones_that_join_one_seed_at_once_know_each_other_wit
 fn bridge_forwards_members_learned_on_join_to_its_zone() {
     let config = SwimConfig { push_pull_interval: Duration::ZERO, ..SwimConfig::lan() };
     for seed in 0..20 {
-        // The second node has stopped contacting peers by the time the others join, all at once.
+        // Let the second node finish its extra push/pulls after joining. The remaining nodes then join all at once.
         let mut net = net(seed, &config, &[at("zone-b", Bridge), at("zone-a", Plain)]);
         net.run(secs(15));
         let first = net.nodes[0].addr;

@@ -56,8 +56,8 @@ impl Shared {
 
     /// Returns extra gossip targets for Annulus-only value types.
     ///
-    /// The regular targets, `told`, may include no Annulus member in the local zone or none in another zone. A few
-    /// Annulus members in a large dskit cluster would rarely be picked at random.
+    /// `told` holds the regular targets. They may lack an Annulus member in the local zone, or one in another zone,
+    /// because random selection rarely picks the few Annulus members of a large dskit cluster.
     pub(in crate::swim) fn missing_ours(
         &mut self,
         told: &[Arc<Member>],
@@ -73,8 +73,9 @@ impl Shared {
         more
     }
 
-    /// Picks the helpers for an indirect ping. The path through a third zone is twice as long, so at most one helper is
-    /// in a third zone. That one helps if the link between the local zone and the target's is broken.
+    /// Picks the members to ask for an indirect ping. At most one of them is outside both the local zone and the
+    /// target's, because the path through a third zone is twice as long. That member helps if the link between the two
+    /// zones is broken.
     pub(in crate::swim) fn helpers(&mut self, target: &Member) -> Vec<Arc<Member>> {
         let Self { config, local, members, zones, effects, .. } = self;
         let (count, rng) = (config.indirect_checks, &mut effects.rng);

@@ -73,7 +73,7 @@ fn every_layer_is_shown_in_its_order() {
 #[test]
 fn message_errors_report_the_byte_offset() {
     let plain = PacketOptions::default();
-    // 00 82 | a4 Node | a1 ff
+    // The input is `00 82 | a4 "Node" | a1 ff`: a ping whose `Node` field is the invalid UTF-8 byte `ff`.
     assert_eq!(stop("0082a44e6f6465a1ff", &plain), ("message", 7, "Node: not UTF-8".to_owned()));
     assert_eq!(
         stop("0082a44e6f6465a16ea55365714e6fcb00", &plain),
@@ -92,7 +92,7 @@ fn message_errors_report_the_byte_offset() {
     assert_eq!(stop("04a0", &plain), ("message", 1, "alive: wrong msgpack type".to_owned()));
     assert_eq!(stop("63", &plain), ("message", 0, "unknown message type 99".to_owned()));
     assert_eq!(stop("", &plain).0, "label");
-    // Within a compound, in the part.
+    // Inside a compound, the offset counts from the start of the failing part.
     let (layer, offset, reason) = stop("07 02 0002 0009 0868 0082a44e6f6465a1ff", &plain);
     assert_eq!((layer, offset, reason.as_str()), ("message", 7, "part 2 of the compound: Node: not UTF-8"));
 }
@@ -120,7 +120,7 @@ fn layer_errors_report_the_byte_offset() {
     assert_eq!(stop("0c0000000008", &plain).1, 1);
     assert_eq!(stop("0c0000", &plain), ("crc", 3, "truncated".to_owned()));
     assert_eq!(stop("0982a4416c676f09a3427566a0", &plain).2, "unknown compression algorithm 9");
-    // The data begins at byte 13, and its first two bytes are good.
+    // The compressed data begins at byte 13, and only its first two bytes are valid.
     let (layer, offset, reason) = stop("0982a4416c676f00a3427566a400c3ffff", &plain);
     assert_eq!((layer, reason.as_str()), ("compression", "compressed data is damaged"));
     assert!((13..=17).contains(&offset), "{offset}");
@@ -163,7 +163,7 @@ fn encrypted_input_without_a_key_is_reported_as_encrypted() {
             assert_eq!(packet(&bytes, &other).error.unwrap().error, WireError::NotDecrypted);
         }
     }
-    // A ping that is damaged and too short to be encrypted is a damaged ping.
+    // A damaged ping that is too short to be an encrypted packet is reported as a message error.
     assert_eq!(stop("0082a44e6f6465a1ff", &any_label()).0, "message");
     let clear = packet(&parts(1)[0], &keyed()).error.unwrap();
     assert_eq!((clear.stage, clear.error), (Stage::Encryption, WireError::NotEncrypted));
@@ -172,7 +172,7 @@ fn encrypted_input_without_a_key_is_reported_as_encrypted() {
 #[test]
 fn stream_errors_report_the_layer_and_byte_offset() {
     let plain = PacketOptions::default();
-    // 06 | 83 … header (31 bytes) | 87 a4 Addr a3 …
+    // The header of a push/pull (type 06) that announces one member. The cases below append the member.
     let header = "0683a44a6f696ec3a54e6f64657301ac5573657253746174654c656e00";
     let bytes = unhex(&format!("{header} 81a441646472a3010203"));
     let (layer, offset, reason) = stream_stop(&bytes, &plain);
@@ -194,7 +194,7 @@ fn stream_errors_report_the_layer_and_byte_offset() {
         stream_stop(b"\x04", &plain),
         ("message", 0, "message type 4 is not allowed at this position".to_owned())
     );
-    // Inside encryption and compression, offsets count from the layer that they are in.
+    // In an encrypted or compressed stream, an offset counts from the start of the layer that contains the error.
     let options = PacketOptions { compression: Compression::Snappy, ..keyed() };
     let request = encode_request(&StreamMessage::Error("e".repeat(300)), &options, &mut nonces());
     let seen = stream(&request, &options, StreamSide::Accepted);

@@ -26,7 +26,7 @@ pub const COMPOUND_MAX_PART: usize = u16::MAX as usize;
 #[derive(Debug)]
 pub(crate) struct Parts<'a> {
     lengths: &'a [u8],
-    /// From the start of the next part to the end of the compound.
+    /// The byte range from the start of the next part to the end of the compound.
     rest: Range<usize>,
 }
 

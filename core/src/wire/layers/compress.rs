@@ -121,7 +121,8 @@ fn decode_lzw(packed: &mut &[u8], max: usize) -> Result<Vec<u8>, WireError> {
             return Err(too_long(len as u64, max));
         }
         if len == plain.len() {
-            // The last step allows one byte over the limit, to detect oversized output.
+            // Double the buffer, up to one byte over the limit. Filling that extra byte shows that the output is too
+            // long.
             let twice = len + len.max(LZW_CHUNK);
             let longer = if twice < max { twice } else { max + 1 };
             // Reserve exactly: amortized growth could allocate up to twice the limit.

@@ -26,7 +26,7 @@ use crate::wire::decode_trace::DecryptionInfo;
 use crate::wire::error::WireError;
 use crate::wire::keyring::{Key, Keyring, NONCE, TAG};
 
-/// Bytes before the ciphertext.
+/// Length of the version byte and the nonce, which precede the ciphertext.
 const HEADER: usize = 1 + NONCE;
 /// Block size of the padding.
 const BLOCK: usize = 16;
@@ -138,7 +138,7 @@ pub(crate) fn open(mut blob: BytesMut, keys: &Keyring, aad: &[u8]) -> Result<(By
 }
 
 /// Returns the length of the message without its padding, or `None` if the padding is invalid. Only a holder of the key
-/// can produce invalid padding, which makes memberlist panic.
+/// can produce invalid padding. Go's memberlist panics on it.
 fn plain_len(text: &[u8], version: EncryptionVersion) -> Option<usize> {
     match version {
         EncryptionVersion::V1 => Some(text.len()),

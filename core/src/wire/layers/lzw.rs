@@ -9,13 +9,14 @@
 /// The code that resets the dictionary.
 const CLEAR: u32 = 256;
 const END: u32 = 257;
-/// The dictionary is cleared instead of assigning this code.
+/// The highest 12-bit code. It is never assigned: the encoder clears the dictionary when it gets this far.
 const MAX_CODE: u32 = 4095;
 
 /// Number of slots in the dictionary's hash table. At most half are used.
 const TABLE_SLOTS: usize = 1 << 13;
 
-/// Output bytes allowed before the encoder may give up, because compression is poor while the dictionary is small.
+/// Number of output bytes that the encoder writes before it may give up on incompressible input. Giving up sooner would
+/// be premature, because compression is poor while the dictionary is small.
 const TRIAL_LEN: usize = 4096;
 
 /// Compresses `plain`. Returns `None` if the output is longer than the input, either at the end or at any point after
@@ -68,12 +69,13 @@ pub(crate) fn encode_unconditionally(plain: &[u8]) -> Vec<u8> {
     out.finish()
 }
 
-/// The dictionary, as an open-addressing hash table. A slot's upper 20 bits are the key (the prefix's code and the next
-/// byte), and its lower 12 bits are the string's code. A free slot is zero.
+/// The dictionary of byte strings seen so far, as an open-addressing hash table. Each string is a shorter string plus
+/// one byte. A slot's upper 20 bits are the key: the shorter string's code and that byte. Its lower 12 bits are the
+/// code of the whole string. A free slot is zero.
 struct Dictionary([u32; TABLE_SLOTS]);
 
 impl Dictionary {
-    /// Returns the code of a string, or the free slot in which to insert it.
+    /// Returns `Ok` with the code of the string `key`, or `Err` with the free slot in which to insert the string.
     #[inline]
     fn find(&self, key: u32) -> Result<u32, usize> {
         // Fibonacci hashing: the upper bits of the product depend on all of the key.

@@ -26,7 +26,7 @@ pub(crate) enum Head {
 pub(crate) fn head(bytes: &[u8]) -> Result<Option<(Head, usize)>, WireError> {
     let Some((&first, rest)) = bytes.split_first() else { return Ok(None) };
     let marker = Marker::from_u8(first);
-    // How many bytes after the marker hold a number: the value itself, or a length.
+    // The number of bytes after the marker that encode a number, which is either the value itself or its length.
     let width = match marker {
         Marker::U8 | Marker::I8 | Marker::Str8 | Marker::Bin8 | Marker::Ext8 => 1,
         Marker::U16 | Marker::I16 | Marker::Str16 | Marker::Bin16 | Marker::Ext16 | Marker::Array16 | Marker::Map16 => {
@@ -77,7 +77,8 @@ pub(crate) fn head(bytes: &[u8]) -> Result<Option<(Head, usize)>, WireError> {
 pub(crate) struct Scanner {
     at: usize,
     max: usize,
-    /// The number of values still expected at each nesting level. The starting level holds the value itself.
+    /// The number of values still expected at each nesting level. Initially one value is expected at the starting
+    /// level: the value being scanned.
     open: [u64; MAX_DEPTH + 1],
     level: usize,
 }
@@ -101,7 +102,9 @@ impl Scanner {
     pub(crate) fn scan(&mut self, bytes: &[u8], budget: &mut Budget) -> Result<Option<usize>, WireError> {
         while let Some(missing) = self.open.get_mut(self.level) {
             if *missing == 0 {
-                // The levels outside the starting level are always zero, so the loop ends after passing them.
+                // All values at this nesting level have been scanned, so continue with the enclosing level. Levels
+                // outside the one where scanning started expect no values, so the loop passes through them and ends at
+                // level 0.
                 let Some(outer) = self.level.checked_sub(1) else { break };
                 self.level = outer;
                 continue;

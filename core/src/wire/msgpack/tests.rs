@@ -33,7 +33,7 @@ fn unhex(hex: &str) -> Vec<u8> {
     hex::decode(hex.replace(' ', "")).unwrap()
 }
 
-/// A message of one field, by the hex of its value.
+/// Decodes a message whose only field is `Number`. `value` is that field's encoding, in hexadecimal.
 fn number(value: &str) -> Result<u32, WireError> {
     read(&format!("81 a6 4e756d626572 {value}")).map(|probe| probe.number)
 }

@@ -70,7 +70,8 @@ fn wrap(
     if let Some(key) = options.sealing_key() {
         let plain = out.split_off(start);
         let len = options.encryption_version.sealed_len(plain.len());
-        // A message too long for the frame is refused by every decoder, this one included.
+        // A length that overflows `u32` can safely become `u32::MAX`: every decoder, including Annulus's, rejects a
+        // frame that long.
         let len = u32::try_from(len).unwrap_or(u32::MAX);
         out.put_u8(kind::ENCRYPT);
         out.put_u32(len);

@@ -10,7 +10,7 @@ use crate::wire::{encode_reply, encode_request};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-/// A push/pull of one node that joins, as Go writes it.
+/// The push/pull of a joining node that knows only one member, as Go encodes it.
 const JOIN: &str = "0683a44a6f696ec3a54e6f64657301ac5573657253746174654c656e0087a441646472a47f000001ab496e6361726e6174696f\
                     6e01a44d657461c0a44e616d65a26e31a4506f7274cd46b4a5537461746500a356736ea6010502000000";
 
@@ -49,7 +49,7 @@ fn labelled(label: &str) -> PacketOptions {
     PacketOptions { label: label.parse().unwrap(), ..PacketOptions::default() }
 }
 
-/// Feeds pieces of `size` bytes.
+/// Decodes a stream by feeding it to the decoder in chunks of `size` bytes.
 fn decode_by(bytes: &[u8], size: usize, options: &PacketOptions, side: StreamSide) -> Result<StreamMessage, WireError> {
     let mut decoder = StreamDecoder::new(options, side);
     let mut message = None;

@@ -134,7 +134,7 @@ fn a_label_may_be_any_bytes() {
 
 #[test]
 fn the_parts_of_a_compound_share_one_budget() {
-    // 255 nacks with an unknown field of 100 values each: more than the values of one packet.
+    // 255 nacks, each with an unknown field of 100 values. Together they exceed the limit on values per packet.
     let nack = [&b"\x0b\x82\xa1x\xdc\x00\x64"[..], &[0xc0; 100], b"\xa5SeqNo\x07"].concat();
     let table: Vec<u8> = (0..255).flat_map(|_| (nack.len() as u16).to_be_bytes()).collect();
     let compound = [&[7, 255][..], &table, &nack.repeat(255)].concat();

@@ -60,7 +60,7 @@ const INNER: &str = "0703003d001f001f0085a44e6f6465a26e32a55365714e6f2aaa536f757
 const CRC_LZW: &str = "0c0998952b0982a4416c676f00a3427566da0071000f0c00d003c00783000a9172f2864c19516e64949a52260e4315aaa6bca923674c992064c8c821f5070080001937762cc3d021c41829397a84f2460e9d66491a0c1844ca889c376d5eae4ae2664c18396ec2d049f3c6cd80850d1f46dcd9f36750373186163d9a7469d3a72da5ca0808";
 const LABEL_KEY_CRC_LZW: &str = "f4036c626c01376338d00e28bc800387942bba949e7408cab06e6ef37bb682d65174163045930c8238b49f3b79b7a8d57e36785bdaaceef50ece90eeeef2e05617c9c0d5d72b3c479771f56bcac3210cc6a6f928756db95800458d9fcc3ba357b4b5f79e55d5147accab230137ce687418cf6fe33460a3cccec8348f5cc7cd00fcf8b48ba03fd90a18118390d348b391b5118e8f8dcdf8d41c26155666b16f455a14b3c1397622";
 
-/// A push/pull of one node, without layers, with a key, and with a key and a label.
+/// Three encodings of a push/pull with one member: plain, encrypted, and encrypted with a label.
 const STREAM: &str = "0683a44a6f696ec3a54e6f64657301ac5573657253746174654c656e0087a441646472a47f000001ab496e6361726e6174696f6e01a44d657461c0a44e616d65a26e31a4506f7274cd46b4a5537461746500a356736ea6010502000000";
 const STREAM_KEY: &str = "0a0000007a01d6a1a1b1f729768028342e4a6640ada518611569b7b290ab74db4462b007be75bb7f21f59edc764f5c3065b3e95fc8c2919d880771e7e37db5f5a084bae68fd25aa8b36cf6ee117ba20cb2cf0d32e8287cfdb60590c0529e0c72d1e358e50bea479c7783026e557476ead15f96c2ce29d8a37451f5af0f72e7";
 const STREAM_LABEL_KEY: &str = "f4036c626c0a0000007a01e237dbe6b578334fa927ebfa5682ae2b338b3778a40587e5679fc71d51b3b574245b3faed60b9dc89ef2250f66917f548194e9817f150231b50b9df563ddae80ab672adc6e1c616c1b8a6dbe833c078fcf70ae88a0ebd87560f0fac352f645fa413ab96de356dba6dc82638a5b6b2bba3d3398d57bd8963764";
@@ -91,7 +91,7 @@ fn the_layers_of_a_stream_are_read_and_written_as_go_writes_them() {
     }
 }
 
-/// Feeds a stream byte by byte, and all at once: both must give the same.
+/// Decodes a stream twice, byte by byte and all at once, and checks that the results are equal.
 fn decode(bytes: &[u8], options: &PacketOptions, side: StreamSide) -> Result<StreamMessage, WireError> {
     let by = |size| {
         let mut decoder = StreamDecoder::new(options, side);
@@ -141,7 +141,7 @@ fn with_a_key_plaintext_is_refused_unless_incoming_is_not_verified() {
         (&quiet, &strict, Err("not_encrypted"), Err("not_encrypted")),
         (&plain, &strict, Err("not_encrypted"), Err("not_encrypted")),
         (&plain, &lax, Ok(1), Ok(())),
-        // Without a key the version byte is the type of an indirect ping.
+        // A receiver without a key reads the encryption version (1) as the type byte of an indirect ping.
         (&strict, &plain, Err("wrong_type"), Err("no_key")),
     ] {
         let got = reason(&packet(sender), receiver);
@@ -154,7 +154,7 @@ fn with_a_key_plaintext_is_refused_unless_incoming_is_not_verified() {
         let reply = encode_reply(&user(), sender, &Label::NONE, &mut nonces());
         assert_eq!(stream_reason(&reply, receiver, StreamSide::Dialed), streams);
     }
-    // A ping in the clear looks like an encrypted packet, to a node with a key.
+    // A plaintext ping starts with the same byte as an encrypted packet, so a node with a key tries to decrypt it.
     let ping = Message::Ping(Ping { seq_no: 1, node: NodeName::from("n"), source: None });
     let ping = encode_message(&ping);
     assert_eq!(reason(&ping, &strict), Err("not_decrypted"));
@@ -229,7 +229,7 @@ fn an_encrypted_frame_that_is_too_long_is_refused_before_it_is_read() {
     assert!(decoder.poll() == Ok(Some(long)));
 }
 
-/// A stream with these layers around these bytes, which no peer writes.
+/// Wraps arbitrary bytes in an encrypted stream frame, to build streams that no real peer would write.
 fn framed(plain: &[u8]) -> Bytes {
     let options = keyed();
     let len = EncryptionVersion::V1.sealed_len(plain.len()) as u32;
@@ -348,7 +348,8 @@ proptest! {
         let at = at.index(damaged.len());
         damaged[at] ^= 1 << bit;
         let refused = decode_packet(&damaged.into(), &options);
-        // The version byte is the only part that this wire format does not authenticate.
+        // Every bit flip must be rejected, except in the encryption version byte, which the format does not
+        // authenticate.
         prop_assert!(refused.is_err() || at == options.label.header_len());
         let lax = PacketOptions { verify_incoming: false, ..options };
         prop_assert!(decode_packet(&packet, &lax).is_ok());

@@ -31,7 +31,7 @@ fn ack() -> impl Strategy<Value = Ack> {
     (any::<u32>(), bytes(300)).prop_map(|(seq_no, payload)| Ack { seq_no, payload })
 }
 
-/// Generates self-delimiting messages, which is all but user messages.
+/// Generates messages whose encoding marks its own end. These are all kinds except user messages.
 fn protocol_message() -> impl Strategy<Value = Message> {
     let accused = || (any::<u32>(), name(), name());
     prop_oneof![
@@ -104,7 +104,7 @@ fn stream_message() -> impl Strategy<Value = StreamMessage> {
     ]
 }
 
-/// Feeds a stream in pieces and takes whatever comes out.
+/// Feeds a stream to the decoder in chunks of `piece` bytes, and returns the message or the error.
 fn decode_stream(
     bytes: &[u8],
     piece: usize,
@@ -121,7 +121,8 @@ fn decode_stream(
     message.ok_or(WireError::Empty)
 }
 
-/// Decoding must not panic; and what it accepts, it must accept again from its own encoding.
+/// Checks that decoding `bytes` does not panic, and that every accepted message survives being encoded and decoded
+/// again.
 fn survives(bytes: &Bytes) {
     for options in [plain(), labelled("lab"), PacketOptions { verify_label: false, ..plain() }] {
         if let Ok(packet) = decode_packet(bytes, &options) {

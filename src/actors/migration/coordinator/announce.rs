@@ -10,11 +10,13 @@ use annulus_core::wire::compact::Outbound;
 
 use super::shared::GuideShared;
 
-/// Attempts per node, and the confirmation timeout of each. Nodes that do not confirm get the decision from the stores.
+/// Maximum attempts to send a decision to each node. Each waits `CONFIRM_TIMEOUT` for a confirmation. Nodes that do not
+/// confirm get the decision from the stores.
 const ATTEMPTS: u32 = 3;
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Sends a decision to all nodes if that is due, and records their clock offsets.
+/// Sends a decision directly to all nodes, if an announcement is due. Records each node's clock offset from its
+/// confirmation.
 pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
     if !shared.state.lock().should_announce((id, epoch), shared.env.instant()) {
         return;

@@ -1,4 +1,5 @@
-//! Evaluates the migration gates that depend on the node's rings, members and readiness rather than on its stores.
+//! Evaluates the migration gates (preconditions for the next step) that depend on the node's rings, members and
+//! readiness rather than on its stores.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -28,8 +28,8 @@ pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct GuideShared {
     pub(crate) env: Env,
     pub(crate) own: String,
-    /// The two stores that hold the decisions. Index 0 is the first store that is not gossip; its compare-and-swap
-    /// prevents conflicting decisions. Index 1 is gossip.
+    /// The two stores that hold the decisions. Index 1 is gossip. Index 0 is the other store, whose compare-and-swap
+    /// prevents conflicting decisions.
     pub(crate) sides: [SharedStore; 2],
     pub(crate) gossip: Arc<GossipShared>,
     /// The node's rings, which start after the guide.
@@ -45,7 +45,7 @@ pub(crate) struct GuideShared {
     pub(crate) mirror_actor: Addr<Mirror>,
     pub(crate) compare: Recipient<CompareStores>,
     pub(crate) events: EventHub,
-    /// The file that holds the decision that this node follows, if `node.data_dir` is set.
+    /// The file in which this node saves the decision that it follows. `None` unless `node.data_dir` is set.
     pub(crate) state_file: Option<PathBuf>,
     /// Held while this node makes a decision.
     pub(crate) turn: tokio::sync::Mutex<()>,
@@ -95,7 +95,8 @@ impl GuideShared {
         match state_file::replace(file, &text) {
             Ok(()) => self.events.clear(ProblemCode::NotSaved, &subject),
             Err(error) => {
-                // The existing file holds an outdated decision.
+                // The save failed, so the existing file holds an outdated decision. Move it aside, so that a restart
+                // does not load it.
                 let _ = state_file::set_aside(file);
                 let text = format!(
                     "cannot save the current migration decision: {error}. Check the permissions and free space of \
@@ -132,7 +133,7 @@ impl GuideShared {
     pub(super) async fn gossip_decisions(&self) {
         let chain = self.state.lock().chain().clone();
         if chain.latest().is_some() {
-            // A failure is harmless: the leader writes them too.
+            // A failure is harmless, because the leader also writes the decisions to gossip.
             let _ = self.sides[1].join(&self.key, Value::new(chain)).await;
         }
     }
@@ -160,7 +161,9 @@ impl GuideShared {
             CasAction::Write(Value::new(register))
         };
         let is_written = self.sides[1].cas(&key, Box::new(write)).await.is_ok();
-        // A deleted acknowledgement can win over this one if the local clock was ahead when it was written.
+        // Read the acknowledgement back to check that the write took effect. If an earlier acknowledgement was written
+        // while the local clock was ahead and was then deleted, that deletion has a later timestamp and overrides this
+        // write.
         if !is_written || self.ack_of(&self.own).await.as_ref() != Some(&answer) {
             // The next tick rewrites the acknowledgement, with a timestamp after the stored one.
             let mut state = self.state.lock();

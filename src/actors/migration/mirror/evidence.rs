@@ -1,4 +1,5 @@
-//! Supplies the core with the facts that its gates need, and announces this node's mirror setting to the other members.
+//! Supplies the migration core with the data for evaluating its gates (the preconditions for a flip), and announces
+//! this node's mirror setting to the other members.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +14,10 @@ use super::Mirror;
 use super::shared::MirrorShared;
 use crate::actors::protocol::SetMeta;
 
-/// Maximum interval between listings of the shared prefix.
+/// Maximum interval between listings of the keys under `kv.prefix`.
 const LIST_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The directory, under the shared prefix, that holds a guided migration's own keys.
+/// The directory, under `kv.prefix`, that holds a guided migration's own keys.
 const GUIDE_KEYS: &str = "annulus-migration/";
 
 impl Mirror {
@@ -52,7 +53,8 @@ impl Mirror {
 }
 
 impl MirrorShared {
-    /// Lists the keys under `kv.prefix` in one store that this node neither mirrors nor compares.
+    /// Lists the keys under `kv.prefix` in the store `side`, keeping only those that this node neither mirrors nor
+    /// compares.
     pub(crate) async fn unmirrored_keys(&self, side: Side) -> Result<Vec<String>, StoreError> {
         let Some(prefix) = &self.config.shared_prefix else { return Ok(Vec::new()) };
         let (store, after) = (self.side(side), self.config.request_timeout());

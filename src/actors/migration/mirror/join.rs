@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use annulus_core::kv::{CasAction, CasOutcome, Store, StoreError, Value};
 
-/// Merges `delta` into `key` in `store`. Creates the key only if `source` has it or cannot be queried within
-/// `patience`.
+/// Merges `delta` into `key` in `store`. If the key is missing there, creates it only if `source` has the key, or if
+/// `source` cannot be queried within `patience`.
 ///
 /// # Errors
 /// Returns [`StoreError::Absent`] if neither store has the key, and otherwise the store's error.
@@ -32,8 +32,9 @@ pub(super) async fn join(
     match ask().await {
         Ok(true) => {
             store.join(key, delta).await?;
-            // The key may have been deleted from both stores between the check and the creation, so check again. A
-            // deletion after this second check reaches `store` after this write.
+            // Another node may have deleted the key from both stores between the first check and the write above, so
+            // check again. Any deletion after this second check reaches `store` after the write, and so removes the key
+            // itself.
             if matches!(ask().await, Ok(false)) {
                 store.delete(key).await?;
                 return Err(StoreError::Absent { key: key.to_owned() });
@@ -41,7 +42,7 @@ pub(super) async fn join(
             Ok(())
         }
         Ok(false) => Err(StoreError::Absent { key: key.to_owned() }),
-        // The source is unavailable and this store has a tombstone for the key, so the write must wait.
+        // `source` is unavailable and `store` remembers that the key was deleted. Fail rather than risk recreating it.
         Err(error) if store.remembers_deletion(key) => Err(error),
         // An unavailable primary must not block writes to the other store.
         Err(_) => store.join(key, delta).await.map(drop),

@@ -29,7 +29,7 @@ pub(super) async fn run(
     }
 }
 
-/// The result of an operation, convertible to the store's type and to the core's.
+/// The result of an operation. It converts to both the `Store` trait's result type and the migration core's.
 pub(super) enum Effect {
     Cas(CasOutcome),
     Deleted,

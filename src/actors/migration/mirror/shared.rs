@@ -38,8 +38,8 @@ pub(crate) struct MirrorShared {
     pub(crate) history: HistoryRecorder,
     pub(crate) events: EventHub,
     pub(crate) durable: Mutex<Option<Durable>>,
-    /// The id of the next operation. Ids are never reused, because a callback queued in a store can outlive this actor
-    /// and report its intent to the restarted one.
+    /// The id of the next operation. Ids are never reused, even across restarts: a callback queued in a store can
+    /// outlive this actor, and then sends its `WriteIntent` to the restarted actor.
     pub(crate) next_op: AtomicU64,
     pub(crate) drained: watch::Sender<bool>,
 }

@@ -16,7 +16,8 @@ pub(super) async fn run(
     patience: Duration,
 ) -> Result<TaskResult, StoreError> {
     let late = StoreError::timeout(store.name(), patience);
-    // A join's two existence checks must leave time for its write.
+    // A `join` checks twice whether the key exists. Give each check a third of the timeout, to leave time for the
+    // write.
     let work = execute(task, store, source, codecs, patience / 3);
     tokio::time::timeout(patience, work).await.unwrap_or(Err(late))
 }
@@ -49,7 +50,8 @@ async fn execute(
         Task::Exists { key } => TaskResult::Exists(join::key_exists(store, &key).await?),
         Task::List { prefix } => {
             let mut keys = store.list_latest(&prefix).await?;
-            // A ring's key must match exactly: `ring.bak` shares the prefix `ring` but is not mirrored.
+            // Keep only keys that have a codec, because only those are mirrored. For example, listing the ring key
+            // `ring` as a prefix also returns an unrelated `ring.bak`.
             keys.retain(|key| codecs.for_key(key).is_some());
             TaskResult::Keys(keys)
         }

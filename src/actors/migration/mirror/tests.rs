@@ -240,7 +240,7 @@ fn stale_callback_of_a_dead_actor_does_not_affect_later_operations() {
         bench.kill().await;
         let after = bench.abandoned("flags/after", sets("after", 1)).await;
         let mut mirrored = bench.gossip.watch_key("flags/after");
-        // The callback was queued in a store's mailbox.
+        // Run the old callback now, as a store would if the request had been waiting in its mailbox.
         (before.f)(None);
         let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".to_owned() };
         after.answer.send(Err(down)).unwrap();

@@ -68,14 +68,16 @@ async fn catch_up(shared: &Arc<HeartbeatShared>) {
     let id: Arc<str> = shared.config.id.as_str().into();
     let compare = {
         let (id, before, seen) = (id.clone(), before.clone(), seen.clone());
-        // This takes many milliseconds in a large ring.
+        // Comparing the snapshots takes many milliseconds in a large ring, so keep it off the node's thread.
         move || seen.moved_for(&id, &before, Operation::Write)
     };
     let Ok(mut moves) = shared.env.spawn_blocking(compare).await else { return };
     let is_there = |id: &Arc<str>| seen.instance(id).is_some_and(|one| one.state != InstanceState::Leaving);
     moves.retain(|one| match one.shift(&id) {
         Some(Shift::Lost) => true,
-        // A leaving instance sends its data itself, and nothing can be fetched from a dead one.
+        // Keep a gained range only if this instance must fetch its data. Skip it if a previous owner is leaving,
+        // because that owner sends the data itself. Also skip it if no previous owner is still in the ring to fetch
+        // from.
         Some(Shift::Gained) => {
             one.from.iter().all(|from| seen.instance(from).is_none() || is_there(from)) && one.from.iter().any(is_there)
         }
@@ -145,7 +147,8 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
                 )
                 .await;
                 let change = change(&shared, leaving);
-                // Run both concurrently: an earlier hand-over may be stuck on an unresponsive peer.
+                // Run this hand-over concurrently with `catch_up`, which may be waiting for an earlier hand-over that
+                // is stuck on an unresponsive peer.
                 let gives = async {
                     if !change.moves.is_empty() {
                         hand_over(change).await;
@@ -158,7 +161,7 @@ pub(super) async fn run(shared: Arc<HeartbeatShared>, leaving: bool) -> bool {
             // appear to be new.
             wait_for_own_state(&shared, |own| own.is_some()).await;
             let change = change(&shared, leaving);
-            // Changes after this snapshot are reported once the instance is active.
+            // Remember this snapshot. Once the instance is active, `catch_up` passes any later changes to the callback.
             *shared.held.lock().await = Some(change.snapshot.clone());
             if !change.moves.is_empty() {
                 hand_over(change).await;
@@ -192,8 +195,9 @@ fn change(shared: &HeartbeatShared, leaving: bool) -> RangeChange {
     }
     let [with, without] = [with, without].map(|ring| Arc::new(seen.with_health(&ring, now)));
     let (before, snapshot) = if leaving { (with, without) } else { (without, with) };
-    // A leaving instance also holds keys that it took in place of other joining or leaving instances, and must not send
-    // its data to such an instance alone.
+    // When leaving, use `Write`, which adds a substitute replica for each joining or leaving instance. This instance
+    // may hold keys as such a substitute, so those must be handed over too. It also must not send its data only to an
+    // instance that is itself joining or leaving.
     let op = if leaving { Operation::Write } else { Operation::WriteNoExtend };
     let moves = snapshot.moved_for(&id, &before, op);
     RangeChange { before, snapshot, id, moves }

@@ -118,7 +118,7 @@ pub(super) fn duplicate_id(shared: &HeartbeatShared, addr: &str, earlier: bool) 
     shared.events.raise_for(lasts, code, &shared.ring, severity, text);
 }
 
-/// Logs the instances that auto-forget removed, and reports those that it held back.
+/// Logs the instances that auto-forget removed from the ring, and reports those whose removal it withheld.
 pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Findings) {
     if !findings.forgotten.is_empty() {
         tracing::info!(ring = %shared.ring, forgotten = findings.forgotten.join(", ").as_str(),
@@ -183,7 +183,8 @@ pub(super) fn clear_write_problems(shared: &HeartbeatShared) {
 /// Reports that the heartbeat is held back locally and has not reached a store.
 pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
     shared.events.clear(ProblemCode::PrimaryRefusesWrites, &shared.ring);
-    // A restore is reported separately, and the decisions of a guided migration arrive shortly.
+    // Raise this problem only if the writes are waiting for the runtime file. A wait for a restore has its own problem,
+    // and a wait for a guided migration's decisions is short.
     if status.restore.is_some() || !shared.has_runtime_file {
         return shared.events.clear(ProblemCode::RuntimeFileAwaited, &shared.ring);
     }
@@ -198,8 +199,8 @@ pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
     shared.events.raise(ProblemCode::RuntimeFileAwaited, &shared.ring, Severity::NotReady, text);
 }
 
-/// Reports that the store serves reads but rejects heartbeats with the error `answer`. `stopped_for` is set if no other
-/// node's heartbeats arrive either, and is how long the health clock has been suspended.
+/// Reports that the store serves reads but rejects this node's heartbeats with the error `answer`. If no other node's
+/// heartbeats arrive either, `stopped_for` is how long the health clock has been suspended.
 pub(super) fn writes_refused(shared: &HeartbeatShared, answer: &str, stopped_for: Option<Duration>) {
     shared.events.clear(ProblemCode::RuntimeFileAwaited, &shared.ring);
     let (severity, text) = if let Some(stopped_for) = stopped_for {

@@ -46,8 +46,8 @@ fn read(path: &Path) -> io::Result<Vec<u32>> {
     Ok(file.tokens)
 }
 
-/// Replaces the file atomically. If that fails and the old file has tokens that this instance no longer holds, it is
-/// moved aside, because another instance may own them by now. A file that only lacks some tokens is kept.
+/// Replaces the file atomically. If that fails, the old file is kept only if this instance still holds all of its
+/// tokens. Otherwise it is moved aside, because another instance may own those tokens by now.
 pub(crate) fn save(path: &Path, tokens: &[u32]) -> io::Result<()> {
     let bytes = serde_json::to_vec(&TokensFile { tokens: tokens.to_vec() })?;
     if read(path).is_err() {

@@ -19,7 +19,7 @@ const MIN_WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The results of the CAS callback's last run.
 #[derive(Default)]
 struct CasResult {
-    /// This node's instance as it was to be stored.
+    /// This node's instance entry, as the callback passed it to the store.
     own: Option<Instance>,
     findings: Findings,
 }

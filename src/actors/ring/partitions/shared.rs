@@ -48,7 +48,7 @@ pub(crate) struct PartitionRingShared {
     pub(crate) monitor: PartitionMonitor,
     /// The partitions that this node owns; `None` if it only reads the ring.
     pub(crate) own: Option<PartitionConfig>,
-    /// Reconciles those partitions. Set once their tokens have been computed.
+    /// Keeps the ring's entries for this node's partitions up to date. Set once their tokens have been computed.
     pub(crate) keeper: OnceLock<PartitionLifecycler>,
     pub(crate) remove_owner: bool,
     /// The result of leaving the ring, once finished.

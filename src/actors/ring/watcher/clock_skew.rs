@@ -13,7 +13,8 @@ use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 
-/// A clock offset is harmless and not reported unless it exceeds both this and the heartbeat timeout.
+/// A clock offset is reported only if it exceeds both this limit and the heartbeat timeout. Smaller offsets are
+/// harmless.
 const MAX_CLOCK_OFFSET: Duration = Duration::from_secs(60);
 
 /// Maximum instances per ring that are reported individually.
@@ -88,7 +89,8 @@ impl ClockSkewDetector {
         let tolerated = MAX_CLOCK_OFFSET.max(snapshot.options().heartbeat_timeout);
         let off = |estimate: &ClockEstimate| estimate.offset_secs.unsigned_abs() > tolerated.as_secs();
         let estimate = self.offsets.estimate(now).filter(off);
-        // With only one other clock, either could be wrong, so the offset is reported but not applied.
+        // Correct for the offset only if it was estimated from at least two other nodes' clocks. With only one, either
+        // clock could be the wrong one, so the offset is only reported.
         let followed = estimate.as_ref().filter(|estimate| estimate.others > 1);
         self.clock.set(followed.map_or(0, |estimate| estimate.offset_secs));
         let text = match &estimate {

@@ -5,7 +5,8 @@ use annulus_core::ring::{Operation, Snapshot};
 
 use crate::actors::diagnostics::history::{History, Impact};
 
-/// Records the differences between two successive snapshots of a ring. Heartbeats alone do not cause a scan.
+/// Records the differences between two successive snapshots of a ring. Returns early if only heartbeat timestamps
+/// changed and no instance's health was affected.
 pub(super) fn record(history: &History, now: Now, ring: &str, before: &Snapshot, after: &Snapshot) {
     let healthy = |snapshot: &Snapshot| snapshot.healthy_count(Operation::Reporting);
     let timed_out = before.next_health_change().is_some_and(|at| at <= after.health_at());
@@ -32,7 +33,8 @@ pub(super) fn record(history: &History, now: Now, ring: &str, before: &Snapshot,
                 old_heartbeat.fresh
             }
             None => {
-                // The first snapshot also contains instances that joined long ago.
+                // Say "First seen" rather than "Joined": in the first snapshot, this case also covers instances that
+                // joined long ago.
                 note(Impact::Neutral, "First seen in", id);
                 true
             }

@@ -14,14 +14,14 @@ const MAX_LISTED_INSTANCES: usize = 8;
 /// State kept between snapshots.
 #[derive(Debug, Default)]
 pub(super) struct RingReports {
-    /// The digest of the ring for which `idle` was computed. It excludes heartbeats.
+    /// The digest of the ring for which `idle` was computed. Heartbeats do not change the digest.
     digest: Option<u128>,
     /// Instances that own no keys.
     idle: Vec<Arc<str>>,
 }
 
 impl RingReports {
-    /// Checks a new snapshot.
+    /// Raises or clears the problem about healthy instances that own no keys in `snapshot`.
     pub(super) fn check(&mut self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
         if self.digest != Some(snapshot.digest()) {
             self.digest = Some(snapshot.digest());

@@ -57,7 +57,8 @@ pub(crate) struct RingShared {
     pub(crate) own: Option<String>,
     /// Counts of requests that the application routes by this ring.
     pub(crate) routed: RouteCounts,
-    /// The local clock's offset as estimated from the ring, for code that timestamps data that peers evaluate.
+    /// The local clock's offset from the other nodes' clocks, estimated from the ring's heartbeats. Used to correct
+    /// timestamps that peers will evaluate.
     pub(crate) clock: ClockOffset,
     /// The heartbeat actor, which also receives each ring. `None` if the node only reads this ring.
     pub(crate) heartbeat: Option<Recipient<RingObserved>>,
@@ -123,7 +124,7 @@ impl RingShared {
         clock.is_lost() || clock.writes_stalled(now)
     }
 
-    /// Returns the verdict on the current snapshot.
+    /// Returns the overall health assessment of the ring's current snapshot.
     pub(crate) fn verdict(&self) -> RingVerdict {
         let (snapshot, now) = (self.snapshot.load_full(), self.env.now());
         let outage = self.has_outage(now);

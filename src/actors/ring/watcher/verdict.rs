@@ -1,4 +1,5 @@
-//! Reports a ring's verdict, and suspected merges with another cluster, as problems.
+//! Raises problems for the faults in a ring's verdict (its overall health assessment), and for suspected merges with
+//! another cluster.
 
 use std::time::{Duration, Instant};
 
@@ -59,14 +60,15 @@ fn observe_members(ring: &RingShared, snapshot: &Snapshot, now: Now) {
     let Some(members) = ring.members.as_ref().map(|members| members.load()) else { return };
     let member = |id: &str| match members.find(id).map(|member| member.state) {
         Some(MemberState::Dead) => MemberVerdict::Gone,
-        // A member that left has not failed, and its instance shows whether it still serves.
+        // Treat a member that left as live, because it has not failed. Its ring entry shows whether it still serves.
         Some(_) => MemberVerdict::Live,
         None => MemberVerdict::Unknown,
     };
     ring.monitor.lock().observe_members(snapshot, member, now);
 }
 
-/// Describes the suspected merge of a ring after its problem has ended, while the instances remain in the ring.
+/// Returns a notice if the ring still contains instances from a suspected merge with another cluster, although the
+/// `suspected_merge` problem has ended.
 pub(crate) fn earlier_merge(ring: &RingShared) -> Option<String> {
     let detector = ring.merge_detector.lock();
     let count = detector.earlier_suspects().count();

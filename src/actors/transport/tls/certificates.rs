@@ -37,8 +37,8 @@ const MAX_RELOAD_FAILURES: u32 = 2;
 /// Interval at which TLS sessions are discarded, so that peers are verified again.
 const SESSION_LIFETIME: Duration = Duration::from_secs(3600);
 
-/// Upper bound on how early expiry is reported. The warning starts when a tenth of the validity period is left;
-/// automated renewal happens when a third is left.
+/// Upper bound on how early expiry is reported. The warning starts when a tenth of the validity period is left. By
+/// then, automated renewal is overdue, as it happens when a third is left.
 const MAX_EXPIRY_NOTICE: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The expiry time of each certificate in use, in Unix seconds, by the metric's `certificate` label.
@@ -143,7 +143,8 @@ impl Monitor {
         }
     }
 
-    /// Adds the certificates that have expired or will soon to a report. `section` is the section of their settings.
+    /// Adds an entry to `report` for each certificate that has expired or expires soon. `section` is the prefix of the
+    /// reported configuration keys, as in `<section>.tls_cert_path`.
     pub(crate) fn check(&self, section: &str, report: &mut ConfigReport) {
         let (validity, now) = (self.tls.validity(), Env::default().now().unix);
         if let Some(reason) = self.own.warning(validity.own, now) {
@@ -151,7 +152,7 @@ impl Monitor {
             let list = if has_expired { &mut report.problems } else { &mut report.warnings };
             list.push(ConfigProblem { key: format!("{section}.tls_cert_path"), reason });
         }
-        // This node ignores the expiry of a CA, but its peers may not.
+        // An expiring CA is only a warning: this node ignores a CA's expiry, although its peers may not.
         if let Some(reason) = self.authority.as_ref().and_then(|ca| ca.warning(validity.authority, now)) {
             report.warnings.push(ConfigProblem { key: format!("{section}.tls_ca_path"), reason });
         }
@@ -170,7 +171,7 @@ impl Monitor {
                 }
                 tokio::time::sleep(RELOAD_INTERVAL).await;
                 let tls = self.tls.clone();
-                // A network file system may hang. Expiry must still be reported then.
+                // Read with a timeout, so that expiry is still reported if a network file system hangs.
                 let read = reading.run(move || tls.renew()).await.unwrap_or_else(Err);
                 self.report_files(&mut failed, read, &events);
                 if env.instant().saturating_duration_since(verified) >= SESSION_LIFETIME {

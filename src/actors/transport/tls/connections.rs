@@ -59,8 +59,8 @@ impl Secure for GossipTls {
             let stream = policy.run_handshake(deadline, Direction::Out, to, policy.tls.connect(to, stream)).await?;
             let (_, session) = stream.get_ref();
             policy.handshakes.done(Direction::Out, kind(session.handshake_kind()));
-            // Before TLS 1.3, a completed handshake means that the server accepted the client. With TLS 1.3, only a
-            // session ticket shows that.
+            // `settled` is whether the server is known to have accepted this client. Before TLS 1.3, a completed
+            // handshake shows that. With TLS 1.3, only a session ticket does.
             let settled =
                 session.protocol_version() != Some(ProtocolVersion::TLSv1_3) || session.tls13_tickets_received() > 0;
             let stream = MonitoredStream { stream, with: to, direction: Direction::Out, policy: policy.clone() };
@@ -121,7 +121,8 @@ impl TlsPolicy {
         if Connection::by(first).is_ok() {
             self.handshakes.refused(Direction::In, "no_tls", from, text);
         } else {
-            // Not gossip either: probably a browser or a port scanner.
+            // The connection is neither TLS nor plaintext gossip, so it is probably a browser or a port scanner. Count
+            // it, but raise no problem.
             self.handshakes.failed(Direction::In, "no_tls");
         }
         Refusal(text.to_owned()).into()
@@ -134,7 +135,8 @@ impl TlsPolicy {
             if direction == Direction::In {
                 return error;
             }
-            // A member without TLS closes the connection, but so does one that crashes, so no problem is raised.
+            // Raise no problem. A member without TLS closes the connection like this, but so does a member that
+            // crashes.
             let text = format!(
                 "the peer closed the connection during the TLS handshake ({error}); it may not have TLS enabled. \
                  Compare memberlist.tls_enabled on both nodes, and memberlist.tls_mode if the cluster is switching to \
@@ -144,7 +146,7 @@ impl TlsPolicy {
         };
         let (reason, text) = self.explain(with, &fault);
         match fault {
-            // Inbound connections can come from any program, so these are only counted.
+            // Inbound connections can come from any program, so count these failures without raising a problem.
             Fault::NoTls | Fault::Other(_) if direction == Direction::In => self.handshakes.failed(direction, reason),
             _ => self.handshakes.refused(direction, reason, with, &text),
         }
@@ -222,7 +224,8 @@ struct MonitoredStream<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for MonitoredStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(match ready!(Pin::new(&mut self.stream).poll_read(cx, buf)) {
-            // Closed without `close_notify`. This is safe: gossip messages are self-delimiting or carry a digest.
+            // The peer closed the connection without a TLS `close_notify`. Accepting that is safe: gossip messages are
+            // self-delimiting or carry a digest, so truncation is detected.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(()),
             Err(error) if Fault::of(&error).is_some() => Err(self.policy.failed(self.direction, self.with, error)),
             read => read,

@@ -139,7 +139,8 @@ fn derive(settings: &mut Settings) -> Vec<String> {
             let periods = delay.div_ceil(seconds("heartbeat_timeout").unwrap_or(60).max(1));
             settings.set_default(&at(FORGET), periods.to_string());
         }
-        // These keys have defaults in every `/config` response. A ring that is kept in DynamoDB is reported by its store.
+        // Drop the `dynamodb` keys, because every `/config` response lists their defaults. If a ring really uses
+        // DynamoDB, its `store` setting causes a report.
         for key in settings.keys_under(&format!("{}.dynamodb", ring.store())) {
             settings.values.remove(&key);
         }

@@ -107,7 +107,8 @@ pub(super) const LOKI: Dialect = Dialect {
 const INGESTER: &str = "ingester.lifecycler";
 const COMMON: &str = "common.ring";
 
-/// The inherited settings: their keys in a ring block, and in a lifecycler block.
+/// The settings that one ring can inherit from another. Each pair has the setting's key in a ring block and its key in
+/// a lifecycler block.
 const INHERITED: &[(&str, &str)] = &[
     ("heartbeat_period", "heartbeat_period"),
     ("heartbeat_timeout", "ring.heartbeat_timeout"),
@@ -120,7 +121,8 @@ const INHERITED: &[(&str, &str)] = &[
     ("zone_awareness_enabled", "ring.zone_awareness_enabled"),
 ];
 
-/// Schedulers use their ring unless a frontend or scheduler address is configured.
+/// Returns whether Loki's query schedulers use their ring. Unless `use_scheduler_ring` is set explicitly, they do so if
+/// no frontend or scheduler address is configured.
 fn uses_scheduler_ring(settings: &Settings) -> bool {
     let addresses = [
         "frontend_worker.frontend_address",
@@ -147,7 +149,8 @@ fn derive(settings: &mut Settings) -> Vec<String> {
     };
     let has_common = !settings.keys_under(COMMON).iter().all(is_default);
     for ring in LOKI.rings {
-        // A `/config` response shows 0 for the counts that Loki does not let users set.
+        // Loki does not let users set the token count or replication factor of some rings. A `/config` response shows
+        // those as 0, so treat 0 as unset.
         for key in [TOKENS, REPLICAS].map(|key| format!("{}.{key}", ring.path)) {
             if settings.is(&key, "0") {
                 settings.values.remove(&key);
@@ -171,7 +174,8 @@ fn derive(settings: &mut Settings) -> Vec<String> {
     consume_common(settings)
 }
 
-/// Copies the store and the instance's settings from `source`, whose default heartbeat period is `period`.
+/// Fills the unset store and instance settings of `ring` from the ring `source`. `period` is the default heartbeat
+/// period of `source`.
 fn inherit(settings: &mut Settings, ring: &Ring, source: &Ring, period: &str) {
     let (store, source_store) = (ring.store(), source.store());
     for key in settings.keys_under(&source_store) {
@@ -207,7 +211,8 @@ fn persist_tokens(settings: &mut Settings) {
     }
 }
 
-/// Removes the `common` keys that have been passed on. Returns comments on those that Loki itself ignores.
+/// Removes the `common` keys whose values have been copied to other settings. Returns comments on those that Loki
+/// itself ignores.
 fn consume_common(settings: &mut Settings) -> Vec<String> {
     let mut comments = Vec::new();
     for key in [TOKENS, REPLICAS, "tokens_file_path"].map(|key| format!("{COMMON}.{key}")) {

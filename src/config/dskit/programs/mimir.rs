@@ -42,7 +42,8 @@ pub(super) const MIMIR: Dialect = Dialect {
             .flags("overrides-exporter.ring.")
             .only_if(|settings| settings.is_on("overrides_exporter.ring.enabled"))
             .defaults(&[ONE_TOKEN, ONE_REPLICA, (FORGET, "4")]),
-        // Only recent versions have this ring, and its block is the only sign of the version.
+        // Only recent Mimir versions have this ring. The input does not state the version, so use the ring only if its
+        // block is present.
         Ring::new("querier", "querier.ring")
             .flags("querier.ring.")
             .read_by(&["query-frontend"])
@@ -84,7 +85,7 @@ pub(super) const MIMIR: Dialect = Dialect {
     derive: |_| Vec::new(),
 };
 
-/// The defaults of a ring that only lists its instances.
+/// The defaults of a ring that is used only to discover instances, not to distribute keys.
 const DISCOVERY: &[(&str, &str)] = &[ONE_TOKEN, ONE_REPLICA, (FORGET, "10")];
 
 /// The targets `all` and `backend` start the ruler only if its storage is configured.

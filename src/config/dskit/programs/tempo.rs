@@ -85,7 +85,7 @@ fn has_shared_store(settings: &Settings) -> bool {
     settings.is_set("memberlist.join_members") || TEMPO.rings.iter().any(is_shared)
 }
 
-/// Applies the values that the targets with several components impose.
+/// Applies the settings that Tempo forces when it runs a target with several components, such as `all`.
 fn derive(settings: &mut Settings) -> Vec<String> {
     let version_3 = is_version_3(settings);
     if settings.runs(SCALABLE) && !version_3 && !settings.is_set("compactor.ring.kvstore.store") {

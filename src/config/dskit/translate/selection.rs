@@ -1,4 +1,5 @@
-//! Selects the rings that the process joins and reads, from its target and switches.
+//! Selects the rings that the process joins and reads, based on its `-target` and on the settings that turn rings on or
+//! off.
 
 use super::Translator;
 use crate::config::dskit::flags::is_boolean;
@@ -41,7 +42,7 @@ impl Translator {
         }
     }
 
-    /// Reports the switches whose value is invalid or unknown.
+    /// Reports each setting that affects the rings (a switch) if its value is invalid or is an unexpanded variable.
     pub(super) fn switches(&mut self) {
         for &(_, key) in self.dialect.switches {
             let Some(text) = self.text(key) else { continue };
@@ -59,7 +60,7 @@ impl Translator {
         }
     }
 
-    /// Returns the rings that the process uses and that share the store of the first one.
+    /// Returns the rings that the process uses, omitting those whose store differs from the first ring's.
     pub(super) fn select(&mut self) -> Vec<Selected> {
         let (rings, settings) = (self.dialect.rings, &self.settings);
         let enabled = || rings.iter().filter(|ring| (ring.enabled)(settings));
@@ -72,7 +73,7 @@ impl Translator {
         }
         for ring in rings.iter().filter(|ring| selected.iter().all(|one| one.ring.path != ring.path)) {
             self.used.insert(ring.override_key());
-            // Values that a ring only inherits are not worth a comment.
+            // Comment on an unused ring only if the input configures it explicitly, not if it merely inherits values.
             if self.settings.keys_under(ring.path).iter().any(|key| self.written.contains(key)) {
                 let text =
                     format!("{} is left out: with this target and these settings, the ring is unused", ring.path);

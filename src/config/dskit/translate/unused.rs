@@ -61,7 +61,8 @@ impl Translator {
         }
     }
 
-    /// Returns the section around `path` that has a `kvstore` block, unless it is a known ring.
+    /// Returns the enclosing section of `path` that has a `kvstore` block, and so is probably a ring. Returns `None` if
+    /// `path` belongs to a known ring.
     fn unknown_ring<'a>(&self, path: &'a str) -> Option<&'a str> {
         let is_known = self.dialect.rings.iter().any(|ring| path.starts_with(ring.path));
         sections(path).find(|section| !is_known && self.settings.has_section(&format!("{section}.kvstore")))

@@ -1,4 +1,4 @@
-//! The last good configuration on disk.
+//! Tests of the on-disk cache of the last good runtime configuration.
 
 use sha2::{Digest, Sha256};
 

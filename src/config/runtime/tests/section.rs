@@ -82,7 +82,8 @@ fn a_bomb_of_aliases_in_another_section_does_no_harm() {
         bomb.push_str(&format!("a{level}: &a{level} [{}]\n", vec![format!("*a{}", level - 1); 10].join(", ")));
     }
     assert_eq!(parse(&format!("{bomb}multi_kv_config: {{primary: consul}}\n")).unwrap(), config(None, Some("consul")));
-    // Nothing is expanded, so an alias may be followed.
+    // An alias in the section resolves even though the file's other aliases would expand exponentially, because aliases
+    // are followed and never copied.
     let ours = parse(&format!("{bomb}multi_kv_config: {{primary: *p}}\n"));
     assert_eq!(ours.unwrap(), config(None, Some("memberlist")));
     let list = parse(&format!("{bomb}multi_kv_config: {{primary: *a39}}\n"));
@@ -115,10 +116,10 @@ fn unrelated_sections_are_ignored_whatever_they_contain() {
         for text in [format!("{ours}{other}"), format!("{other}{ours}")] {
             assert_eq!(parse(&text), Ok(config(Some(true), Some("memberlist"))), "{text:.200}");
         }
-        // On its own, this is valid and sets nothing.
+        // Without the section, the other program's content is still valid and sets nothing.
         assert_eq!(parse(other), Ok(RuntimeConfig::default()), "{other:.200}");
     }
-    // A second document, on either side.
+    // The section is also found if another YAML document precedes or follows it.
     for other in ["a: 1\n", "- a\n- b\n", "just text\n", "overrides: {~: 1}\n", ""] {
         for text in [format!("{ours}---\n{other}"), format!("---\n{other}---\n{ours}...\n")] {
             assert_eq!(parse(&text), Ok(config(Some(true), Some("memberlist"))), "{text}");
@@ -181,7 +182,7 @@ fn file_that_is_not_a_valid_mapping_is_rejected() {
     ] {
         assert!(matches!(parse(text), Err(RuntimeError::Syntax { .. })), "{text:?}: {:?}", parse(text));
     }
-    // Maximum nesting may succeed or fail, but must not overflow the stack.
+    // Extremely nested input may be accepted or rejected, but must not overflow the stack.
     for text in [
         "- ".repeat(500_000),
         "? ".repeat(500_000),

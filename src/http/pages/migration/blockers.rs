@@ -53,7 +53,7 @@ impl Blockers {
     }
 }
 
-/// Renders the reasons that most nodes share first.
+/// Renders the reasons, starting with those that the most nodes report.
 fn list_reasons(reasons: &Reasons) -> Markup {
     let mut reasons: Vec<_> = reasons.iter().collect();
     reasons.sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));

@@ -155,7 +155,7 @@ fn blockers(status: &GuideStatus, stores: annulus_core::kv::StoreNames) -> Marku
     for wait in &status.waits {
         let of_node = wait.split_once(": ").filter(|(node, _)| nodes.contains_key(*node));
         match (of_node, wait.strip_suffix(" has not answered")) {
-            // The gate is already listed.
+            // The leader is waiting for a gate that is already listed as a blocker, so do not list it again.
             (Some((_, reason)), _) if reason.split_once(": ").is_some_and(|(gate, _)| blockers.blocks(gate)) => {}
             (Some((node, reason)), _) => blockers.add("", "waiting", &format!("The node {reason}"), Some(node)),
             (None, Some(node)) => blockers.add("", "waiting", "The node has not responded", Some(node)),

@@ -72,7 +72,8 @@ fn chart(
     }
 }
 
-/// Returns the smallest of 2, 4, 10, 20, 40, 100 and so on that is at least `peak`. Half of each is a whole number.
+/// Returns the smallest of 2, 4, 10, 20, 40, 100 and so on that is at least `peak`. These are all even, so the middle
+/// of the axis is a whole number.
 fn axis_maximum(peak: u64) -> u64 {
     let mut candidates = (0..19).flat_map(|power| [2, 4, 10].map(|factor: u64| factor * 10_u64.pow(power)));
     candidates.find(|top| *top >= peak).unwrap_or(u64::MAX)

@@ -7,7 +7,7 @@ use crate::http::pages::display::{ago, count, rfc3339, span};
 use crate::http::pages::parts::{self, Tone, message, names};
 use crate::node::Node;
 
-/// The number of changes that are shown without unfolding the list.
+/// The number of changes that are visible before the user expands the list.
 const UNFOLDED: usize = 6;
 
 pub(super) fn card(node: &Node) -> Markup {

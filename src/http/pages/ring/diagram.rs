@@ -23,7 +23,7 @@ const HALF_WIDTH: f64 = 220.0;
 /// Radius of the outer edge of the outermost band.
 const OUTER_RADIUS: f64 = 188.0;
 
-/// Radius at which a key's line starts, outside the text in the centre.
+/// Radius at which the line that marks a key starts. It lies outside the text in the centre.
 const INNER_RADIUS: f64 = 62.0;
 
 /// Labels of the token axis, a quarter turn apart.
@@ -79,7 +79,7 @@ impl<'a> Diagram<'a> {
             div.dial tabindex="0" role="application" aria-label="Key ownership. The arrow keys select an instance." {
                 svg.circle viewBox=(view) role="img" aria-label=(about) {
                     defs {
-                        // State is never shown by colour alone.
+                        // Hatch unhealthy instances, so that colour is not the only sign of their state.
                         pattern id="unhealthy" width="6" height="6" patternUnits="userSpaceOnUse"
                             patternTransform="rotate(45)" { rect.hatch width="2" height="6" {} }
                     }
@@ -104,7 +104,8 @@ impl<'a> Diagram<'a> {
     /// Draws one instance's arcs. The script shows their title when the instance is selected.
     fn draw_arcs(&self, instance: &RingInstance, arcs: &Arcs, shares: &BTreeMap<Arc<str>, f64>) -> Markup {
         let is_healthy = self.ring.is_healthy(&instance.id, Operation::Reporting);
-        // `shares` are relative to a zone, so they do not describe a band that contains several zones.
+        // `shares` holds each instance's share of its own zone. Without zone awareness, several zones are drawn in one
+        // band and those shares do not apply, so estimate the share from the instance's segments instead.
         let share = if self.ring.options().zone_awareness || self.ring.zones() <= 1 {
             let share = percent(shares.get(&instance.id).copied().unwrap_or_default());
             let place = if instance.zone.is_empty() { "" } else { " in " };
@@ -245,7 +246,8 @@ fn arc(path: &mut String, radius: f64, from: usize, to: usize) {
     let _ = write!(path, "M{x:.1} {y:.1}A{radius:.1} {radius:.1} 0 {large} 1 {to_x:.1} {to_y:.1}");
 }
 
-/// Returns a shade of one of the hues. Red and green are avoided because they would suggest health.
+/// Returns a CSS colour. `hue` selects the hue and `number` the lightness. Red and green are avoided because they would
+/// suggest a health state.
 fn colour(hue: usize, number: usize) -> String {
     const HUES: [usize; MAX_BANDS] = [216, 266, 188, 40, 312, 240];
     const LIGHTNESS: [usize; 5] = [52, 72, 38, 62, 45];

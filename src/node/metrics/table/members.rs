@@ -125,7 +125,8 @@ pub(super) static METRICS: &[Metric] = &[
             let gossip = node.gossip()?;
             let counts = labels::foreign(&gossip.members, &gossip.transport.wire);
             let labels = counts.iter().map(|(label, count)| (labels::text(label), count));
-            // A real label named "(others)" would be indistinguishable, which is harmless.
+            // Labels without a count of their own are summed under "(others)". A real cluster label with that name
+            // would be indistinguishable, which is harmless.
             let others = (counts.others() > 0).then(|| ("(others)".to_owned(), counts.others()));
             each(labels.chain(others).collect::<Vec<_>>())
         },

@@ -54,7 +54,7 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     gauge("annulus_problems", "Active problems by code; see /api/v1/problems", &["code"], |node| {
         let problems = node.system.events.problems();
-        // A code stays listed once seen, so that alerts see its count drop to 0.
+        // Start every problem code that was ever raised at 0, so that alerts see its count drop to 0 when it clears.
         let mut counts: BTreeMap<_, usize> = problems.begun().0.into_keys().map(|code| (Cow::from(code), 0)).collect();
         for problem in node.system.events.current_problems() {
             *counts.entry(problem.code).or_default() += 1;

@@ -1,4 +1,5 @@
-//! Nodes that gossip over a bad network: whatever it does to their messages, one push/pull round makes them equal.
+//! Tests that one round of push/pull makes all nodes equal, however the network lost, duplicated or reordered their
+//! gossip.
 
 #![allow(clippy::unwrap_used)]
 
@@ -18,12 +19,12 @@ const NODES: usize = 3;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Write an entry of a name used once.
+    /// Write an entry under a name that no other step uses.
     Add {
         node: usize,
         key: usize,
     },
-    /// Write an entry that others write too.
+    /// Write an entry that other nodes write too.
     Set {
         node: usize,
         key: usize,
@@ -40,14 +41,14 @@ enum Step {
     },
     /// Deliver an arbitrary in-flight message.
     Deliver(Index),
-    /// Deliver it and keep a copy in flight.
+    /// Deliver an arbitrary in-flight message, and keep a copy in flight.
     Duplicate(Index),
     Lose(Index),
     PushPull {
         from: usize,
         to: usize,
     },
-    /// The actor of a node dies and is started again, the network's queue of its messages included.
+    /// Crash and restart a node's actor, including its queue of outgoing messages.
     Crash {
         node: usize,
     },
@@ -78,11 +79,11 @@ fn step(deletes: bool) -> impl Strategy<Value = Step> {
 
 struct Net {
     stores: Vec<GossipStore>,
-    /// Each clock is off by some seconds.
+    /// The offset of each node's clock, in seconds.
     skew: [u64; NODES],
     now: Now,
     in_flight: Vec<(usize, Bytes)>,
-    /// Acknowledged writes of names used once.
+    /// The acknowledged writes made by `Add` steps.
     acknowledged: BTreeMap<(usize, String), u16>,
     versions: Vec<BTreeMap<Arc<str>, u64>>,
 }
@@ -195,7 +196,8 @@ impl Net {
         }
     }
 
-    /// Loses everything in flight and lets the nodes exchange their states: once around to gather, once to spread.
+    /// Drops all in-flight messages, then runs push/pull around the circle of nodes twice: once to gather every change,
+    /// and once to spread it.
     fn heal(&mut self) {
         self.in_flight.clear();
         for _ in 0..2 {
@@ -254,7 +256,8 @@ proptest! {
         assert_converged(&mut Net::run(skew, &steps));
     }
 
-    /// A deletion with a future timestamp reaches only nodes that know the key, so this compares the readers' views.
+    /// Compares only what readers see, not the stored state, because a deletion with a future timestamp is stored only
+    /// by nodes that know the key.
     #[test]
     fn readers_agree_after_clocks_that_were_hours_off_are_set_right(
         skew in prop::array::uniform3(0_u64..10_000_000),

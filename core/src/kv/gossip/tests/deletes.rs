@@ -138,7 +138,7 @@ fn stale_deletes_and_deletes_with_invalid_timestamps_are_rejected() {
     assert_eq!(store.stats().invalid_time, 3, "one far-future and two missing timestamps");
 }
 
-/// A node whose clock is off by this many minutes.
+/// A node's store, and the offset of its clock in minutes.
 struct Off(GossipStore, i64);
 
 impl Off {

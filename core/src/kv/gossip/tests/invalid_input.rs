@@ -49,7 +49,7 @@ fn keys_beyond_the_limit_are_refused_and_counted() {
     assert_eq!((full.stats().invalid_pair, full.list("").len()), (1, 2));
 }
 
-/// Protobuf codecs hold Snappy blocks; an empty block is one byte.
+/// A codec that mimics dskit's protobuf codecs, whose values are Snappy blocks. An empty block is one byte long.
 struct Snappy(CborCodec<Map>);
 
 impl Codec for Snappy {
@@ -108,7 +108,7 @@ fn a_value_that_would_not_fit_a_message_is_refused() {
     let error = write("b").unwrap_err();
     assert!(matches!(error, StoreError::TooLarge { limit: MAX_VALUE_LEN, .. }), "{error}");
     assert_eq!(store.get("big").unwrap().value.content(), ["a"]);
-    // Rewriting the same entry again and again is not growth.
+    // Rewriting the same entry repeatedly does not count towards the size limit.
     for step in 1..4_u32 {
         let now = now + step * MINUTE;
         let mut map = LwwMap::new();

@@ -1,4 +1,4 @@
-//! A codec that panics: which values are skipped, which still work, and which are never decoded.
+//! Tests a codec that panics: which values are skipped, which still work, and which are dropped without being decoded.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;

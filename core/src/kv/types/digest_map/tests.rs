@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Zero is a tombstone.
+/// Lets the tests use `u8` as an entry. The value zero is a tombstone.
 impl MapEntry for u8 {
     fn digest(&self, key: &str) -> u128 {
         digest_of([key.as_bytes(), &[*self]])
@@ -29,7 +29,7 @@ fn few(map: &DigestMap<u8>) -> DigestMap<u8> {
     map.iter_shared().take(5).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
-/// Checks the totals against values computed from the entries.
+/// Checks the cached digest and tombstone list against values recomputed from the entries.
 fn assert_totals(map: &DigestMap<u8>) {
     let anew: DigestMap<u8> = map.iter_shared().map(|(key, value)| (key.clone(), value.clone())).collect();
     assert_eq!(map.digest(), anew.digest());

@@ -45,7 +45,7 @@ impl JsonEdit {
     pub fn parse(text: &str) -> Result<Self, JsonError> {
         /// The encoded size of a slot without its value: a map, two field names and a stamp.
         const SLOT: usize = 22;
-        /// The largest head of a map or a key.
+        /// The maximum size of the CBOR header of a map or a key, in bytes.
         const HEAD: usize = 5;
 
         let (mut entries, mut size, mut refused) = (Vec::new(), HEAD, None);

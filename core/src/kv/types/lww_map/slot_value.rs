@@ -19,7 +19,8 @@ pub(super) enum SlotValue<V> {
 
 pub(super) struct Encoded<V> {
     json: EncodedJson,
-    /// Always [`EncodedJson::tree`]. The pointer lets generic code return a `&V` without a bound on `V`.
+    /// Always [`EncodedJson::tree`]. Storing it as a function pointer lets generic code return a `&V` without a trait
+    /// bound on `V`.
     tree: fn(&EncodedJson) -> &V,
 }
 
@@ -40,7 +41,7 @@ impl From<EncodedJson> for SlotValue<Json> {
 }
 
 impl<V> SlotValue<V> {
-    /// Returns the value. An encoded value is decoded, and stays so for the life of the entry.
+    /// Returns the value. An encoded value is decoded on first use, and the result is cached for the life of the entry.
     pub(super) fn get(&self) -> &V {
         match self {
             Self::Plain(value) => value,

@@ -18,7 +18,7 @@ fn slot_of(value: Option<u8>, stamp: i64) -> Slot<u8> {
     Slot { value: value.map(SlotValue::Plain), stamp }
 }
 
-/// Few names and stamps, so that writes meet and tie.
+/// Generates maps with few distinct names and timestamps, so that writes often collide and tie.
 fn map() -> impl Strategy<Value = Map> {
     let slot = (prop::option::of(0_u8..3), 0_i64..4).prop_map(|(value, stamp)| slot_of(value, stamp));
     let entries = prop::collection::btree_map("[a-d]", slot, 0..5);
@@ -35,7 +35,7 @@ proptest! {
     #[test]
     fn digests_are_equal_exactly_when_maps_are_equal(a in map(), b in map(), stamp in 0_i64..4) {
         prop_assert_eq!(a.digest() == b.digest(), a == b);
-        // The same holds when the result is maintained incrementally.
+        // Also check a digest that is computed once and then updated incrementally.
         let mut kept = a.clone();
         let _ = kept.digest();
         kept.join(&b, at(10));
@@ -156,7 +156,8 @@ fn future_entry_is_accepted_unless_its_timestamp_is_impossible() {
     assert!(Map::new().join(&stamped(i64::MAX), now).is_none());
     assert!(stamped(i64::MAX).delta(None, now).is_none());
     assert!(Map::new().join(&stamped(LATEST_MICROS), now).is_none());
-    // Four hundred days: written where a clock was wrong, and acknowledged. Later writes are stamped after it.
+    // A write timestamped 400 days ahead by a wrong clock was acknowledged, so it must be accepted. Later writes get
+    // timestamps after it.
     let mut map = Map::new();
     assert!(map.join(&stamped(1_000_000_000_000 + 400 * 24 * 3600 * 1_000_000), now).is_some());
     map.insert(now, "a", 2);

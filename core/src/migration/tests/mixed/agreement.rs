@@ -1,5 +1,6 @@
-//! Agreement: after two heartbeat timeouts without faults or membership changes, a wired node and a plain reader of the
-//! same primary see the same instances, states and tokens. Entries kept over a wipe or restore are exempt.
+//! Checks that readers agree. After two heartbeat timeouts without faults or membership changes, a wired node (one with
+//! both stores) must see the same instances, states and tokens as a reader that uses only that node's primary. Entries
+//! that a watch retains after the store is wiped or restored are exempt.
 
 use rand::RngExt as _;
 
@@ -40,7 +41,7 @@ fn agreement(seed: u64, tally: &mut Stats) -> Result<(), String> {
 fn compare(fleet: &mut Fleet) -> Result<(), String> {
     let wired: Vec<_> = fleet.running().filter(|(_, process)| process.wired.is_some()).map(|(n, _)| n).collect();
     for n in wired {
-        // A plain reader would not have this change yet either.
+        // Wait for changes in flight, which a single-store reader would not have received yet either.
         while fleet.wired(n).awaits_change() {
             fleet.run(millis(1));
         }

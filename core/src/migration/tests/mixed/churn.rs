@@ -9,7 +9,7 @@ use super::{Fleet, Kind, Side, Spec, secs};
 /// The time within which planned changes and faults begin, in milliseconds.
 pub(super) const BEGINS_WITHIN: u64 = 20_000;
 
-/// The time within which they are over, including the shutdowns and restarts that they cause.
+/// The time within which planned changes and faults end, including the shutdowns and restarts that they cause.
 pub(super) const OVER_WITHIN: Duration = Duration::from_secs(40);
 
 impl Fleet {

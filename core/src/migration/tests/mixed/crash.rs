@@ -1,4 +1,5 @@
-//! After a crash of the whole flipped fleet, every instance gets its tokens back, in whatever order the nodes start.
+//! Checks that if the whole fleet crashes after a flip, every instance gets its tokens back, in whatever order the
+//! nodes restart.
 
 use rand::RngExt as _;
 
@@ -19,8 +20,8 @@ fn crash(seed: u64, tally: &mut Stats) -> Result<(), String> {
     for n in 0..4 {
         fleet.kill(n, None);
     }
-    // The first node may register before the central store is back, and so create a ring that has only its instance.
-    // Other seeds kill it at some point of its restore.
+    // With even seeds, the first node may register while the central store is still down, and so create a ring with
+    // only its own instance. With odd seeds, the node is killed at some point while it restores the ring.
     let outage = seed.is_multiple_of(2);
     fleet.central.up = !outage;
     fleet.boot(0, spec);

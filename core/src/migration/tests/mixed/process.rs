@@ -14,7 +14,7 @@ use crate::kv::StoreKind;
 use crate::migration::{Input, OpId, RuntimeMulti};
 use crate::ring::{self, Desc, Lifecycle, LifecycleConfig};
 
-/// A node's program and stores.
+/// The software that a node runs, and the stores that it is configured with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     /// Annulus with the central store only. It leaves by deleting its entry, and drops all tombstones when it writes.
@@ -38,7 +38,7 @@ impl Kind {
         !matches!(self, Self::Plain | Self::GoPlain)
     }
 
-    /// Returns the same program with both stores.
+    /// Returns the kind that runs the same software (Annulus or dskit) with both stores.
     pub(super) const fn wired(self) -> Self {
         if self.is_go() { Self::GoWired } else { Self::Wired }
     }
@@ -71,7 +71,7 @@ pub(super) struct Node {
     /// Whether random restarts and scale-downs skip this node.
     pub(super) pinned: bool,
     pub(super) clock_ahead: Duration,
-    /// The gossip partition. Nodes reach each other only within one.
+    /// The node's network partition. Only nodes in the same partition can gossip with each other.
     pub(super) partition: usize,
     /// The number of processes started so far.
     pub(super) starts: u64,
@@ -135,8 +135,8 @@ impl Fleet {
         self.lifecycle_input(n, ring::Input::Tick);
     }
 
-    /// Creates an instance. It uses its tokens only if the ring has no entry for it. They differ for each process, but
-    /// do not depend on timing.
+    /// Creates the lifecycle of node `n`'s instance. Its initial tokens are used only if the ring has no entry for the
+    /// instance. They differ for each restart of the node, but do not depend on timing.
     fn lifecycle(&mut self, n: usize) -> Lifecycle {
         let node = &self.nodes[n];
         let mut rng = SmallRng::seed_from_u64(self.seed << 24 ^ (n as u64) << 12 ^ node.starts);
@@ -189,7 +189,8 @@ impl Fleet {
         }
     }
 
-    /// Returns a deadline in virtual time, if it is before the `planned` tick.
+    /// Converts `deadline` to virtual time. Returns `None` if there is no deadline, or if the `planned` tick comes no
+    /// later.
     pub(super) fn earlier(&self, deadline: Option<Instant>, planned: Option<Duration>) -> Option<Duration> {
         let at = deadline?.saturating_duration_since(self.start.mono).max(self.at + millis(1));
         planned.is_none_or(|planned| at < planned).then_some(at)

@@ -1,4 +1,5 @@
-//! Soundness: after a safe verdict, a flip leaves the same instances, health and tokens as the same run without it.
+//! Checks that a "safe to flip" verdict is sound: a run that flips after the verdict must end with the same instances,
+//! health and tokens as the same run without the flip.
 //!
 //! The verdict freezes the fleet: faults in progress run their course, but no new fault, scaling or restart begins.
 
@@ -19,14 +20,15 @@ enum Flaw {
     NotMirroring,
     /// An instance of another cluster is in gossip only.
     Foreign,
-    /// A plain node has just deleted its entry, which gossip still has. This flaw passes with time.
+    /// A node with only the central store has just deleted its entry, but gossip still has the entry. This flaw is
+    /// temporary.
     ScaleDown,
 }
 
 const FLAWS: [Option<Flaw>; 7] =
     [None, None, None, Some(Flaw::Unwired), Some(Flaw::NotMirroring), Some(Flaw::Foreign), Some(Flaw::ScaleDown)];
 
-/// For each instance that a node shows: its tokens and whether it is healthy.
+/// The tokens and health of each instance that a node sees, by instance ID.
 type Lookups = BTreeMap<Arc<str>, (Arc<[u32]>, bool)>;
 
 /// A fleet in the middle of a rollout, with the mirror on.
@@ -90,8 +92,9 @@ impl Scenario {
         Self { fleet, flaw, with_go }
     }
 
-    /// Evaluates the verdict as a preflight of all wired nodes does. Go members cannot report whether they mirror, so if
-    /// they all get the runtime file, the operator overrides the gates that need their reports.
+    /// Computes the flip verdict from the gates of all wired nodes, as a preflight check does. Go members cannot report
+    /// whether they mirror. If they all get the runtime file, the simulated operator therefore overrides the gates that
+    /// need those reports.
     fn verdict(&self) -> FlipVerdict {
         let fleet = &self.fleet;
         let wired = fleet.running().filter_map(|(n, process)| Some((n, process.wired.as_ref()?)));
@@ -151,7 +154,8 @@ impl Scenario {
         live.map(|(id, one)| (id.clone(), (one.tokens.clone(), healthy(one)))).collect()
     }
 
-    /// Counts the verdict of a settled fleet that has not flipped, if all its instances are running, wired Annulus nodes.
+    /// Records in `tally` whether the verdict refuses to flip a healthy fleet. The fleet must have settled without
+    /// flipping. It counts as healthy if all its instances are running Annulus nodes with both stores.
     fn count_refusal(&self, tally: &mut Stats) {
         let fleet = &self.fleet;
         let wired = |node: &&super::Node| node.spec.kind == Kind::Wired && node.spec.follows;
@@ -201,7 +205,8 @@ fn soundness(seed: u64, tally: &mut Stats) -> Result<(), String> {
         }
         let [mut with, mut without] = [flipped.lookups(n), control.lookups(n)];
         if process.wired.is_none() && with != without {
-            // These simulated readers show the store's content, without the entries that a watch keeps over a wipe.
+            // Ignore the entries that a watch retains after a wipe or restore. The simulated single-store readers show
+            // only the store's content, so they lack those entries.
             for ring in [&mut with, &mut without] {
                 ring.retain(|id, _| !control.fleet.is_kept_over_reset(id));
             }
@@ -218,6 +223,7 @@ fn soundness(seed: u64, tally: &mut Stats) -> Result<(), String> {
 #[test]
 fn a_flip_after_a_safe_verdict_changes_nothing() {
     let tally = check("soundness", seeds(140), soundness);
-    // A verdict that is never safe would satisfy the property too.
+    // A verdict that never allows a flip would also pass the check above. So require that at most one healthy fleet in
+    // ten is refused.
     assert!(tally.count("healthy fleets refused") * 10 <= tally.count("healthy fleets"));
 }

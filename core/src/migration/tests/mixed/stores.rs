@@ -79,7 +79,8 @@ impl Fleet {
         self.notify_central();
     }
 
-    /// Returns whether a wipe or restore changed the entry of an instance that is not running to rewrite it.
+    /// Returns whether a wipe or restore changed the entry of instance `id`, and the instance is not running and so
+    /// cannot rewrite it.
     pub(super) fn is_kept_over_reset(&self, id: &str) -> bool {
         self.central.set_back.contains(id) && self.running().all(|(n, _)| *self.nodes[n].id != *id)
     }

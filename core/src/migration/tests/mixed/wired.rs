@@ -1,4 +1,5 @@
-//! Drives a wired node's core as its actors would: runs its tasks, watches its primary and reports the members.
+//! Drives the core of a wired node (one with both stores) as its actors would. Runs the core's tasks, watches the
+//! primary store, and reports the gossip members to the core.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ pub(super) struct Wired {
     pub(super) shown: Option<Desc>,
 }
 
-/// A store's own watch. After a wipe or restore it merges its last value into each response until the store catches up.
+/// A simulated watch on one store. After the store is wiped or restored, the watch merges its last value into each
+/// response until the store catches up.
 #[derive(Default)]
 struct StoreWatch {
     /// Whether a change is on its way to the node.
@@ -172,7 +174,7 @@ impl Fleet {
         })
     }
 
-    /// Applies a new view, and reopens the watch after a flip.
+    /// Applies the core's new choice of primary store and mirror setting to node `n`. Reopens the watch after a flip.
     fn follow(&mut self, n: usize, view: View) {
         self.process(n).primary = view.primary;
         self.process(n).mirror = view.mirror_enabled;

@@ -1,4 +1,4 @@
-//! Runs an instance's compare-and-swap on a store, by the rules of the node's program.
+//! Runs an instance's compare-and-swap on a store, as Annulus or dskit would, depending on the node's kind.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use crate::ring::{self, Desc, Edit, Instance, merge_dskit};
 
 /// A compare-and-swap in progress.
 pub(super) struct Write {
-    /// The lifecycle's ID for it.
+    /// The ID that the lifecycle assigned to this write.
     id: u64,
     edit: Edit,
-    /// The current run. Results of earlier runs are ignored.
+    /// Identifies the current attempt to run this write on a store. Results of earlier attempts are ignored.
     run: u64,
-    /// The local instance and the findings from the last application of the edit.
+    /// The local instance's entry and the findings, from the last time that the edit was applied.
     outcome: (Option<Instance>, Findings),
 }
 
@@ -136,7 +136,8 @@ impl Fleet {
         });
     }
 
-    /// Completes a successful write. A Go node first overwrites its secondary, once and sometimes late.
+    /// Completes a successful write. A Go node with the mirror on first makes one attempt to overwrite its secondary
+    /// with `ring`, sometimes after a long delay.
     fn written(&mut self, run: Run, ring: Desc, delta: Desc) {
         let effect = Ok(OpEffect::Written(Value::new(delta)));
         if !(self.nodes[run.n].spec.kind == Kind::GoWired && self.process(run.n).mirror) {

@@ -50,7 +50,8 @@ fn key_first_read_during_the_flip_stays_visible() {
     assert!(bench.read(None).is_none(), "absence counts after the carry-over");
 }
 
-/// Returns a mirroring core that knows the key and has started a flip, and its pending request to the old primary.
+/// Returns a mirroring core that has a value for the key and has started a flip. Also returns the ID of its pending
+/// request to the old primary.
 fn surveying() -> (Harness, TaskId) {
     let mut bench = Harness::dual();
     bench.deliver(Side::A, delta("a"));
@@ -223,7 +224,7 @@ fn late_value_from_the_old_primary_is_joined_into_the_new_one() {
     assert_eq!((bench.join().1, bench.join().2), (Side::B, map("late")));
 }
 
-/// Returns a core that flipped while a write with a known delta was unanswered on A.
+/// Returns a core that flipped while waiting for side A to respond to a write whose delta was already recorded.
 fn flipped_with_intent() -> Harness {
     let mut bench = Harness::new();
     bench.op(OpKind::Cas);

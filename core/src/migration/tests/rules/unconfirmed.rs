@@ -1,4 +1,4 @@
-//! Deletions that a store left unanswered.
+//! Tests delete requests that get no response from the store.
 
 use super::*;
 
@@ -84,7 +84,7 @@ fn later_write_cancels_the_existence_check() {
     bench.wait(secs(60));
     assert_eq!(asked(&bench), None);
 
-    // The same holds if only the secondary accepted the deletion.
+    // A later write also cancels the check if it fails on the primary and is only mirrored to the secondary.
     let (mut bench, id) = unconfirmed();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("again") });

@@ -176,7 +176,7 @@ fn backfill_copies_missing_entries_and_verifies_them_by_reading_back() {
     bench.task_done(read, Ok(TaskResult::Value(Some(delta("a")))));
     let check = bench.tasks()[0].clone();
     assert_eq!(check.1, Side::B);
-    // The other store has something of its own, which stays as it is.
+    // The secondary already holds an entry of its own, which the write leaves unchanged.
     bench.task_done(check.0, Ok(TaskResult::Value(Some(delta("own")))));
     let (id, side, sent) = bench.join();
     assert_eq!((side, sent), (Side::B, map("a")));

@@ -54,10 +54,10 @@ fn down_at_each_boundary(scenario: &'static str, down: [bool; 2]) -> Stats {
         if !down[1] {
             // A store that is down fails at once. An unresponsive one would block until the client's timeout.
             world.late_permille = 0;
-            // From the second heartbeat after the mirror is on.
+            // Start checking at the second heartbeat after the mirror is turned on.
             heartbeats_stay_fresh_in_gossip(&mut world, 17, 25);
         }
-        // Writes that are in flight when the store goes down.
+        // Start writes that will be in flight when the store goes down.
         for n in 0..3 {
             world.plan(at - millis(8), move |world| {
                 world.put(n, RING, &format!("last-{n}"));
@@ -107,7 +107,8 @@ pub(super) fn both_stores_are_down_at_each_phase_boundary() {
 fn set_back(scenario: &'static str, reset: bool) -> Stats {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 6000);
-        // Before the mirror, while both are written, within the skew of the flip, after it.
+        // The restore happens in one of four phases: before mirroring, during mirroring, while the nodes flip, or after
+        // the flip.
         let phase = seed % 4;
         let at = secs([5, MIRROR + 5, FLIP + 2, FLIP + 10][phase as usize]) + world.upto(2000);
         let age = secs(1) + world.upto(4000);
@@ -150,14 +151,15 @@ pub(super) fn etcd_compacts_while_it_is_watched() {
         let etcd = MultiConfig { primary: Etcd, ..config() };
         let mut world = fleet_with(seed, 3, FAULT.get(), &etcd, secs(5));
         moves(&mut world, 6000);
-        // Each run stops at a different one of these times. The key is not written after that.
+        // The times, in seconds, at which a node's watches start missing changes. The seed selects how many of them are
+        // used. `STATIC` is not written after the last loss, so no later write can hide a missed change.
         let losses = [4, MIRROR, FLIP - 3, FLIP, FLIP + 14];
         for second in losses.into_iter().take(1 + (seed % 5) as usize) {
             let n = any(&mut world);
             let at = secs(second) + world.upto(2000);
             let lasts = secs(1) + world.upto(6000);
             world.plan(at, move |world| world.lose_watches(n, lasts));
-            // Written once, while that watch is gone.
+            // Write an entry once, while the watch is missing changes.
             let m = any(&mut world);
             world.plan(at + millis(500), move |world| {
                 world.put(m, STATIC, &format!("unseen-{second}"));

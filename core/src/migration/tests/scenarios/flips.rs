@@ -66,7 +66,7 @@ pub(super) fn a_rollback_at_half_way() {
         for n in 0..4 {
             let at = secs(FLIP + 15) + world.upto(10_000);
             world.plan(at, move |world| world.runtime(n, to(Consul)));
-            // Those that had not flipped yet do not flip later.
+            // After the rollback, nodes that had not yet flipped must not flip later.
             world.plan(secs(FLIP + 30), move |world| world.runtime(n, to(Consul)));
         }
         world.run_until(secs(FLIP + 32));
@@ -106,21 +106,21 @@ pub(super) fn a_join_a_leave_and_a_forget_in_the_second_of_the_flip() {
     let all = seeds("join, leave and forget in the second of the flip", |seed| {
         let mut world = moving(seed, 4, 1000);
         let now = |world: &mut World| secs(FLIP) + world.upto(1000);
-        // Node 2 dies before; another one forgets it.
+        // Node 2 dies before the flip, and another node removes its instance from the ring.
         world.plan(secs(FLIP - 2), |world| world.kill(2));
         let at = now(&mut world);
         world.plan(at, |world| {
             world.tally.fault("instance forgotten");
             world.user(1, RING, UserOp::Remove("node-2".into()));
         });
-        // Node 3 leaves: it removes its instance, and drains.
+        // Node 3 leaves: it removes its instance and sends its queued writes.
         let at = now(&mut world);
         world.plan(at, |world| {
             world.tally.fault("node left");
             world.user(3, RING, UserOp::Remove("node-3".into()));
         });
         world.plan(at + secs(3), |world| world.input(3, super::super::super::Input::Shutdown { drain: secs(5) }));
-        // A new one starts, with the static configuration, and reads the runtime file soon.
+        // A new node starts with the static configuration, and reads the runtime file soon afterwards.
         let at = now(&mut world);
         world.plan(at, move |world| {
             world.tally.fault("node joined");

@@ -12,7 +12,8 @@
 
 use super::*;
 
-/// Allows for a heartbeat, its mirror write after a late response, and gossip.
+/// The time within which an overwritten instance must reappear. Allows for a heartbeat, its mirror write after a late
+/// response, and gossip.
 const BACK_WITHIN: Duration = Duration::from_secs(10);
 
 #[test]

@@ -42,7 +42,7 @@ pub(super) fn gossip_is_split_in_half_during_the_flip() {
         let at = secs(FLIP - 1) + world.upto(8000);
         world.split(at, secs(20));
         nothing_ages_in_consul(&mut world, 7, FLIP + 25);
-        // Written once, in one half.
+        // Write an entry once, in one half of the partitioned cluster.
         let n = any(&mut world);
         world.plan(secs(FLIP + 10), move |world| {
             world.put(n, STATIC, "in-one-half");

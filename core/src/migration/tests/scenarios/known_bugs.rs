@@ -5,7 +5,7 @@ use std::panic::catch_unwind;
 use super::super::fleet::{migration, plain_swap, starved};
 use super::*;
 
-/// The scenarios that fail with the fault.
+/// Runs the scenarios with `fault` injected, and returns the names of those that fail.
 fn detected_by(fault: Fault, scenarios: &[(&'static str, fn())]) -> Vec<&'static str> {
     FAULT.set(fault);
     let failed = |(name, scenario): &(&'static str, fn())| catch_unwind(*scenario).is_err().then_some(*name);
@@ -14,7 +14,7 @@ fn detected_by(fault: Fault, scenarios: &[(&'static str, fn())]) -> Vec<&'static
     names
 }
 
-/// Returns how many of the first seeds detect a bug.
+/// Returns how many of the first 20 seeds detect `fault`.
 fn detections(fault: Fault, run: impl Fn(u64, Fault) -> World) -> usize {
     detections_in(20, fault, run)
 }
@@ -70,7 +70,7 @@ fn mirror_only_after_success_fault_is_detected() {
     assert_eq!(detected_by(Fault::MirrorOnlyAfterSuccess, &[("Consul down", scenario)]).len(), 1);
 }
 
-/// Runs a swap with the mirror off, in which the first node to flip makes a one-off write.
+/// Runs a flip with the mirror off, in which the first node to flip makes a one-off write.
 fn written_by_the_first(seed: u64, fault: Fault) -> World {
     let mut world = fleet(seed, 3, fault);
     for n in 0..3 {

@@ -3,7 +3,7 @@
 use super::super::world::{Death, PROPAGATION_BOUND};
 use super::*;
 
-/// A node that starts during a migration: it waits for its runtime file.
+/// Returns the configuration of a node that waits for its runtime file at startup, as it should during a migration.
 pub(super) fn waiting(seed: u64) -> MultiConfig {
     MultiConfig { wait_for_runtime: true, seed, ..config() }
 }
@@ -24,7 +24,7 @@ fn restarted(scenario: &'static str, boot: impl Fn(u64) -> MultiConfig, stale: u
             world.plan(at, move |world| world.runtime(n, to(Consul)));
         }
         for phase in PHASES {
-            // One after the other, as a rollout does it.
+            // Restart the nodes one after the other, as a rollout does.
             let first = any(&mut world);
             for turn in 0..3 {
                 let n = (first + turn) % 3;
@@ -85,8 +85,8 @@ pub(super) fn an_actor_dies_at_every_step() {
     assert!(all.count("actor restarted") > SEEDS * 9 / 10 && all.taken == 0, "{all:?}");
 }
 
-/// Kills all nodes together at one of `times` and restarts them within seconds. The central store is down meanwhile,
-/// until one of the `away` durations after the first restart.
+/// Kills all nodes together at one of `times`, and restarts them within seconds. The central store goes down too. One
+/// of the `away` durations sets how long it stays down after the first node restarts.
 fn crashed(scenario: &'static str, times: [u64; 3], away: &'static [u64]) -> Stats {
     seeds(scenario, |seed| {
         let mut world = moving(seed, 3, 4000);
@@ -105,7 +105,8 @@ fn crashed(scenario: &'static str, times: [u64; 3], away: &'static [u64]) -> Sta
             let (config, file) = (waiting(seed ^ n as u64), world.upto(1000));
             world.plan(at, move |world| world.boot(n, config, file));
         }
-        // Gossip loses packets, and a node that joins a peer midway learns the rest from that peer.
+        // Allow time for gossip to converge despite packet loss. A node may also join a peer that is still restoring
+        // its keys, and receive the remaining keys later.
         world.run_until(crash + secs(20));
         if away.is_zero() {
             // The key is never rewritten, so no other path can have restored it.
@@ -124,7 +125,7 @@ fn crashed(scenario: &'static str, times: [u64; 3], away: &'static [u64]) -> Sta
 
 #[test]
 pub(super) fn fleet_restores_from_the_secondary_after_all_nodes_crash() {
-    // While mirroring, in the middle of the flips, and after them.
+    // Crash while mirroring, while the nodes flip, and after they have flipped.
     let all = crashed("the whole fleet is killed at once", [MIRROR + 5, FLIP + 3, FLIP + 12], &[0]);
     assert_eq!(all.count("process killed"), 3 * SEEDS);
     assert!(all.count("key restored into gossip") > SEEDS / 2, "{all:?}");

@@ -38,7 +38,7 @@ pub(super) fn the_runtime_file_is_empty_half_written_missing_or_invalid() {
     assert_eq!(all.count("runtime file missing at start"), SEEDS);
 }
 
-/// A file that must not change anything.
+/// Gives node `n` a bad runtime file of the given `kind`, which must have no effect.
 fn bad_file(world: &mut World, n: usize, kind: u32) {
     let input = match kind {
         0 => {

@@ -5,7 +5,7 @@ use super::restarts::waiting;
 use super::*;
 use crate::migration::Input;
 
-/// When the rollout begins, and the time that it takes for a node.
+/// When the rollout begins, and how long it takes per node, in seconds.
 const TEARDOWN: u64 = 26;
 const TURN: u64 = 10;
 
@@ -15,7 +15,7 @@ const FRESH: Duration = Duration::from_secs(24);
 /// Where in the teardown a node dies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Dies {
-    /// Before the rollout gets to it, so it comes back with its old static configuration.
+    /// Before the rollout reaches the node, so that it restarts with its old static configuration.
     Before,
     /// While draining its queued writes. It restarts with the old static configuration.
     DrainingOld,
@@ -42,12 +42,13 @@ fn roll(world: &mut World, n: usize) {
     });
 }
 
-/// Takes the section out of every runtime file.
+/// Removes the multi store's section from every node's runtime file.
 fn remove_runtime_section(world: &mut World) {
     (0..world.nodes.len()).for_each(|n| world.remove_runtime_section(n));
 }
 
-/// Tears down a migrated fleet and removes the runtime file section at `section_goes`.
+/// Restarts a migrated fleet onto gossip alone, and removes the multi store's section from the runtime files at time
+/// `section_goes`.
 fn torn_down(seed: u64, section_goes: u64) -> World {
     let mut world = moving(seed, 4, 2000);
     let first = any(&mut world);
@@ -80,7 +81,8 @@ fn torn_down(seed: u64, section_goes: u64) -> World {
     }
     let rolled = TEARDOWN + 4 * TURN;
     world.plan(secs(section_goes), remove_runtime_section);
-    // Remove the flags too, which restarts each node once more without a section.
+    // Simulate removing the multi store's flags too. This restarts each node once more, after the section has been
+    // removed from its runtime file.
     for n in 0..4 {
         world.plan(secs(rolled + 6 + 5 * n as u64), move |world| roll(world, n));
     }
@@ -132,7 +134,8 @@ pub(super) fn nodes_die_at_every_point_of_the_teardown() {
     }
 }
 
-/// Shows why the section is removed last: without it, a crashed node restarts on the old store and stays there.
+/// Shows why the runtime file's section must be removed last: without the section, a crashed node restarts on the old
+/// store and stays there.
 #[test]
 fn removing_the_runtime_section_before_the_rollout_ends_is_detected() {
     let noticed = |seed: &u64| !torn_down(*seed, TEARDOWN - 4).violations.is_empty();

@@ -26,7 +26,7 @@ impl World {
         let op = &self.nodes[at.node].ops[&at.id];
         let (key, want) = (op.key.clone(), op.want.clone());
         if !self.consul.up {
-            // Refused at once, or no answer at all.
+            // A store that is down either refuses at once or never responds.
             self.tally.fault("refused by a store that is down");
             let error = Self::unavailable(self.kind(at.node, Side::A));
             return self.done(at, Err(error));

@@ -9,16 +9,16 @@ use crate::migration::shared::policy::Policy;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     None,
-    /// The mirror writes a whole value over whatever is there (done by the world's stores).
+    /// The mirror overwrites the stored value instead of merging into it. The simulated stores implement this bug.
     BlindOverwrite,
-    /// A flip only swaps.
+    /// A flip swaps the stores without carrying known values over to the new primary.
     NoCarryOver,
-    /// Nothing goes to the other store unless the primary acknowledged.
+    /// A write is mirrored only if the primary acknowledged it.
     MirrorOnlyAfterSuccess,
-    /// The backfill makes the other store equal to the primary.
+    /// The backfill removes entries from the secondary if the primary lacks them.
     RemovalByAbsence,
-    /// A watch that moves to another store is not handed the current value (done by the world, as the watches live in
-    /// the actors).
+    /// A watch that moves to another store does not receive the current value. The simulation implements this bug,
+    /// because watches belong to the actors and not to the core.
     NoFirstValue,
 }
 

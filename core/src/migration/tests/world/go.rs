@@ -14,7 +14,7 @@ use crate::migration::RuntimeMulti;
 pub(crate) struct Go {
     primary: Side,
     mirror: bool,
-    /// The longest time from its write to its mirror write, in milliseconds.
+    /// The longest delay between a write to the primary and its mirror write, in milliseconds.
     delay: u64,
     /// The pending mirror write: its target store and value.
     waiting: Option<(Side, Map)>,

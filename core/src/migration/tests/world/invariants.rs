@@ -23,7 +23,7 @@ pub(crate) struct Stats {
     pub(crate) older: u64,
     /// The number of acknowledged entries whose only copy was lost with a killed process or a store restore.
     pub(crate) taken: u64,
-    /// The longest time between the acknowledgement of such an entry and its loss.
+    /// The longest time between acknowledgement and loss, among the entries counted in `taken`.
     pub(crate) taken_age: Duration,
 }
 
@@ -101,7 +101,8 @@ impl World {
         }
         for (name, entry) in &*delta.0 {
             if set_back && !self.anywhere(key, name, entry) {
-                // The store was restored while its response was in flight.
+                // The store was restored from a snapshot while its response was in flight, so this loss is not a
+                // violation.
                 self.tally.taken += 1;
                 continue;
             }
@@ -141,7 +142,7 @@ impl World {
         missing
     }
 
-    /// NO-LOST-ACK: everything that was acknowledged is in a store or in an outbox.
+    /// Checks the NO-LOST-ACK invariant: every acknowledged write is in a store or in an outbox.
     pub(super) fn check_nothing_lost(&mut self) {
         for (key, name, acked) in self.missing() {
             self.tally.lost += 1;
@@ -179,8 +180,8 @@ impl World {
         }
     }
 
-    /// Clears all faults and runs on. Then checks that the primaries (or both stores, with `both`) hold every write and
-    /// that readers have seen them all.
+    /// Clears all faults and lets the fleet settle. Then checks that the primaries (or both stores, if `both` is set)
+    /// hold every write, and that readers have seen every write.
     pub(crate) fn settle(&mut self, both: bool) {
         self.consul.up = true;
         self.late_permille = 0;
@@ -228,7 +229,7 @@ impl World {
         for key in node.watch.keys() {
             let there = self.raw(n, primary, key).unwrap_or_default();
             let seen = node.seen.get(key).cloned().unwrap_or_default();
-            // A reader may miss tombstones.
+            // Check only live entries, because a reader need not see every tombstone.
             let missed = |(name, entry): &(&Arc<str>, &Entry)| !seen.has(name, entry) && entry.1.is_some();
             if let Some((name, _)) = there.0.iter().find(missed) {
                 found

@@ -49,7 +49,7 @@ pub(crate) struct Node {
     /// The values that the flip in progress must carry over.
     pub(super) carry: BTreeMap<Arc<str>, Map>,
     pub(super) tick_at: Option<Duration>,
-    /// If set, the node crashes while handling the input that follows this many inputs.
+    /// If set, the node handles this many more inputs and then crashes while handling the next.
     pub(crate) doomed: Option<(u64, Death)>,
     pub(crate) acked: u64,
     pub(crate) failed: u64,

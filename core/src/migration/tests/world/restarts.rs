@@ -39,7 +39,7 @@ impl World {
         let mut core = MultiCore::resume(config, self.nodes[n].core.durable(), now);
         core.shared.policy = Arc::new(self.fault);
         self.restart_with(n, core);
-        // The runtime file is delivered again on every reload.
+        // The restarted actor receives the runtime file again at the next periodic reload.
         let after = self.upto(10_000);
         self.push(after, SimEvent::Reload(n, self.nodes[n].life));
         self.drive(n);
@@ -110,7 +110,7 @@ impl World {
         self.put(n, RING, &format!("node-{n}"));
     }
 
-    /// Makes the node crash while handling the input that follows the next `inputs` inputs.
+    /// Makes node `n` handle `inputs` more inputs and then crash while handling the next.
     pub(crate) fn schedule_crash(&mut self, n: usize, inputs: u64, death: Death) {
         self.nodes[n].doomed = Some((inputs, death));
     }

@@ -1,4 +1,5 @@
-//! The background work of the cores, and the fault of a mirror that overwrites.
+//! Executes the cores' background store tasks. Also simulates the bug in which the mirror overwrites instead of
+//! merging.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ impl World {
             return;
         }
         if side == Side::B && !self.nodes[node].joined && matches!(task, Task::List { .. } | Task::Get { .. }) {
-            // Answered when the first attempt to join is over.
+            // Postpone the task until the node's first attempt to join the gossip cluster is over.
             return self.push(millis(10), SimEvent::Exec { node, life, id, side, task });
         }
         let down = match side {

@@ -52,7 +52,7 @@ pub(super) fn running(verdict: &RingVerdict, snapshot: &Snapshot, unreachable: &
     }
     match (lookups_fail(verdict), outage) {
         (false, true) => sentences.push("Lookups use the last known ring.".to_owned()),
-        // The shares would wrongly suggest that writes work.
+        // Omit the shares of the key space here, because they would wrongly suggest that writes work.
         (false, false) if blocks_shards || !unreachable.is_empty() => {}
         _ => sentences.push(impact(verdict)),
     }
@@ -175,7 +175,7 @@ pub fn rounded_duration(duration: Duration) -> String {
     }
 }
 
-/// Formats a share above 0. It is never rounded to 0 %, and to 100 % only if it is the whole.
+/// Formats a positive share as a percentage. Never rounds down to 0 % or up to 100 %.
 fn percent(share: f64) -> String {
     match share * 100.0 {
         whole if whole >= 100.0 => "100 %".to_owned(),

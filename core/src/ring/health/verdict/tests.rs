@@ -33,7 +33,8 @@ impl Scenario {
         }
     }
 
-    /// Gives an instance its last heartbeat this long before the start. All other instances have a current one.
+    /// Sets the last heartbeat of instance `number` to `seconds` before the start. All other instances have current
+    /// heartbeats.
     fn kill(&mut self, number: usize, seconds: i64) {
         self.instances[number - 1].timestamp = START - seconds;
     }
@@ -232,7 +233,8 @@ fn too_few_zones_become_a_fault_after_one_heartbeat_timeout() {
 
 #[test]
 fn read_only_instances_fail_the_ring_once_shards_lack_a_quorum() {
-    // The instances of a zone are adjacent, so the last read-only instance completes the second zone.
+    // Instances fill zones in groups of three. In the zone-aware case, the sixth read-only instance therefore leaves
+    // two zones without a writable instance.
     for (count, replicas, zone_awareness, read_only) in [(3, 3, false, 2), (9, 3, true, 6), (2, 1, false, 2)] {
         let mut ring = Scenario::new(count, replicas);
         ring.options.zone_awareness = zone_awareness;

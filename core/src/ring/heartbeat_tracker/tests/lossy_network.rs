@@ -55,8 +55,8 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
         let mut beats = 0;
         for tick in 0..1800_u32 {
             now = now + Duration::from_millis(100);
-            // For a minute, every node sends a heartbeat every five seconds and sometimes changes its entry. A quiet
-            // period follows that is longer than three of the longest intervals between comparisons.
+            // For a minute, every node sends a heartbeat every five seconds and sometimes changes its entry. Then
+            // writes stop for more than three times the longest interval between comparisons.
             for (number, store) in stores.iter_mut().enumerate() {
                 store.handle(now, Input::Tick);
                 if tick < 600 && (tick as usize + 7 * number).is_multiple_of(50) {

@@ -33,7 +33,8 @@ fn oldest_after_a_jump(own_clock_was_right: bool) -> i64 {
             world.store.join(&ring([("other", entry(Active, truth.as_secs() as i64, &[1]))]), world.now);
         }
         if second == 300 {
-            // Never below 1970: start late enough.
+            // Set the local clock back. The test starts only 1000 s after the Unix epoch, so a clock that was correct
+            // goes back to the epoch, which is less than `JUMP`.
             world.now.unix = world.now.unix.saturating_sub(SECOND * JUMP as u32);
         }
         world.pass(SECOND);

@@ -1,4 +1,4 @@
-//! Application work while an instance joins and leaves, and instances that join one at a time.
+//! Tests the application's data hand-over while an instance joins or leaves, and instances that join one at a time.
 
 use super::*;
 

@@ -35,7 +35,7 @@ impl World {
 #[test]
 fn saved_tokens_held_by_live_instances_are_regenerated_before_use() {
     let config = LifecycleConfig { tokens: tokens(1, 4), ..config() };
-    // Also those of an instance with a larger id, which readers would not prefer.
+    // The instance gives up conflicting tokens even to `z`, whose larger id would lose the conflict.
     for other in ["a", "z"] {
         let mut world = World::new(config.clone(), ring([(other, entry(Active, 990, &[1, 2, 3]))]));
         world.pass(SECOND);
@@ -59,7 +59,7 @@ fn only_the_loser_of_a_token_conflict_regenerates_its_tokens() {
         let mut world = World::new(LifecycleConfig { tokens: tokens(1, 4), ..config() }, Desc::default());
         world.pass(SECOND);
         assert_eq!((world.own().state, &*world.own().tokens), (Active, &tokens(1, 4)[..]));
-        // As after a partition.
+        // Another instance appears with conflicting tokens, as after a network partition.
         world.beat(other, &tokens(3, 4));
         world.observe();
         world.pass(SECOND);
@@ -236,8 +236,8 @@ fn address_change_and_stale_copies_are_not_reported_as_duplicate_ids() {
     let mut world = World::new(config(), ring([("me", before.clone())]));
     world.pass(SECOND);
     assert_eq!(&*world.own().addr, "me:1");
-    // Members that overwrite whole values may write the entry from before the restart, LEFT, an older heartbeat, or no
-    // entry.
+    // Members that overwrite whole values may write any of these: the entry from before the restart, a tombstone, an
+    // older heartbeat, or no entry.
     for round in 0..20 {
         let own = world.own().clone();
         let copy = match round % 4 {
@@ -294,7 +294,7 @@ fn forgotten(world: &World, ids: &[&str]) -> usize {
 fn node_suspended_for_minutes_does_not_auto_forget_live_instances() {
     let others = ["a", "b", "c", "d"];
     let mut world = forgetful(&others);
-    // Gossip reported the member as gone earlier and has not yet been able to correct that.
+    // Gossip wrongly reports `a` as gone, and the node is suspended before that report is corrected.
     world.give(Input::Members { gone: ["a".into()].into(), live: BTreeSet::new() });
     world.freeze(SECOND * 600);
     world.pass(SECOND);
@@ -329,7 +329,7 @@ fn auto_forget_without_a_majority_needs_gossip_confirmation_or_observed_silence(
     assert_eq!(forgotten(&world, &old), 0);
     world.give(Input::Members { gone: ["a".into()].into(), live: ["x".into(), "y".into()].into() });
     live(&mut world, &new, 6);
-    // And with one of them gone the others are a majority.
+    // Once one dead instance is removed, the live ones are a majority, so the remaining dead ones are removed too.
     assert_eq!(forgotten(&world, &old), 3);
 
     let mut world = forgetful(&[&old[..], &new[..]].concat());

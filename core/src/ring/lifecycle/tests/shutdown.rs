@@ -1,4 +1,4 @@
-//! Leaving, with the store and without it.
+//! Tests shutdown, with the store reachable and unreachable.
 
 use super::*;
 
@@ -69,7 +69,7 @@ fn failed_shutdown_write_is_reported_unless_a_later_write_succeeds() {
     assert!(goodbye(true, SECOND * 100).unwrap().contains("removed"));
     for unregister in [true, false] {
         assert_eq!(goodbye(unregister, SECOND * 2), None);
-        // The heartbeats of the final sleep bring it.
+        // The heartbeats sent during the final sleep write the LEAVING state.
         assert_eq!(goodbye(unregister, SECOND * 15), None);
     }
 }

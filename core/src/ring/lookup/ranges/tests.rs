@@ -31,7 +31,7 @@ fn key_belongs_to_the_next_token_with_wraparound() {
     assert_eq!(snapshot.owned("b", Operation::Write), [range(200, 299)]);
     assert!(snapshot.owned("c", Operation::Write).is_empty());
     assert_eq!(range(0, u32::MAX).keys(), 1 << 32);
-    // With two replicas both have everything, in one piece.
+    // With two replicas, each of the two instances owns the whole key space as a single range.
     assert_eq!(build(&ring([("a", &[100, 200]), ("b", &[300])]), 2).owned("b", Operation::Write), [range(0, u32::MAX)]);
 }
 

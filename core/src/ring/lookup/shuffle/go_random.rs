@@ -17,7 +17,8 @@ const SHORT_LAG: usize = 273;
 const FACTOR: u64 = 48_271;
 const MODULUS: u64 = (1 << 31) - 1;
 
-/// The multiplier that takes the seed to each number's first step. The first 20 steps are discarded.
+/// For each initial number, the power of `FACTOR` that advances the seed to the first of that number's three steps. As
+/// in Go, the first 20 steps are discarded.
 const STEPS: [u32; LONG_LAG] = {
     let (mut steps, mut power, mut step) = ([0; LONG_LAG], 1, 0);
     while step < 21 + 3 * LONG_LAG {
@@ -85,7 +86,7 @@ mod tests {
 
     #[test]
     fn output_matches_go_math_rand() {
-        // By seed: the first two numbers, and the 1500th with the next one.
+        // Reference output from Go. Each row has a seed, the first two numbers, and the 1500th and 1501st numbers.
         let drawn_by_go = [
             (0, [4_059_586_549, 1_052_117_029], [1_636_034_620, 3_957_726_987]),
             (1, [2_596_996_162, 4_039_455_774], [3_802_676_509, 3_158_244_856]),

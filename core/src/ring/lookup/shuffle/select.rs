@@ -97,8 +97,8 @@ fn is_eligible(one: &RingInstance, since: Option<i64>) -> bool {
     !one.read_only || since.is_some_and(|since| changed <= 0 || changed >= since)
 }
 
-/// Returns `true` if another instance may have held this instance's keys after `since`, so that the shard must include
-/// both.
+/// Returns `true` if another instance may have held this instance's keys after `since`. The shard must then include
+/// both instances.
 fn changed_since(one: &RingInstance, since: Option<i64>) -> bool {
     let changed = |since| one.registered_timestamp >= since || one.read_only_updated_timestamp >= since;
     since.is_some_and(|since| one.read_only || changed(since))

@@ -33,7 +33,8 @@ impl Snapshot {
         if topology.tokens() == 0 {
             return Availability { unwritable: 1.0, unreadable: 1.0, at_risk: 0.0 };
         }
-        // If every instance serves and none extends a set, all keys have the same number of spare replicas.
+        // Fast path: if every instance serves writes and none extends a replica set, all keys have the same number of
+        // spare replicas.
         let spare = |op| self.layout.spare.filter(|_| self.health.is_stable(op));
         if spare(Operation::Write).is_some_and(|spare| spare > 0) {
             return Availability { unwritable: 0.0, unreadable: 0.0, at_risk: 0.0 };

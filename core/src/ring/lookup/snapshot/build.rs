@@ -122,7 +122,7 @@ impl Snapshot {
                     Arc::make_mut(&mut health).change(number, self.at(number), end.is_some());
                 }
             }
-            // An older heartbeat's expiry may remain here, which only causes one extra check.
+            // `next` may still be the expiry of the heartbeat that was just replaced. That only causes one extra check.
             next = next.into_iter().chain(end).min();
         }
         let (layout, ring, sightings) = (self.layout.clone(), ring.clone(), self.sightings);

@@ -47,8 +47,8 @@ pub(super) struct Health {
     fresh: Bits,
     /// By operation: the instances with a recent heartbeat and a state that serves it.
     serving: [Bits; Operation::ALL.len()],
-    /// For each operation, the instances that do not serve it or that extend its replica sets. `odd_count` holds their
-    /// number.
+    /// For each operation, the instances that need the slow path because they do not serve it or they extend its
+    /// replica sets. `odd_count` holds how many there are.
     odd: [Bits; Operation::ALL.len()],
     odd_count: [usize; Operation::ALL.len()],
     /// The indices, in id order, of instances with future heartbeats.
@@ -127,7 +127,8 @@ impl Health {
         self.availability = OnceLock::new();
     }
 
-    /// Reuses the availability of `before`, which must have the same layout, if the same instances are fresh.
+    /// Copies the cached availability from `before` if the same instances have recent heartbeats. `before` must have
+    /// the same layout.
     pub(super) fn inherit_availability(&self, before: &Self) {
         if let Some(known) = before.availability.get().filter(|_| self.fresh.0 == before.fresh.0) {
             self.availability.get_or_init(|| *known);

@@ -190,7 +190,7 @@ fn ownership_adds_up_to_one_in_each_zone() {
         ("b", instance("z", &[half + (1 << 30)])),
         ("c", instance("y", &[77])),
         ("d", instance("y", &[])),
-        // Claims a's token and loses the conflict.
+        // Instance `e` also claims token 0, but `a` owns it because it has the smaller id.
         ("e", instance("z", &[0])),
     ]);
     let shares = Snapshot::build(&desc, &options(1, true), at(0)).ownership();

@@ -19,7 +19,7 @@ pub(super) struct Claims {
     owned: Vec<u32>,
 }
 
-/// If more than one token in this many changes, the map is rebuilt.
+/// The token map is rebuilt instead of updated if more than `1 / REBUILD_RATIO` of its tokens change.
 const REBUILD_RATIO: usize = 16;
 
 impl Claims {
@@ -60,7 +60,7 @@ impl Claims {
         }
         self.owned.resize(numbers as usize, 0);
         let mut touched = Vec::new();
-        // Release old claims first, because a number may have passed to another instance.
+        // Release all old claims before adding new ones, because an instance number may now belong to another instance.
         for number in &changed {
             for token in differing_tokens(before.get(*number), now.get(*number)) {
                 self.release(token, *number);

@@ -35,7 +35,7 @@ pub(super) const MAX_REPLICAS: usize = 16;
 /// Lines per chunk, which makes one memory page.
 const LINES: usize = 64;
 
-/// The position stored in unused token slots. No key of the part lies after it.
+/// The position stored in a line's unused token slots. No key in the line has a greater position.
 const END: u64 = 0x7FFF;
 
 /// A 1 in each of four 16-bit lanes.
@@ -52,8 +52,9 @@ const LISTED: u8 = 0xEE;
 #[derive(Clone, Copy, Debug)]
 #[repr(C, align(64))]
 struct Line {
-    /// Each token's position in the part, in 32 768ths and sorted, padded with [`END`]. Positions are little-endian
-    /// 16-bit numbers. The spare bit lets a lookup subtract four at once.
+    /// Each token's position within the line's key range, in units of 1/32 768 of that range. Positions are
+    /// little-endian 16-bit numbers, sorted and padded with [`END`]. Their top bit is unused, which lets a lookup
+    /// subtract four of them at once.
     tokens: [[u8; 2]; TOKENS + 1],
     /// The owner of each token, followed by the replicas of the keys after the last token.
     owners: [u16; TOKENS + INLINE],
@@ -70,8 +71,8 @@ struct Chunk {
     lines: [Line; LINES],
     /// Concatenated replica lists, used if replicas do not fit in a line. `owners` then holds list indices.
     lists: Vec<u32>,
-    /// The overflow list: for each full line, its last token and all later ones, sorted. Each has the replicas of the
-    /// keys from that token on. Empty if `lists` is used.
+    /// The overflow list, sorted by token. For each full line, it holds the line's last token and the tokens that did
+    /// not fit. Each token is paired with the replicas of the keys from that token on. Empty if `lists` is used.
     beyond: Vec<(u32, [u16; INLINE])>,
 }
 
@@ -179,7 +180,8 @@ impl Index {
         for (number, (chunk, stale)) in next.chunks.iter_mut().zip(stale).enumerate() {
             let Some(mut lines) = stale else { continue };
             let chunk = Arc::make_mut(chunk);
-            // Lists cannot be removed individually, so rebuild the whole chunk.
+            // A wide index appends replica lists to the chunk and cannot remove them individually, so rebuild the whole
+            // chunk.
             if self.is_wide {
                 (lines, *chunk) = (line_range(number), Chunk::EMPTY);
             }
@@ -189,7 +191,8 @@ impl Index {
         Some(next)
     }
 
-    /// Returns a key's line and its position in that part, in the units of [`Line`].
+    /// Returns the number of the line that covers `key`, and the key's position within that line, in the units of
+    /// [`Line`].
     #[inline(always)]
     fn place_of(&self, key: u32) -> (usize, u64) {
         let at = u64::from(key) * self.lines as u64;

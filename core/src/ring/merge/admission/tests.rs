@@ -40,7 +40,7 @@ fn entries_without_a_timestamp_are_rejected() {
     let admission = admit(&incoming, None, None, &RingRules::default(), now()).unwrap();
     assert_eq!(ids(&admission.admitted), ["d", "e"]);
     assert_eq!(admission.refused, Refused { undated: 3, ..Refused::default() });
-    // Rejected even if all entries are like this, because clock skew cannot explain it.
+    // Entries without a timestamp are rejected even if no entry has one, because clock skew cannot explain that.
     let ghosts = ring([("a", 0, Active), ("b", 0, Active), ("c", 0, Active)]);
     assert!(admit(&ghosts, None, None, &RingRules::default(), now()).unwrap().admitted.is_empty());
 }
@@ -69,7 +69,7 @@ fn future_tombstone_is_accepted_only_for_a_known_future_entry() {
     let mut after = known.clone();
     after.join(&removal, now());
     assert!(after.instances["a"].state.is_left());
-    // Tombstones for an instance that never existed, or never had such a timestamp.
+    // A future tombstone is rejected if the instance is unknown (`x`) or its known entry is not in the future (`b`).
     for unfounded in [ring([("x", ahead, Left)]), ring([("b", ahead, Left)])] {
         assert!(admit(&unfounded, Some(&known), None, &rules, now()).unwrap().admitted.is_empty());
     }
@@ -86,7 +86,7 @@ fn node_with_a_skewed_clock_admits_all_entries_and_counts_the_skew() {
         let admission = admit(&fleet, Some(&own), None, &rules, here).unwrap();
         assert_eq!(admission.admitted, fleet);
         assert_eq!(admission.refused, Refused { own_clock: 3, ..Refused::default() });
-        // Later, one at a time.
+        // Heartbeats that arrive later, one at a time, are admitted too.
         let mut known = fleet.clone();
         known.join(&own, here);
         let beat = admit(&ring([("a", NOW + 15, Active)]), Some(&known), None, &rules, here);
@@ -172,8 +172,8 @@ impl Node {
     }
 }
 
-/// Two nodes that know `a` and `b`; then the first one removes `a` while the other is cut off, for longer than
-/// tombstones are kept.
+/// Returns two nodes that both knew instances `a` and `b`. The first node removed `a` while the second was cut off, and
+/// the tombstone has since expired.
 fn cut_off_over_a_removal() -> (Node, Node, Now) {
     let (mut here, mut there) = (Node::new(), Node::new());
     let mut now = now();
@@ -227,7 +227,8 @@ fn removed_instance_can_register_again() {
 
 #[test]
 fn an_old_instance_that_nobody_removed_reaches_a_new_node() {
-    // Dead for a day, and kept for its tokens: all readers must have it, or they see different owners.
+    // This instance has been dead for a day but stays in the ring. A new node must accept it, or readers would disagree
+    // about who owns its tokens.
     let (mut here, mut new) = (Node::new(), Node::new());
     here.write(now(), |desc| *desc = ring([("dead", NOW - 24 * HOUR, Active), ("b", NOW, Active)]));
     new.pull(now(), &here);

@@ -96,7 +96,7 @@ proptest! {
             let update = one(&id, own[instance].clone());
             merge_dskit(&mut theirs, &update, false, clock);
             ours.join(&update, now());
-            // Whatever is stored, both read it alike.
+            // Resolving the conflicts in the stored ring, as dskit does, changes no token's owner on either node.
             let resolved = |desc: &Desc| { let mut desc = desc.clone(); resolve_conflicts(&mut desc); desc };
             prop_assert_eq!(owner_map(&resolved(&theirs)), owner_map(&theirs));
             prop_assert_eq!(owner_map(&resolved(&ours)), owner_map(&ours));

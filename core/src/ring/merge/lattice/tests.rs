@@ -187,7 +187,7 @@ proptest! {
             other = joined(&other, update);
         }
         prop_assert_eq!(&other, &all);
-        // Grouped: two batches, each joined before they meet.
+        // Split the updates into two batches, join each batch, and then join the two results.
         let (left, right) = updates.split_at(split.index(updates.len()));
         let batch = |updates: &[Desc]| updates.iter().fold(Desc::default(), |sum, update| joined(&sum, update));
         prop_assert_eq!(&joined(&batch(right), &batch(left)), &all);
@@ -216,12 +216,13 @@ proptest! {
         prop_assert_eq!(alone, among);
     }
 
-    /// The same with the ring's admission rules, under which entries with future timestamps yield.
+    /// Checks that the fast and general paths also agree under the ring's admission rules, which let valid entries
+    /// replace future ones.
     #[test]
     fn single_entry_join_applies_the_same_timestamp_rules_as_multi_entry_join(
         (ring, update) in (any_ring(), any_entry()),
         id in prop::sample::select(vec!["a", "b", "c"]),
-        // It is 100 seconds after 1970, and clocks may differ by 1800.
+        // The clock is at 100 s and the allowed skew is 1800 s, so timestamps above 1900 are in the future.
         dates in prop::collection::vec(prop::sample::select(vec![1_i64, 50, 1900, 1901, 9000]), 4),
     ) {
         let mut stored = Desc::default();
@@ -256,7 +257,7 @@ proptest! {
     ) {
         let (mut ours, mut theirs) = (Desc::default(), Desc::default());
         for (index, (mut left, mut right)) in states.into_iter().enumerate() {
-            // Tokens of their own, and heartbeats that never tie.
+            // Give each instance distinct tokens, and make sure that heartbeats never tie.
             for entry in [&mut left, &mut right] {
                 entry.tokens = entry.tokens.iter().map(|token| token + 100 * index as u32).collect();
                 entry.timestamp = entry.timestamp * 2 + 1;

@@ -49,7 +49,7 @@ fn data_is_compressed_only_when_that_makes_it_shorter() {
     for compression in [Compression::Lzw, Compression::Snappy] {
         assert_eq!(encode(b"hello world", compression), None);
         assert_eq!(encode(b"", compression), None);
-        // The shortest text that compression shrinks, and the text one byte shorter.
+        // Compare the shortest text that compression shrinks with a text that is one byte shorter.
         let gains = |len| encode(&vec![7; len], compression).is_some();
         let first = (0..200).find(|len| gains(*len)).unwrap();
         assert!(encode(&vec![7; first], compression).unwrap().len() < first);
@@ -93,7 +93,7 @@ fn the_output_stops_at_the_limit_and_not_before() {
 
 #[test]
 fn a_bomb_is_refused_at_the_limit_and_charged() {
-    // Just over 40 MiB, in one datagram.
+    // A decompression bomb: just over 40 MiB of zeros, which compress to fit in one datagram.
     let plain = vec![0; (40 << 20) + 1];
     let bomb = write(0, &lzw(&plain));
     assert!(bomb.len() < 64 << 10, "{}", bomb.len());
@@ -101,7 +101,7 @@ fn a_bomb_is_refused_at_the_limit_and_charged() {
     assert_eq!(decode_to(&bomb, MAX_STREAM), Err(too_long((MAX_STREAM + 1) as u64, MAX_STREAM)));
     let fits = write(0, &lzw(&plain[1..]));
     assert_eq!(decode_to(&fits, MAX_STREAM).unwrap().len(), MAX_STREAM);
-    // Two of these are more than one stream may cost.
+    // Decompressing this payload twice exceeds the budget of one stream.
     let mut budget = Budget::stream();
     decode(&fits[1..], MAX_STREAM, &mut budget).unwrap();
     let left = budget.bytes_left();
@@ -110,14 +110,14 @@ fn a_bomb_is_refused_at_the_limit_and_charged() {
 
 #[test]
 fn snappy_with_an_impossible_declared_length_is_rejected_before_allocating() {
-    // Five bytes that claim 4 GiB.
+    // A five-byte Snappy header that declares 4 GiB of output.
     let claim = write(1, b"\xff\xff\xff\xff\x0f");
     let error = decode_to(&claim, MAX_STREAM).unwrap_err();
     assert_eq!(error, too_long(u32::MAX.into(), 5 * SNAPPY_RATIO + SNAPPY_SLACK));
     assert_eq!(decode_to(&write(1, b"\xff\xff\xff\xff\xff\x01"), MAX_STREAM), Err(WireError::NotDecompressed));
     assert_eq!(decode_to(&write(1, b"\x00"), MAX_STREAM), Err(WireError::Empty));
     assert_eq!(decode_to(&write(1, b""), MAX_STREAM), Err(WireError::NotDecompressed), "missing length header");
-    // It claims 11 bytes and holds 2.
+    // This Snappy block declares 11 bytes of output but holds only 2.
     assert_eq!(decode_to(&write(1, b"\x0b\x04hi"), MAX_STREAM), Err(WireError::NotDecompressed));
 }
 
@@ -137,7 +137,8 @@ fn lzw_matches_weezl_until_the_dictionary_is_full() {
     }
 }
 
-/// On long data the library's output differs from Go's, which Annulus follows. These are checksums of Go's output.
+/// On long input, the LZW library's encoder differs from Go's, and Annulus must match Go. The expected values are
+/// checksums of Go's output.
 #[test]
 fn long_data_is_compressed_as_by_go() {
     let bits = std::iter::successors(Some(1_u32), |x| {

@@ -164,7 +164,7 @@ fn a_zone_of_many_leaving_instances_is_walked_with_the_same_result() {
         assert_eq!(selected.len(), 302);
         let names: Vec<&str> = selected.iter().map(|number| &*snapshot.at(*number).id).collect();
         assert_eq!(names, reference(&desc, &options, key, Operation::Write));
-        // Reads do not extend on LEAVING and are read from the table.
+        // A LEAVING instance does not extend the replica set for reads, so this lookup uses the index.
         assert_eq!(snapshot.get(key, Operation::Read).unwrap().len(), 3);
     }
 }
@@ -214,7 +214,7 @@ fn incremental_snapshot_matches_a_full_rebuild() {
                 let key = rng.random_range(0..31);
                 assert_eq!(answer(&snapshot, key), answer(&anew, key), "seed {seed}");
             }
-            // It may wake its publisher too early, never too late.
+            // The incremental snapshot may predict the next health change too early, but never too late.
             assert!(anew.next_health_change().is_none_or(|change| snapshot.next_health_change().unwrap() <= change));
         }
     }

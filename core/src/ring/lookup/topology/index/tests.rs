@@ -34,7 +34,7 @@ fn random(rng: &mut SmallRng, count: usize, below: u32) -> Vec<u32> {
     (0..count).map(|_| rng.random_range(0..below)).collect()
 }
 
-/// Returns the index's resolution: the most keys between a token and the next one that a line can distinguish from it.
+/// Returns the index's resolution: the distance, in keys, within which a line may be unable to tell a key from a token.
 fn step(index: &Index) -> u32 {
     (1 << 17) / index.lines as u32 + 1
 }
