@@ -52,7 +52,8 @@ pub struct GuidedMove {
 pub struct GuideLog {
     /// The decisions, oldest first.
     pub epochs: Vec<Epoch>,
-    /// The places where a decision does not follow from the previous one. Normally empty.
+    /// Inconsistencies in the log: a decision's predecessor is missing, or two decisions have the same number.
+    /// Normally empty.
     pub breaks: Vec<Break>,
 }
 

@@ -1,4 +1,4 @@
-//! Unknown clients exhaust the file descriptors of a process with a low limit.
+//! Tests that a node stays in the ring and recovers when idle TCP connections exhaust its file descriptors.
 
 use std::time::Duration;
 

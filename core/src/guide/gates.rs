@@ -112,8 +112,10 @@ pub fn reached(status: &MigrationStatus, target: Stage, (from, to): (StoreKind, 
     if is_there { target } else { Stage::ALL.into_iter().find(|stage| is(*stage)).unwrap_or(Stage::Wired) }
 }
 
-/// Like [`reached`], for a node that follows `epoch`. A node that has yet to flip is still at `Shadow`, although its
-/// settings are also those of `Dual`.
+/// Returns the stage that a node has reached, using the decision `epoch` to distinguish `Shadow` from `Dual`.
+///
+/// Both stages have the same store settings, so [`reached`] returns `Dual` for a node that is waiting to move from
+/// `Shadow` to `Flipped`. This function returns `Shadow` in that case.
 pub(super) fn reached_under(epoch: &Epoch, status: &MigrationStatus, target: Stage) -> Stage {
     match (epoch.stage, target, reached(status, target, (epoch.from, epoch.to))) {
         (Stage::Shadow, Stage::Flipped, Stage::Dual) => Stage::Shadow,

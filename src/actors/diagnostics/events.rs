@@ -180,10 +180,6 @@ struct Hub {
 const EVENT_BUFFER: usize = 1024;
 
 impl EventHub {
-    pub(crate) fn new(env: Env) -> Self {
-        Self::for_node(env, "")
-    }
-
     /// Creates a hub whose log lines carry this node id.
     pub(crate) fn for_node(env: Env, id: &str) -> Self {
         Self(Arc::new(Hub { env, node: id.to_owned(), ..Hub::default() }))

@@ -206,14 +206,8 @@ mod tests {
         let notifying = NotifyConfig { buffer: 0, ..NotifyConfig::default() };
         let membership = actix::Context::<crate::actors::membership::Membership>::new().address();
         let recipients = (membership.clone().recipient(), membership.recipient());
-        let shared = GossipShared::new(
-            "a",
-            GossipConfig::default(),
-            notifying,
-            codecs,
-            EventHub::new(Env::default()),
-            recipients,
-        );
+        let shared =
+            GossipShared::new("a", GossipConfig::default(), notifying, codecs, EventHub::default(), recipients);
         let _watch = shared.hub.watch_prefix("");
         shared.write(|store, now| {
             for name in ["one", "two", "three"] {

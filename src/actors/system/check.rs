@@ -97,7 +97,7 @@ fn gossip(mut config: Config, report: &mut ConfigReport) {
             "must contain the node's address, which is only known at startup".to_owned(),
         );
     }
-    let events = crate::actors::diagnostics::events::EventHub::new(Env::default());
+    let events = crate::actors::diagnostics::events::EventHub::default();
     match super::tls_setup::GossipTlsSetup::load(&config.memberlist, &events, address) {
         Ok(tls) => tls.certificates.check("memberlist", report),
         Err(error) => refuse(report, "memberlist", error),

@@ -134,7 +134,7 @@ fn unwrap_manifest(manifest: &TopLevel) -> Result<TopLevel, String> {
     for (name, value) in data {
         match parse(&plain(value).unwrap_or_default()) {
             Ok(table) if is_configuration(&table) && !is_runtime_file(&table) => {
-                drop(files.insert(name.as_str(), table))
+                drop(files.insert(name.as_str(), table));
             }
             Err(reason) if name.ends_with(".yaml") || name.ends_with(".yml") => {
                 return Err(format!("{name} in the ConfigMap: {reason}"));

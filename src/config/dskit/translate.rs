@@ -329,7 +329,7 @@ impl Translator {
             }
             Some(id) if is_variable(&id) => {}
             Some(id) => {
-                self.note(format!("node.id is {id}, as in the input. Change it if a running process has this ID."))
+                self.note(format!("node.id is {id}, as in the input. Change it if a running process has this ID."));
             }
         }
         let listened = self.text("server.grpc_listen_port");

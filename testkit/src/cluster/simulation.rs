@@ -258,7 +258,9 @@ impl Heartbeats {
     }
 }
 
-/// Skips the push/pulls that a resumed core starts to catch up, because these nodes have missed nothing.
+/// Completes the pending push/pulls without exchanging any state.
+///
+/// A resumed `Swim` starts push/pulls to fetch missed updates, but the simulated nodes have missed none.
 fn skip_repair(swim: &mut Swim, now: Now) {
     while let Some(output) = swim.poll_output() {
         match output {

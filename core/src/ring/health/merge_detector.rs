@@ -49,8 +49,8 @@ struct Peer {
 struct Arrival {
     at: i64,
     registered: i64,
-    /// Whether the instance is suspected to come from another cluster, because no returning peer explained its arrival
-    /// in time.
+    /// Whether the instance may belong to another cluster. Set one heartbeat timeout after it appears, unless a known
+    /// peer has become reachable again, which suggests that the instance registered during a network split.
     is_suspect: bool,
     is_recent: bool,
 }

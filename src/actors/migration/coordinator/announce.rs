@@ -15,8 +15,9 @@ use super::shared::GuideShared;
 const ATTEMPTS: u32 = 3;
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Sends a decision directly to all nodes, if an announcement is due. Records each node's clock offset from its
-/// confirmation.
+/// Sends a decision directly to all live peers that support the compact encoding, if an announcement is due.
+///
+/// Uses the timestamp in each peer's confirmation to estimate that peer's clock offset.
 pub(super) async fn all(shared: &GuideShared, id: &EpochId, epoch: &Epoch) {
     if !shared.state.lock().should_announce((id, epoch), shared.env.instant()) {
         return;
