@@ -184,11 +184,17 @@ impl HostFleet {
         read(&output)
     }
 
-    /// Rewrites loopback addresses in `output` to 10.0.0.N, for use in the documentation.
+    /// Rewrites loopback addresses in `output` to 10.0.0.N, for use in the documentation. Tables stay aligned.
     pub fn with_example_addresses(&self, output: &str) -> String {
         let [x, y] = self.network;
         // Outgoing streams use 127.0.0.1 as their source address.
-        output.replace(&format!("127.{x}.{y}."), "10.0.0.").replace("127.0.0.1", "10.0.0.5")
+        let rewrite = |cell: &str| cell.replace(&format!("127.{x}.{y}."), "10.0.0.").replace("127.0.0.1", "10.0.0.5");
+        let rewrite_line = |line: &str| {
+            let cells: Vec<_> =
+                line.split("  ").map(|cell| format!("{:1$}", rewrite(cell), cell.chars().count())).collect();
+            format!("{}\n", cells.join("  ").trim_end())
+        };
+        output.lines().map(rewrite_line).collect()
     }
 }
 
