@@ -215,7 +215,7 @@ async fn certificates_rotate_without_restart_and_invalid_ones_are_ignored() {
         mine.set_certificate(wrong);
         let seen = || problem(&first, "certificate_not_used");
         let told = async || seen().is_some_and(|it| it.text.contains(says));
-        until_with_state(&format!("it is told: {says}"), seen, told).await;
+        until_with_state(&format!("the node reports: {says}"), seen, told).await;
     }
     fleet.add(3).await;
     fleet.complete().await;

@@ -39,8 +39,8 @@ impl EtcdBackend {
 
 impl Backend for EtcdBackend {
     fn capabilities(&self) -> Capabilities {
-        // The limit is computed for an empty value. Subtract a margin, because the request's length prefixes grow by a
-        // few bytes for a large one.
+        // The limit is computed for an empty value. Subtract a margin, because the request's length prefixes grow with
+        // the size of the value.
         let limit = self.client.value_limit(&"k".repeat(KEY_LIMIT), 0).saturating_sub(16);
         Capabilities::default().linearizable(true).max_value_size(limit).max_key_size(KEY_LIMIT)
     }
