@@ -6,4 +6,6 @@ pub mod large_ring;
 pub mod process_stats;
 #[cfg(feature = "virtual-time")]
 pub mod propagation;
+pub mod samples;
+pub mod table;
 pub mod timing;
