@@ -22,6 +22,10 @@ import (
 const patience = time.Minute
 
 func main() {
+	if len(os.Args) > 1 && os.Args[1] == "serve" {
+		check(serve(os.Args[2:]))
+		return
+	}
 	nodes := flag.Int("nodes", 12, "members at the start")
 	observers := flag.Int("observers", 3, "members of the gossip cluster that only watch")
 	isolated := flag.Bool("isolated", false, "the last member never reaches the gossip cluster")
