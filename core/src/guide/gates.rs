@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use super::epoch::{Epoch, Stage};
 use crate::kv::StoreKind;
+use crate::migration::gates::{
+    BACKFILL, HEARTBEATS, KEYS, LAG, MEMBERS, MIRROR, MIRRORING, OUTBOX, PARITY, PREFIX, PRIMARY, PROPAGATION, SIZE,
+};
+pub(super) use crate::migration::gates::{OTHERS, VERSIONS};
 use crate::migration::{MigrationStatus, Objection, Rollback, RuntimeMulti};
 
 /// The name of the gate that is closed while a node is not ready to serve.
@@ -15,8 +19,6 @@ pub(super) const WINDOW: &str = "window";
 pub(super) const HEALTH: &str = "health";
 pub(super) const WATCH: &str = "watch";
 pub(super) const SKEW: &str = "skew";
-pub(super) const VERSIONS: &str = "versions";
-pub(super) const OTHERS: &str = "others";
 pub(super) const MAJORITY: &str = "majority";
 pub(super) const LEFTOVERS: &str = "leftovers";
 const ROLLBACK: &str = "rollback";
@@ -40,23 +42,23 @@ const GATES: &[(&str, &[Transition])] = {
     use Transition::{Back, Finish, Flip, Mirror, Seal, Shadow, Soak};
     &[
         (READY, &[Mirror, Shadow, Flip, Soak, Seal, Finish]),
-        ("mirror", &[Shadow, Flip, Soak, Back]),
-        ("keys", &[Mirror, Shadow, Flip, Soak, Back]),
-        ("size", &[Mirror, Shadow, Flip, Soak, Back]),
-        ("backfill", &[Shadow, Flip, Soak, Back]),
-        ("outbox", &[Shadow, Flip, Soak, Back]),
-        ("lag", &[Shadow, Flip, Soak, Back]),
-        ("parity", &[Shadow, Flip, Soak, Back]),
+        (MIRROR, &[Shadow, Flip, Soak, Back]),
+        (KEYS, &[Mirror, Shadow, Flip, Soak, Back]),
+        (SIZE, &[Mirror, Shadow, Flip, Soak, Back]),
+        (BACKFILL, &[Shadow, Flip, Soak, Back]),
+        (OUTBOX, &[Shadow, Flip, Soak, Back]),
+        (LAG, &[Shadow, Flip, Soak, Back]),
+        (PARITY, &[Shadow, Flip, Soak, Back]),
         // This gate never blocks a flip, because an old store that rejects writes is a reason to flip. If the new store
         // rejects the canaries' writes, it triggers a rollback.
-        ("primary", &[Soak]),
-        ("members", &[Mirror, Shadow, Flip, Soak, Seal]),
-        ("propagation", &[Mirror, Shadow, Flip, Soak, Seal]),
+        (PRIMARY, &[Soak]),
+        (MEMBERS, &[Mirror, Shadow, Flip, Soak, Seal]),
+        (PROPAGATION, &[Mirror, Shadow, Flip, Soak, Seal]),
         // A node discards the observations behind the next three gates when it flips, so they cannot be checked during
         // the canaries' soak.
-        ("heartbeats", &[Flip]),
-        ("mirroring", &[Flip]),
-        ("prefix", &[Flip]),
+        (HEARTBEATS, &[Flip]),
+        (MIRRORING, &[Flip]),
+        (PREFIX, &[Flip]),
         (ISLANDS, &[Mirror, Shadow, Flip, Seal]),
         (STEADY, &[Flip]),
         (LOOKUPS, &[Flip]),

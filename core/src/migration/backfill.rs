@@ -31,6 +31,7 @@ use super::status::{BackfillStatus, Gate, LargeValue, MAX_LISTED_KEYS, format_la
 use super::write_path::outbox::{Reason, is_outage};
 use crate::clock::Now;
 use crate::kv::{StoreError, Value};
+use crate::migration::gates::BACKFILL;
 use crate::plural::count;
 
 /// See the [module documentation](self).
@@ -46,6 +47,9 @@ impl Backfill {
     /// restarts.
     pub(super) fn start(&mut self, shared: &mut Shared, now: Now) {
         self.cancel(shared);
+        if shared.config.observer {
+            return;
+        }
         let run = new_run(shared, true, now);
         for prefix in shared.config.prefixes.clone() {
             run.list(&mut shared.requests, prefix);
@@ -75,7 +79,7 @@ impl Backfill {
     /// Compares and copies one key again. Called after an operation on it had an unknown outcome, or after a comparison
     /// found data missing.
     pub(super) fn recheck(&mut self, shared: &mut Shared, key: &Arc<str>, now: Now) {
-        if shared.durable.mirror {
+        if shared.durable.mirror && !shared.config.observer {
             self.run.get_or_insert_with(|| new_run(shared, false, now)).read(&mut shared.requests, key);
         }
     }
@@ -310,7 +314,7 @@ impl Backfill {
             (false, false) if status.too_large > 0 => Err(Objection::BackfillLeftOut { store, keys: status.too_large }),
             (false, false) => Err(Objection::BackfillNotVerified),
         };
-        shared.gate("backfill", state)
+        shared.gate(BACKFILL, state)
     }
 }
 

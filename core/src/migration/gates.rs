@@ -19,33 +19,54 @@ use crate::kv::beacons::Arrival;
 use crate::plural::counted;
 
 /// The gate that closes when the primary rejects writes.
-const PRIMARY: &str = "primary";
+pub(crate) const PRIMARY: &str = "primary";
 
 /// The gate that closes when this node does not mirror.
-pub(super) const MIRROR: &str = "mirror";
+pub(crate) const MIRROR: &str = "mirror";
+
+/// The gate that closes when the secondary cannot store a key.
+pub(crate) const KEYS: &str = "keys";
+
+/// The gate that closes when a value is too large for the secondary.
+pub(crate) const SIZE: &str = "size";
+
+/// The gate that is closed until the existing keys have been copied to the secondary.
+pub(crate) const BACKFILL: &str = "backfill";
+
+/// The gate that closes when mirrored writes are stuck.
+pub(crate) const OUTBOX: &str = "outbox";
+
+/// The gate that closes when the mirror is too far behind.
+pub(crate) const LAG: &str = "lag";
+
+/// The gate that closes when the stores differ.
+pub(crate) const PARITY: &str = "parity";
 
 /// The gate that closes when a live instance is not a gossip member.
-pub(super) const MEMBERS: &str = "members";
+pub(crate) const MEMBERS: &str = "members";
 
 /// The gate that closes when a member runs an old Annulus version whose flip can bring back instances that have left
 /// the ring.
-pub(super) const VERSIONS: &str = "versions";
+pub(crate) const VERSIONS: &str = "versions";
 
 /// The gate that closes when a live instance's heartbeats do not reach the secondary.
-pub(super) const HEARTBEATS: &str = "heartbeats";
+pub(crate) const HEARTBEATS: &str = "heartbeats";
 
 /// The gate that closes when a live instance reports that it does not mirror.
-pub(super) const MIRRORING: &str = "mirroring";
+pub(crate) const MIRRORING: &str = "mirroring";
 
 /// The gate that checks whether this node mirrors every key under `shared_prefix` in the primary. Its state is
 /// `Unknown` if some keys are not mirrored, or if no listing of the keys has succeeded yet.
-pub(super) const PREFIX: &str = "prefix";
+pub(crate) const PREFIX: &str = "prefix";
 
 /// The fleet-wide gate that requires every member to have been checked. Its state is `Unknown` while some have not.
-pub(super) const OTHERS: &str = "others";
+pub(crate) const OTHERS: &str = "others";
+
+/// The gate that marks an observer. It is always open, and replaces the gates about this node's own writes.
+pub(crate) const OBSERVER: &str = "observer";
 
 /// The gate that closes when gossip is slow or does not arrive.
-const PROPAGATION: &str = "propagation";
+pub(crate) const PROPAGATION: &str = "propagation";
 
 /// Upper limit on beacon delay, however long the heartbeat timeout is.
 const MAX_BEACON_DELAY: Duration = Duration::from_secs(5);
@@ -58,7 +79,10 @@ impl MultiCore {
     #[must_use]
     pub fn gates(&self, now: Now) -> Vec<Gate> {
         let mut gates = self.store_gates(now);
-        gates.push(self.shared.gate(PRIMARY, self.shared.primary_gate(now)));
+        gates.push(match self.shared.config.observer {
+            true => self.shared.gate(OBSERVER, Ok("this node writes to no store (node.observer)".to_owned())),
+            false => self.shared.gate(PRIMARY, self.shared.primary_gate(now)),
+        });
         gates.extend(self.evidence_gates(now));
         if self.uses_gossip() {
             gates.extend(self.propagation_gate().map(|state| self.shared.gate(PROPAGATION, state)));
@@ -77,13 +101,16 @@ impl MultiCore {
         if let Some(objection) =
             self.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared))
         {
-            parity = Gate { warning: parity.warning, ..shared.gate("parity", Err(objection)) };
+            parity = Gate { warning: parity.warning, ..shared.gate(PARITY, Err(objection)) };
         }
         let mirror = if shared.durable.mirror { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) };
         let mut gates = vec![shared.gate(MIRROR, mirror)];
         gates.extend(shared.keys_gate());
         gates.extend(self.sizes.gate(shared));
-        gates.extend([self.backfill.gate(shared), outbox_gate(shared, now), lag_gate(shared, now), parity]);
+        if !shared.config.observer {
+            gates.extend([self.backfill.gate(shared), outbox_gate(shared, now), lag_gate(shared, now)]);
+        }
+        gates.push(parity);
         gates
     }
 
@@ -164,7 +191,7 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
             store = shared.other_name()
         ))
     };
-    let mut gate = shared.gate("outbox", state);
+    let mut gate = shared.gate(OUTBOX, state);
     // Append the store's error, which may name a key that the store keeps rejecting.
     if let Some(error) = outbox.error().filter(|_| !gate.open) {
         gate.reason = format!("{}: {error}", gate.reason);
@@ -175,5 +202,5 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
 fn lag_gate(shared: &Shared, now: Now) -> Gate {
     let (lag_ms, limit_ms) = (millis(shared.mirror_lag(now)), millis(shared.config.heartbeat_timeout / 4));
     let text = format!("{lag_ms} ms (limit {limit_ms} ms)");
-    shared.gate("lag", if lag_ms < limit_ms { Ok(text) } else { Err(Objection::MirrorLags { lag_ms, limit_ms }) })
+    shared.gate(LAG, if lag_ms < limit_ms { Ok(text) } else { Err(Objection::MirrorLags { lag_ms, limit_ms }) })
 }

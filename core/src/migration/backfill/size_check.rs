@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use crate::clock::Now;
 use crate::kv::{StoreError, Value, ValueSize};
 use crate::migration::config::side::Side;
+use crate::migration::gates::SIZE;
 use crate::migration::gates::objection::Objection;
 use crate::migration::message::{Task, TaskResult};
 use crate::migration::requests::job::{Job, Requester, SizesJob};
@@ -239,7 +240,7 @@ impl Sizes {
             (None, error, false) => Err(Objection::SizesUnknown { store, error: error.clone() }),
             (None, _, true) => Ok(format!("every value fits {name}")),
         };
-        Some(Gate { warning, ..shared.gate("size", state) })
+        Some(Gate { warning, ..shared.gate(SIZE, state) })
     }
 }
 

@@ -7,6 +7,7 @@ use super::super::shared::Shared;
 use super::super::status::{Gate, MAX_LISTED_KEYS, millis};
 use super::comparison::ParityReport;
 use crate::clock::Now;
+use crate::migration::gates::PARITY;
 use crate::migration::gates::objection::{Objection, ppm, would_move};
 
 /// A comparison older than this many periods is stale.
@@ -15,7 +16,7 @@ const STALE_PERIODS: u32 = 4;
 impl Parity {
     /// Evaluates the gate from the latest comparison.
     pub(in super::super) fn gate(&self, shared: &Shared, now: Now) -> Gate {
-        Gate { warning: self.ownership_warning(shared, now), ..shared.gate("parity", self.state(shared, now)) }
+        Gate { warning: self.ownership_warning(shared, now), ..shared.gate(PARITY, self.state(shared, now)) }
     }
 
     fn state(&self, shared: &Shared, now: Now) -> Result<String, Objection> {

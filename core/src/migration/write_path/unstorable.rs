@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::kv::StoreError;
 use crate::migration::config::side::Side;
+use crate::migration::gates::KEYS;
 use crate::migration::gates::objection::Objection;
 use crate::migration::shared::Shared;
 use crate::migration::status::event::MigrationEvent;
@@ -74,7 +75,7 @@ impl Shared {
     pub(crate) fn keys_gate(&self) -> Option<Gate> {
         let other = self.durable.primary.other();
         self.unstorable_objection(other, self.unstorable[other.index()].iter().collect())
-            .map(|reason| self.gate("keys", Err(reason)))
+            .map(|reason| self.gate(KEYS, Err(reason)))
     }
 
     fn unstorable_objection(&self, side: Side, found: Vec<(&Arc<str>, &String)>) -> Option<Objection> {
