@@ -22,7 +22,9 @@ fn state_changes_still_apply_after_the_clock_steps_back() {
 fn oldest_after_a_jump(own_clock_was_right: bool) -> i64 {
     const JUMP: u64 = 7200;
     let mut world = World::new(config(), Desc::default());
-    let mut truth = world.now.unix;
+    // Start far enough from the Unix epoch for the clock to go back by the whole jump.
+    world.now.unix += SECOND * 86_400;
+    let (mut truth, start) = (world.now.unix, world.now.unix_secs());
     if !own_clock_was_right {
         world.now.unix += SECOND * JUMP as u32;
     }
@@ -33,9 +35,7 @@ fn oldest_after_a_jump(own_clock_was_right: bool) -> i64 {
             world.store.join(&ring([("other", entry(Active, truth.as_secs() as i64, &[1]))]), world.now);
         }
         if second == 300 {
-            // Set the local clock back. The test starts only 1000 s after the Unix epoch, so a clock that was correct
-            // goes back to the epoch, which is less than `JUMP`.
-            world.now.unix = world.now.unix.saturating_sub(SECOND * JUMP as u32);
+            world.now.unix -= SECOND * JUMP as u32;
         }
         world.pass(SECOND);
         let age = truth.as_secs() as i64 - world.own().timestamp;
@@ -44,7 +44,7 @@ fn oldest_after_a_jump(own_clock_was_right: bool) -> i64 {
         }
         if !own_clock_was_right && second >= 300 {
             assert!(
-                world.own().timestamp <= 1000 + 300 + JUMP as i64 + 2,
+                world.own().timestamp <= start + 300 + JUMP as i64 + 2,
                 "the timestamp holds until the clock catches up"
             );
         }
