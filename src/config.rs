@@ -51,7 +51,7 @@ use std::path::Path;
 use std::time::Duration;
 
 pub use annulus_core::kv::{StoreKind, StoreName};
-pub use annulus_core::ring::{LookupStrategy, MergeStrategy};
+pub use annulus_core::ring::{LookupStrategy, MergeStrategy, Placement};
 pub use annulus_core::swim::NodeRole;
 pub use annulus_core::swim::{Networks, NotANetwork};
 pub use annulus_core::wire::Compression;
@@ -205,6 +205,9 @@ section! {
         /// Directory for state that survives a restart: the cached runtime config, migration decisions and read-only
         /// flags. Created if missing. Empty saves nothing.
         pub data_dir: String,
+        /// Never write to a store. The node reads, relays gossip, and serves pages, metrics and verdicts. Every ring
+        /// and partition ring needs join: false.
+        pub observer: bool,
     }
 }
 

@@ -171,9 +171,9 @@ pub mod migration {
 pub mod ring {
     pub use annulus_core::ring::{
         Availability, Balance, Batch, CallError, Desc, Heartbeat, Instance, InstanceCounts, InstanceState, KeyRange,
-        LookupStrategy, MergeStrategy, Operation, Owner, Plan, PlanError, PlannedChange, PlannedInstance, Quorum,
-        RangeMove, Replicas, ReplicationSet, Rest, RingCodec, RingError, RingInstance, RingOptions, Shard, Shift,
-        Snapshot, Strategy, UnknownOperation, key_hash,
+        LookupStrategy, MergeStrategy, Operation, Owner, Placement, Plan, PlanError, PlannedChange, PlannedInstance,
+        Quorum, RangeMove, Replicas, ReplicationSet, Rest, RingCodec, RingError, RingInstance, RingOptions, Shard,
+        Shift, Snapshot, Strategy, UnknownOperation, key_hash,
     };
 
     /// Partition rings, in which keys belong to partitions and each partition has one or more owning instances.

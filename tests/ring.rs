@@ -1,8 +1,10 @@
 //! Tests of hash rings and partition rings.
 
 mod balance;
+mod cortex;
 mod hand_over;
 mod instance_problems;
+mod lookups;
 mod operations;
 mod partition_vectors;
 mod range_changes;

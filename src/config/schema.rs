@@ -12,8 +12,8 @@ use annulus_core::ring::tokens::SPREAD_INSTANCES;
 use strum::VariantNames;
 
 use super::{
-    ByteSize, Compression, LookupStrategy, MergeStrategy, NodeRole, PartitionRingConfig, Profile, ReadyWithoutSeeds,
-    RingConfig, Secret, StoreKind, TlsMode, TokenStrategy, TransportKind,
+    ByteSize, Compression, LookupStrategy, MergeStrategy, NodeRole, PartitionRingConfig, Placement, Profile,
+    ReadyWithoutSeeds, RingConfig, Secret, StoreKind, TlsMode, TokenStrategy, TransportKind,
 };
 
 /// Defines a configuration section: a struct with each field's default written next to it.
@@ -219,6 +219,7 @@ settings! {
     LookupStrategy: Kind::Choice(LookupStrategy::VARIANTS),
     MergeStrategy: Kind::Choice(MergeStrategy::VARIANTS),
     NodeRole: Kind::Choice(NodeRole::VARIANTS),
+    Placement: Kind::Choice(Placement::VARIANTS),
     Profile: Kind::Choice(Profile::VARIANTS),
     ReadyWithoutSeeds: Kind::Choice(ReadyWithoutSeeds::VARIANTS),
     StoreKind: Kind::Store,

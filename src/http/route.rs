@@ -99,7 +99,7 @@ pub static ROUTES: &[Route] = routes! {
     }
     "/api/v1/rings" "all rings" { GET rings::list }
     "/api/v1/rings/{name}" "one ring; ?tokens includes each instance's tokens" { GET rings::show }
-    "/api/v1/rings/{name}/lookup" "the owners of a key" { GET rings::lookup }
+    "/api/v1/rings/{name}/lookup" "the owners of a key or a hash" { GET rings::lookup }
     "/api/v1/rings/{name}/shard" "the instances in a tenant's shard" { GET rings::shard }
     "/api/v1/rings/{name}/read-only" "make this node's instance read-only (PUT) or writable (DELETE)" {
         PUT rings::make_read_only, DELETE rings::make_writable

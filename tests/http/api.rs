@@ -361,6 +361,42 @@ async fn rings_are_served_under_both_the_api_and_page_paths() {
 }
 
 #[tokio::test]
+async fn cortex_ring_shows_its_placement_and_names_readonly_instances() {
+    use annulus::kv::{CasAction, Value as Stored};
+    use annulus::ring::{Desc, Instance, InstanceState, Placement};
+
+    let cortex = ring("cx").with(|ring| ring.placement = Placement::Cortex);
+    let served = served(config().ring_with(cortex)).await;
+    let timestamp = annulus::clock::Now::read().unix_secs();
+    let one = Instance { state: InstanceState::READONLY, tokens: [256].into(), timestamp, ..Instance::default() };
+    let add = Box::new(move |current: Option<&Stored>| {
+        let mut desc = current.unwrap().downcast_ref::<Desc>().unwrap().clone();
+        desc.instances.insert("cx3".into(), one.clone());
+        CasAction::Write(Stored::new(desc))
+    });
+    served.node.store().cas(&format!("{}ring-cx", served.node.config().kv.prefix), add).await.unwrap();
+    let mut snapshots = served.node.ring("cx").unwrap().snapshots();
+    while futures_util::StreamExt::next(&mut snapshots).await.unwrap().instance("cx3").is_none() {}
+
+    assert_eq!(served.ok("/api/v1/rings/cx").await["placement"], "cortex");
+    for path in ["", "/lookup?hash=0xFF&op=read", "/shard?tenant=t&size=0"] {
+        let one = &served.ok(&format!("/api/v1/rings/cx{path}")).await["instances"][0];
+        assert_eq!((&one["state"], &one["state_name"]), (&json!("UNKNOWN(5)"), &json!("READONLY")), "{path}");
+    }
+    for (query, expected) in [
+        ("key=&hash=0xff&op=read", "Hash 255 belongs to"),
+        ("key=a&hash=", "belongs to"),
+        ("hash=0x100000000", "expected a whole number of 32 bits"),
+        ("key=a&hash=1", "specify either"),
+    ] {
+        let request = served.client.get(served.url(&format!("/ring/cx?{query}")));
+        let html = request.header("accept", "text/html").send().await.unwrap().text().await.unwrap();
+        assert!(html.contains(expected) && html.contains("1 READONLY"), "{query}: {html}");
+    }
+    served.end().await;
+}
+
+#[tokio::test]
 async fn a_lookup_names_the_owners() {
     let served = served(config()).await;
     let found = served.ok("/api/v1/rings/ingester/lookup?key=tenant-7%2Fseries&op=read").await;

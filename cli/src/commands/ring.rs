@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use annulus::Operation;
 use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{InstanceStatus, Lookup, Owner, RingEvent, RingStatus, Rings, TenantShard};
+use annulus_core::ring::parse_hash;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -38,13 +39,20 @@ pub(crate) struct Ring {
 
 #[derive(Debug, Subcommand)]
 enum RingCommand {
-    /// Show the instances that own a key.
-    #[command(after_help = "Example:\n  annulus ring lookup ingester tenant-7")]
+    /// Show the instances that own a key or a hash.
+    #[command(
+        after_help = "Example:\n  annulus ring lookup ingester tenant-7\n  annulus ring lookup ingester --hash 0x9e3779b9"
+    )]
     Lookup {
         /// The ring's name.
         name: String,
         /// The key. It is hashed with the library's `key_hash`.
-        key: String,
+        #[arg(required_unless_present = "hash", conflicts_with = "hash")]
+        key: Option<String>,
+        /// A 32-bit hash to look up in place of a key, in decimal or as 0x and hexadecimal digits. Use it for programs
+        /// that hash keys in their own way, such as Cortex, Mimir, Loki and Tempo.
+        #[arg(long, value_name = "N", value_parser = parse_hash, allow_negative_numbers = true)]
+        hash: Option<u32>,
         /// The operation, which determines the instance states that can serve the key.
         #[arg(long, default_value_t = Operation::Write, value_parser = operation())]
         op: Operation,
@@ -132,7 +140,7 @@ async fn show(client: &Client, output: Format, name: Option<&str>, tokens: bool,
 impl RingCommand {
     async fn run(self, client: &Client, output: Format) -> anyhow::Result<()> {
         match self {
-            Self::Lookup { name, key, op } => lookup(client, output, &name, &key, op).await,
+            Self::Lookup { name, key, hash, op } => lookup(client, output, &name, key.as_deref(), hash, op).await,
             Self::Shard { name, tenant, size, lookback } => {
                 let lookback = lookback.map(|it| format!("&lookback={}", format_duration(it))).unwrap_or_default();
                 let size = size.map(|size| format!("&size={size}")).unwrap_or_default();
@@ -218,15 +226,26 @@ fn heartbeat(age_s: i64, dated_ahead: bool) -> String {
     }
 }
 
-async fn lookup(client: &Client, output: Format, name: &str, key: &str, op: Operation) -> anyhow::Result<()> {
-    let answer: ApiResponse<Lookup> =
-        client.get(&format!("{}/lookup?key={}&op={op}", path(name)?, encode(key))).await?;
+async fn lookup(
+    client: &Client,
+    output: Format,
+    name: &str,
+    key: Option<&str>,
+    hash: Option<u32>,
+    op: Operation,
+) -> anyhow::Result<()> {
+    // Send the hash in decimal, the only form that older nodes accept.
+    let query = match hash {
+        Some(hash) => format!("hash={hash}"),
+        None => format!("key={}", encode(key.unwrap_or_default())),
+    };
+    let answer: ApiResponse<Lookup> = client.get(&format!("{}/lookup?{query}&op={op}", path(name)?)).await?;
     output.print(&answer, || {
         let (hash, errors) = (answer.hash, answer.max_errors);
+        let subject = key.map_or_else(|| "hash".to_owned(), |key| format!("key {} hashes to", escape(key)));
         format!(
-            "{}\nkey {} hashes to {hash}; a request still succeeds if {errors} of its owners fail\n",
-            owners("OWNER", &answer.instances),
-            escape(key)
+            "{}\n{subject} {hash}; a request still succeeds if {errors} of its owners fail\n",
+            owners("OWNER", &answer.instances)
         )
     })
 }

@@ -72,6 +72,7 @@ fn wrong_usage_exits_2() {
         &["agent"],
         &["members", "--nope"],
         &["ring", "lookup", "ingester"],
+        &["ring", "lookup", "ingester", "k", "--hash", "1"],
         &["ring", "lookup", "ingester", "k", "--op", "wrtie"],
         &["kv"],
         &["kv", "put", "k"],
@@ -243,6 +244,11 @@ fn agent_serves_client_commands_and_exits_cleanly_on_sigterm() {
     assert_eq!((&found["key"], &found["operation"]), (&json!("tenant-7/a b?&#"), &json!("write_no_extend")));
     assert_eq!(found["instances"][0]["id"], "n1");
     assert!(agent.text(&["ring", "lookup", "ingester", "k"]).contains("n1     ACTIVE  z"));
+    assert_eq!(agent.json(&["ring", "lookup", "ingester", "--hash", "0xffffFFFF"])["hash"], u32::MAX);
+    assert!(agent.text(&["ring", "lookup", "ingester", "--hash", "12"]).contains("\nhash 12; a request"));
+    for hash in ["4294967296", "0x100000000", "-1", "0x", "0x+1", "ff"] {
+        assert_ends(&agent.ask(&["ring", "lookup", "ingester", "--hash", hash]), 2, &["0 to 4294967295"]);
+    }
     assert_ends(&agent.ask(&["ring", "forget", "ingester", "gone"]), 1, &["there is no instance gone"]);
     assert_ends(&agent.ask(&["ring", "forget", "ingester"]), 2, &["required arguments were not provided"]);
     assert_ends(&agent.ask(&["ring", "forget", "ingester", "n1", "--dry-run"]), 2, &["cannot be used with"]);

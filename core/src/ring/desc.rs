@@ -236,11 +236,17 @@ pub enum InstanceState {
     Joining,
     /// 4: removed. The entry is a tombstone, which readers ignore.
     Left,
-    /// Any other number, such as Cortex's READONLY (5). It is preserved and never treated as ACTIVE.
+    /// Any other number, such as [`InstanceState::READONLY`]. It is preserved and never treated as ACTIVE.
     Unknown(i32),
 }
 
 impl InstanceState {
+    /// Cortex's state for an ingester that is being drained. It serves reads, and writes go to another instance. This
+    /// is unrelated to dskit's flag [`Instance::read_only`].
+    ///
+    /// It displays as `READONLY`, but serialises as `UNKNOWN(5)`, which earlier releases can parse.
+    pub const READONLY: Self = Self::Unknown(5);
+
     /// Returns the state with this wire number.
     #[must_use]
     pub const fn from_number(number: i32) -> Self {
@@ -289,21 +295,22 @@ impl InstanceState {
 
 impl fmt::Display for InstanceState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
+        match *self {
             Self::Active => f.pad("ACTIVE"),
             Self::Leaving => f.pad("LEAVING"),
             Self::Pending => f.pad("PENDING"),
             Self::Joining => f.pad("JOINING"),
             Self::Left => f.pad("LEFT"),
+            Self::READONLY => f.pad("READONLY"),
             Self::Unknown(number) => write!(f, "UNKNOWN({number})"),
         }
     }
 }
 
-/// Deserialises from the display name.
+/// Deserialises from the display name, or from `UNKNOWN(number)`.
 impl<'de> Deserialize<'de> for InstanceState {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        const KNOWN: std::ops::RangeInclusive<i32> = 0..=4;
+        const KNOWN: std::ops::RangeInclusive<i32> = 0..=5;
         let name = String::deserialize(deserializer)?;
         let number = name.strip_prefix("UNKNOWN(").and_then(|rest| rest.strip_suffix(')')).and_then(|n| n.parse().ok());
         let known = || KNOWN.map(Self::from_number).find(|state| state.to_string() == name);
@@ -314,7 +321,10 @@ impl<'de> Deserialize<'de> for InstanceState {
 
 impl Serialize for InstanceState {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(self)
+        match self {
+            Self::Unknown(number) => serializer.collect_str(&format_args!("UNKNOWN({number})")),
+            known => serializer.collect_str(known),
+        }
     }
 }
 

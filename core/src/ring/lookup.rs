@@ -2,7 +2,9 @@
 
 pub mod operation;
 pub mod options;
+pub mod placement;
 pub mod ranges;
+pub mod reference;
 pub mod replication;
 pub(super) mod ring_instance;
 pub(super) mod roster;

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::desc::{Desc, Instance};
 use super::lookup::options::RingOptions;
+use super::lookup::placement::Placement;
 use super::lookup::snapshot::Snapshot;
 use super::merge::future_timestamps::{Horizon, MAX_CLOCK_SKEW};
 use crate::clock::Now;
@@ -111,6 +112,32 @@ struct Difference {
     theirs: Option<Instance>,
 }
 
+impl Differences {
+    /// Records one comparison of two rings, without measuring ownership.
+    pub(crate) fn update(&mut self, one: &Desc, other: &Desc, now: Instant) {
+        let mut before = std::mem::take(&mut self.0);
+        for (id, _) in one.live().chain(other.live().filter(|(id, _)| live(one, id).is_none())) {
+            let (ours, theirs) = (live(one, id), live(other, id));
+            if differ(ours, theirs) {
+                self.0.insert(id.clone(), Difference::after(before.remove(id), ours, theirs, now));
+            }
+        }
+    }
+
+    /// Iterates over the instances that differed in the last comparison, with the time since which they have.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, Instant)> {
+        self.0.iter().map(|(id, difference)| (&**id, difference.since))
+    }
+}
+
+impl Difference {
+    /// Returns the difference between two entries. It continues `before` unless both entries have changed.
+    fn after(before: Option<Self>, ours: Option<&Instance>, theirs: Option<&Instance>, now: Instant) -> Self {
+        let same = before.filter(|same| !differ(same.ours.as_ref(), ours) || !differ(same.theirs.as_ref(), theirs));
+        Self { since: same.map_or(now, |same| same.since), ours: ours.cloned(), theirs: theirs.cloned() }
+    }
+}
+
 impl RingParity {
     /// Returns `true` if the rings are equal except for heartbeats and writes in flight.
     #[must_use]
@@ -134,6 +161,19 @@ impl RingParity {
         primary: [&Desc; 2],
         secondary: &Desc,
         options: &RingOptions,
+        in_flight: Duration,
+        now: Now,
+        dated: &mut Differences,
+    ) -> Self {
+        Self::compare_with(primary, secondary, options, Placement::default(), in_flight, now, dated)
+    }
+
+    /// Like [`RingParity::compare`], with `placement` choosing the replicas.
+    pub(crate) fn compare_with(
+        primary: [&Desc; 2],
+        secondary: &Desc,
+        options: &RingOptions,
+        placement: Placement,
         in_flight: Duration,
         now: Now,
         dated: &mut Differences,
@@ -169,13 +209,9 @@ impl RingParity {
             if !differ(ours, theirs) || !differ(live(first, id), theirs) {
                 continue;
             }
-            let same = before
-                .remove(id)
-                .filter(|same| !differ(same.ours.as_ref(), ours) || !differ(same.theirs.as_ref(), theirs));
-            let since = same.map_or(mono, |same| same.since);
-            let difference = Difference { since, ours: ours.cloned(), theirs: theirs.cloned() };
+            let difference = Difference::after(before.remove(id), ours, theirs, mono);
+            let lasts = mono.saturating_duration_since(difference.since) >= in_flight;
             dated.0.insert(id.clone(), difference);
-            let lasts = mono.saturating_duration_since(since) >= in_flight;
             let written = match (last.instances.get(id), secondary.instances.get(id)) {
                 // A tombstone is newer than the entry that it removed.
                 (Some(ours), Some(theirs)) => Some(ours.timestamp.max(theirs.timestamp)),
@@ -202,7 +238,7 @@ impl RingParity {
         if last.digest() != secondary.digest() {
             let moved = |replication_factor| {
                 let options = RingOptions { replication_factor, ..options.clone() };
-                let build = |desc| Snapshot::build(desc, &options, now);
+                let build = |desc| Snapshot::build_with(desc, &options, placement, now);
                 build(last).owners_changed(&build(secondary)) as f64 / 2_f64.powi(32)
             };
             parity.ownership_delta = moved(1);

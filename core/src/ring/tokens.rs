@@ -71,6 +71,18 @@ pub fn key_hash(key: impl AsRef<[u8]>) -> u32 {
     key.as_ref().iter().fold(0x811C_9DC5, |hash: u32, byte| (hash ^ u32::from(*byte)).wrapping_mul(0x0100_0193))
 }
 
+/// Parses a key's hash, in decimal or in hexadecimal after `0x`.
+///
+/// # Errors
+/// Returns a message that states the accepted forms and range.
+pub fn parse_hash(text: &str) -> Result<u32, &'static str> {
+    let hash = match text.strip_prefix("0x").or_else(|| text.strip_prefix("0X")) {
+        Some(digits) => u32::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+')),
+        None => text.parse().ok(),
+    };
+    hash.ok_or("expected a whole number of 32 bits: 0 to 4294967295, or 0x0 to 0xffffffff")
+}
+
 /// Returns `count` distinct, uniformly random tokens that are not in `taken`, sorted.
 ///
 /// Returns fewer if the token space is exhausted.

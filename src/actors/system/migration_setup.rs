@@ -67,8 +67,10 @@ pub(super) fn start_mirror(
         keys: key_check(&sides),
         tombstone_ttl: config.memberlist.left_ingesters_timeout,
         require_parity: config.migration.require_parity,
+        observer: config.node.observer,
         teardown: config.migration.teardown,
         rings: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), options(ring))).collect(),
+        placements: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), ring.placement)).collect(),
         heartbeat_timeout,
         // Cap the retry backoff, so that the node notices a store's recovery before the heartbeats in that store become
         // stale.

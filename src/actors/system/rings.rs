@@ -94,7 +94,15 @@ pub(super) fn start_ring(
         members: members.cloned(),
         watcher: watcher_context.address().recipient(),
     };
-    let shared = RingShared::new(ring.name.clone(), key.clone(), &options, grace, source, events.clone(), links);
+    let shared = RingShared::new(
+        ring.name.clone(),
+        key.clone(),
+        (&options, ring.placement),
+        grace,
+        source,
+        events.clone(),
+        links,
+    );
     let joined = heartbeat_context.map(|context| {
         start_heartbeat(spawner, context, config, ring, &shared, store, mirror, gossip, events, instance_options)
     });
@@ -156,7 +164,8 @@ fn start_shadow(
         watcher: context.address().recipient(),
     };
     let key = config.kv.full_key(&ring.key);
-    let shared = RingShared::new(ring.name.clone(), key, options, grace, source, events.clone(), links);
+    let shared =
+        RingShared::new(ring.name.clone(), key, (options, ring.placement), grace, source, events.clone(), links);
     spawner.spawn_in(context, format!("shadow-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
     Arc::new(ShadowRing::new(events.env().clone(), shared.snapshot.clone(), config.migration.shadow_lookups))
 }

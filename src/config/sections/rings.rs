@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use annulus_core::ring::{LookupStrategy, MergeStrategy};
+use annulus_core::ring::{LookupStrategy, MergeStrategy, Placement};
 use serde::{Deserialize, Serialize};
 use strum::VariantNames;
 
@@ -35,8 +35,8 @@ section! {
         pub key: String = "ring".to_owned(),
         /// Register this node as an instance of the ring. If false, the node only reads the ring, as a router does.
         pub join: bool = true,
-        /// Replicas per key. Higher values tolerate more failures but multiply writes. With zone awareness and only two
-        /// zones, a factor of 3 gives two replicas, and both must be healthy.
+        /// Replicas per key. Higher values tolerate more failures but multiply writes. With zone awareness, two zones
+        /// and placement dskit, a factor of 3 gives two replicas, and both must be healthy.
         pub replication_factor: u32 = 3,
         /// Place the replicas of a key in different zones.
         pub zone_awareness_enabled: bool,
@@ -92,6 +92,9 @@ section! {
         /// How quorums are computed. With annulus, adding or removing a whole zone does not block writes. dskit follows
         /// dskit's rules exactly.
         pub lookup_strategy: LookupStrategy,
+        /// Whose rules choose replicas. cortex gives Cortex's replicas, quorums and shards, with three replicas in two
+        /// zones. Must be the same on every node.
+        pub placement: Placement,
         /// Forget an instance after this many heartbeat timeouts, if most of the ring is alive or it is known to be
         /// gone. Low values may drop a restarting instance. With 0, dead instances remain replicas.
         pub auto_forget_unhealthy_periods: u32,

@@ -1,40 +1,52 @@
 //! Handlers for rings and lookups.
 
+mod responses;
+
 use std::time::Duration;
 
 use annulus_core::kv::StoreKind;
-use annulus_core::ring::{Operation, UnknownOperation, key_hash};
+use annulus_core::ring::{Operation, UnknownOperation, key_hash, parse_hash};
 use serde::Serialize;
 
+use self::responses::{LookupJson, RingJson, RingsJson, ShardJson};
 use crate::config::parse_duration;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, json};
-use crate::http::types::{Forgotten, Lookup, Owner, ReadOnly, Rings, TenantShard};
+use crate::http::types::{Forgotten, Lookup, Owner, ReadOnly, TenantShard};
 use crate::node::{Node, RingHandle};
 
 /// How long a request waits for a change to appear in the ring.
 const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&Rings { rings: call.node().rings().iter().map(RingHandle::status).collect() }))
+    let status = |ring: &RingHandle| RingJson::new(ring.status(), ring.snapshot().placement());
+    Ok(json(&RingsJson { rings: call.node().rings().iter().map(status).collect() }))
 }
 
 pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
     let ring = ring(call.node(), call.name("name"))?;
-    Ok(json(&if call.flag("tokens")? { ring.status_with_tokens() } else { ring.status() }))
+    let status = if call.flag("tokens")? { ring.status_with_tokens() } else { ring.status() };
+    Ok(json(&RingJson::new(status, ring.snapshot().placement())))
 }
 
 pub(crate) async fn lookup(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["key", "hash", "op"])?;
     let operation = call.parameter("op").map_or(Ok(Operation::Write), operation)?;
     let key = call.parameter("key");
-    let hash = match (key, call.number::<u32>("hash")?) {
-        (Some(key), None) => key_hash(key),
-        (None, Some(hash)) => hash,
-        _ => return Err(ApiError::bad_request("specify either key=… or hash=…")),
-    };
-    Ok(json(&owners(&ring(call.node(), call.name("name"))?, key, hash, operation)?))
+    let hash = hash_of(key, call.parameter("hash"))?;
+    Ok(json(&LookupJson::from(owners(&ring(call.node(), call.name("name"))?, key, hash, operation)?)))
+}
+
+/// Returns the hash to look up, from exactly one of the parameters `key` and `hash`.
+pub(crate) fn hash_of(key: Option<&str>, hash: Option<&str>) -> Result<u32, ApiError> {
+    match (key, hash) {
+        (Some(key), None) => Ok(key_hash(key)),
+        (None, Some(text)) => {
+            parse_hash(text).map_err(|error| ApiError::bad_request(format!("hash={text:?}: {error}")))
+        }
+        _ => Err(ApiError::bad_request("specify either key=… or hash=…")),
+    }
 }
 
 /// Looks up the owners of a hash. `key` is only echoed in the result.
@@ -69,7 +81,8 @@ pub(crate) async fn shard(call: Call) -> Result<Response, ApiError> {
     let lookback = call.parameter("lookback").map_or(Ok(Duration::ZERO), parse_duration);
     let lookback = lookback.map_err(|error| ApiError::bad_request(format!("lookback: {error}")))?;
     let shard = ring.shuffle_shard_with_lookback(tenant, size, lookback);
-    Ok(json(&TenantShard { tenant: tenant.to_owned(), instances: shard.instances().map(Owner::of).collect() }))
+    let instances = shard.instances().map(Owner::of).collect();
+    Ok(json(&ShardJson::from(TenantShard { tenant: tenant.to_owned(), instances })))
 }
 
 /// Makes this node's instance read-only.

@@ -7,7 +7,7 @@ pub(super) mod instances;
 use std::collections::BTreeMap;
 
 use annulus_core::clock::Now;
-use annulus_core::ring::{Operation, key_hash};
+use annulus_core::ring::{Operation, Placement};
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -19,7 +19,7 @@ use super::rings::lost_share;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::handlers::rings;
-use crate::http::handlers::rings::{operation, owners, ring};
+use crate::http::handlers::rings::{hash_of, operation, owners, ring};
 use crate::http::response::{Response, json};
 use crate::http::types::{InstanceStatus, Lookup, RingStatus};
 use crate::node::{RingHandle, RingVerdict};
@@ -32,12 +32,13 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
             rings::show(call).await
         };
     }
-    call.allow_only(&["key", "op", "sort", "q", "only", "forget", "forget_unhealthy", "done"])?;
+    call.allow_only(&["key", "hash", "op", "sort", "q", "only", "forget", "forget_unhealthy", "done"])?;
     let ring = ring(call.node(), call.name("name"))?;
     let (status, snapshot) = (ring.status(), ring.snapshot());
     let lookup = lookup(&call, &ring)?;
-    let ids: Vec<String> = lookup.iter().flat_map(|found| found.0.instances.iter().map(|one| one.id.clone())).collect();
-    let mark = lookup.as_ref().map(|found| Mark { hash: found.0.hash, owners: &ids });
+    let replicas = lookup.iter().filter_map(|found| found.owners.as_ref().ok()).flat_map(|found| &found.instances);
+    let ids: Vec<String> = replicas.map(|one| one.id.clone()).collect();
+    let mark = lookup.as_ref().and_then(|found| found.hash).map(|hash| Mark { hash, owners: &ids });
     let (verdict, diagram) = (ring.verdict(), Diagram::of(&snapshot));
     let (confirmation, agreement) =
         (forget::confirmation(&call, &ring, &status).await?, agreement(&call, &status).await);
@@ -50,7 +51,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
             div {
                 (lookup_form(&call, lookup.as_ref()))
                 (instances::table(&call, &status, &diagram)?)
-                (card("details", "Details", &summary(&status, &agreement)))
+                (card("details", "Details", &summary(&status, snapshot.placement(), &agreement)))
             }
         }
     };
@@ -148,7 +149,7 @@ fn impact(verdict: &RingVerdict) -> Markup {
 }
 
 /// Renders instance counts by state and zone, and the balance of ownership.
-fn summary(status: &RingStatus, agreement: &str) -> Markup {
+fn summary(status: &RingStatus, placement: Placement, agreement: &str) -> Markup {
     let all = &status.instances;
     let unhealthy = all.iter().filter(|one| !one.healthy).count();
     let mut states = BTreeMap::<String, usize>::new();
@@ -178,7 +179,12 @@ fn summary(status: &RingStatus, agreement: &str) -> Markup {
                 }
             }
             dt { "Replication factor" }
-            dd { (status.replication_factor) @if status.zone_awareness { ", each replica in a different zone" } }
+            dd {
+                (status.replication_factor)
+                @if placement == Placement::Cortex {
+                    ", placed as in Cortex" @if status.zone_awareness { " and spread over the zones" }
+                } @else if status.zone_awareness { ", each replica in a different zone" }
+            }
             dt { "Balance" }
             dd { (balance(all)) }
             dt { "Fingerprint" }
@@ -220,27 +226,37 @@ fn balance(instances: &[InstanceStatus]) -> String {
     }
 }
 
-/// Looks up the key in the query, if any. Returns its owners, with an error message if the lookup failed.
-fn lookup(call: &Call, ring: &RingHandle) -> Result<Option<(Lookup, Option<String>)>, ApiError> {
-    let Some(key) = call.parameter("key").filter(|key| !key.is_empty()) else { return Ok(None) };
+/// The outcome of the lookup form.
+struct Found {
+    /// `None` if the form's input is invalid.
+    hash: Option<u32>,
+    /// The owners, or an error message.
+    owners: Result<Lookup, String>,
+}
+
+/// Looks up the key or the hash in the query, if any.
+fn lookup(call: &Call, ring: &RingHandle) -> Result<Option<Found>, ApiError> {
+    // The form sends both fields, even if they are empty.
+    let [key, hash] = ["key", "hash"].map(|name| call.parameter(name).filter(|text| !text.is_empty()));
+    if key.is_none() && hash.is_none() {
+        return Ok(None);
+    }
     let operation = call.parameter("op").map_or(Ok(Operation::Write), operation)?;
-    let hash = key_hash(key);
-    Ok(Some(match owners(ring, Some(key), hash, operation) {
-        Ok(lookup) => (lookup, None),
-        Err(error) => {
-            let nobody = Lookup { key: Some(key.to_owned()), hash, operation, instances: Vec::new(), max_errors: 0 };
-            (nobody, Some(error.message))
-        }
+    let hash = hash_of(key, hash.map(str::trim));
+    Ok(Some(Found {
+        hash: hash.as_ref().ok().copied(),
+        owners: hash.and_then(|hash| owners(ring, key, hash, operation)).map_err(|error| error.message),
     }))
 }
 
-fn lookup_form(call: &Call, found: Option<&(Lookup, Option<String>)>) -> Markup {
+fn lookup_form(call: &Call, found: Option<&Found>) -> Markup {
     let wanted = call.parameter("op").unwrap_or("write");
     html! {
         section.card aria-labelledby="lookup" {
             h2 id="lookup" { "Key lookup" }
             form method="get" {
-                label { "Key " input name="key" size="14" value=[call.parameter("key")] required; } " "
+                label { "Key " input name="key" size="14" value=[call.parameter("key")]; } " "
+                label { "or hash " input name="hash" size="10" value=[call.parameter("hash")]; } " "
                 label {
                     "for "
                     select name="op" {
@@ -251,12 +267,16 @@ fn lookup_form(call: &Call, found: Option<&(Lookup, Option<String>)>) -> Markup 
                 } " "
                 button { "Look up" }
             }
-            @if let Some((lookup, error)) = found {
+            @if let Some(found) = found {
                 p role="status" {
-                    @match error {
-                        Some(error) => strong.bad { "▲ " (visible(error)) },
-                        None => {
-                            (name(lookup.key.as_deref().unwrap_or_default())) " (" (lookup.hash) ") belongs to "
+                    @match &found.owners {
+                        Err(error) => strong.bad { "▲ " (visible(error)) },
+                        Ok(lookup) => {
+                            @match &lookup.key {
+                                Some(key) => { (name(key)) " (" (lookup.hash) ")" },
+                                None => { "Hash " (lookup.hash) },
+                            }
+                            " belongs to "
                             @for (number, one) in lookup.instances.iter().enumerate() {
                                 @if number > 0 { ", " }
                                 strong { (name(&one.id)) } @if !one.zone.is_empty() { " in " (name(&one.zone)) }

@@ -5,7 +5,9 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use annulus::http::types::RingStatus;
-use annulus::ring::{Balance, Desc, Instance, InstanceState, Plan, PlannedChange, PlannedInstance, RingOptions};
+use annulus::ring::{
+    Balance, Desc, Instance, InstanceState, Placement, Plan, PlannedChange, PlannedInstance, RingOptions,
+};
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Deserialize;
@@ -69,6 +71,14 @@ pub(crate) struct PlanArgs {
     /// Whether zone awareness is currently on. Default: the value from the node or file, otherwise false.
     #[arg(long, value_name = "BOOL")]
     zone_awareness_now: Option<bool>,
+
+    /// The ring's placement: dskit or cortex. Default: the value from the node or file, otherwise dskit.
+    #[arg(long, value_name = "RULES", value_parser = placement)]
+    placement: Option<Placement>,
+}
+
+fn placement(text: &str) -> Result<Placement, &'static str> {
+    text.parse().map_err(|_| "must be dskit or cortex")
 }
 
 fn factor(text: &str) -> Result<usize, String> {
@@ -101,20 +111,20 @@ impl FromStr for Assignment {
 impl PlanArgs {
     pub(crate) async fn run(self, client: &Client, output: Format) -> anyhow::Result<()> {
         let changes = self.changes()?;
-        let (ring, mut options) = match (&self.file, &self.name) {
+        let (ring, mut options, placement) = match (&self.file, &self.name) {
             (Some(file), _) => {
                 let text = input::text(Some(file), MAX_FILE)?;
                 read(&text).with_context(|| format!("{} does not contain a valid ring", file.display()))?
             }
             (None, name) => {
                 let name = segment(name.as_deref().unwrap_or_default())?;
-                let status: ApiResponse<RingStatus> = client.get(&format!("/api/v1/rings/{name}?tokens")).await?;
+                let status: ApiResponse<PlacedRing> = client.get(&format!("/api/v1/rings/{name}?tokens")).await?;
                 from_status(&status)?
             }
         };
         options.replication_factor = self.factor_now.unwrap_or(options.replication_factor);
         options.zone_awareness = self.zone_awareness_now.unwrap_or(options.zone_awareness);
-        let plan = Plan::of(&ring, &options, &changes)?;
+        let plan = Plan::of_with(&ring, &options, self.placement.unwrap_or(placement), &changes)?;
         output.print(&plan, || show(&plan))
     }
 
@@ -149,6 +159,15 @@ impl PlanArgs {
     }
 }
 
+/// A ring in Annulus's API format. Nodes omit `placement` if it is the default.
+#[derive(Deserialize)]
+struct PlacedRing {
+    #[serde(flatten)]
+    status: RingStatus,
+    #[serde(default)]
+    placement: Placement,
+}
+
 /// The JSON of a Grafana ring page, reduced to the fields that the plan needs.
 #[derive(Deserialize)]
 struct Page {
@@ -166,21 +185,21 @@ struct Shard {
 }
 
 /// Parses a saved ring in Annulus's or Grafana's format.
-fn read(text: &str) -> anyhow::Result<(Desc, RingOptions)> {
+fn read(text: &str) -> anyhow::Result<(Desc, RingOptions, Placement)> {
     let fields: BTreeMap<String, IgnoredAny> = serde_json::from_str(text).context("invalid JSON")?;
     if !fields.contains_key("shards") {
         return from_status(&serde_json::from_str(text)?);
     }
     let instances = serde_json::from_str::<Page>(text)?.shards.into_iter().map(|one| {
         // The page shows UNHEALTHY instead of the state if an instance's heartbeat is late.
-        let state = (0..5).map(InstanceState::from_number).find(|state| state.to_string() == one.state);
+        let state = (0..=5).map(InstanceState::from_number).find(|state| state.to_string() == one.state);
         (one.id, one.zone, state.unwrap_or_default(), one.tokens.unwrap_or_default())
     });
-    Ok((ring(instances)?, RingOptions::default()))
+    Ok((ring(instances)?, RingOptions::default(), Placement::default()))
 }
 
 /// Converts a ring from Annulus's API format.
-fn from_status(status: &RingStatus) -> anyhow::Result<(Desc, RingOptions)> {
+fn from_status(PlacedRing { status, placement }: &PlacedRing) -> anyhow::Result<(Desc, RingOptions, Placement)> {
     if let Some(one) = status.instances.iter().find(|one| one.tokens > 0 && one.token_list.is_none()) {
         bail!("the tokens of {} are missing: save the ring with --tokens", escape(&one.id));
     }
@@ -188,7 +207,7 @@ fn from_status(status: &RingStatus) -> anyhow::Result<(Desc, RingOptions)> {
     let instances =
         instances.map(|one| (one.id.clone(), one.zone.clone(), one.state, one.token_list.clone().unwrap_or_default()));
     let (replication_factor, zone_awareness) = (status.replication_factor, status.zone_awareness);
-    Ok((ring(instances)?, RingOptions { replication_factor, zone_awareness, ..RingOptions::default() }))
+    Ok((ring(instances)?, RingOptions { replication_factor, zone_awareness, ..RingOptions::default() }, *placement))
 }
 
 fn ring(instances: impl Iterator<Item = (String, String, InstanceState, Vec<u32>)>) -> anyhow::Result<Desc> {
@@ -257,7 +276,7 @@ mod tests {
             shard("c", "LEFT", json!(null)),
             shard("d", "LEAVING", json!([1])),
         ];
-        let (ring, options) = read(&json!({ "shards": shards, "now": "2026-12-01T00:00:00Z" }).to_string()).unwrap();
+        let (ring, options, _) = read(&json!({ "shards": shards, "now": "2026-12-01T00:00:00Z" }).to_string()).unwrap();
         let live: Vec<_> = ring.live().map(|(id, one)| (&**id, one.state, one.tokens.len())).collect();
         let (active, leaving) = (InstanceState::Active, InstanceState::Leaving);
         assert_eq!(live, [("a", active, 2), ("b", active, 1), ("d", leaving, 1)]);

@@ -106,5 +106,6 @@ fn compare_rings(
         [&readings.first, &readings.last, &readings.secondary].map(|value| ring(value).unwrap_or(empty.clone()));
     let default = RingOptions::default();
     let options = config.rings.get(&**key).unwrap_or(&default);
-    RingParity::compare([&first, &last], &secondary, options, grace, now, differing_since)
+    let placement = config.placements.get(&**key).copied().unwrap_or_default();
+    RingParity::compare_with([&first, &last], &secondary, options, placement, grace, now, differing_since)
 }

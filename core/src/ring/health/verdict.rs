@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::summary::{list_names, rounded_duration};
 use crate::clock::Now;
-use crate::ring::{Heartbeat, InstanceState, MemberVerdict, Operation, RingInstance, Snapshot};
+use crate::ring::{Heartbeat, InstanceState, MemberVerdict, Operation, Placement, RingInstance, Snapshot};
 
 /// Maximum entries in [`RingVerdict::dead`].
 const MAX_LISTED_DEAD: usize = 100;
@@ -285,10 +285,16 @@ fn majority(snapshot: &Snapshot) -> usize {
     replicas(snapshot) / 2 + 1
 }
 
+/// Returns whether a zone can hold only one replica of a key.
+fn has_one_replica_per_zone(snapshot: &Snapshot) -> bool {
+    snapshot.options().zone_awareness
+        && (snapshot.placement() != Placement::Cortex || snapshot.zones() >= replicas(snapshot))
+}
+
 /// Returns whether a zone-aware ring has fewer zones than replicas, and so few that losing one would prevent a quorum.
 fn has_too_few_zones(snapshot: &Snapshot) -> bool {
     let zones = snapshot.zones();
-    snapshot.options().zone_awareness
+    has_one_replica_per_zone(snapshot)
         && (1..replicas(snapshot)).contains(&zones)
         && zones <= majority(snapshot)
         // Instances without a zone each count as a separate zone.
@@ -305,7 +311,7 @@ fn shards_lack_quorum(snapshot: &Snapshot) -> bool {
                 && !one.tokens.is_empty()
                 && snapshot.is_healthy(&one.id, Operation::Write)
         };
-        let (mut zones, zone_awareness) = (BTreeSet::new(), snapshot.options().zone_awareness);
+        let (mut zones, zone_awareness) = (BTreeSet::new(), has_one_replica_per_zone(snapshot));
         let serving = snapshot.instances().iter().filter(serves);
         serving.filter(|one| !zone_awareness || one.zone.is_empty() || zones.insert(one.zone.clone())).count()
     };

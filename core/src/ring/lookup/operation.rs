@@ -27,10 +27,10 @@ use crate::ring::desc::InstanceState;
 pub enum Operation {
     /// Served by ACTIVE instances. A replica in any other state extends the set.
     Write,
-    /// Served by ACTIVE instances, and never extends the set. Use it for zone-aware rolling updates: with
+    /// Served by ACTIVE instances. Only a READONLY replica extends the set. Use it for zone-aware rolling updates: with
     /// [`Operation::Write`], a whole zone that is LEAVING can raise the quorum above the number of live replicas.
     WriteNoExtend,
-    /// Served by ACTIVE, LEAVING and PENDING instances. A PENDING, JOINING or LEFT replica extends the set.
+    /// Served by ACTIVE, LEAVING, PENDING and READONLY instances. A PENDING, JOINING or LEFT replica extends the set.
     Read,
     /// Served in every state, and never extends the set. Use it to display a ring, not to route data.
     Reporting,
@@ -41,7 +41,7 @@ impl Operation {
     pub const ALL: [Self; 4] = [Self::Write, Self::WriteNoExtend, Self::Read, Self::Reporting];
 
     /// Returns dskit's bit mask for the operation. Bit `s` is set if state `s` serves it, and bit `16 + s` if state `s`
-    /// extends the replica set.
+    /// extends the replica set. The mask does not cover [`InstanceState::READONLY`], which dskit lacks.
     #[must_use]
     pub const fn mask(self) -> u32 {
         match self {
@@ -55,7 +55,7 @@ impl Operation {
     /// Returns `true` if an instance in this state can serve the operation.
     #[must_use]
     pub const fn serves(self, state: InstanceState) -> bool {
-        has_bit(self.mask() & 0xFFFF, state)
+        has_bit(self.serving(), state)
     }
 
     /// Returns `true` if a replica in this state extends the set by one more instance.
@@ -64,9 +64,17 @@ impl Operation {
         has_bit(self.extension(), state)
     }
 
+    /// Returns the bit mask of the states that serve the operation.
+    pub(crate) const fn serving(self) -> u32 {
+        let readonly = if matches!(self, Self::Read) { bit_of(InstanceState::READONLY) } else { 0 };
+        (self.mask() & 0xFFFF) | readonly
+    }
+
     /// Returns the bit mask of the states that extend the set.
     pub(crate) const fn extension(self) -> u32 {
-        self.mask() >> 16
+        let readonly =
+            if matches!(self, Self::Write | Self::WriteNoExtend) { bit_of(InstanceState::READONLY) } else { 0 };
+        (self.mask() >> 16) | readonly
     }
 }
 
@@ -134,7 +142,7 @@ mod tests {
 
     #[test]
     fn an_unknown_state_serves_no_data() {
-        for number in [5, 15, 16, 31, 32, 99, -1, i32::MIN, i32::MAX] {
+        for number in [6, 15, 16, 31, 32, 99, -1, i32::MIN, i32::MAX] {
             for op in [Operation::Write, Operation::WriteNoExtend, Operation::Read] {
                 assert!(!op.serves(Unknown(number)), "{op:?} {number}");
             }

@@ -4,6 +4,12 @@
 //! [`select`] chooses the members, using the random numbers from `go_random`. Shards are cached with the topology that
 //! they were chosen from, so they are never stale. Any ring change other than a heartbeat creates a new topology.
 //!
+//! The cache has two levels. The first shards requested become [`resident`] and are read without any write to shared
+//! memory. Once that level is full, further shards go to a locked cache that evicts unused entries.
+//!
+//! A shard's data grows with its use. Selecting it yields only the members. The first key lookup adds their sorted
+//! tokens, and a shard that receives many lookups also gets an index like that of the whole ring.
+//!
 //! Source: dskit de1ec7541c44, ring/ring.go, `shuffleShard`.
 
 use std::fmt;
@@ -15,13 +21,17 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
+use self::budget::Reservation;
+use self::resident::ResidentShards;
 use self::select::{RingView, Selection, Zones};
 use super::options::RingOptions;
 use super::roster::Roster;
 use super::topology::Topology;
 use crate::hash::{HashKeys, Map};
 
+mod budget;
 mod go_random;
+mod resident;
 mod select;
 #[cfg(test)]
 mod tests;
@@ -32,9 +42,19 @@ const MAX_CACHE_BYTES: usize = 64 << 20;
 /// Memory limit for the token ownership data of shards, in bytes. Most shards never need that data.
 const MAX_TOPOLOGY_BYTES: usize = 256 << 20;
 
-/// Approximate memory use in bytes: per token of a shard's ownership data, and per shard excluding its member list.
+/// Memory limit for the indexes of shards, in bytes. Beyond it, lookups in further shards walk the shard's tokens.
+const MAX_INDEX_BYTES: usize = 64 << 20;
+
+/// Approximate memory use of a shard's topology or index, in bytes: per token of the shard, and per instance of the
+/// whole ring.
 const BYTES_PER_TOKEN: usize = 14;
+const BYTES_PER_INSTANCE: usize = 16;
+
+/// Approximate memory use of a shard, in bytes, excluding its member list.
 const BYTES_PER_SHARD: usize = 512;
+
+/// A shard is indexed after one lookup per this many tokens. By then, walking has cost about as much as indexing will.
+const TOKENS_PER_WALK: usize = 16;
 
 /// Maximum cached shards per tenant. Allows one for writes and one for reads, each in two sizes during a resize.
 const MAX_SHARDS_PER_TENANT: usize = 4;
@@ -47,21 +67,38 @@ pub(crate) struct ShardMembers {
     /// Whether this shard is the same for all tenants, and so is cached only once.
     is_for_all: bool,
     /// Token ownership within the shard, computed on first use.
-    indexed: OnceLock<ShardTopology>,
+    plain: OnceLock<Box<ShardTopology>>,
+    /// The number of lookups before `indexed` was set.
+    walks: AtomicUsize,
+    /// The same with an index, once the shard is busy. `None` if the memory limit did not allow one.
+    indexed: OnceLock<Option<Box<ShardTopology>>>,
 }
 
-/// A topology whose size is added to a shared total until it is dropped.
 #[derive(Debug)]
 struct ShardTopology {
     topology: Topology,
-    bytes: usize,
-    all: Arc<AtomicUsize>,
+    _memory: Reservation,
 }
 
-impl Drop for ShardTopology {
-    fn drop(&mut self) {
-        self.all.fetch_sub(self.bytes, Ordering::Relaxed);
+impl ShardMembers {
+    const fn new(members: Option<Box<[u32]>>, is_for_all: bool) -> Self {
+        Self { members, is_for_all, plain: OnceLock::new(), walks: AtomicUsize::new(0), indexed: OnceLock::new() }
     }
+
+    /// Returns the shard's indexed topology, if it has one.
+    #[inline]
+    pub(crate) fn indexed(&self) -> Option<&Topology> {
+        self.indexed.get()?.as_ref().map(|indexed| &indexed.topology)
+    }
+}
+
+/// A reference to a shard in a [`ShardCache`]. It is valid only with the cache that returned it.
+#[derive(Clone, Debug)]
+pub(crate) enum CachedShard {
+    /// A slot in the first level.
+    Resident(usize),
+    /// An entry of the second level, which may have been evicted since.
+    Evictable(Arc<ShardMembers>),
 }
 
 /// The parameters of a shard.
@@ -74,12 +111,28 @@ pub(crate) struct Request<'a> {
     pub(crate) lookback: Option<(Duration, i64)>,
 }
 
+impl<'a> Request<'a> {
+    #[inline]
+    pub(crate) const fn new(tenant: &'a str, size: usize) -> Self {
+        Self { tenant, size, lookback: None }
+    }
+
+    /// Adds a lookback period that ends at `now`, the time since the Unix epoch.
+    pub(crate) fn with_lookback(self, lookback: Duration, now: Duration) -> Self {
+        let since = i64::try_from(now.saturating_sub(lookback).as_secs()).unwrap_or(i64::MAX);
+        Self { lookback: (!lookback.is_zero()).then_some((lookback, since)), ..self }
+    }
+}
+
 /// The shard cache of one ring.
 pub(crate) struct ShardCache {
     zones: OnceLock<Zones>,
+    resident: ResidentShards,
     known: Mutex<Generations>,
     /// The total size of all shard topologies, in bytes.
-    indexed: Arc<AtomicUsize>,
+    topology_bytes: Arc<AtomicUsize>,
+    /// The total size of all shard indexes, in bytes.
+    index_bytes: Arc<AtomicUsize>,
 }
 
 /// A two-generation cache. When the young generation is full, the old one is dropped, so shards in use stay cached.
@@ -92,20 +145,33 @@ struct Generations {
 
 #[derive(Clone)]
 struct Entry {
-    size: usize,
-    lookback: Duration,
-    /// The inclusive range of lookback start times for which the shard is valid.
-    since: (i64, i64),
+    validity: Validity,
     /// The entry's size, in bytes.
     bytes: usize,
     part: Arc<ShardMembers>,
 }
 
-impl Entry {
+/// The requests of a tenant that a cached shard satisfies.
+#[derive(Clone, Copy)]
+struct Validity {
+    size: usize,
+    lookback: Duration,
+    /// The inclusive range of lookback start times for which the shard is valid.
+    since: (i64, i64),
+}
+
+impl Validity {
+    #[inline]
     fn matches(&self, request: &Request<'_>) -> bool {
         let (lookback, since) = request.lookback.unwrap_or_default();
         self.size == request.size && self.lookback == lookback && self.since.0 <= since && since <= self.since.1
     }
+}
+
+/// Returns the approximate size of a topology of these members, in bytes. An index takes at most as much again.
+fn topology_size(members: &[u32], roster: &Roster) -> usize {
+    let tokens: usize = members.iter().map(|number| roster.at(*number).tokens.len()).sum();
+    tokens * BYTES_PER_TOKEN + roster.numbers() * BYTES_PER_INSTANCE
 }
 
 impl ShardCache {
@@ -114,10 +180,26 @@ impl ShardCache {
     pub(crate) fn new(digest: u128) -> Self {
         let keys = HashKeys::from_secret(digest);
         let known = Generations { young: Map::with_hasher(keys), old: Map::with_hasher(keys), bytes: 0 };
-        Self { zones: OnceLock::new(), known: Mutex::new(known), indexed: Arc::default() }
+        Self {
+            zones: OnceLock::new(),
+            resident: ResidentShards::new(digest as u64),
+            known: Mutex::new(known),
+            topology_bytes: Arc::default(),
+            index_bytes: Arc::default(),
+        }
     }
 
-    /// Returns the topology of a shard as if it were the entire ring. `whole` is the full ring's topology.
+    /// Returns the members of a shard that [`Self::get`] returned.
+    #[inline]
+    pub(crate) fn members<'a>(&'a self, shard: &'a CachedShard) -> &'a ShardMembers {
+        match shard {
+            CachedShard::Resident(slot) => self.resident.at(*slot),
+            CachedShard::Evictable(part) => part,
+        }
+    }
+
+    /// Returns the topology of a shard as if it were the entire ring, for one lookup. `whole` is the full ring's
+    /// topology.
     pub(crate) fn topology<'a>(
         &self,
         part: &'a ShardMembers,
@@ -126,26 +208,36 @@ impl ShardCache {
         whole: &'a Topology,
     ) -> &'a Topology {
         let Some(members) = &part.members else { return whole };
-        if let Some(indexed) = part.indexed.get() {
-            return &indexed.topology;
-        }
-        let indexed = part.indexed.get_or_init(|| {
-            let members = roster.part(members);
-            let topology = match part.is_for_all {
-                true => Topology::build(&members, options, None),
-                false => Topology::plain(&members, options),
-            };
-            let bytes = topology.tokens() * BYTES_PER_TOKEN;
-            self.indexed.fetch_add(bytes, Ordering::Relaxed);
-            ShardTopology { topology, bytes, all: self.indexed.clone() }
+        let mut is_new = false;
+        let plain = part.plain.get_or_init(|| {
+            is_new = true;
+            let topology = Topology::plain(&roster.part(members), options, whole.placement());
+            let memory = Reservation::new(&self.topology_bytes, topology_size(members, roster));
+            Box::new(ShardTopology { topology, _memory: memory })
         });
-        self.evict_if_full();
-        &indexed.topology
+        if is_new {
+            self.evict_if_full();
+        }
+        let plain = &plain.topology;
+        // The shard of all tenants is certain to be busy. Only one lookup gets the due count, so the others do not wait
+        // while it builds the index.
+        let due = if part.is_for_all { 0 } else { plain.tokens() / TOKENS_PER_WALK };
+        if part.indexed.get().is_none() && part.walks.fetch_add(1, Ordering::Relaxed) == due {
+            part.indexed.get_or_init(|| {
+                let limit = if part.is_for_all { usize::MAX } else { MAX_INDEX_BYTES };
+                let memory = Reservation::within(&self.index_bytes, topology_size(members, roster), limit)?;
+                // Building on `plain` shares its tokens.
+                let members = roster.part(members);
+                let topology = Topology::build(&members, options, whole.placement(), Some((plain, &members)));
+                Some(Box::new(ShardTopology { topology, _memory: memory }))
+            });
+        }
+        part.indexed().unwrap_or(plain)
     }
 
     /// Evicts the old generation if topologies exceed their memory limit.
     fn evict_if_full(&self) {
-        if self.indexed.load(Ordering::Relaxed) > MAX_TOPOLOGY_BYTES {
+        if self.topology_bytes.load(Ordering::Relaxed) > MAX_TOPOLOGY_BYTES {
             let gone = self.known.lock().rotate();
             // Drop outside the lock, because the map may be large.
             drop(gone);
@@ -153,36 +245,50 @@ impl ShardCache {
     }
 
     /// Returns a tenant's shard from the cache, or computes it.
+    #[inline(always)]
     pub(crate) fn get(
         &self,
         mut request: Request<'_>,
         zone_awareness: bool,
         roster: &Roster,
         topology: &Topology,
-    ) -> Arc<ShardMembers> {
+    ) -> CachedShard {
         let zones = self.zones.get_or_init(|| Zones::of(roster, topology, zone_awareness));
-        let is_for_all = zones.includes_all(request.size);
-        if is_for_all {
+        if zones.includes_all(request.size) {
             (request.tenant, request.size) = ("", 0);
         }
+        match self.resident.find(&request) {
+            Some(slot) => CachedShard::Resident(slot),
+            None => self.get_evictable_or_select(request, RingView { zones, roster, topology }),
+        }
+    }
+
+    #[inline(never)]
+    fn get_evictable_or_select(&self, request: Request<'_>, ring: RingView<'_>) -> CachedShard {
         if let Some(part) = self.known.lock().find(&request) {
-            return part;
+            return CachedShard::Evictable(part);
         }
         let since = request.lookback.map(|(_, since)| since);
-        let Selection { members, until } =
-            RingView { zones, roster, topology }.select(request.tenant, request.size, since);
+        let Selection { members, until } = ring.select(request.tenant, request.size, since);
         let bytes = BYTES_PER_SHARD + members.as_ref().map_or(0, |members| size_of_val(&**members));
-        let part = Arc::new(ShardMembers { members, is_for_all, indexed: OnceLock::new() });
+        let grown = bytes + members.as_ref().map_or(0, |members| topology_size(members, ring.roster));
         let (lookback, since) = request.lookback.unwrap_or_default();
-        let entry = Entry { size: request.size, lookback, since: (since, until), bytes, part: part.clone() };
-        self.known.lock().keep(request.tenant, entry);
-        part
+        let validity = Validity { size: request.size, lookback, since: (since, until) };
+        match self.resident.insert(&request, validity, ShardMembers::new(members, request.size == 0), grown) {
+            Ok(slot) => CachedShard::Resident(slot),
+            Err(part) => {
+                let part = Arc::new(part);
+                self.known.lock().keep(request.tenant, Entry { validity, bytes, part: part.clone() });
+                CachedShard::Evictable(part)
+            }
+        }
     }
 }
 
 impl Generations {
     fn find(&mut self, request: &Request<'_>) -> Option<Arc<ShardMembers>> {
-        let find = |entries: &SmallVec<[Entry; 1]>| entries.iter().find(|entry| entry.matches(request)).cloned();
+        let find =
+            |entries: &SmallVec<[Entry; 1]>| entries.iter().find(|entry| entry.validity.matches(request)).cloned();
         if let Some(entry) = self.young.get(request.tenant).and_then(find) {
             return Some(entry.part);
         }
@@ -206,7 +312,8 @@ impl Generations {
             self.young.insert(tenant.into(), SmallVec::new());
         }
         let Some(entries) = self.young.get_mut(tenant) else { return };
-        let replaced = entries.iter().position(|known| (known.size, known.lookback) == (entry.size, entry.lookback));
+        let kind = |entry: &Entry| (entry.validity.size, entry.validity.lookback);
+        let replaced = entries.iter().position(|known| kind(known) == kind(&entry));
         if let Some(gone) = replaced.or_else(|| (entries.len() == MAX_SHARDS_PER_TENANT).then_some(0)) {
             self.bytes -= entries.remove(gone).bytes;
         }

@@ -26,8 +26,10 @@ pub use self::health::Heartbeat;
 use self::health::{Health, NextChange, Times};
 pub use self::results::{Owner, Replicas, ReplicationSet};
 pub use self::shard::Shard;
+pub(in crate::ring) use self::shard::ShardView;
 use super::operation::Operation;
 use super::options::{LookupStrategy, RingOptions};
+use super::reference::SnapshotRef;
 use super::replication::{RingError, SelectedReplicas, Strategy};
 use super::ring_instance::RingInstance;
 use super::roster::{Roster, visible_instances};
@@ -68,6 +70,7 @@ struct Layout {
 
 /// Returns the quorum size: a majority of the replicas or of the replication factor, whichever is larger. With a
 /// replication factor of 1 the quorum is 1, or writes would fail while the owner joins or leaves.
+#[inline]
 fn quorum(replicas: usize, options: &RingOptions) -> usize {
     if options.replication_factor <= 1 && options.lookup_strategy != LookupStrategy::Dskit {
         return 1;
@@ -85,7 +88,7 @@ impl Snapshot {
     /// Returns [`RingError`] if the ring is empty or too few replicas are healthy.
     #[inline]
     pub fn get(self: &Arc<Self>, key: u32, op: Operation) -> Result<ReplicationSet, RingError> {
-        self.choose(key, op).map(|chosen| ReplicationSet { snapshot: self.clone(), chosen })
+        self.choose(key, op).map(|chosen| ReplicationSet { snapshot: self.clone().into(), chosen })
     }
 
     /// Like [`Snapshot::get`], with `strategy` deciding how many replicas must be healthy.
@@ -98,7 +101,7 @@ impl Snapshot {
         op: Operation,
         strategy: Strategy,
     ) -> Result<ReplicationSet, RingError> {
-        self.choose_with(key, op, strategy).map(|chosen| ReplicationSet { snapshot: self.clone(), chosen })
+        self.choose_with(key, op, strategy).map(|chosen| ReplicationSet { snapshot: self.clone().into(), chosen })
     }
 
     /// Like [`Snapshot::get`], but consumes the `Arc` instead of cloning it.
@@ -107,8 +110,7 @@ impl Snapshot {
     /// As [`Snapshot::get`].
     #[inline]
     pub fn into_get(self: Arc<Self>, key: u32, op: Operation) -> Result<ReplicationSet, RingError> {
-        let chosen = self.choose(key, op)?;
-        Ok(ReplicationSet { snapshot: self, chosen })
+        SnapshotRef::from(self).into_replicas(key, op)
     }
 
     /// Like [`Snapshot::get`], but borrows the snapshot, which avoids updating a shared reference count.
@@ -168,8 +170,20 @@ impl Snapshot {
     /// The fast path for nearly all lookups: one index read, with all replicas healthy.
     #[inline(always)]
     fn fast_lookup(&self, key: u32, op: Operation) -> Option<SelectedReplicas> {
-        let ([one, two, three], width) = self.layout.topology.fast_lookup(key)?;
-        let max_errors = self.layout.spare?;
+        let (replicas, width) = self.layout.topology.fast_lookup(key)?;
+        self.if_all_serve(replicas, width, self.layout.spare?, op)
+    }
+
+    /// Returns the first `width` of the replicas from an index, unless one of them needs the slow path.
+    #[inline(always)]
+    fn if_all_serve(
+        &self,
+        replicas: [u32; 3],
+        width: usize,
+        max_errors: usize,
+        op: Operation,
+    ) -> Option<SelectedReplicas> {
+        let [one, two, three] = replicas;
         let needs_slow_path = |number| self.health.needs_slow_path(number, op);
         if !self.health.is_stable(op) && (needs_slow_path(one) || needs_slow_path(two) || needs_slow_path(three)) {
             return None;
@@ -188,6 +202,7 @@ impl Snapshot {
     /// readers of the same ring agree on it. Returns `None` if no instance can serve `op`.
     ///
     /// Use this for work that any instance can take over. To locate stored data, use [`Snapshot::get`].
+    #[inline]
     #[must_use]
     pub fn owner(&self, key: u32, op: Operation) -> Option<&RingInstance> {
         self.owner_number(key, op).map(|number| self.at(number))
@@ -198,13 +213,16 @@ impl Snapshot {
     #[must_use]
     pub fn first_replica(&self, key: u32, op: Operation) -> Option<&RingInstance> {
         let replicas = self.layout.topology.replicas(key, op);
-        replicas.into_iter().map(|number| self.at(number)).find(|instance| !op.extends(instance.state))
+        replicas
+            .into_iter()
+            .map(|number| self.at(number))
+            .find(|instance| !self.placement().extends(op, instance.state))
     }
 
     /// Like [`Snapshot::owner`], but consumes the `Arc` and returns an owned handle.
     #[must_use]
     pub fn into_owner(self: Arc<Self>, key: u32, op: Operation) -> Option<Owner> {
-        self.owner_number(key, op).map(|number| Owner { snapshot: self, number })
+        SnapshotRef::from(self).into_owner(key, op)
     }
 
     #[inline]

@@ -5,6 +5,7 @@
 
 mod claims;
 mod index;
+mod spread;
 mod stable_ring;
 mod sweep;
 
@@ -15,6 +16,7 @@ use self::index::{INLINE, Index};
 use self::stable_ring::StableRing;
 use super::operation::{Operation, bit_of, has_bit};
 use super::options::{LookupStrategy, RingOptions};
+use super::placement::Placement;
 use super::roster::Roster;
 use crate::ring::desc::InstanceState;
 use crate::shared_map::Cursor;
@@ -30,6 +32,9 @@ const NO_ZONE: u32 = u32::MAX;
 pub(crate) struct Topology {
     replication_factor: usize,
     zone_aware: bool,
+    placement: Placement,
+    /// Whether a zone may hold several replicas of a key; see [`spread`].
+    spreads: bool,
     claims: Claims,
     /// The state and the zone of each instance, indexed by instance number.
     states: Vec<InstanceState>,
@@ -48,7 +53,7 @@ pub(crate) struct Topology {
     owners_in_zone: Vec<u32>,
     owners_without_zone: u32,
     owning: usize,
-    /// `None` if the ring has no tokens, or keys have more replicas than the index supports.
+    /// `None` if the ring has no tokens, keys have more replicas than the index supports, or `spreads` is set.
     index: Option<Index>,
 }
 
@@ -62,7 +67,12 @@ struct Zone {
 
 impl Topology {
     /// Builds the indexes, reusing the unchanged parts of `before`.
-    pub(crate) fn build(roster: &Roster, options: &RingOptions, before: Option<(&Self, &Roster)>) -> Self {
+    pub(crate) fn build(
+        roster: &Roster,
+        options: &RingOptions,
+        placement: Placement,
+        before: Option<(&Self, &Roster)>,
+    ) -> Self {
         let mut touched = None;
         let claims = before.and_then(|(before, others)| {
             let mut claims = before.claims.clone();
@@ -70,7 +80,10 @@ impl Topology {
             touched.is_some().then_some(claims)
         });
         let claims = claims.unwrap_or_else(|| Claims::of(roster));
-        let mut topology = Self::without_index(roster, options, claims);
+        let mut topology = Self::without_index(roster, options, placement, claims);
+        if topology.spreads {
+            return topology;
+        }
         let followed = before.zip(touched).and_then(|((before, _), touched)| {
             let same_rule = before.zone_aware == topology.zone_aware;
             before.index.as_ref().filter(|_| same_rule)?.update(&topology.stable_ring(), &touched)
@@ -79,17 +92,19 @@ impl Topology {
         topology
     }
 
-    fn without_index(roster: &Roster, options: &RingOptions, claims: Claims) -> Self {
+    fn without_index(roster: &Roster, options: &RingOptions, placement: Placement, claims: Claims) -> Self {
         let mut zones: Vec<&str> = roster.instances().iter().map(|one| &*one.zone).collect();
         zones.sort_unstable();
         zones.dedup();
         let zone_count = zones.len();
         zones.retain(|zone| !zone.is_empty());
-        let numbers = roster.numbers();
+        let (numbers, is_cortex) = (roster.numbers(), placement == Placement::Cortex);
         let mut topology = Self {
             replication_factor: options.replication_factor.max(1),
             zone_aware: options.zone_awareness,
-            gathers_zones: options.lookup_strategy == LookupStrategy::Dskit,
+            placement,
+            spreads: is_cortex && options.zone_awareness && zone_count < options.replication_factor,
+            gathers_zones: is_cortex || options.lookup_strategy == LookupStrategy::Dskit,
             claims,
             states: vec![InstanceState::Left; numbers],
             zone_of: vec![NO_ZONE; numbers],
@@ -132,8 +147,14 @@ impl Topology {
     }
 
     /// Builds a topology without the lookup index, which takes a fraction of the memory.
-    pub(crate) fn plain(roster: &Roster, options: &RingOptions) -> Self {
-        Self::without_index(roster, options, Claims::of(roster))
+    pub(crate) fn plain(roster: &Roster, options: &RingOptions, placement: Placement) -> Self {
+        Self::without_index(roster, options, placement, Claims::of(roster))
+    }
+
+    /// Returns the rules that choose replicas.
+    #[inline]
+    pub(crate) const fn placement(&self) -> Placement {
+        self.placement
     }
 
     /// Returns `true` if the instance owns a token.
@@ -160,7 +181,10 @@ impl Topology {
     /// Returns the replicas of a key, ignoring health and state. Empty if the ring has no tokens.
     pub(crate) fn settled(&self, key: u32) -> Members {
         let indexed = self.index.as_ref().and_then(|index| index.replicas(key));
-        indexed.unwrap_or_else(|| self.stable_ring().replicas(key))
+        indexed.unwrap_or_else(|| match self.spreads {
+            true => self.spread(self.claims.owners_after(key), 0),
+            false => self.stable_ring().replicas(key),
+        })
     }
 
     /// A fast form of `settled` that works for nearly all keys. Returns an array of replicas and the number of valid
@@ -179,10 +203,14 @@ impl Topology {
 
     /// Returns the replicas of a key regardless of health, including extras for joining and leaving instances.
     pub(crate) fn replicas(&self, key: u32, op: Operation) -> Members {
+        let extension = self.placement.extension(op);
+        if self.spreads {
+            return self.spread(self.claims.owners_after(key), extension);
+        }
         let settled = self.settled(key);
         // The replicas from `settled`, which ignores states, are correct unless one of them extends the set.
-        match settled.iter().any(|number| op.extends(self.states[*number as usize])) {
-            true => self.walk(key, op.extension()),
+        match settled.iter().any(|number| has_bit(extension, self.states[*number as usize])) {
+            true => self.walk(key, extension),
             false => settled,
         }
     }
@@ -198,7 +226,7 @@ impl Topology {
     /// sets for `op`.
     pub(crate) fn shared_until(&self, other: &Self, key: u32, op: Operation) -> Option<u32> {
         // A state that extends replica sets has effects that the index does not capture.
-        let settled = |ring: &Self| ring.states_of_owners & op.extension() == 0;
+        let settled = |ring: &Self| ring.states_of_owners & ring.placement.extension(op) == 0;
         let (one, other) = (self.index.as_ref(), other.index.as_ref().filter(|_| settled(self) && settled(other)));
         one?.shared_until(other?, key)
     }
@@ -256,10 +284,13 @@ impl Topology {
 
     /// Returns `true` if the instance's whole zone is joining or leaving, so that no other instance there can
     /// substitute for it. The instance then stays the zone's only replica, because adding the rest of the zone would
-    /// raise the quorum above the number of healthy replicas.
+    /// raise the quorum above the number of healthy replicas. READONLY instances do not raise the quorum.
     fn has_no_substitute(&self, number: usize, extension: u32) -> bool {
         let states = self.states_in_zone.get(self.zone_of[number] as usize);
-        self.zone_aware && !self.gathers_zones && states.is_some_and(|states| states & !extension == 0)
+        self.zone_aware
+            && !self.gathers_zones
+            && self.states[number] != InstanceState::READONLY
+            && states.is_some_and(|states| states & !extension == 0)
     }
 
     /// Returns each instance's share of the 2^32 keys, by number. As in dskit, a token's width is measured from the

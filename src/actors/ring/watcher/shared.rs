@@ -7,7 +7,7 @@ use annulus_core::clock::Now;
 use annulus_core::kv::{SharedStore, StoreKind, Watch};
 use annulus_core::ring::health::merge_detector::MergeDetector;
 use annulus_core::ring::health::verdict::{HealthMonitor, RingVerdict};
-use annulus_core::ring::{ClockOffset, Desc, HealthClock, LookupStrategy, RingOptions, Sightings, Snapshot};
+use annulus_core::ring::{ClockOffset, Desc, HealthClock, LookupStrategy, Placement, RingOptions, Sightings, Snapshot};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
@@ -17,6 +17,7 @@ use crate::actors::diagnostics::events::EventHub;
 use crate::actors::membership::members::Members;
 use crate::actors::migration::multi_store::Shadow;
 use crate::actors::protocol::{RefreshHealth, RingObserved};
+use crate::actors::ring::published::Published;
 use crate::env::Env;
 
 /// The store from which a ring is read.
@@ -44,7 +45,7 @@ pub(crate) struct RingShared {
     /// The ring's key in the store, including the prefix.
     pub(crate) key: String,
     pub(crate) source: RingSource,
-    pub(crate) snapshot: Arc<ArcSwap<Snapshot>>,
+    pub(crate) snapshot: Arc<Published<Snapshot>>,
     /// Incremented on each publication, so that tasks can wait for the next snapshot.
     pub(crate) published: watch::Sender<u64>,
     pub(crate) events: EventHub,
@@ -81,14 +82,14 @@ impl RingShared {
     pub(crate) fn new(
         name: String,
         key: String,
-        options: &RingOptions,
+        (options, placement): (&RingOptions, Placement),
         health_clock: HealthClock,
         source: RingSource,
         events: EventHub,
         RingLinks { own, clock, heartbeat, members, watcher }: RingLinks,
     ) -> Arc<Self> {
         let (env, empty) = (events.env().clone(), Desc::default());
-        let snapshot = Snapshot::build(&empty, options, env.now().unix);
+        let snapshot = Snapshot::build_with(&empty, options, placement, env.now().unix);
         let is_in_gossip = matches!(&source, RingSource::Store(store) if store.kind() == StoreKind::Memberlist);
         let heeds_deaths = is_in_gossip && options.lookup_strategy == LookupStrategy::Annulus;
         let monitor = HealthMonitor::new(name.clone(), key.clone(), own.clone(), env.now());
@@ -97,7 +98,7 @@ impl RingShared {
             name,
             key,
             source,
-            snapshot: Arc::new(ArcSwap::from_pointee(snapshot)),
+            snapshot: Arc::new(Published::new(snapshot)),
             published: watch::Sender::new(0),
             events,
             health_clock: Mutex::new(health_clock),

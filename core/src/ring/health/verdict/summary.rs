@@ -13,7 +13,9 @@ const MAX_NAMED: usize = 3;
 /// Describes what a starting ring waits for, and for how long.
 pub(super) fn starting(verdict: &RingVerdict, snapshot: &Snapshot, waited: Duration) -> String {
     let serves = |id: &str| snapshot.is_healthy(id, Operation::Write);
-    let awaited: Vec<&str> = snapshot.instances().iter().map(|one| &*one.id).filter(|id| !serves(id)).collect();
+    // A READONLY instance is not on its way to ACTIVE.
+    let others = snapshot.instances().iter().filter(|one| one.state != InstanceState::READONLY);
+    let awaited: Vec<&str> = others.map(|one| &*one.id).filter(|id| !serves(id)).collect();
     let (active, wanted) = (snapshot.healthy_count(Operation::Write), replicas(snapshot));
     let goal = if !awaited.is_empty() {
         format!("{} to become ACTIVE", list_names(awaited.iter().copied(), awaited.len(), MAX_NAMED))
@@ -119,6 +121,11 @@ pub(super) fn problem(fault: RingFault, verdict: &RingVerdict, snapshot: &Snapsh
     let forget = |arguments: &[&str]| shell_command("annulus ring forget", arguments);
     let remedy = match (fault, verdict.dead.as_slice()) {
         _ if shards_lack_quorum(snapshot) => "Make more instances writable, or add instances".to_owned(),
+        (RingFault::TooFewInstances | RingFault::Failing, [])
+            if snapshot.instances().iter().any(|one| one.state == InstanceState::READONLY) =>
+        {
+            "Make READONLY instances ACTIVE again, or add instances".to_owned()
+        }
         (RingFault::TooFewInstances, []) => format!(
             "Start more instances, or lower replication_factor. If the instances are running, check that they use the \
              ring key {key:?} (kv.prefix and rings[].key)"

@@ -7,6 +7,8 @@ use md5::{Digest, Md5};
 use smallvec::SmallVec;
 
 use super::go_random::GoRandom;
+use crate::ring::desc::InstanceState;
+use crate::ring::lookup::placement::Placement;
 use crate::ring::lookup::ring_instance::RingInstance;
 use crate::ring::lookup::roster::Roster;
 use crate::ring::lookup::topology::Topology;
@@ -22,6 +24,10 @@ pub(super) struct Zones {
     read_only: Vec<u32>,
     /// The earliest registration time, or 0 if any is unknown.
     oldest: i64,
+    /// Whether Cortex's rules apply: a shard is either the whole ring, or selected by tokens only.
+    is_cortex: bool,
+    /// The largest shard size that does not select all instances.
+    largest_partial: usize,
 }
 
 #[derive(Debug)]
@@ -51,8 +57,15 @@ pub(super) struct Selection {
 
 impl Zones {
     pub(super) fn of(roster: &Roster, topology: &Topology, zone_awareness: bool) -> Self {
-        let mut found =
-            Self { zones: Vec::new(), zone_of: vec![0; roster.numbers()], read_only: Vec::new(), oldest: 0 };
+        let is_cortex = topology.placement() == Placement::Cortex;
+        let mut found = Self {
+            zones: Vec::new(),
+            zone_of: vec![0; roster.numbers()],
+            read_only: Vec::new(),
+            oldest: 0,
+            is_cortex,
+            largest_partial: 0,
+        };
         let nowhere = Arc::default();
         for (number, one) in roster.numbered() {
             let name = if zone_awareness { &one.zone } else { &nowhere };
@@ -68,15 +81,18 @@ impl Zones {
             }
         }
         found.oldest = roster.instances().iter().map(|one| one.registered_timestamp).min().unwrap_or(0);
+        let largest_zone = found.zones.iter().map(|zone| zone.instances).max().unwrap_or(0);
+        found.largest_partial = match is_cortex {
+            true => roster.instances().len().saturating_sub(1),
+            false => largest_zone.saturating_sub(1) * found.zones.len(),
+        };
         found
     }
-}
 
-impl Zones {
     /// Returns `true` if a shard of this size contains every eligible instance.
-    pub(super) fn includes_all(&self, size: usize) -> bool {
-        let in_each = size.div_ceil(self.zones.len().max(1));
-        size == 0 || self.zones.iter().all(|zone| in_each >= zone.instances)
+    #[inline]
+    pub(super) const fn includes_all(&self, size: usize) -> bool {
+        size == 0 || size > self.largest_partial
     }
 }
 
@@ -98,10 +114,10 @@ fn is_eligible(one: &RingInstance, since: Option<i64>) -> bool {
 }
 
 /// Returns `true` if another instance may have held this instance's keys after `since`. The shard must then include
-/// both instances.
+/// both instances. That is always so for a READONLY instance, whose writes go to another.
 fn changed_since(one: &RingInstance, since: Option<i64>) -> bool {
     let changed = |since| one.registered_timestamp >= since || one.read_only_updated_timestamp >= since;
-    since.is_some_and(|since| one.read_only || changed(since))
+    one.state == InstanceState::READONLY || since.is_some_and(|since| one.read_only || changed(since))
 }
 
 impl RingView<'_> {
@@ -110,14 +126,14 @@ impl RingView<'_> {
     pub(super) fn select(&self, tenant: &str, size: usize, since: Option<i64>) -> Selection {
         let everybody = self.roster.instances().len();
         let mut shard = Selector::new(*self, since);
-        if since.is_some_and(|since| self.zones.oldest > 0 && self.zones.oldest >= since) {
+        if !self.zones.is_cortex && since.is_some_and(|since| self.zones.oldest > 0 && self.zones.oldest >= since) {
             shard.members.extend(self.roster.numbered().map(|(number, _)| number));
         } else {
             let in_each = size.div_ceil(self.zones.zones.len().max(1));
             for (place, zone) in (0..).zip(&self.zones.zones) {
                 match size {
                     0 => shard.take_all(place),
-                    _ if in_each >= zone.instances => shard.take_all(place),
+                    _ if in_each >= zone.instances && !self.zones.is_cortex => shard.take_all(place),
                     _ => shard.select_random(place, GoRandom::new(seed(tenant, &zone.name)), in_each),
                 }
             }

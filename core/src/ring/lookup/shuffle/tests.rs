@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
 
+use super::resident::MAX_RESIDENT_BYTES;
 use super::*;
-use crate::ring::{Desc, Instance, InstanceState, Operation, Snapshot};
+use crate::ring::{Desc, Instance, InstanceState, LookupStrategy, Operation, Placement, Snapshot, Strategy};
 
 const NOW: i64 = 1_000_000;
 
@@ -139,6 +140,7 @@ fn shard_lookups_match_a_ring_of_only_the_shard_members() {
             let mut alone = desc.clone();
             alone.instances.retain(|id, _| shard.contains(id));
             let alone = snapshot(&alone, zone_awareness);
+            // There are enough lookups that the first ones walk the shard and the later ones use its index.
             for op in Operation::ALL {
                 let show = |set: Result<crate::ring::ReplicationSet, _>| format!("{set:?}");
                 assert_eq!(show(shard.get_all(op)), show(alone.get_all(op)));
@@ -156,14 +158,109 @@ fn shard_lookups_match_a_ring_of_only_the_shard_members() {
 fn shards_are_cached_and_the_full_shard_is_shared_across_tenants() {
     let (desc, options) = (ring(&mut SmallRng::seed_from_u64(8), 12), RingOptions::default());
     let roster = Roster::of(&desc, &options, &Roster::default());
-    let topology = Topology::build(&roster, &options, None);
+    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
+    for shards in [ShardCache::new(1), without_resident_shards()] {
+        let get = |tenant, size, lookback| shards.get(Request { tenant, size, lookback }, false, &roster, &topology);
+        let same = |one: CachedShard, other: CachedShard| std::ptr::eq(shards.members(&one), shards.members(&other));
+        let hour = |now| Some((at(3600), now - 3600));
+        assert!(same(get("a", 3, None), get("a", 3, None)));
+        assert!(same(get("a", 3, hour(NOW)), get("a", 3, hour(NOW + 500))));
+        assert!(!same(get("a", 3, None), get("b", 3, None)));
+        assert!(!same(get("a", 3, None), get("a", 3, hour(NOW))));
+        assert!(!same(get("a", 11, None), get("b", 11, None)));
+        assert!(same(get("a", 12, None), get("b", 0, None)));
+    }
+}
+
+/// Returns a cache whose first level has no memory left.
+fn without_resident_shards() -> ShardCache {
     let shards = ShardCache::new(1);
-    let shard = |tenant, size, lookback| shards.get(Request { tenant, size, lookback }, false, &roster, &topology);
-    let hour = |now| Some((at(3600), now - 3600));
-    assert!(Arc::ptr_eq(&shard("a", 3, None), &shard("a", 3, None)));
-    assert!(Arc::ptr_eq(&shard("a", 3, hour(NOW)), &shard("a", 3, hour(NOW + 500))));
-    assert!(!Arc::ptr_eq(&shard("a", 3, None), &shard("b", 3, None)));
-    assert!(Arc::ptr_eq(&shard("a", 12, None), &shard("b", 0, None)));
+    shards.resident.bytes.store(MAX_RESIDENT_BYTES, Ordering::Relaxed);
+    shards
+}
+
+#[test]
+fn both_cache_levels_return_each_tenants_own_shard() {
+    let (desc, options) = (ring(&mut SmallRng::seed_from_u64(9), 30), RingOptions::default());
+    let roster = Roster::of(&desc, &options, &Roster::default());
+    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
+    let ring = RingView { zones: &Zones::of(&roster, &topology, false), roster: &roster, topology: &topology };
+    let shards = ShardCache::new(2);
+    // More tenants than slots, with names of every length up to 45 bytes.
+    let tenants: Vec<String> = (0..10_000).map(|number| format!("{}{number}", "t".repeat(number % 42))).collect();
+    for _ in 0..2 {
+        let mut resident = 0;
+        for (number, tenant) in tenants.iter().enumerate() {
+            let size = 2 + number % 3;
+            let shard = shards.get(Request::new(tenant, size), false, &roster, &topology);
+            assert_eq!(shards.members(&shard).members, ring.select(tenant, size, None).members, "{tenant}");
+            resident += usize::from(matches!(shard, CachedShard::Resident(_)));
+        }
+        assert!((7000..=8192).contains(&resident), "{resident} shards are resident");
+    }
+}
+
+#[test]
+fn a_busy_shard_is_indexed_if_memory_allows() {
+    let (desc, options) = (ring(&mut SmallRng::seed_from_u64(8), 12), RingOptions::default());
+    let roster = Roster::of(&desc, &options, &Roster::default());
+    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
+    let shards = ShardCache::new(1);
+    let is_indexed_after = |tenant, lookups| {
+        let shard = shards.get(Request::new(tenant, 3), false, &roster, &topology);
+        let part = shards.members(&shard);
+        (0..lookups).for_each(|_| assert_eq!(shards.topology(part, &roster, &options, &topology).tokens(), 96));
+        part.indexed().is_some()
+    };
+    assert!(!is_indexed_after("a", 96 / TOKENS_PER_WALK));
+    assert!(is_indexed_after("a", 1));
+    shards.index_bytes.store(MAX_INDEX_BYTES, Ordering::Relaxed);
+    assert!(!is_indexed_after("b", 100));
+    assert_eq!(shards.index_bytes.load(Ordering::Relaxed), MAX_INDEX_BYTES);
+}
+
+/// `Shard::get` reads the index of a busy shard. A shard's first lookup always walks its tokens.
+#[test]
+fn indexed_shards_agree_with_the_plain_walk() {
+    let rng = &mut SmallRng::seed_from_u64(10);
+    for round in 0..60 {
+        let mut desc = ring(rng, 4 + round % 17);
+        let contested = desc.instances["n000"].tokens.clone();
+        for id in desc.instances.keys().cloned().collect::<Vec<_>>() {
+            let mut one = desc.instances.get_mut(&id).unwrap();
+            match rng.random_range(0..20) {
+                0 => one.state = InstanceState::Joining,
+                1 => one.state = InstanceState::Leaving,
+                2 => one.timestamp = 5,
+                3 => one.read_only = true,
+                4 => one.tokens = contested.clone(),
+                5 => one.state = InstanceState::READONLY,
+                6 => one.zone = "".into(),
+                _ => {}
+            }
+        }
+        let options = RingOptions {
+            zone_awareness: rng.random(),
+            replication_factor: rng.random_range(1..=5),
+            lookup_strategy: if rng.random() { LookupStrategy::Dskit } else { LookupStrategy::Annulus },
+            ..RingOptions::default()
+        };
+        let placement = if round % 4 == 0 { Placement::Cortex } else { Placement::Dskit };
+        let (size, build) =
+            (rng.random_range(1..10), || Arc::new(Snapshot::build_with(&desc, &options, placement, at(NOW))));
+        let busy = build().shuffle_shard("tenant", size);
+        (0..100).for_each(|key| drop(busy.get(key, Operation::Read)));
+        let tokens: Vec<u32> = busy.instances().flat_map(|one| one.tokens.iter().copied()).collect();
+        for turn in 0..30 {
+            let near = tokens.get(rng.random_range(0..=tokens.len())).filter(|_| turn % 3 == 0);
+            let key = near.map_or(rng.random(), |token| token.wrapping_sub(turn % 2));
+            let op = Operation::ALL[rng.random_range(0..Operation::ALL.len())];
+            let fresh = build().shuffle_shard("tenant", size);
+            let walked = fresh.get_with(key, op, Strategy::Quorum);
+            assert_eq!(format!("{:?}", busy.get(key, op)), format!("{walked:?}"), "round {round}, key {key}");
+            assert_eq!(busy.owner(key, op).map(|one| &one.id), fresh.owner(key, op).map(|one| &one.id));
+        }
+    }
 }
 
 #[test]
@@ -175,26 +272,29 @@ fn an_empty_ring_has_empty_shards() {
 }
 
 fn entry(bytes: usize, size: usize) -> Entry {
-    let part = Arc::new(ShardMembers { members: None, is_for_all: false, indexed: OnceLock::new() });
-    Entry { size, lookback: Duration::ZERO, since: (0, i64::MAX), bytes, part }
+    let validity = Validity { size, lookback: Duration::ZERO, since: (0, i64::MAX) };
+    Entry { validity, bytes, part: Arc::new(ShardMembers::new(None, false)) }
 }
 
 #[test]
 fn unused_shards_are_evicted_when_topologies_exceed_the_memory_limit() {
     let (desc, options) = (ring(&mut SmallRng::seed_from_u64(8), 12), RingOptions::default());
     let roster = Roster::of(&desc, &options, &Roster::default());
-    let topology = Topology::build(&roster, &options, None);
-    let shards = ShardCache::new(1);
+    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
+    let shards = without_resident_shards();
     let shard = |tenant| shards.get(Request { tenant, size: 3, lookback: None }, false, &roster, &topology);
-    let tokens = shards.topology(&shard("a"), &roster, &options, &topology).tokens();
-    assert_eq!((tokens, shards.indexed.load(Ordering::Relaxed)), (96, 96 * BYTES_PER_TOKEN));
+    let tokens = shards.topology(shards.members(&shard("a")), &roster, &options, &topology).tokens();
+    assert_eq!(
+        (tokens, shards.topology_bytes.load(Ordering::Relaxed)),
+        (96, 96 * BYTES_PER_TOKEN + 12 * BYTES_PER_INSTANCE)
+    );
     drop(shard("b"));
-    shards.indexed.fetch_add(MAX_TOPOLOGY_BYTES, Ordering::Relaxed);
+    shards.topology_bytes.fetch_add(MAX_TOPOLOGY_BYTES, Ordering::Relaxed);
     for _ in 0..2 {
         shards.evict_if_full();
         drop(shard("b"));
     }
-    assert_eq!(shards.indexed.load(Ordering::Relaxed), MAX_TOPOLOGY_BYTES);
+    assert_eq!(shards.topology_bytes.load(Ordering::Relaxed), MAX_TOPOLOGY_BYTES);
     let known = shards.known.lock();
     assert!(known.young.contains_key("b") && !known.young.contains_key("a") && !known.old.contains_key("a"));
 }

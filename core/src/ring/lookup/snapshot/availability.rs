@@ -1,6 +1,6 @@
 //! The shares of the key space for which lookups fail, or would fail after one more failure.
 
-use super::{Snapshot, quorum};
+use super::Snapshot;
 use crate::ring::lookup::operation::Operation;
 
 /// The size of the key space.
@@ -29,7 +29,7 @@ impl Snapshot {
     }
 
     fn compute_availability(&self) -> Availability {
-        let (topology, options) = (&self.layout.topology, &self.layout.options);
+        let topology = &self.layout.topology;
         if topology.tokens() == 0 {
             return Availability { unwritable: 1.0, unreadable: 1.0, at_risk: 0.0 };
         }
@@ -43,7 +43,7 @@ impl Snapshot {
         let (mut unwritable, mut unreadable, mut at_risk) = (0_u64, 0_u64, vec![0_u64; self.numbers()]);
         let serves = |op: Operation| move |number: u32| self.health.serves(number, op);
         topology.sweep(&ranges, Operation::Write, serves(Operation::Write), |width, set| {
-            match set.serving().checked_sub(quorum(set.size(), options)) {
+            match set.serving().checked_sub(self.quorum_of(set.size(), set.serving())) {
                 None => unwritable += width,
                 Some(0) => set.serving_slots().for_each(|number| at_risk[number as usize] += width),
                 Some(_) => {}
@@ -51,7 +51,7 @@ impl Snapshot {
         });
         if spare(Operation::Read).is_none() {
             topology.sweep(&ranges, Operation::Read, serves(Operation::Read), |width, set| {
-                if set.serving() < quorum(set.size(), options) {
+                if set.serving() < self.quorum_of(set.size(), set.serving()) {
                     unreadable += width;
                 }
             });

@@ -11,6 +11,7 @@ use super::{Layout, Snapshot, quorum};
 use crate::ring::desc::{Desc, Instance};
 use crate::ring::health::sightings::{NO_SIGHTINGS, Sightings};
 use crate::ring::lookup::options::RingOptions;
+use crate::ring::lookup::placement::Placement;
 use crate::ring::lookup::roster::{Roster, is_visible, visible_instances};
 use crate::ring::lookup::shuffle::ShardCache;
 use crate::ring::lookup::topology::Topology;
@@ -18,7 +19,7 @@ use crate::shared_map::Change;
 
 impl Layout {
     /// Builds the indexes, reusing the unchanged parts of `before`.
-    fn build(ring: &Desc, options: &RingOptions, before: Option<&Self>) -> Self {
+    fn build(ring: &Desc, options: &RingOptions, placement: Placement, before: Option<&Self>) -> Self {
         let roster = match before {
             Some(before) => Roster::of(ring, options, &before.roster),
             None => Roster::of(ring, options, &Roster::default()),
@@ -27,7 +28,8 @@ impl Layout {
             true => ring.digest(),
             false => visible_instances(ring, options).fold(0, |sum: u128, (id, one)| sum.wrapping_add(one.digest(id))),
         };
-        let topology = Topology::build(&roster, options, before.map(|before| (&before.topology, &before.roster)));
+        let topology =
+            Topology::build(&roster, options, placement, before.map(|before| (&before.topology, &before.roster)));
         let replicas = topology.settled(0).len();
         let spare = replicas.checked_sub(quorum(replicas, options));
         Self {
@@ -46,8 +48,21 @@ impl Snapshot {
     /// Builds a snapshot from scratch. Heartbeats are evaluated at `health_at`, a time since the Unix epoch.
     #[must_use]
     pub fn build(ring: &Desc, options: &RingOptions, health_at: Duration) -> Self {
+        Self::build_with(ring, options, Placement::default(), health_at)
+    }
+
+    /// Like [`Snapshot::build`], with `placement` choosing the replicas. Snapshots derived from this one keep it.
+    #[must_use]
+    pub fn build_with(ring: &Desc, options: &RingOptions, placement: Placement, health_at: Duration) -> Self {
         let times = Times { health: health_at, clock: health_at };
-        Self::evaluate(Arc::new(Layout::build(ring, options, None)), ring, times, &NO_SIGHTINGS)
+        Self::evaluate(Arc::new(Layout::build(ring, options, placement, None)), ring, times, &NO_SIGHTINGS)
+    }
+
+    /// Returns the rules that choose a key's replicas.
+    #[inline]
+    #[must_use]
+    pub fn placement(&self) -> Placement {
+        self.layout.topology.placement()
     }
 
     /// Builds a snapshot for a new value of the same ring or a new time, reusing this one. A heartbeat touches only its
@@ -69,7 +84,7 @@ impl Snapshot {
                 (None, None) => {}
                 (Some(old), Some(new)) if old.same_known_content(new) => beats.push((&**id, new.timestamp)),
                 _ => {
-                    let layout = Layout::build(ring, options, Some(&self.layout));
+                    let layout = Layout::build(ring, options, self.placement(), Some(&self.layout));
                     return Self::evaluate(Arc::new(layout), ring, times, sightings);
                 }
             }
@@ -134,7 +149,8 @@ impl Snapshot {
         let timestamps: Vec<i64> =
             visible_instances(ring, &layout.options).map(|(_, instance)| instance.timestamp).collect();
         let timeout = layout.options.heartbeat_timeout;
-        let (health, next) = Health::evaluate(&layout.roster, &timestamps, timeout, times, sightings);
+        let (health, next) =
+            Health::evaluate(&layout.roster, layout.topology.placement(), &timestamps, timeout, times, sightings);
         Self {
             layout,
             ring: ring.clone(),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Snapshot;
+use crate::ring::desc::InstanceState;
 use crate::ring::lookup::ring_instance::RingInstance;
 
 /// Instance counts for one zone or a whole ring, regardless of health.
@@ -13,7 +14,7 @@ pub struct InstanceCounts {
     pub instances: usize,
     /// The number of instances that have tokens.
     pub with_tokens: usize,
-    /// The number of instances that have tokens and are not read-only.
+    /// The number of instances that have tokens, and are neither read-only nor in the state READONLY.
     pub writable: usize,
 }
 
@@ -22,7 +23,7 @@ impl InstanceCounts {
         let has_tokens = !one.tokens.is_empty();
         self.instances += 1;
         self.with_tokens += usize::from(has_tokens);
-        self.writable += usize::from(has_tokens && !one.read_only);
+        self.writable += usize::from(has_tokens && !one.read_only && one.state != InstanceState::READONLY);
     }
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::Availability;
 use crate::ring::health::sightings::Sightings;
 use crate::ring::lookup::operation::Operation;
+use crate::ring::lookup::placement::Placement;
 use crate::ring::lookup::replication::{RingError, SelectedReplicas};
 use crate::ring::lookup::ring_instance::RingInstance;
 use crate::ring::lookup::roster::Roster;
@@ -44,6 +45,7 @@ pub struct Heartbeat {
 /// The health of all instances at one moment.
 #[derive(Clone, Debug)]
 pub(super) struct Health {
+    placement: Placement,
     fresh: Bits,
     /// By operation: the instances with a recent heartbeat and a state that serves it.
     serving: [Bits; Operation::ALL.len()],
@@ -68,6 +70,7 @@ impl Health {
     /// Evaluates the last heartbeats of all instances, given in id order.
     pub(super) fn evaluate(
         roster: &Roster,
+        placement: Placement,
         timestamps: &[i64],
         timeout: Duration,
         times: Times,
@@ -76,6 +79,7 @@ impl Health {
         let horizon = Horizon::from_timestamps(timestamps.iter().copied(), times.clock_secs(), MAX_CLOCK_SKEW);
         let nobody = Bits::new(roster.numbers());
         let mut health = Self {
+            placement,
             fresh: nobody.clone(),
             serving: Operation::ALL.map(|_| nobody.clone()),
             odd: Operation::ALL.map(|_| nobody.clone()),
@@ -139,10 +143,10 @@ impl Health {
     fn set(&mut self, number: u32, instance: &RingInstance, fresh: bool) {
         self.fresh.set(number, fresh);
         for op in Operation::ALL {
-            let serves = fresh && op.serves(instance.state);
+            let serves = fresh && self.placement.serves(op, instance.state);
             self.serving[op as usize].set(number, serves);
             let (odd, count) = (&mut self.odd[op as usize], &mut self.odd_count[op as usize]);
-            let needs_slow_path = !serves || op.extends(instance.state);
+            let needs_slow_path = !serves || self.placement.extends(op, instance.state);
             *count = *count + usize::from(needs_slow_path) - usize::from(odd.get(number));
             odd.set(number, needs_slow_path);
         }

@@ -5,11 +5,29 @@
 use std::sync::Arc;
 
 use super::{ReplicationSet, Snapshot, quorum};
+use crate::ring::desc::InstanceState;
 use crate::ring::lookup::operation::Operation;
 use crate::ring::lookup::options::LookupStrategy;
+use crate::ring::lookup::placement::Placement;
+use crate::ring::lookup::reference::SnapshotRef;
 use crate::ring::lookup::replication::{RingError, SelectedReplicas, Strategy};
 use crate::ring::lookup::ring_instance::RingInstance;
 use crate::ring::lookup::topology::{Members, Topology};
+
+impl SnapshotRef<Snapshot> {
+    /// Like [`Snapshot::get_all`], but moves this reference into the result.
+    ///
+    /// # Errors
+    /// As [`Snapshot::get_all`].
+    pub fn into_all(self, op: Operation) -> Result<ReplicationSet, RingError> {
+        let chosen = match self.health.whole(op, || self.choose_all(op, self.layout.roster.numbered())) {
+            // `from_slice` copies in bulk, whereas `clone` copies element by element.
+            Ok(chosen) => SelectedReplicas { members: Members::from_slice(&chosen.members), ..*chosen },
+            Err(error) => return Err(error.clone()),
+        };
+        Ok(ReplicationSet { snapshot: self, chosen })
+    }
+}
 
 impl Snapshot {
     /// The general lookup, for when a replica is unhealthy, joining or leaving, or there are too few.
@@ -28,12 +46,27 @@ impl Snapshot {
         let healthy = |number: &&u32| self.health.serves(**number, op);
         let members: Members = replicas.iter().filter(healthy).copied().collect();
         let required = match strategy {
-            Strategy::Quorum => quorum(replicas.len(), &self.layout.options),
+            Strategy::Quorum if members.len() == replicas.len() => self.quorum_of(members.len(), members.len()),
+            Strategy::Quorum => {
+                // As in Cortex, a READONLY instance that another one replaces does not raise the quorum.
+                let is_replaced = |state| state == InstanceState::READONLY && op.extends(state);
+                let counted = replicas.iter().filter(|number| !is_replaced(self.at(**number).state));
+                self.quorum_of(counted.count(), members.len())
+            }
             Strategy::IgnoreUnhealthy => 1,
         };
         match members.len().checked_sub(required) {
             Some(max_errors) => Ok(SelectedReplicas { members, max_errors, max_unavailable_zones: 0 }),
             None => Err(self.too_few(&replicas, op, required, strategy)),
+        }
+    }
+
+    /// Returns the quorum of a key that has this many `replicas`, of which `healthy` serve the operation.
+    #[inline]
+    pub(super) fn quorum_of(&self, replicas: usize, healthy: usize) -> usize {
+        match self.placement() {
+            Placement::Dskit => quorum(replicas, &self.layout.options),
+            Placement::Cortex => healthy.max(self.layout.options.replication_factor) / 2 + 1,
         }
     }
 
@@ -61,14 +94,7 @@ impl Snapshot {
     /// Returns [`RingError`] if the ring is empty, or if so many instances or zones are unhealthy that keys may be
     /// missing.
     pub fn get_all(self: &Arc<Self>, op: Operation) -> Result<ReplicationSet, RingError> {
-        match self.health.whole(op, || self.choose_all(op, self.layout.roster.numbered())) {
-            Ok(chosen) => {
-                // `from_slice` copies in bulk, whereas `clone` copies element by element.
-                let chosen = SelectedReplicas { members: Members::from_slice(&chosen.members), ..*chosen };
-                Ok(ReplicationSet { snapshot: self.clone(), chosen })
-            }
-            Err(error) => Err(error.clone()),
-        }
+        SnapshotRef::from(self.clone()).into_all(op)
     }
 
     /// Returns the set that covers all keys of these instances, which must be in id order.
@@ -81,7 +107,8 @@ impl Snapshot {
             return Err(RingError::Empty);
         }
         let rf = self.layout.options.replication_factor.max(1);
-        let strict = self.layout.options.lookup_strategy == LookupStrategy::Dskit;
+        let strict =
+            self.layout.options.lookup_strategy == LookupStrategy::Dskit || self.placement() == Placement::Cortex;
         let counts = |one: &RingInstance| strict || !one.tokens.is_empty();
         let all = || ring.clone().filter(|(_, one)| counts(one));
         let healthy = |number: u32| self.health.serves(number, op);

@@ -8,7 +8,7 @@ use std::mem;
 
 use super::Topology;
 use crate::ring::desc::InstanceState;
-use crate::ring::lookup::operation::Operation;
+use crate::ring::lookup::operation::{Operation, has_bit};
 
 /// An instance, with the properties that decide its effect on a replica set.
 #[derive(Clone, Copy)]
@@ -17,6 +17,8 @@ struct Replica {
     place: u32,
     /// Whether the instance joins a set without filling one of its slots.
     extends: bool,
+    /// Whether the instance is READONLY and replaced by another, so that it has no effect on the quorum.
+    is_replaced: bool,
     serves: bool,
     /// The step of the pass at which the instance was last added.
     step: u32,
@@ -39,7 +41,7 @@ pub(crate) struct SweptSet {
 }
 
 impl SweptSet {
-    /// Returns the number of replicas, regardless of health.
+    /// Returns the number of replicas regardless of health, without the READONLY ones that extend the set.
     pub(crate) fn size(&self) -> usize {
         self.slots.len() + self.extra_count
     }
@@ -57,6 +59,9 @@ impl SweptSet {
     /// Converts the set of the keys after a token into that of the keys before it.
     #[inline]
     fn pass(&mut self, owner: Replica) {
+        if owner.is_replaced {
+            return;
+        }
         self.step += 1;
         let owner = Replica { step: self.step, ..owner };
         if owner.extends {
@@ -137,10 +142,12 @@ impl Topology {
         serves: impl Fn(u32) -> bool,
         mut visit: impl FnMut(u64, &SweptSet),
     ) {
+        let extension = self.placement.extension(op);
         let replica = |(number, state): (usize, InstanceState)| Replica {
             number: number as u32,
             place: self.places[number],
-            extends: op.extends(state) && !self.has_no_substitute(number, op.extension()),
+            extends: has_bit(extension, state) && !self.has_no_substitute(number, extension),
+            is_replaced: has_bit(extension, state) && state == InstanceState::READONLY,
             serves: serves(number as u32),
             step: 0,
         };
@@ -155,6 +162,24 @@ impl Topology {
             extra_count: 0,
             serving_extras: 0,
         };
+        if self.spreads {
+            // Only serving replicas count towards Cortex's quorum, so the others that extend the set are left out. The
+            // first lap finds the owners after the last token.
+            let mut nearest = Vec::new();
+            for (step, (owner, width)) in ranges.iter().rev().chain(ranges.iter().rev()).enumerate() {
+                let one = replicas[*owner as usize];
+                if one.serves || !one.extends {
+                    self.put_nearest(&mut nearest, *owner, extension);
+                }
+                if step >= ranges.len() {
+                    let members = self.spread(nearest.iter().copied(), extension);
+                    set.slots.clear();
+                    set.slots.extend(members.iter().map(|number| replicas[*number as usize]));
+                    visit(*width, &set);
+                }
+            }
+            return;
+        }
         // Start with the replicas of the keys after the last token.
         for number in self.replicas(u32::MAX, op).iter().rev() {
             set.pass(replicas[*number as usize]);

@@ -6,6 +6,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
+use crate::ring::Placement;
 
 /// Returns the share of the key space for which lookups fail, by looking up both ends of every range.
 fn failing_share(snapshot: &Snapshot, op: Operation) -> f64 {
@@ -36,7 +37,8 @@ fn random_ring(rng: &mut SmallRng) -> (Desc, RingOptions) {
             one.timestamp = 1;
         }
         if rng.random_range(0..5) < changing {
-            one.state = [Joining, Leaving, Leaving, Pending, Left, Unknown(9)][rng.random_range(0..6)];
+            one.state =
+                [Joining, Leaving, Leaving, Pending, Left, Unknown(9), InstanceState::READONLY][rng.random_range(0..7)];
         }
         one.normalize();
         desc.instances.insert(format!("i{index}").into(), one);
@@ -52,9 +54,10 @@ fn random_ring(rng: &mut SmallRng) -> (Desc, RingOptions) {
 #[test]
 fn shares_equal_those_of_real_lookups_on_random_rings() {
     let mut partial = [0; 3];
-    for seed in 0..2000 {
+    for seed in 0..3000 {
         let (desc, options) = random_ring(&mut SmallRng::seed_from_u64(seed));
-        let snapshot = Snapshot::build(&desc, &options, at(1000));
+        let placement = if seed < 2000 { Placement::Dskit } else { Placement::Cortex };
+        let snapshot = Snapshot::build_with(&desc, &options, placement, at(1000));
         let unwritable = failing_share(&snapshot, Operation::Write);
         let unreadable = failing_share(&snapshot, Operation::Read);
         let mut at_risk = 0.0_f64;

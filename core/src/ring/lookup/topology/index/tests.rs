@@ -8,7 +8,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::ring::lookup::roster::Roster;
 use crate::ring::lookup::topology::Topology;
-use crate::ring::{Desc, Instance, RingOptions};
+use crate::ring::{Desc, Instance, Placement, RingOptions};
 
 fn options(replication_factor: usize, zone_awareness: bool) -> RingOptions {
     RingOptions { replication_factor, zone_awareness, ..RingOptions::default() }
@@ -27,7 +27,7 @@ fn roster_of(tokens: &[Vec<u32>], before: &Roster) -> Roster {
 }
 
 fn ring_of(tokens: &[Vec<u32>], options: &RingOptions) -> Topology {
-    Topology::build(&roster_of(tokens, &Roster::default()), options, None)
+    Topology::build(&roster_of(tokens, &Roster::default()), options, Placement::Dskit, None)
 }
 
 fn random(rng: &mut SmallRng, count: usize, below: u32) -> Vec<u32> {
@@ -127,14 +127,14 @@ fn incrementally_built_index_matches_a_token_walk() {
         let options = options(factor, aware);
         let mut tokens: Vec<Vec<u32>> = (0..64).map(|_| random(&mut rng, 32, 1 << 31)).collect();
         let mut roster = roster_of(&tokens, &Roster::default());
-        let mut ring = Topology::build(&roster, &options, None);
+        let mut ring = Topology::build(&roster, &options, Placement::Dskit, None);
         for step in 0..10 {
             match step % 2 {
                 0 => tokens.push(random(&mut rng, 32, 1 << 31)),
                 _ => tokens[step].clear(),
             }
             let now = roster_of(&tokens, &roster);
-            let next = Topology::build(&now, &options, Some((&ring, &roster)));
+            let next = Topology::build(&now, &options, Placement::Dskit, Some((&ring, &roster)));
             known(&next, &edges(&next));
             (ring, roster) = (next, now);
         }
