@@ -1,23 +1,46 @@
-//! Measures packet decoding: time, packets per second and allocations. Run `cargo bench --bench decode`.
+//! Measures packet decoding: time and allocations. Run `cargo bench --bench decode`.
 #![allow(clippy::unwrap_used)]
+
+use std::hint::black_box;
 
 use annulus_core::wire::message::{Alive, MemberState, Message, NodeName, PushNode, PushPull, WireIp};
 use annulus_core::wire::{
     Compression, Key, Keyring, Label, PacketOptions, StreamDecoder, StreamMessage, StreamSide, VSN, decode_packet,
     encode_message, encode_packets, encode_reply,
 };
-
+use annulus_testkit::measure::table::Table;
+use annulus_testkit::measure::timing;
 use bytes::Bytes;
-use divan::counter::{BytesCount, ItemsCount};
-use divan::{AllocProfiler, Bencher, black_box};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-#[global_allocator]
-static ALLOC: AllocProfiler = AllocProfiler::system();
-
 fn main() {
-    divan::main();
+    let mut table = Table::new("decode", ["Input", "Time", "Allocations"]);
+    let plain = PacketOptions::default();
+    table.row("One alive message", decode(&packet(1, &plain), &plain));
+    table.row("Ten alive messages", decode(&packet(10, &plain), &plain));
+    let encrypted = packet(10, &keyed());
+    table.row("Ten messages, with a cluster label and encryption", decode(&encrypted, &keyed()));
+    for (name, compression) in [("LZW", Compression::Lzw), ("snappy", Compression::Snappy)] {
+        let options = PacketOptions { compression, ..keyed() };
+        let compressed = packet(10, &options);
+        assert!(compressed.len() < encrypted.len(), "the packet is not compressed");
+        table.row(
+            format!("Ten messages, with a label, encryption and {name} compression"),
+            decode(&compressed, &options),
+        );
+    }
+    let other = PacketOptions { keyring: Keyring::new([Key::new(&[8; 32]).unwrap()]).unwrap(), ..keyed() };
+    let reject = || decode_packet(black_box(&encrypted), black_box(&other)).unwrap_err();
+    table.row("Ten messages, encrypted with an unknown key and therefore rejected", measure(reject));
+    table.row("Full state (push/pull) of 1,000 members", push_pull(1000));
+    table.print(&format!("Median (range) of {} batches", timing::SAMPLES));
+}
+
+/// Returns the time and the allocations of one call, as table cells.
+fn measure<R>(call: impl Fn() -> R) -> [String; 2] {
+    let time = timing::batches(|| (), |()| call()).time();
+    [time, allocation_counter::measure(|| drop(black_box(call()))).count_total.to_string()]
 }
 
 fn addr(index: u32) -> WireIp {
@@ -46,60 +69,12 @@ fn packet(members: u32, options: &PacketOptions) -> Bytes {
     encode_packets(&parts, options, true, &mut StdRng::seed_from_u64(1)).remove(0)
 }
 
-fn decode(bencher: Bencher<'_, '_>, packet: &Bytes, options: &PacketOptions) {
-    bencher
-        .counter(ItemsCount::new(1u32))
-        .bench_local(|| decode_packet(black_box(packet), black_box(options)).unwrap().messages.len());
-}
-
-#[divan::bench(sample_size = 1_000)]
-fn one_alive(bencher: Bencher<'_, '_>) {
-    let options = PacketOptions::default();
-    decode(bencher, &packet(1, &options), &options);
-}
-
-#[divan::bench(sample_size = 1_000)]
-fn user_message(bencher: Bencher<'_, '_>) {
-    let options = PacketOptions::default();
-    let user = [encode_message(&Message::User(vec![7; 1_000].into()))];
-    let packet = encode_packets(&user, &options, true, &mut StdRng::seed_from_u64(1)).remove(0);
-    decode(bencher, &packet, &options);
-}
-
-#[divan::bench(sample_size = 1_000)]
-fn compound_of_10(bencher: Bencher<'_, '_>) {
-    let options = PacketOptions::default();
-    decode(bencher, &packet(10, &options), &options);
-}
-
-#[divan::bench(sample_size = 1_000)]
-fn encrypted_compound_of_10(bencher: Bencher<'_, '_>) {
-    let options = keyed();
-    decode(bencher, &packet(10, &options), &options);
-}
-
-#[divan::bench(args = ["lzw", "snappy"], sample_size = 1_000)]
-fn encrypted_compressed_compound_of_10(bencher: Bencher<'_, '_>, algorithm: &str) {
-    let compression = if algorithm == "lzw" { Compression::Lzw } else { Compression::Snappy };
-    let options = PacketOptions { compression, ..keyed() };
-    let packet = packet(10, &options);
-    assert!(packet.len() < self::packet(10, &keyed()).len(), "it is compressed");
-    decode(bencher, &packet, &options);
-}
-
-/// Measures the cost of rejecting a forged packet when encryption is on.
-#[divan::bench(sample_size = 1_000)]
-fn forgery(bencher: Bencher<'_, '_>) {
-    let packet = packet(10, &keyed());
-    let other = PacketOptions { keyring: Keyring::new([Key::new(&[8; 32]).unwrap()]).unwrap(), ..keyed() };
-    bencher
-        .counter(ItemsCount::new(1u32))
-        .bench_local(|| decode_packet(black_box(&packet), black_box(&other)).unwrap_err());
+fn decode(packet: &Bytes, options: &PacketOptions) -> [String; 2] {
+    measure(|| decode_packet(black_box(packet), black_box(options)).unwrap().messages.len())
 }
 
 /// Measures decoding the push/pull (full state exchange) of a cluster with `members` members.
-#[divan::bench(args = [100, 1_000], sample_size = 10)]
-fn push_pull(bencher: Bencher<'_, '_>, members: u32) {
+fn push_pull(members: u32) -> [String; 2] {
     let nodes = (0..members).map(|index| PushNode {
         name: NodeName::from(format!("ingester-{index}")),
         addr: addr(index),
@@ -117,9 +92,9 @@ fn push_pull(bencher: Bencher<'_, '_>, members: u32) {
     });
     let options = PacketOptions::default();
     let bytes = encode_reply(&message, &options, &Label::NONE, &mut StdRng::seed_from_u64(1));
-    bencher.counter(BytesCount::new(bytes.len())).bench_local(|| {
+    measure(|| {
         let mut decoder = StreamDecoder::new(&options, StreamSide::Dialed);
         decoder.feed(black_box(&bytes)).unwrap();
         decoder.poll().unwrap()
-    });
+    })
 }

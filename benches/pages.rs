@@ -14,6 +14,8 @@ use annulus::http::{Api, Method, in_process};
 use annulus::kv::{CasAction, Value};
 use annulus_testkit::cluster::fleet::{self, RING, RING_KEY};
 use annulus_testkit::measure::large_ring;
+use annulus_testkit::measure::samples::{Samples, time};
+use annulus_testkit::measure::table::Table;
 use http_body_util::BodyExt;
 
 const INSTANCES: usize = 1000;
@@ -48,27 +50,21 @@ async fn main() {
     let handle = node.ring(RING).unwrap();
     handle.wait_until(|ring| ring.instances().len() > INSTANCES).await.unwrap();
 
-    println!("{:<24} {:>9} {:>9} {:>9} {:>14}", "page", "KiB", "p50 ms", "max ms", "node thread ms");
+    let mut table = Table::new("pages", ["Page", "Size, KiB", "Time", "Mean CPU time on the node's thread"]);
     let ring = format!("/ring/{RING}");
     let look_up = format!("{ring}?key=tenant-7");
-    for path in ["/", &ring, &look_up, "/memberlist", "/store", "/migration", "/actors", "/config"] {
+    for path in ["/", &ring, &look_up, "/store", "/config"] {
         show(&node, path).await;
         let (mut times, before, mut size) = (Vec::new(), node_threads(), 0);
         for _ in 0..TIMES {
             let begun = Instant::now();
             size = show(&node, path).await;
-            times.push(begun.elapsed());
+            times.push(begun.elapsed().as_nanos() as f64);
         }
-        let used = node_threads() - before;
-        times.sort();
-        let ms = |time: Duration| time.as_secs_f64() * 1000.0;
-        println!(
-            "{path:<24} {:>9.1} {:>9.2} {:>9.2} {:>14.3}",
-            size as f64 / 1024.0,
-            ms(times[TIMES / 2]),
-            ms(times[TIMES - 1]),
-            ms(used) / TIMES as f64,
-        );
+        let used = (node_threads() - before).as_nanos() as f64 / TIMES as f64;
+        let times: Samples = times.into_iter().collect();
+        table.row(format!("`{path}`"), [size.div_ceil(1024).to_string(), times.time(), time(used)]);
     }
+    table.print(&format!("Median (range) of {TIMES} requests"));
     node.stop().await;
 }

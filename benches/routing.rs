@@ -8,12 +8,14 @@
 
 use std::convert::Infallible;
 use std::hint::black_box;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use annulus::config::{RingConfig, StoreKind};
 use annulus::routing::RouteLayer;
 use annulus::stores::memory::Memory;
 use annulus::{Config, Node, Operation, key_hash};
+use annulus_testkit::measure::samples::Samples;
+use annulus_testkit::measure::table::Table;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
@@ -24,7 +26,8 @@ use tokio::net::TcpListener;
 use tower::{Layer, Service, service_fn};
 
 const CALLS: u32 = 200_000;
-const REQUESTS: usize = 5000;
+const REQUESTS: usize = 1000;
+const ROUNDS: usize = 5;
 
 fn key(request: &Parts) -> Option<u32> {
     request.uri.path().strip_prefix("/users/").map(key_hash)
@@ -55,8 +58,8 @@ where
     begun.elapsed().as_nanos() as f64 / f64::from(CALLS)
 }
 
-/// Returns the median latency of sequential requests on one connection.
-async fn requests(client: &reqwest::Client, url: &str) -> Duration {
+/// Returns the median latency of sequential requests on one connection, in nanoseconds.
+async fn requests(client: &reqwest::Client, url: &str) -> f64 {
     let mut times = Vec::new();
     for _ in 0..REQUESTS {
         let begun = Instant::now();
@@ -64,7 +67,7 @@ async fn requests(client: &reqwest::Client, url: &str) -> Duration {
         times.push(begun.elapsed());
     }
     times.sort();
-    times[REQUESTS / 2]
+    times[REQUESTS / 2].as_nanos() as f64
 }
 
 #[tokio::main]
@@ -77,15 +80,25 @@ async fn main() {
     let path = (0..).map(|user| format!("/users/{user}")).find(is_ours).unwrap();
 
     let bare = service_fn(async |_: Request| Ok::<_, Infallible>(Response::new(Body::empty())));
-    let plain = calls(bare, &path).await;
-    let routed = calls(RouteLayer::new(ring.clone(), key).layer(bare), &path).await;
-    println!("served where it arrives: {:.0} ns more than without the layer ({plain:.0} ns)", routed - plain);
-
     let client = annulus_testkit::http_client().build().unwrap();
-    let direct = requests(&client, &format!("http://{here}{path}")).await;
-    let handed_on = requests(&client, &format!("http://{there}{path}")).await;
-    println!("asked at its owner:      {:.0} µs", direct.as_secs_f64() * 1e6);
-    println!("handed on to its owner:  {:.0} µs", handed_on.as_secs_f64() * 1e6);
+    let mut rounds = Vec::new();
+    for _ in 0..ROUNDS {
+        let plain = calls(bare, &path).await;
+        let routed = calls(RouteLayer::new(ring.clone(), key).layer(bare), &path).await;
+        let direct = requests(&client, &format!("http://{here}{path}")).await;
+        let forwarded = requests(&client, &format!("http://{there}{path}")).await;
+        rounds.push([routed - plain, direct, forwarded]);
+    }
+    let titles = [
+        "Overhead of the routing middleware, `RouteLayer`, on a request that the node serves itself",
+        "HTTP request sent directly to the key's owner",
+        "HTTP request sent to another node, which forwards it to the owner",
+    ];
+    let mut table = Table::new("routing", ["Request", "Time"]);
+    for (row, title) in titles.into_iter().enumerate() {
+        table.row(title, [rounds.iter().map(|round| round[row]).collect::<Samples>().time()]);
+    }
+    table.print(&format!("Median (range) of {ROUNDS} rounds"));
     a.stop().await;
     b.stop().await;
 }

@@ -18,6 +18,8 @@ use annulus::env::Env;
 use annulus::transport::MemoryNetwork;
 use annulus_testkit::cluster::simulation::{Heartbeats, LargeCluster};
 use annulus_testkit::measure::process_stats::cpu_seconds;
+use annulus_testkit::measure::samples::Samples;
+use annulus_testkit::measure::table::Table;
 use clap::Parser;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
@@ -36,7 +38,7 @@ struct Options {
     /// Tokens of each instance. With 0 whole nodes have no ring.
     #[arg(long, default_value_t = 16)]
     tokens: u32,
-    /// Virtual seconds that are measured.
+    /// Virtual seconds that are measured. With `--cores`, the length of each of three windows.
     #[arg(long, default_value_t = 30)]
     seconds: u32,
     /// Seconds between two heartbeats of an instance.
@@ -67,18 +69,33 @@ fn main() {
 fn measure_cores(options: &Options) {
     /// An upper bound on the time that a heartbeat takes to reach every node.
     const SPREAD: Duration = Duration::from_secs(4);
-    println!("| nodes | sent by a node, KB/s | processor, s for a second | heartbeats missing after 4 s, % |");
-    println!("|--:|--:|--:|--:|");
+    const WINDOWS: usize = 3;
+    let heads = [
+        "Nodes",
+        "KB/s sent per node",
+        "CPU seconds per simulated second, all nodes",
+        "Heartbeats missing after 4 s, %",
+    ];
+    let mut table = Table::new("scale", heads);
     for count in options.nodes.iter().copied().map(usize::from) {
         let (mut cluster, period) = (LargeCluster::new(count, 1), Duration::from_secs(options.period));
         let mut heartbeats = Heartbeats::new(&mut cluster, count, options.tokens as usize, period);
         heartbeats.run(&mut cluster, SPREAD);
-        let (before, used, seconds) = (cluster.sent, processor(), f64::from(options.seconds));
-        heartbeats.run(&mut cluster, Duration::from_secs_f64(seconds));
-        let took = (processor() - used) / seconds;
-        let sent = (cluster.sent - before) as f64 / count as f64 / seconds / 1000.0;
-        println!("| {count} | {sent:.1} | {took:.2} | {:.4} |", 100.0 * heartbeats.missing(&cluster, SPREAD));
+        let windows: [[f64; 3]; WINDOWS] = std::array::from_fn(|_| {
+            let (before, used, seconds) = (cluster.sent, processor(), f64::from(options.seconds));
+            heartbeats.run(&mut cluster, Duration::from_secs_f64(seconds));
+            let took = (processor() - used) / seconds;
+            let sent = (cluster.sent - before) as f64 / count as f64 / seconds / 1000.0;
+            [sent, took, 100.0 * heartbeats.missing(&cluster, SPREAD)]
+        });
+        let cell = |column: usize| windows.iter().map(|window| window[column]).collect::<Samples>().plain();
+        table.row(count, [0, 1, 2].map(cell));
     }
+    let Options { seconds, tokens, period, .. } = options;
+    table.print(&format!(
+        "Median (range) of {WINDOWS} windows of {seconds} s, with {tokens} tokens per instance and a heartbeat every \
+         {period} s"
+    ));
 }
 
 async fn measure(count: u16, options: &Options) {

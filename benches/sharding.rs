@@ -18,6 +18,8 @@ use annulus::stores::etcd::{EtcdBackend, EtcdOptions};
 use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Config, Node, key_hash};
 use annulus_core::sharding::place;
+use annulus_testkit::measure::samples::{Samples, digits};
+use annulus_testkit::measure::table::Table;
 use annulus_testkit::measure::timing;
 use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::{PortLease, wait_until};
@@ -39,28 +41,38 @@ const SIMULATED_NODES: usize = 10;
 const LINK_DELAY: Duration = Duration::from_millis(1);
 const STORE_DELAY: Duration = Duration::from_millis(2);
 
-/// The results, each with its target.
+/// The results, each with its aim.
 struct Report {
     quick: bool,
-    rows: Vec<String>,
+    table: Table,
     missed: Vec<String>,
 }
 
 impl Report {
-    fn at_most(&mut self, name: &str, value: f64, aim: f64) {
-        self.rows.push(format!("| {name} | {value:.2} | {aim} |"));
+    /// Records a missed aim, without a row in the table.
+    fn check(&mut self, name: &str, value: f64, aim: f64) {
         if value > aim {
-            self.missed.push(name.to_owned());
+            self.missed.push(format!("{name}: {} instead of at most {aim}", digits(value)));
         }
     }
 
-    /// Like [`Self::at_most`], for a timing result. With `--quick`, it is not compared with `aim`.
-    fn time(&mut self, name: &str, value: f64, aim: f64) {
-        if self.quick { self.note(name, value) } else { self.at_most(name, value, aim) }
+    /// Adds a row of times. With `--quick`, their median is not compared with `aim`.
+    fn time(&mut self, name: &str, samples: &Samples, aim: Option<f64>) {
+        self.table.row(name, [samples.plain(), aim.map(|aim| aim.to_string()).unwrap_or_default()]);
+        if let Some((median, aim)) = samples.median().zip(aim).filter(|_| !self.quick) {
+            self.check(name, median, aim);
+        }
     }
 
-    fn note(&mut self, name: &str, value: f64) {
-        self.rows.push(format!("| {name} | {value:.2} | |"));
+    /// Adds the rows for a set of handoff pauses, in milliseconds.
+    fn pauses(&mut self, name: &str, mut pauses: Vec<f64>) {
+        let p99 = Samples::from_iter([timing::quantile(&mut pauses, 0.99)]);
+        self.time(&format!("{name}, ms"), &pauses.into_iter().collect(), None);
+        self.time(&format!("{name}, p99, ms"), &p99, Some(100.0));
+    }
+
+    fn print(&self, table: &Table, method: &str) {
+        table.print(&format!("{method}{}", if self.quick { ", with `--quick`" } else { "" }));
     }
 }
 
@@ -91,16 +103,10 @@ fn ratios(samples: &[[f64; 2]]) -> [f64; 2] {
     [sum(0) / sum(1), samples.iter().map(|[moved, necessary]| moved / necessary.max(1.0)).fold(0.0, f64::max)]
 }
 
-/// Returns the percentage of fleets with more than 1.5 times the necessary moves.
-fn percent_over(samples: &[[f64; 2]]) -> f64 {
-    100.0 * samples.iter().filter(|[moved, necessary]| *moved > 1.5 * necessary).count() as f64 / samples.len() as f64
-}
-
 fn placement(report: &mut Report) {
-    println!(
-        "| Nodes | Shards | Fleets | Fair share | Busiest | Least loaded: median, worst | Moves on a join: mean, worst | Moves on a death: mean, worst |"
-    );
-    println!("|--:|--:|--:|--:|--:|--:|--:|--:|");
+    let heads = ["Nodes", "Shards", "Fleets", "Fair share", "Busiest", "Least loaded: median, worst"];
+    let moved = ["Moves on a join: mean, worst", "Moves on a death: mean, worst"];
+    let mut table = Table::new("sharding-placement", heads.into_iter().chain(moved));
     let mut overload = 0.0_f64;
     for (row, (nodes, shards, fleets)) in SIZES.into_iter().enumerate() {
         let fleets = if report.quick && row > 0 { fleets.div_ceil(20) } else { fleets };
@@ -118,26 +124,28 @@ fn placement(report: &mut Report) {
         let fair = f64::from(shards) / nodes as f64;
         let [median, fewest] = [0.5, 0.0].map(|share| timing::quantile(&mut least, share));
         let ([join, worst_join], [death, worst_death]) = (ratios(&joins), ratios(&deaths));
-        println!(
-            "| {nodes} | {shards} | {fleets} | {fair:.1} | {busiest} | {median}, {fewest} | {join:.2}, {worst_join:.2} \
-             | {death:.2}, {worst_death:.2} |"
-        );
+        let loads = [shards.to_string(), fleets.to_string(), format!("{fair:.1}"), busiest.to_string()];
+        let pairs = [
+            format!("{median}, {fewest}"),
+            format!("{join:.2}, {worst_join:.2}"),
+            format!("{death:.2}, {worst_death:.2}"),
+        ];
+        table.row(nodes, loads.into_iter().chain(pairs));
         overload = overload.max(busiest as f64 / (11 * shards as usize).div_ceil(10 * nodes) as f64);
         if row == 0 {
-            report.at_most("Mean moves when a node joins 10, relative to the necessary ones", join, 1.5);
-            report.at_most("Mean moves when one of 10 nodes dies, relative to the necessary ones", death, 1.5);
-            report.note("Fleets of 10 above that aim on a join, %", percent_over(&joins));
-            report.note("Fleets of 10 above that aim on a death, %", percent_over(&deaths));
+            report.check("Mean moves when a node joins 10, relative to the necessary ones", join, 1.5);
+            report.check("Mean moves when one of 10 nodes dies, relative to the necessary ones", death, 1.5);
         }
     }
-    report.at_most("Busiest node, relative to 1.1 times its fair share, rounded up", overload, 1.0);
+    report.check("Busiest node, relative to 1.1 times its fair share, rounded up", overload, 1.0);
+    report.print(&table, "Deterministic");
     let ids = ids(0, 1000);
     let builds = (0..if report.quick { 1 } else { 21 }).map(|_| {
         let began = Instant::now();
         black_box(owners(4096, ids.iter()));
         began.elapsed().as_secs_f64() * 1000.0
     });
-    report.time("Placing 4,096 shards on 1,000 nodes, ms", timing::median(builds), 50.0);
+    report.time("Placing 4,096 shards on 1,000 nodes, ms", &builds.collect(), Some(50.0));
 }
 
 /// Records when shards stop and start. The benchmark's shards do no other work.
@@ -197,11 +205,9 @@ impl Fleet {
             sharding.resume();
             self.settle(NODES).await?;
         }
-        let mut pauses = std::mem::take(&mut self.timeline.lock().expect("no task panics").pauses);
+        let pauses = std::mem::take(&mut self.timeline.lock().expect("no task panics").pauses);
         ensure!(!pauses.is_empty(), "no shard moved");
-        let name = |figure: &str| format!("Pause in a handoff {mode}, {figure}, ms");
-        report.note(&name(&format!("median of {}", pauses.len())), timing::quantile(&mut pauses, 0.5));
-        report.time(&name("p99"), timing::quantile(&mut pauses, 0.99), 100.0);
+        report.pauses(&format!("Pause in a handoff {mode}"), pauses);
         Ok(())
     }
 
@@ -288,20 +294,18 @@ fn simulated_handoffs(mode: &str, store: Option<DistantStore>, report: &mut Repo
         cluster.restart(number);
         cluster.advance(Duration::from_secs(5));
     }
-    let mut pauses = std::mem::take(&mut timeline.lock().expect("no task panics").pauses);
+    let pauses = std::mem::take(&mut timeline.lock().expect("no task panics").pauses);
     ensure!(pauses.len() >= SHARDS as usize, "only {} shards moved", pauses.len());
-    let name = |figure: &str| format!("Simulated pause in a handoff {mode}, {figure}, ms");
-    report.note(&name(&format!("median of {}", pauses.len())), timing::quantile(&mut pauses, 0.5));
-    report.at_most(&name("p99"), timing::quantile(&mut pauses, 0.99), 100.0);
+    report.pauses(&format!("Simulated pause {mode}"), pauses);
     Ok(())
 }
 
 /// Returns the nanoseconds and the allocations per call of `find`, over keys that cover all shards.
-fn lookups<T>(find: impl Fn(u32) -> T) -> (f64, f64) {
+fn lookups<T>(find: impl Fn(u32) -> T) -> (Samples, f64) {
     let keys: Vec<u32> = (0..4096).map(|tenant| key_hash(format!("tenant-{tenant}"))).collect();
     let all = || keys.iter().for_each(|key| drop(black_box(find(black_box(*key)))));
-    let nanos = timing::nanos(|| (), |_| all());
-    (nanos / keys.len() as f64, allocation_counter::measure(all).count_total as f64 / keys.len() as f64)
+    let nanos = timing::batches(|| (), |_| all());
+    (nanos.scaled(1.0 / keys.len() as f64), allocation_counter::measure(all).count_total as f64 / keys.len() as f64)
 }
 
 fn key_to_owner(sharding: &Sharding, report: &mut Report) {
@@ -309,12 +313,12 @@ fn key_to_owner(sharding: &Sharding, report: &mut Report) {
     let calls =
         [("sharding.owner", lookups(|key| sharding.owner(key))), ("table.owner", lookups(|key| table.owner(key)))];
     for (call, (nanos, allocations)) in calls {
-        report.time(&format!("`{call}(key)`, ns"), nanos, 20.0);
-        report.at_most(&format!("`{call}(key)`, allocations"), allocations, 0.0);
+        report.time(&format!("`{call}(key)`, ns"), &nanos, Some(20.0));
+        report.check(&format!("`{call}(key)`, allocations"), allocations, 0.0);
     }
     let (nanos, allocations) = lookups(|key| sharding.try_locate(key));
-    report.note("`sharding.try_locate(key)`, ns", nanos);
-    report.at_most("`sharding.try_locate(key)`, allocations", allocations, 0.0);
+    report.time("`sharding.try_locate(key)`, ns", &nanos, None);
+    report.check("`sharding.try_locate(key)`, allocations", allocations, 0.0);
 }
 
 #[tokio::main]
@@ -325,30 +329,36 @@ async fn real_time(report: &mut Report) -> Result<()> {
     fleet.stop().await;
 
     let Some(etcd) = Etcd::start() else {
+        report.table.incomplete("etcd is missing");
         report.missed.push("leases were not measured, because etcd is missing".to_owned());
         return Ok(());
     };
     let mut fleet = Fleet::start(Some(&etcd)).await?;
     fleet.handoffs("with leases", report).await?;
-    let (crashes, mut slowest) = (if report.quick { 1 } else { 3 }, 0.0_f64);
-    for _ in 0..crashes {
-        slowest = slowest.max(fleet.failover().await?);
+    let mut failovers = Vec::new();
+    for _ in 0..if report.quick { 1 } else { 3 } {
+        failovers.push(fleet.failover().await?);
     }
-    report.time(&format!("Slowest failover with a lease of {LEASE:?}, s"), slowest, LEASE.as_secs_f64() + 3.0);
+    let (name, aim) = (format!("Failover with a lease of {} s, s", LEASE.as_secs()), LEASE.as_secs_f64() + 3.0);
+    report.time(&name, &failovers.iter().copied().collect(), Some(aim));
+    if !report.quick {
+        report.check("Slowest failover, s", timing::quantile(&mut failovers, 1.0), aim);
+    }
     fleet.stop().await;
     Ok(())
 }
 
 fn main() -> Result<()> {
     let quick = std::env::args().any(|argument| argument == "--quick");
-    let mut report = Report { quick, rows: Vec::new(), missed: Vec::new() };
+    let table = Table::new("sharding", ["Measurement", "Result", "Aim, at most"]);
+    let mut report = Report { quick, table, missed: Vec::new() };
     placement(&mut report);
     simulated_handoffs("without leases", None, &mut report)?;
     simulated_handoffs("with leases", Some(DistantStore::default()), &mut report)?;
     real_time(&mut report)?;
-    println!("\n| Measurement | Result | Aim, at most |\n|---|--:|--:|\n{}", report.rows.join("\n"));
+    report.print(&report.table, "Median (range) of all handoffs, crashes or batches in one run");
     if !report.missed.is_empty() {
-        println!("\nMissed aims: {}", report.missed.join("; "));
+        println!("Missed aims: {}", report.missed.join("; "));
     }
     Ok(())
 }

@@ -9,21 +9,22 @@ use std::time::Instant;
 
 use annulus::clock::Now;
 use annulus::ring::{Instance, InstanceState, RingOptions, Snapshot};
-use annulus_testkit::measure::{large_ring, timing};
+use annulus_testkit::measure::large_ring;
+use annulus_testkit::measure::samples::Samples;
+use annulus_testkit::measure::table::Table;
 
 const INSTANCES: usize = 1000;
 const TOKENS: usize = 128;
 const ROUNDS: usize = 21;
-const AIM_MS: f64 = 10.0;
 
 /// A function that modifies an instance, given its index.
 type Change = fn(usize, &mut Instance);
 
 const CASES: [(&str, Change); 5] = [
-    ("all healthy", |_, _| ()),
-    ("one dead", |index, one| one.timestamp *= i64::from(index != 0)),
-    ("half dead", |index, one| one.timestamp *= i64::from(index.is_multiple_of(2))),
-    ("one zone leaving", |index, one| set_state(one, index.is_multiple_of(3), InstanceState::Leaving)),
+    ("All healthy", |_, _| ()),
+    ("One dead", |index, one| one.timestamp *= i64::from(index != 0)),
+    ("Half dead", |index, one| one.timestamp *= i64::from(index.is_multiple_of(2))),
+    ("A third leaving (one zone)", |index, one| set_state(one, index.is_multiple_of(3), InstanceState::Leaving)),
     ("99 % joining", |index, one| set_state(one, index >= INSTANCES / 100, InstanceState::Joining)),
 ];
 
@@ -33,8 +34,8 @@ fn set_state(one: &mut Instance, applies: bool, state: InstanceState) {
     }
 }
 
-/// Returns the median time in milliseconds.
-fn measure(change: Change, zone_awareness: bool) -> f64 {
+/// Returns the nanoseconds of each round.
+fn measure(change: Change, zone_awareness: bool) -> Samples {
     let mut desc = large_ring::desc(INSTANCES, TOKENS);
     for index in 0..INSTANCES {
         if let Some(mut one) = desc.instances.get_mut(&large_ring::id(index)) {
@@ -42,23 +43,20 @@ fn measure(change: Change, zone_awareness: bool) -> f64 {
         }
     }
     let options = RingOptions { zone_awareness, ..RingOptions::default() };
-    timing::median((0..ROUNDS).map(|_| {
+    let round = |_| {
         // A snapshot caches the result, so each round needs a new one.
         let snapshot = Snapshot::build(&desc, &options, Now::read().unix);
         let began = Instant::now();
         std::hint::black_box(snapshot.availability());
-        began.elapsed().as_secs_f64() * 1000.0
-    }))
+        began.elapsed().as_nanos() as f64
+    };
+    (0..ROUNDS).map(round).collect()
 }
 
 fn main() {
-    println!("| {INSTANCES} instances with {TOKENS} tokens | without zones, ms | three zones, ms |");
-    println!("|---|--:|--:|");
-    let mut slowest = 0.0_f64;
+    let mut table = Table::new("verdict", ["Instances", "Without zones", "Three zones"]);
     for (name, change) in CASES {
-        let [plain, zoned] = [false, true].map(|zone_awareness| measure(change, zone_awareness));
-        println!("| {name} | {plain:.2} | {zoned:.2} |");
-        slowest = slowest.max(plain).max(zoned);
+        table.row(name, [false, true].map(|zone_awareness| measure(change, zone_awareness).time()));
     }
-    println!("\nThe slowest case took {slowest:.1} ms. The aim is {AIM_MS} ms.");
+    table.print(&format!("Median (range) of {ROUNDS} rounds"));
 }

@@ -12,6 +12,7 @@ mod interop;
 mod membership;
 mod migration;
 mod node;
+mod performance_page;
 mod repo;
 mod ring;
 mod sharding;

@@ -6,21 +6,27 @@ use std::time::{Duration, Instant};
 use annulus::config::{Compression, Profile, RingConfig, TransportKind};
 use annulus::kv::{CasAction, Value as Stored};
 use annulus::ring::{Desc, RingCodec};
-use annulus::{Config, Node};
+use annulus::{Config, Node, Operation};
 use annulus_testkit::measure::fleet::{WAIT_TIMEOUT, live_count, node_config, seed};
 use annulus_testkit::measure::large_ring;
 use annulus_testkit::measure::process_stats::{Memory, cpu_seconds, loopback};
 use annulus_testkit::measure::timing::quantile;
 use annulus_testkit::wait_until;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use futures_util::StreamExt as _;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::FleetOptions;
 use crate::heartbeats::{self, KEY, Writes};
 
 /// The number of tokens per instance.
 const TOKENS: usize = 128;
+
+/// The name of the ring that each node maintains with `--rings`.
+const RING: &str = "bench";
+
+/// The number of keys that each node looks up before a window.
+const LOOKUPS: u32 = 100;
 
 /// Starts the nodes, runs the heartbeats, prints the measurements and exits.
 pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
@@ -38,32 +44,48 @@ pub(crate) fn main(instances: usize, options: &FleetOptions) -> Result<()> {
         }
         tokio::time::sleep(2 * options.beat).await;
 
-        writes.take();
-        let (cpu, bytes, began) = (cpu_seconds()?, loopback()?.0, Instant::now());
-        tokio::time::sleep(Duration::from_secs(options.seconds)).await;
-        let seconds = began.elapsed().as_secs_f64();
-        let (cpu, bytes) = (cpu_seconds()? - cpu, loopback()?.0 - bytes);
-        let (mut took, failed) = writes.take();
-        let resident = Memory::now()?.resident - before.resident;
-
-        let mut ages = heartbeats::ages(&nodes).await?;
-        let count = nodes.len() as f64;
-        let result = json!({
-            "cpu_cores": cpu / seconds,
-            "cas_p50_ms": quantile(&mut took, 0.5),
-            "cas_p99_ms": quantile(&mut took, 0.99),
-            "kb_per_s": bytes / seconds / count / 1e3,
-            "rss_mb": resident / count / 1024.0,
-            "written": took.len(),
-            "failed": failed,
-            "age_p50_s": quantile(&mut ages, 0.5),
-            "age_p99_s": quantile(&mut ages, 0.99),
-            "age_max_s": quantile(&mut ages, 1.0),
-        });
-        println!("{result}");
+        for _ in 0..options.windows {
+            if options.rings {
+                look_up(&nodes)?;
+            }
+            println!("{}", window(&nodes, &writes, before, Duration::from_secs(options.seconds)).await?);
+        }
         // The run is over, so skip the graceful leave.
         std::process::exit(0)
     })
+}
+
+/// Checks that every node's ring is ready for lookups.
+fn look_up(nodes: &[Node]) -> Result<()> {
+    for node in nodes {
+        let ring = node.ring(RING).context("the ring is not configured")?;
+        for key in 0..LOOKUPS {
+            ring.get(large_ring::scramble(key), Operation::Write)?;
+        }
+    }
+    Ok(())
+}
+
+/// Measures the nodes for one window. `before` is the process's memory before its first node started.
+async fn window(nodes: &[Node], writes: &Writes, before: Memory, length: Duration) -> Result<Value> {
+    writes.take();
+    let (cpu, bytes, began) = (cpu_seconds()?, loopback()?.0, Instant::now());
+    tokio::time::sleep(length).await;
+    let seconds = began.elapsed().as_secs_f64();
+    let (cpu, bytes) = (cpu_seconds()? - cpu, loopback()?.0 - bytes);
+    let (mut took, failed) = writes.take();
+    let resident = Memory::now()?.resident - before.resident;
+
+    let mut ages = heartbeats::ages(nodes).await?;
+    let count = nodes.len() as f64;
+    Ok(json!({
+        "cpu_ms_per_s": cpu * 1e3 / seconds / count,
+        "cas_p99_ms": quantile(&mut took, 0.99),
+        "kb_per_s": bytes / seconds / count / 1e3,
+        "rss_mb": resident / count / 1024.0,
+        "failed": failed,
+        "age_p99_s": quantile(&mut ages, 0.99),
+    }))
 }
 
 /// Starts the nodes and waits until each has the ring in its store. Every node watches the ring: as a configured ring
@@ -120,7 +142,7 @@ fn config(index: usize, seed: Option<String>, options: &FleetOptions) -> Config 
     config.memberlist.compact_gossip = !options.whole;
     if options.rings {
         // The node only reads the ring. The benchmark writes the heartbeats so that it can time them.
-        config.rings = vec![RingConfig::named("bench").with(|ring| {
+        config.rings = vec![RingConfig::named(RING).with(|ring| {
             ring.join = false;
             ring.zone_awareness_enabled = true;
         })];

@@ -1,15 +1,14 @@
 //! Compares the cost of ring heartbeats over gossip with dskit: N nodes in one process, using dskit's transport.
-//! Annulus sends compact heartbeats, or dskit's format with `--whole`.
 //!
 //! ```sh
-//! cargo bench --bench kv                                      # everything: some four minutes
-//! cargo bench --bench kv -- --instances 100 --seconds 10      # quick run: a minute
+//! cargo bench --bench kv -- --rings                  # nodes that keep a ring ready for lookups: 90 seconds
+//! cargo bench --bench kv -- --instances 300,1000     # nodes that only watch the key: three minutes
 //! ```
 //!
 //! The sides run one after the other, each in its own process and network namespace (needs root). The instances are
 //! spread over the nodes. Like a lifecycler, each instance writes a heartbeat every `--beat` with a compare-and-swap on
 //! its node's store. Every node watches the ring's key or, with `--rings`, maintains a ring for lookups as a server
-//! does. The measurement starts after two beats and lasts `--seconds`.
+//! does. The first window of the measurement starts after two beats.
 //!
 //! | file | subject |
 //! |---|---|
@@ -22,7 +21,6 @@ mod heartbeats;
 mod report;
 
 use std::net::TcpListener;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -33,17 +31,17 @@ use anyhow::{Context, Result, ensure};
 use clap::{Args, Parser, ValueEnum};
 use serde_json::Value;
 
-use self::report::Report;
+use self::report::Run;
 
 /// Measures the cost of ring heartbeats over gossip.
 #[derive(Debug, Parser)]
 struct Options {
     /// Sizes of the ring, with 128 tokens an instance.
-    #[arg(long, value_delimiter = ',', default_value = "100,300,1000")]
+    #[arg(long, value_delimiter = ',', default_value = "300")]
     instances: Vec<usize>,
     /// Which implementations to run.
-    #[arg(long, default_value = "both")]
-    side: Sides,
+    #[arg(long, value_delimiter = ',', default_value = "annulus,whole,dskit")]
+    side: Vec<Side>,
     /// Both sides in one cluster, with half of the nodes and instances each.
     #[arg(long)]
     mixed: bool,
@@ -57,12 +55,24 @@ struct Options {
     bench: bool,
 }
 
-/// Which implementations to run.
+/// An implementation and its encoding of heartbeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Sides {
-    Dskit,
+enum Side {
+    /// Annulus with compact heartbeats, its default.
     Annulus,
-    Both,
+    /// Annulus sending whole entries, as dskit does (`compact_gossip: false`).
+    Whole,
+    Dskit,
+}
+
+impl Side {
+    const fn title(self) -> &'static str {
+        match self {
+            Self::Annulus => "Annulus",
+            Self::Whole => "Annulus, full entries",
+            Self::Dskit => "dskit",
+        }
+    }
 }
 
 /// Options of the child process.
@@ -71,8 +81,11 @@ struct FleetOptions {
     /// How many nodes.
     #[arg(long, default_value_t = 20)]
     nodes: usize,
-    /// Length of the measurement, in seconds.
-    #[arg(long, default_value_t = 20)]
+    /// Number of windows in which the nodes are measured.
+    #[arg(long, default_value_t = 3)]
+    windows: usize,
+    /// Length of a window, in seconds.
+    #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// Time between the heartbeats of an instance.
     #[arg(long, default_value = "5s", value_parser = parse_duration)]
@@ -80,8 +93,8 @@ struct FleetOptions {
     /// Every node maintains a ring for lookups, instead of only watching the key.
     #[arg(long)]
     rings: bool,
-    /// Send whole entries, as dskit does (`compact_gossip: false`).
-    #[arg(long)]
+    /// Internal: the child process sends whole entries.
+    #[arg(long, hide = true)]
     whole: bool,
     /// Join the other side at this address, and write every other instance: with `--mixed`.
     #[arg(long, hide = true)]
@@ -93,65 +106,60 @@ fn main() -> Result<()> {
     if let Some(instances) = options.be_fleet {
         return fleet::main(instances, &options.fleet);
     }
-    let dskit = if options.side == Sides::Annulus { None } else { go::build("dskit-kv-bench", "dskit-kv-bench", &[]) };
-    let own = (options.side != Sides::Dskit).then(std::env::current_exe).transpose()?;
     let isolated = process_stats::has_namespaces();
-    let mut report = Report::default();
-    for instances in &options.instances {
-        if let (true, Some(dskit), Some(own)) = (options.mixed, &dskit, &own) {
-            mixed(*instances, dskit, own, &options.fleet, &mut report)?;
+    ensure!(isolated || options.mixed, "this benchmark needs network namespaces; run it as root");
+    let mut runs = Vec::new();
+    for instances in options.instances.iter().copied() {
+        if options.mixed {
+            runs.extend(mixed(instances, &options.fleet)?);
             continue;
         }
-        for (name, program, flag) in [("dskit", &dskit, "--instances"), ("Annulus", &own, "--be-fleet")] {
-            let Some(program) = program else { continue };
-            eprintln!("{name}: {instances} instances");
-            let arguments = [flag.to_owned(), instances.to_string()];
-            report.add(*instances, name, run(program, isolated, &arguments, &options.fleet).context(name)?);
+        for side in options.side.iter().copied() {
+            runs.push(run(side, instances, None, &options.fleet).context(side.title())?);
         }
     }
-    report.print();
-    let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
-    println!("\n`cargo bench --bench kv -- {}`", arguments.join(" "));
+    report::print(&runs, &options);
     Ok(())
 }
 
 /// Runs Annulus and dskit nodes in one cluster. Network traffic cannot be attributed to either implementation in this
 /// mode.
-fn mixed(instances: usize, dskit: &Path, own: &Path, options: &FleetOptions, report: &mut Report) -> Result<()> {
-    let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+fn mixed(instances: usize, options: &FleetOptions) -> Result<[Run; 2]> {
+    let port = Some(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port());
     let half = FleetOptions { nodes: options.nodes / 2, ..options.clone() };
-    let count = instances.to_string();
-    eprintln!("both: {instances} instances");
-    let (theirs, ours) = std::thread::scope(|scope| {
-        let arguments = ["--instances", &count, "--mixed", "--port", &port.to_string()].map(str::to_owned);
-        let half = &half;
-        let theirs = scope.spawn(move || run(dskit, false, &arguments, half));
-        let arguments = ["--be-fleet", &count, "--join", &format!("127.0.0.1:{port}")].map(str::to_owned);
-        let ours = run(own, false, &arguments, half);
-        (theirs.join(), ours)
+    let (dskit, annulus) = std::thread::scope(|scope| {
+        let dskit = scope.spawn(|| run(Side::Dskit, instances, port, &half));
+        let annulus = run(Side::Annulus, instances, port, &half);
+        (dskit.join(), annulus)
     });
-    let theirs = theirs.map_err(|_| anyhow::anyhow!("dskit's side was given up"))?;
-    for (name, figures) in [("dskit", theirs), ("Annulus", ours)] {
-        let mut figures = figures.context(name)?;
-        figures["kb_per_s"] = Value::Null;
-        report.add(instances, name, figures);
+    let dskit = dskit.map_err(|_| anyhow::anyhow!("dskit's side panicked"))?;
+    let mut runs = [annulus.context("Annulus")?, dskit.context("dskit")?];
+    for window in runs.iter_mut().flat_map(|run| &mut run.windows) {
+        window["kb_per_s"] = Value::Null;
     }
-    Ok(())
+    Ok(runs)
 }
 
-/// Runs one side and returns its measurements.
-fn run(program: &Path, isolated: bool, arguments: &[String], options: &FleetOptions) -> Result<Value> {
-    let mut command = if isolated { process_stats::in_namespace(program) } else { Command::new(program) };
-    command.args(arguments).args(["--nodes", &options.nodes.to_string(), "--seconds", &options.seconds.to_string()]);
+/// Runs one side: alone in a network namespace, or in a mixed cluster whose first dskit node listens on `mixed_port`.
+fn run(side: Side, instances: usize, mixed_port: Option<u16>, options: &FleetOptions) -> Result<Run> {
+    let (program, size_flag) = match side {
+        Side::Dskit => (go::build("dskit-kv-bench", "dskit-kv-bench", &[]).context("Go is missing")?, "--instances"),
+        Side::Annulus | Side::Whole => (std::env::current_exe()?, "--be-fleet"),
+    };
+    eprintln!("{}: {instances} instances", side.title());
+    let mut command = if mixed_port.is_some() { Command::new(program) } else { process_stats::in_namespace(&program) };
+    command.args([size_flag, &instances.to_string(), "--nodes", &options.nodes.to_string()]);
+    command.args(["--windows", &options.windows.to_string(), "--seconds", &options.seconds.to_string()]);
     command.args(["--beat", &format!("{}ms", options.beat.as_millis())]);
-    if options.rings {
-        command.arg("--rings");
-    }
-    // Pass `--whole` only to Annulus. dskit always sends whole entries and has no such flag.
-    if options.whole && program == std::env::current_exe()? {
-        command.arg("--whole");
+    command.args(options.rings.then_some("--rings")).args((side == Side::Whole).then_some("--whole"));
+    if let Some(port) = mixed_port {
+        match side {
+            Side::Dskit => command.args(["--mixed", "--port", &port.to_string()]),
+            Side::Annulus | Side::Whole => command.args(["--join", &format!("127.0.0.1:{port}")]),
+        };
     }
     let done = command.stderr(Stdio::inherit()).output()?;
     ensure!(done.status.success(), "it ended with {}", done.status);
-    Ok(serde_json::from_slice(&done.stdout)?)
+    let windows = serde_json::Deserializer::from_slice(&done.stdout).into_iter::<Value>();
+    Ok(Run { instances, side, windows: windows.collect::<Result<_, _>>()? })
 }

@@ -1,46 +1,56 @@
-//! Prints the Annulus and dskit results for each ring size, and the ratio of dskit to Annulus.
+//! Prints the results of each side and ring size, and the ratio of dskit to Annulus.
 
-use std::collections::BTreeMap;
-
-use annulus_testkit::measure::comparison::{digits, ratio};
+use annulus_testkit::measure::samples::Samples;
+use annulus_testkit::measure::table::Table;
 use serde_json::Value;
 
-/// The results, keyed by ring size and then by implementation.
-#[derive(Default)]
-pub(crate) struct Report(BTreeMap<usize, BTreeMap<&'static str, Value>>);
+use crate::{Options, Side};
 
-/// Each column's title and JSON field.
-const COLUMNS: &[(&str, &str)] = &[
-    ("CPU, cores in all", "cpu_cores"),
-    ("CAS p50, ms", "cas_p50_ms"),
-    ("p99, ms", "cas_p99_ms"),
-    ("KB/s a node", "kb_per_s"),
-    ("RSS a node, MB", "rss_mb"),
-    ("heartbeats written", "written"),
-    ("failed", "failed"),
-    ("their age where they are read: p50, s", "age_p50_s"),
-    ("p99, s", "age_p99_s"),
-    ("oldest, s", "age_max_s"),
+/// The results of one side with one ring size.
+pub(crate) struct Run {
+    pub(crate) instances: usize,
+    pub(crate) side: Side,
+    /// One JSON object per window.
+    pub(crate) windows: Vec<Value>,
+}
+
+/// Each column's title and JSON field. The first [`COSTS`] columns have ratios.
+const COLUMNS: [(&str, &str); 6] = [
+    ("CPU per node, ms/s", "cpu_ms_per_s"),
+    ("Memory per node, MiB", "rss_mb"),
+    ("Traffic per node, KB/s", "kb_per_s"),
+    ("CAS time p99, ms", "cas_p99_ms"),
+    ("Heartbeat age p99, s", "age_p99_s"),
+    ("Failed heartbeats", "failed"),
 ];
+const COSTS: usize = 3;
 
-impl Report {
-    pub(crate) fn add(&mut self, instances: usize, side: &'static str, result: Value) {
-        self.0.entry(instances).or_default().insert(side, result);
-    }
+/// The ring size of the README's figures.
+const HEADLINE_INSTANCES: usize = 300;
 
-    pub(crate) fn print(&self) {
-        let heads: Vec<&str> = COLUMNS.iter().map(|(head, _)| *head).collect();
-        println!("| instances | | {} |\n|---|---|{}", heads.join(" | "), "---|".repeat(heads.len()));
-        for (instances, sides) in &self.0 {
-            let figure = |side: &str, name: &str| sides.get(side)?[name].as_f64();
-            for side in sides.keys() {
-                let cells = COLUMNS.iter().map(|(_, name)| figure(side, name).map_or_else(|| "–".to_owned(), digits));
-                println!("| {instances} | {side} | {} |", cells.collect::<Vec<_>>().join(" | "));
+pub(crate) fn print(runs: &[Run], options: &Options) {
+    let heads = ["Instances", "Implementation"].into_iter().chain(COLUMNS.map(|(title, _)| title));
+    let mut table = Table::new(if options.fleet.rings { "node" } else { "kv" }, heads).label_columns(2);
+    let columns = |run: &Run| COLUMNS.map(|(_, field)| Samples::field(&run.windows, field));
+    for runs in runs.chunk_by(|one, next| one.instances == next.instances) {
+        for run in runs {
+            let cells = columns(run).map(|samples| samples.plain());
+            if options.fleet.rings && run.instances == HEADLINE_INSTANCES && run.side != Side::Whole {
+                let side = run.side.title().to_lowercase();
+                table.headline(&format!("node-cpu-{side}"), &cells[0]);
+                table.headline(&format!("node-memory-{side}"), &cells[1]);
             }
-            if sides.len() > 1 {
-                let cells = COLUMNS.iter().map(|(_, name)| ratio(figure("Annulus", name), figure("dskit", name)));
-                println!("| {instances} | dskit : Annulus | {} |", cells.collect::<Vec<_>>().join(" | "));
-            }
+            table.row(run.instances, [run.side.title().to_owned()].into_iter().chain(cells));
+        }
+        let Some(dskit) = runs.iter().find(|run| run.side == Side::Dskit).map(columns) else { continue };
+        for run in runs.iter().filter(|run| run.side != Side::Dskit) {
+            let ratios = dskit.iter().zip(columns(run)).take(COSTS).map(|(dskit, annulus)| dskit.ratio_to(&annulus));
+            let cells = [format!("dskit ÷ {}", run.side.title())].into_iter().chain(ratios);
+            table.row(run.instances, cells.chain(vec![String::new(); COLUMNS.len() - COSTS]));
         }
     }
+    if options.mixed || ![Side::Annulus, Side::Dskit].iter().all(|side| options.side.contains(side)) {
+        table.incomplete("the sides did not both run alone");
+    }
+    table.print(&format!("Median (range) of {} windows of {} s", options.fleet.windows, options.fleet.seconds));
 }

@@ -1,7 +1,7 @@
 //! Compares merging, cloning, encoding and decoding a ring value with dskit.
 //!
 //! ```sh
-//! cargo bench --bench kv_values      # two minutes
+//! cargo bench --bench kv_values      # 30 seconds
 //! ```
 //!
 //! The second table covers only Annulus. It shows the cost of receiving one heartbeat, by ring size.
@@ -16,9 +16,10 @@ mod values;
 
 use std::process::{Command, Stdio};
 
-use annulus_testkit::measure::comparison::{self, Row, digits, time};
+use annulus_testkit::measure::samples::Samples;
+use annulus_testkit::measure::table::Table;
 use annulus_testkit::peers::go;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use serde_json::Value;
 
@@ -31,48 +32,53 @@ struct Options {
     #[arg(long, default_value_t = 1000)]
     instances: usize,
     /// Sizes of the rings that receive a heartbeat.
-    #[arg(long, value_delimiter = ',', default_value = "100,300,1000,10000")]
+    #[arg(long, value_delimiter = ',', default_value = "100,1000,10000")]
     receivers: Vec<usize>,
-    /// Number of alternating rounds. Each figure is the minimum over all rounds.
-    #[arg(long, default_value_t = 7)]
+    /// Number of alternating rounds.
+    #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-const ROWS: &[Row] = &[
-    ("merge of a full ring into an equal one", "merge_equal", time),
-    ("the same by dskit's rule, which compares dates and no tokens", "merge_equal_by_dates", time),
-    ("an equal ring arrives: decode and merge", "arrives_equal", time),
-    ("merge of a full ring into an empty one", "merge_empty", time),
-    ("merge of one heartbeat", "merge_heartbeat", time),
-    ("clone", "clone", time),
-    ("encode", "encode", time),
-    ("decode", "decode", time),
-    ("encoded size, bytes", "encoded_size", digits),
+/// Each row's title and JSON field.
+const ROWS: [(&str, &str); 8] = [
+    ("Merge into an empty ring", "merge_empty"),
+    ("Merge into an identical ring", "merge_equal"),
+    ("Merge into an identical ring, with `merge_strategy: dskit`", "merge_equal_by_dates"),
+    ("Decode a ring and merge it into an identical one", "arrives_equal"),
+    ("Merge one heartbeat", "merge_heartbeat"),
+    ("Clone", "clone"),
+    ("Encode", "encode"),
+    ("Decode", "decode"),
 ];
 
 fn main() -> Result<()> {
     let options = Options::parse();
-    let round = || Ok([values::measure(options.instances)?, dskit(options.instances)?]);
-    let [ours, dskit] = comparison::in_rounds(options.rounds, round)?;
-    println!("{} instances with {} tokens each\n", options.instances, values::TOKENS);
-    comparison::print(ROWS, &ours, &dskit);
-    println!("\n| instances | a received heartbeat, from packet to snapshot | a compact one |\n|---|---|---|");
-    for instances in options.receivers {
-        let [whole, compact] = [Form::Whole, Form::Compact].map(|form| {
-            let rounds: Result<Vec<f64>> = (0..options.rounds).map(|_| received::nanos(instances, form)).collect();
-            rounds.map(|rounds| rounds.into_iter().fold(f64::INFINITY, f64::min))
-        });
-        println!("| {instances} | {} | {} |", time(whole?), time(compact?));
+    let method = format!("Median (range) of {} rounds", options.rounds);
+    let round = |_| Ok([values::measure(options.instances)?, dskit(options.instances)?]);
+    let rounds = (0..options.rounds).map(round).collect::<Result<Vec<_>>>()?;
+    let mut table = Table::new("kv_values", ["Operation", "Annulus", "dskit", "dskit ÷ Annulus"]);
+    for (title, field) in ROWS {
+        let [annulus, dskit] = [0, 1].map(|side| Samples::field(rounds.iter().map(|round| &round[side]), field));
+        table.row(title, [annulus.time(), dskit.time(), dskit.ratio_to(&annulus)]);
     }
+    table.print(&format!("{method}, {} instances", options.instances));
+
+    let mut table = Table::new("kv_values-heartbeat", ["Instances", "Full entry", "Compact heartbeat"]);
+    for instances in options.receivers {
+        let [whole, compact] = [Form::Whole, Form::Compact]
+            .map(|form| (0..options.rounds).map(|_| received::nanos(instances, form)).collect::<Result<Samples>>());
+        table.row(instances, [whole?.time(), compact?.time()]);
+    }
+    table.print(&method);
     Ok(())
 }
 
-/// Returns dskit's measurements, which are empty if Go is not installed.
+/// Returns dskit's measurements.
 fn dskit(instances: usize) -> Result<Value> {
-    let Some(program) = go::build("dskit-kv-bench", "dskit-kv-bench", &[]) else { return Ok(Value::Null) };
+    let program = go::build("dskit-kv-bench", "dskit-kv-bench", &[]).context("Go is missing")?;
     let arguments = ["-values".to_owned(), format!("-instances={instances}")];
     let done = Command::new(program).args(arguments).stderr(Stdio::inherit()).output()?;
     ensure!(done.status.success(), "dskit-kv-bench ended with {}", done.status);

@@ -45,6 +45,5 @@ pub(crate) fn measure(instances: usize) -> Result<Value> {
         "clone": nanos(|| (), |()| full.clone()),
         "encode": nanos(|| (), |()| RingCodec.encode(&stored)),
         "decode": nanos(|| (), |()| RingCodec.decode(&encoded)),
-        "encoded_size": encoded.len(),
     }))
 }

@@ -1,13 +1,14 @@
 //! Membership side by side with Go's memberlist: N nodes in one process, the same N and profile, the same machine.
 //!
 //! ```sh
-//! cargo bench --bench membership    # everything: some eight minutes
-//! cargo bench --bench membership -- --nodes 20 --profiles lan --no-busy # quick run: two minutes
+//! cargo bench --bench membership                                            # three minutes
+//! cargo bench --bench membership -- --nodes 5 --rounds 1 --idle 2           # quick run
+//! cargo bench --bench membership -- --storms --profiles lan,wan --busy      # only joins, also under load
 //! ```
 //!
 //! The Annulus side runs complete [`annulus::Node`]s, including actors and the gossip store, over loopback UDP and TCP.
 //! They share one thread (`NodeBuilder::start_local`), or each has its own as in a server (`--threads own`). The other
-//! side is `interop/memberlist-bench`, which is built if `go` is installed. Each cluster has its own process and
+//! side is `interop/memberlist-bench`, which needs Go. Each cluster has its own process and
 //! network namespace (`unshare --net`, needs root), so the loopback counters show only its traffic. Join storms run one
 //! at a time. The idle phase, which takes minutes, and the kills run in all clusters at once.
 //!
@@ -38,19 +39,22 @@ use self::runs::{Cluster, Runner, Side};
 #[derive(Debug, Parser)]
 struct Options {
     /// How many nodes: a cluster of each size goes through all phases.
-    #[arg(long, value_delimiter = ',', default_value = "20,50,100")]
+    #[arg(long, value_delimiter = ',', default_value = "20,100")]
     nodes: Vec<usize>,
     /// Profiles of the further join storms, with the largest number of nodes. All other phases are with `lan`.
-    #[arg(long, value_delimiter = ',', default_value = "lan,local,wan,grafana")]
+    #[arg(long, value_delimiter = ',')]
     profiles: Vec<String>,
-    /// Number of rounds.
-    #[arg(long, default_value_t = 1)]
+    /// Number of clusters per side and size.
+    #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Leave out the join storms beside a compiler.
+    /// Length of the idle phase in seconds, instead of one push/pull period.
     #[arg(long)]
-    no_busy: bool,
-    /// Leave out everything but join storms.
-    #[arg(long)]
+    idle: Option<u64>,
+    /// Repeat the further join storms beside a compiler.
+    #[arg(long, requires = "profiles")]
+    busy: bool,
+    /// Leave out everything but the further join storms.
+    #[arg(long, requires = "profiles")]
     storms: bool,
     /// Leave out memberlist.
     #[arg(long)]
@@ -104,16 +108,16 @@ fn main() -> Result<()> {
     }
     let runner = Runner::new(&options)?;
     let mut report = Report::new(options.json);
+    if !options.storms {
+        all_phases(&options, &runner, &mut report)?;
+    }
     for _ in 0..options.rounds {
-        if !options.storms {
-            all_phases(&options, &runner, &mut report)?;
-        }
         storms(&options, &runner, &mut report)?;
-        if !options.no_busy {
+        if options.busy {
             storms_beside_a_compiler(&options, &runner, &mut report)?;
         }
     }
-    report.print();
+    report.print(&options);
     Ok(())
 }
 
@@ -125,19 +129,22 @@ const SETTLE: Duration = Duration::from_secs(35);
 /// Runs the join, idle, kill and leave phases for each cluster size.
 fn all_phases(options: &Options, runner: &Runner, report: &mut Report) -> Result<()> {
     let mut clusters = Vec::new();
-    for nodes in &options.nodes {
+    for nodes in (0..options.rounds).flat_map(|_| &options.nodes) {
         for side in runner.sides() {
             let mut cluster = runner.start(side, *nodes, &options.cluster)?;
             cluster.ask("storm")?;
             clusters.push(cluster);
         }
     }
-    eprintln!("idle: some two minutes");
-    std::thread::sleep(SETTLE);
-    let period = |nodes| push_pull_interval(Duration::from_secs(30), nodes).as_secs();
+    if options.idle.is_none() {
+        eprintln!("idle: about two minutes");
+        std::thread::sleep(SETTLE);
+    }
+    let period = |nodes| options.idle.unwrap_or_else(|| push_pull_interval(Duration::from_secs(30), nodes).as_secs());
     together(&mut clusters, |cluster| format!("idle {}", period(cluster.nodes)))?;
     together(&mut clusters, |_| "kill".to_owned())?;
-    together(&mut clusters, |_| "leave".to_owned())?;
+    // A leave takes milliseconds of CPU on every node, so the clusters would delay each other.
+    clusters.iter_mut().try_for_each(|cluster| cluster.ask("leave"))?;
     for cluster in clusters {
         report.add(Scene::All, cluster.result());
     }

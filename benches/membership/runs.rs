@@ -4,12 +4,12 @@
 //! with one line of JSON, and exits at end of input.
 
 use std::env;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
 
 use annulus_testkit::measure::fleet::FleetProcess;
 use annulus_testkit::measure::process_stats::{has_namespaces, in_namespace};
-use anyhow::{Result, bail, ensure};
+use annulus_testkit::peers::go;
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Map, Value};
 
 use crate::{ClusterOptions, Options, Threads};
@@ -24,13 +24,16 @@ pub(crate) enum Side {
 /// Starts Annulus and memberlist clusters as child processes.
 pub(crate) struct Runner {
     go: Option<PathBuf>,
-    namespaces: bool,
 }
 
 impl Runner {
     pub(crate) fn new(options: &Options) -> Result<Self> {
-        let go = if options.no_go { None } else { go_program(options.go.as_deref())? };
-        Ok(Self { go, namespaces: has_namespaces() })
+        ensure!(has_namespaces(), "this benchmark needs network namespaces; run it as root");
+        if options.no_go {
+            return Ok(Self { go: None });
+        }
+        let go = options.go.clone().or_else(|| go::build("memberlist-bench", "memberlist-bench", &[]));
+        Ok(Self { go: Some(go.context("Go is missing; install it, or pass --no-go")?) })
     }
 
     /// Returns the sides in the order in which they run.
@@ -46,7 +49,7 @@ impl Runner {
             (Side::Memberlist, None) => bail!("memberlist takes no part"),
             (Side::Annulus, _) => &own,
         };
-        let mut command = if self.namespaces { in_namespace(program) } else { Command::new(program) };
+        let mut command = in_namespace(program);
         if side == Side::Annulus {
             command.args(["--threads", if options.threads == Threads::Own { "own" } else { "shared" }]);
         }
@@ -88,26 +91,4 @@ impl Cluster {
     pub(crate) fn result(self) -> Value {
         Value::Object(self.results)
     }
-}
-
-/// Returns the memberlist program: the given one, or one built with `go`. Returns `None` if Go is not installed.
-fn go_program(given: Option<&Path>) -> Result<Option<PathBuf>> {
-    if let Some(given) = given {
-        return Ok(Some(given.to_owned()));
-    }
-    if Command::new("go").arg("version").stdout(Stdio::null()).status().is_err() {
-        eprintln!("SKIPPED: memberlist, because there is no `go` to build interop/memberlist-bench with");
-        return Ok(None);
-    }
-    let source = annulus_testkit::root().join("interop/memberlist-bench");
-    if !source.is_dir() {
-        eprintln!(
-            "SKIPPED: memberlist, because interop/memberlist-bench is not in the package, only in the repository"
-        );
-        return Ok(None);
-    }
-    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("memberlist-bench");
-    let built = Command::new("go").current_dir(source).args(["build", "-o"]).arg(&program).arg(".").status()?;
-    ensure!(built.success(), "interop/memberlist-bench cannot be built");
-    Ok(Some(program))
 }

@@ -26,6 +26,7 @@ const (
 
 type fleet struct {
 	stores []*memberlist.Client
+	rings  []*ring.Ring
 	writes writes
 	// step is 2 when the other side writes every other instance.
 	step int
@@ -47,7 +48,7 @@ func start(nodes, instances, port int, rings, mixed bool) *fleet {
 			}))
 		}
 		if rings {
-			startRing(store)
+			f.rings = append(f.rings, startRing(store))
 		} else {
 			go store.WatchKey(context.Background(), key, func(any) bool { return true })
 		}
@@ -82,12 +83,23 @@ func startNode(index, port int, seed string) *memberlist.KV {
 	return node
 }
 
-func startRing(store *memberlist.Client) {
+func startRing(store *memberlist.Client) *ring.Ring {
 	config := ring.Config{HeartbeatTimeout: time.Minute, ReplicationFactor: 3, ZoneAwarenessEnabled: true}
 	strategy := ring.NewDefaultReplicationStrategy()
 	r, err := ring.NewWithStoreClientAndStrategy(config, "bench", key, store, strategy, nil, log.NewNopLogger())
 	measure.Check(err)
 	measure.Check(services.StartAndAwaitRunning(context.Background(), r))
+	return r
+}
+
+// lookUp checks that every node's ring is ready for lookups.
+func (f *fleet) lookUp() {
+	for _, r := range f.rings {
+		for number := range uint32(100) {
+			_, err := r.Get(measure.Scramble(number), ring.Write, nil, nil, nil)
+			measure.Check(err)
+		}
+	}
 }
 
 func (f *fleet) complete(instances int) bool {
@@ -107,31 +119,34 @@ func read(store *memberlist.Client) *ring.Desc {
 }
 
 // measure lets the instances write, and counts after two beats.
-func (f *fleet) measure(instances int, beat, length time.Duration) map[string]float64 {
+func (f *fleet) measure(instances int, beat time.Duration, windows int, length time.Duration, beforeKB float64) {
 	for i := 0; i < instances; i += f.step {
 		go f.writes.heartbeats(f.stores[i%len(f.stores)], measure.ID(i), beat)
 	}
 	time.Sleep(2 * beat)
+	for range windows {
+		f.lookUp()
+		measure.Answer(f.window(length, beforeKB))
+	}
+}
 
+// window measures the nodes for one window. beforeKB is the process's memory before its first node started.
+func (f *fleet) window(length time.Duration, beforeKB float64) map[string]float64 {
 	f.writes.take()
 	cpu, bytes, began := measure.CPUSeconds(), measure.LoopbackBytes(), time.Now()
 	time.Sleep(length)
 	seconds := time.Since(began).Seconds()
 	cpu, bytes = measure.CPUSeconds()-cpu, measure.LoopbackBytes()-bytes
 	took, failed := f.writes.take()
-	resident := measure.ResidentKB()
+	resident := measure.ResidentKB() - beforeKB
 
-	ages := f.ages()
+	count := float64(len(f.stores))
 	return map[string]float64{
-		"cpu_cores":  cpu / seconds,
-		"cas_p50_ms": measure.Quantile(took, 0.5),
-		"cas_p99_ms": measure.Quantile(took, 0.99),
-		"kb_per_s":   bytes / seconds / float64(len(f.stores)) / 1e3,
-		"rss_mb":     resident / 1024,
-		"written":    float64(len(took)),
-		"failed":     float64(failed),
-		"age_p50_s":  measure.Quantile(ages, 0.5),
-		"age_p99_s":  measure.Quantile(ages, 0.99),
-		"age_max_s":  measure.Quantile(ages, 1),
+		"cpu_ms_per_s": cpu * 1e3 / seconds / count,
+		"cas_p99_ms":   measure.Quantile(took, 0.99),
+		"kb_per_s":     bytes / seconds / count / 1e3,
+		"rss_mb":       resident / count / 1024,
+		"failed":       float64(failed),
+		"age_p99_s":    measure.Quantile(f.ages(), 0.99),
 	}
 }

@@ -2,7 +2,7 @@
 //
 // As it is, it stands beside `cargo bench --bench kv`: N nodes with dskit's memberlist store in one process, under the
 // heartbeats of a ring (benches/kv/fleet.rs does the same with ours). With -values it times what dskit does with the
-// value of a ring, for the bench kv_values. It prints one line of JSON and ends.
+// value of a ring, for the bench kv_values. It prints lines of JSON and ends.
 package main
 
 import (
@@ -16,7 +16,8 @@ func main() {
 	values := flag.Bool("values", false, "time operations on values instead")
 	instances := flag.Int("instances", 1000, "instances in the ring")
 	nodes := flag.Int("nodes", 20, "nodes")
-	seconds := flag.Int("seconds", 20, "length of the measurement")
+	windows := flag.Int("windows", 3, "number of windows, each reported as one line of JSON")
+	seconds := flag.Int("seconds", 5, "length of a window")
 	beat := flag.Duration("beat", 5*time.Second, "time between the heartbeats of an instance")
 	rings := flag.Bool("rings", false, "every node keeps a ring for look-ups, instead of only watching the key")
 	port := flag.Int("port", 0, "port of the first node")
@@ -28,7 +29,5 @@ func main() {
 	}
 	before := measure.ResidentKB()
 	fleet := start(*nodes, *instances, *port, *rings, *mixed)
-	figures := fleet.measure(*instances, *beat, time.Duration(*seconds)*time.Second)
-	figures["rss_mb"] = (figures["rss_mb"] - before/1024) / float64(*nodes)
-	measure.Answer(figures)
+	fleet.measure(*instances, *beat, *windows, time.Duration(*seconds)*time.Second, before)
 }

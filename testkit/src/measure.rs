@@ -1,6 +1,5 @@
 //! Timing, process statistics and reports for benchmarks and performance tests.
 
-pub mod comparison;
 pub mod fleet;
 pub mod large_ring;
 pub mod process_stats;

@@ -41,6 +41,11 @@ impl FleetProcess {
         Ok(Self { child, replies, reply_timeout: Duration::MAX })
     }
 
+    /// Returns the process id.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Limits the wait for each reply. By default there is no limit.
     pub fn with_reply_timeout(mut self, timeout: Duration) -> Self {
         self.reply_timeout = timeout;

@@ -1,23 +1,47 @@
 //! Process statistics from Linux, and network namespaces for measuring one process's traffic.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-/// Returns the CPU time that all threads of this process have used, in seconds.
-///
-/// Sums each thread's `schedstat` in `/proc`, which counts nanoseconds. The ticks in `stat` are too coarse for a few
-/// idle nodes. Threads that have exited are not counted, so compare two results only if the same threads were running.
-pub fn cpu_seconds() -> Result<f64> {
-    let mut nanos = 0;
-    for thread in fs::read_dir("/proc/self/task")? {
-        // A thread may end between listing and reading.
-        let Ok(text) = fs::read_to_string(thread?.path().join("schedstat")) else { continue };
-        nanos += text.split_whitespace().next().context("an empty schedstat")?.parse::<u64>()?;
+/// A process whose statistics are read from `/proc`.
+pub struct Process(PathBuf);
+
+impl Process {
+    #[must_use]
+    pub fn with_id(id: u32) -> Self {
+        Self(format!("/proc/{id}").into())
     }
-    Ok(nanos as f64 / 1e9)
+
+    /// Returns the CPU time that all threads have used, in seconds.
+    ///
+    /// Sums each thread's `schedstat`, which counts nanoseconds. The ticks in `stat` are too coarse for a few idle
+    /// nodes. Threads that have exited are not counted, so compare two results only if the same threads were running.
+    pub fn cpu_seconds(&self) -> Result<f64> {
+        let mut nanos = 0;
+        for thread in fs::read_dir(self.0.join("task"))? {
+            // A thread may end between listing and reading.
+            let Ok(text) = fs::read_to_string(thread?.path().join("schedstat")) else { continue };
+            nanos += text.split_whitespace().next().context("an empty schedstat")?.parse::<u64>()?;
+        }
+        Ok(nanos as f64 / 1e9)
+    }
+
+    /// Returns the bytes and packets that the loopback interface of the process's network namespace has carried.
+    pub fn loopback(&self) -> Result<(f64, f64)> {
+        let devices = fs::read_to_string(self.0.join("net/dev"))?;
+        let line = devices.lines().find_map(|line| line.trim().strip_prefix("lo:")).context("no loopback interface")?;
+        let mut counts = line.split_whitespace();
+        let mut next = || anyhow::Ok(counts.next().context("a short line in /proc/net/dev")?.parse::<f64>()?);
+        Ok((next()?, next()?))
+    }
+}
+
+/// Returns [`Process::cpu_seconds`] for this process.
+pub fn cpu_seconds() -> Result<f64> {
+    Process("/proc/self".into()).cpu_seconds()
 }
 
 /// Memory of this process that is resident, in KiB.
@@ -41,13 +65,9 @@ impl Memory {
     }
 }
 
-/// Returns the bytes and packets that this network namespace's loopback interface has carried.
+/// Returns [`Process::loopback`] for this process.
 pub fn loopback() -> Result<(f64, f64)> {
-    let devices = fs::read_to_string("/proc/net/dev")?;
-    let line = devices.lines().find_map(|line| line.trim().strip_prefix("lo:")).context("no loopback interface")?;
-    let mut counts = line.split_whitespace();
-    let mut next = || anyhow::Ok(counts.next().context("a short line in /proc/net/dev")?.parse::<f64>()?);
-    Ok((next()?, next()?))
+    Process("/proc/self".into()).loopback()
 }
 
 /// Runs a program in a network namespace of its own, in which loopback is up.

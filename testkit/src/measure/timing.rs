@@ -3,8 +3,10 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
+use super::samples::Samples;
+
 /// How many batches an operation is timed in.
-const SAMPLES: usize = 11;
+pub const SAMPLES: usize = 11;
 
 /// How long a batch should take.
 const BATCH_DURATION: Duration = Duration::from_millis(20);
@@ -14,7 +16,12 @@ const MAX_BATCH_SIZE: usize = 1000;
 
 /// Returns the nanoseconds per `run`, as the median over batches. Creating and dropping the input from `prepare` is not
 /// timed. Dropping the result is timed, because a real program pays for it too.
-pub fn nanos<T, R>(mut prepare: impl FnMut() -> T, mut run: impl FnMut(&mut T) -> R) -> f64 {
+pub fn nanos<T, R>(prepare: impl FnMut() -> T, run: impl FnMut(&mut T) -> R) -> f64 {
+    batches(prepare, run).median().unwrap_or_default()
+}
+
+/// Like [`nanos`], but returns the result of each batch.
+pub fn batches<T, R>(mut prepare: impl FnMut() -> T, mut run: impl FnMut(&mut T) -> R) -> Samples {
     let mut batch = |count: usize| {
         let mut given: Vec<T> = (0..count).map(|_| prepare()).collect();
         let began = Instant::now();
@@ -25,7 +32,7 @@ pub fn nanos<T, R>(mut prepare: impl FnMut() -> T, mut run: impl FnMut(&mut T) -
     };
     let first = batch(1);
     let count = ((BATCH_DURATION.as_nanos() as f64 / first.max(1.0)) as usize).clamp(1, MAX_BATCH_SIZE);
-    median((0..SAMPLES).map(|_| batch(count)))
+    (0..SAMPLES).map(|_| batch(count)).collect()
 }
 
 /// Returns the median, or 0 if there are no values.
