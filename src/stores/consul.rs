@@ -23,6 +23,7 @@
 mod backend;
 mod client;
 mod http;
+mod raw;
 mod staleness;
 #[cfg(test)]
 mod tests;
@@ -197,7 +198,7 @@ impl ConsulOptions {
 ///
 /// Consul does not return the `ModifyIndex` of a write, so the store reads it afterwards. The version in
 /// [`CasOutcome::Written`](crate::kv::CasOutcome::Written) may therefore belong to an immediately following write.
-/// After a join the store skips that read, and the version is only a lower bound.
+/// After a join or a ring heartbeat, the store skips that read, and the version is only a lower bound.
 ///
 /// After Consul is restored from an older snapshot, a watch's versions keep increasing from the last one delivered.
 #[derive(Debug)]

@@ -28,6 +28,7 @@ use super::write_locks::Turn;
 use crate::env::Env;
 use annulus_core::clock::Now;
 use annulus_core::kv::{CasAction, CasFn, Codec, Codecs, Decide, Panicked, StoreError, Value};
+use annulus_core::ring::{Desc, Instance};
 
 /// A key and its value as stored on the server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,9 +87,8 @@ enum StoreEdit {
 struct Prepared {
     bytes: Vec<u8>,
     delta: Value,
-    /// Whether the write merges a delta into the stored value (a join). Its caller then needs no exact resulting
-    /// version.
-    joins: bool,
+    /// Whether the caller needs the exact resulting version. For a join or a heartbeat, a lower bound is enough.
+    needs_version: bool,
 }
 
 /// A value to write, and its delta.
@@ -130,8 +130,17 @@ impl StoreEdit {
             // The change only added a tombstone for an absent entry, and tombstones are not kept.
             return Ok(None);
         }
-        Ok(Some(Prepared { bytes, delta, joins }))
+        let needs_version = !joins && !base.is_some_and(|base| is_heartbeat(&base, &delta));
+        Ok(Some(Prepared { bytes, delta, needs_version }))
     }
+}
+
+/// Returns whether `base` is a ring, and `delta` changes only the timestamps of its instances.
+fn is_heartbeat(base: &Value, delta: &Value) -> bool {
+    let (Some(ring), Some(delta)) = (base.downcast_ref::<Desc>(), delta.downcast_ref::<Desc>()) else { return false };
+    delta.instances.iter().all(|(id, new)| {
+        ring.instances.get(id).is_some_and(|old| *new == Instance { timestamp: new.timestamp, ..old.clone() })
+    })
 }
 
 /// Applies a callback's `action` to the stored value `base`. Returns the value to write, or `None` if nothing changes.

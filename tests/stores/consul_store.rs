@@ -447,11 +447,11 @@ async fn reads_use_the_configured_consistency_but_cas_and_latest_reads_use_the_l
             .collect();
         let confirmed = if consistent_reads { "consistent" } else { "" };
         let expected = [
-            format!("GET /v1/kv/{key}?{parameter}"),
+            format!("GET /v1/kv/{key}?raw&{parameter}"),
             format!("GET /v1/kv/{key}?keys&{parameter}"),
-            format!("GET /v1/kv/{key}?{confirmed}").trim_end_matches('?').to_owned(),
+            format!("GET /v1/kv/{key}?raw&{confirmed}").trim_end_matches('&').to_owned(),
             format!("GET /v1/kv/{key}?keys&{confirmed}").trim_end_matches('&').to_owned(),
-            format!("GET /v1/kv/{key}"),
+            format!("GET /v1/kv/{key}?raw"),
             format!("PUT /v1/kv/{key}?cas=0"),
             format!("GET /v1/kv/{key}?keys"),
         ];

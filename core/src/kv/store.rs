@@ -58,8 +58,8 @@ pub enum CasOutcome {
     Written {
         /// The change relative to the callback's input.
         delta: Value,
-        /// The entry's version after the write. A join may return a lower bound if the exact version would cost another
-        /// request.
+        /// The entry's version after the write. A join or a ring heartbeat may return a lower bound if the exact
+        /// version would cost another request.
         version: u64,
     },
     /// The callback kept the value or wrote an identical one. This is a success.

@@ -97,7 +97,7 @@ impl Backend for ConsulBackend {
                 let write = self.client.write_in_transaction(&self.options, key, &value, expected.unwrap_or(0));
                 return Ok(self.timed(Operation::Cas, write).await?);
             }
-            let Some(at_least) = self.write_join(key, value, expected).await? else { return Ok(None) };
+            let Some(at_least) = self.write_lower_bound(key, value, expected).await? else { return Ok(None) };
             // Consul does not return the new index. Reading it may fail, but the write has succeeded.
             let index = self.timed(Operation::List, self.client.modify_index(key)).await;
             Ok(Some(index.ok().flatten().unwrap_or(at_least).max(at_least)))
@@ -123,8 +123,13 @@ impl Remote for ConsulBackend {
     }
 
     /// Writes the value and returns a lower bound of its version. This saves the request for the exact index, which
-    /// every mirroring node would otherwise send on every heartbeat.
-    fn write_join<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+    /// every node would otherwise send on every heartbeat.
+    fn write_lower_bound<'a>(
+        &'a self,
+        key: &'a str,
+        value: Vec<u8>,
+        expected: Option<u64>,
+    ) -> BackendFuture<'a, Option<u64>> {
         Box::pin(async move {
             let before = expected.unwrap_or_else(|| self.absent_index.load(Ordering::Relaxed));
             let written = self.timed(Operation::Cas, self.client.write(key, value, expected.unwrap_or(0))).await?;

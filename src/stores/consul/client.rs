@@ -15,6 +15,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::http::{Http, HttpResponse, escape};
+use super::raw::RawReads;
 use super::staleness::Staleness;
 use super::{ConsulOptions, VALUE_LIMIT};
 use crate::config::consul_key;
@@ -59,6 +60,9 @@ const MIN_MAX_STALE: Duration = Duration::from_secs(1);
 /// The path prefix of the key-value API.
 const KV_PATH: &str = "/v1/kv/";
 
+/// The query parameter that requests a value without JSON around it.
+const RAW: &str = "raw";
+
 /// The Consul client of one store.
 #[derive(Debug)]
 pub(super) struct Client {
@@ -67,6 +71,7 @@ pub(super) struct Client {
     bad_keys: Mutex<BTreeSet<String>>,
     /// When the last warning about a filtered listing was logged.
     hidden_logged: Mutex<Option<Instant>>,
+    raw: RawReads,
     staleness: Mutex<Staleness>,
     /// How long a server may be without a leader before its stale reads fail. Shorter elections go unnoticed.
     max_stale: Duration,
@@ -88,6 +93,7 @@ impl Client {
             http: Http::new(config)?,
             bad_keys: Mutex::default(),
             hidden_logged: Mutex::default(),
+            raw: RawReads::default(),
             staleness: Mutex::default(),
             max_stale: config.watch_patience.max(MIN_MAX_STALE),
         })
@@ -98,33 +104,36 @@ impl Client {
         &self,
         target: &Target,
         consistency: Consistency,
-        block: Option<Block>,
+        mut block: Option<Block>,
     ) -> Result<Reply, StoreError> {
-        let mut url = self.url("read", target.name())?;
-        let limit = match target {
-            Target::Key(_) => KEY_BODY_LIMIT,
-            Target::Prefix(_) => PREFIX_BODY_LIMIT,
+        let (mut form, limit) = match target {
+            Target::Key(_) => (self.raw.are_enabled().then_some(RAW), KEY_BODY_LIMIT),
+            Target::Prefix(_) => (Some("recurse"), PREFIX_BODY_LIMIT),
         };
-        let mut query = match target {
-            Target::Key(_) => Vec::new(),
-            Target::Prefix(_) => vec!["recurse".to_owned()],
-        };
-        query.extend(parameter(consistency).map(str::to_owned));
-        if let Some(Block { index, wait }) = block {
-            query.push(format!("index={index}&wait={}ms", wait.as_millis().max(1)));
+        loop {
+            let mut url = self.url("read", target.name())?;
+            let mut query: Vec<_> = form.into_iter().chain(parameter(consistency)).map(str::to_owned).collect();
+            // Only the first request blocks.
+            if let Some(Block { index, wait }) = block.take() {
+                query.push(format!("index={index}&wait={}ms", wait.as_millis().max(1)));
+            }
+            append_query(&mut url, &query);
+            let response = self.get(&url, consistency).await?;
+            let index = index_of(&response);
+            if response.status() == StatusCode::NOT_FOUND {
+                let index = self.not_found_index(response, index).await?;
+                return Ok(Reply { index: Some(index), pairs: Vec::new() });
+            }
+            let response = self.check("read", target.name(), response).await?;
+            if form != Some(RAW) {
+                return Ok(Reply { index, pairs: parse_pairs(&self.body(response, limit).await?, target)? });
+            }
+            if let Some(version) = self.raw.version(response.headers(), index) {
+                let (key, value) = (target.name().to_string(), self.body(response, limit).await?);
+                return Ok(Reply { index, pairs: vec![Pair { key, value, version }] });
+            }
+            form = None;
         }
-        append_query(&mut url, &query);
-        let response = self.get(&url, consistency).await?;
-        let index = index_of(&response);
-        if response.status() == StatusCode::NOT_FOUND {
-            return self
-                .not_found_index(response, index)
-                .await
-                .map(|index| Reply { index: Some(index), pairs: Vec::new() });
-        }
-        let response = self.check("read", target.name(), response).await?;
-        let body = self.body(response, limit).await?;
-        Ok(Reply { index, pairs: parse_pairs(&body, target)? })
     }
 
     /// Returns the key names under a prefix and the index of the latest change under it.

@@ -36,7 +36,12 @@ pub(in crate::stores) trait Remote: Backend {
     fn refuses_key(&self, key: &str) -> Option<String>;
 
     /// Like [`Backend::write`], but may return a lower bound of the version if that saves a request.
-    fn write_join<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+    fn write_lower_bound<'a>(
+        &'a self,
+        key: &'a str,
+        value: Vec<u8>,
+        expected: Option<u64>,
+    ) -> BackendFuture<'a, Option<u64>> {
         self.write(key, value, expected)
     }
 
@@ -137,15 +142,15 @@ impl RemoteStore {
             let found = self.backend.get(&key, Consistency::Leader).await;
             let found = found.map_err(|error| self.error("read", &key, &error))?;
             let stored = found.as_ref().map(|found| found.value.as_slice());
-            let Some(Prepared { bytes, delta, joins }) =
+            let Some(Prepared { bytes, delta, needs_version }) =
                 edit.prepare(&self.env, &key, &*codec, stored, &tombstones, &mut turn).await?
             else {
                 return Ok(CasOutcome::Unchanged);
             };
             let expected = found.map(|found| found.version);
-            let write = match joins {
-                true => self.backend.write_join(&key, bytes, expected),
-                false => self.backend.write(&key, bytes, expected),
+            let write = match needs_version {
+                true => self.backend.write(&key, bytes, expected),
+                false => self.backend.write_lower_bound(&key, bytes, expected),
             };
             if let Some(version) = write.await.map_err(|error| self.error("write", &key, &error))? {
                 return Ok(CasOutcome::Written { delta, version });
