@@ -14,7 +14,7 @@ use super::gates::peers::Peer;
 use super::message::{Input, Output, TaskId, TaskResult};
 use super::parity::Parity;
 use super::removals::Removals;
-use super::requests::job::{BackfillJob, Job, Requester};
+use super::requests::job::{BackfillJob, Job, ParityJob, Reading, Requester};
 use super::restore::Restore;
 use super::restore::after_crash::AfterCrash;
 use super::shared::durable::{Durable, RestoreStage};
@@ -30,7 +30,7 @@ use super::write_path::delivery::{Deliveries, Delivery, Outcome};
 use super::write_path::ops::{self, Ops};
 use crate::clock::Now;
 use crate::kv::beacons::Arrival;
-use crate::kv::{StoreError, Value, ValueSize};
+use crate::kv::{StoreError, StoreKind, Value, ValueSize};
 
 /// The state machine of a multi store. See the [module documentation](super).
 #[derive(Debug)]
@@ -338,10 +338,24 @@ impl MultiCore {
     fn task_done(&mut self, now: Now, id: TaskId, result: Result<TaskResult, StoreError>) {
         let shared = &mut self.shared;
         if let Some(delivery) = self.deliveries.on_result(shared, id, &result, now) {
+            if let Ok(TaskResult::Value(found)) = &result
+                && delivery.side == shared.other()
+            {
+                self.share_sample(now, None, &delivery.key, found.as_ref());
+            }
             return self.delivery_ended(now, &delivery);
         }
-        match shared.requests.on_result(id, &result, now, &mut shared.backoff) {
-            None => {}
+        let job = shared.requests.on_result(id, &result, now, &mut shared.backoff);
+        if let (Some(job), Ok(TaskResult::Value(found))) = (&job, &result)
+            && let Job::Heartbeats(key)
+            | Job::StoreMismatch(key)
+            | Job::Parity(ParityJob::Read(Reading::Secondary, key)) = job
+        {
+            self.share_sample(now, Some(job.requester()), key, found.as_ref());
+        }
+        let shared = &mut self.shared;
+        match job {
+            None | Some(Job::Heartbeats(_) | Job::StoreMismatch(_)) => {}
             Some(Job::Restore(job)) => self.restore.on_result(shared, now, job, result),
             Some(Job::Flip(_)) => self.flip.on_result(result),
             Some(Job::Removals(job)) => self.removals.on_result(shared, now, job, result),
@@ -352,15 +366,35 @@ impl MultiCore {
                 }
                 self.backfill.on_result(shared, &mut self.sizes, now, (id, job), result);
             }
-            Some(Job::Heartbeats(key)) => {
-                self.heartbeats.on_result(shared, now, &key, result);
-                self.evidence.clear();
-                self.parity.set_foreign(self.heartbeats.foreign(shared, shared.grace(), now), now);
-            }
             Some(Job::Parity(job)) => self.parity.on_result(shared, now, job, result),
             Some(Job::Sizes(job)) => self.sizes.on_result(shared, now, job, result),
-            Some(Job::StoreMismatch(key)) => self.store_mismatch.on_result(shared, now, key, result),
             Some(Job::AfterCrash(job)) => self.after_crash.on_result(shared, job, result),
+        }
+    }
+
+    /// Passes a value from the secondary to the state machines that sample its rings. `reader` requested the value, and
+    /// is `None` for a mirrored write. If the secondary is a server, the other state machines save a request of their
+    /// own. Reading gossip is local, so they need no such help there.
+    fn share_sample(&mut self, now: Now, reader: Option<Requester>, key: &Arc<str>, found: Option<&Value>) {
+        let shared = &self.shared;
+        let is_shared = self.may_inspect()
+            && shared.other_name() != StoreKind::Memberlist
+            && shared.config.rings.contains_key(&**key);
+        let requested = reader == Some(Requester::Heartbeats);
+        if requested || (is_shared && shared.durable.mirror) {
+            if !requested {
+                self.heartbeats.postpone(key, now);
+            }
+            self.heartbeats.on_sample(shared, now, key, found);
+            self.evidence.clear();
+            self.parity.set_foreign(self.heartbeats.foreign(shared, shared.grace(), now), now);
+        }
+        let requested = reader == Some(Requester::StoreMismatch);
+        if requested || is_shared {
+            if !requested {
+                self.store_mismatch.postpone(key, now);
+            }
+            self.store_mismatch.on_sample(shared, now, key, found);
         }
     }
 

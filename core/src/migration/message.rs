@@ -173,6 +173,8 @@ pub enum Task {
     /// An absent key is created only if a fresh check finds it in the other store. If neither store has it, nothing is
     /// written and the task fails with [`StoreError::Absent`]. If the check fails and this store remembers deleting the
     /// key, nothing is written and the task fails with the check's error.
+    ///
+    /// The result is [`TaskResult::Value`] with the value before the merge if that is known, or [`TaskResult::Done`].
     Join {
         /// The key.
         key: Arc<str>,

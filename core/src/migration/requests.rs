@@ -7,6 +7,7 @@
 
 pub(super) mod backoff;
 pub(super) mod job;
+pub(super) mod schedule;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;

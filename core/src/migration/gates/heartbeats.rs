@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::clock::Now;
-use crate::kv::{StoreError, StoreKind, Value};
-use crate::migration::message::{Task, TaskResult};
+use crate::kv::{StoreKind, Value};
+use crate::migration::message::Task;
 use crate::migration::requests::job::{Job, Requester};
+use crate::migration::requests::schedule::Schedule;
 use crate::migration::shared::Shared;
 use crate::ring::{Desc, Instance};
 
@@ -39,7 +40,7 @@ pub(crate) type IdsByRing = BTreeMap<Arc<str>, Vec<Arc<str>>>;
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeats {
-    due: Option<Instant>,
+    schedule: Schedule,
     rings: BTreeMap<Arc<str>, Ring>,
 }
 
@@ -57,7 +58,7 @@ struct Ring {
 
 /// One instance's heartbeats in the secondary. Timestamps are Unix seconds.
 #[derive(Debug, Default)]
-struct Track {
+pub(crate) struct Track {
     /// The newest heartbeat that this node has sampled or may itself have copied. Only newer ones prove that the
     /// instance writes to the secondary.
     baseline: Option<i64>,
@@ -70,8 +71,9 @@ struct Track {
     stalled: bool,
 }
 
+/// The activity of an entry that only the secondary has.
 #[derive(Debug)]
-struct Extra {
+pub(crate) struct Extra {
     timestamp: i64,
     left: bool,
     first_seen: Instant,
@@ -96,21 +98,21 @@ impl Heartbeats {
     }
 
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        self.due.filter(|due| *due > now && !self.rings.is_empty())
+        self.schedule.next_deadline(now).filter(|_| !self.rings.is_empty())
     }
 
     /// Reads the rings that have live instances from the secondary when a sample is due.
     pub(crate) fn step(&mut self, shared: &mut Shared, now: Now) {
-        if !shared.durable.mirror || self.due.is_some_and(|due| due > now.mono) {
+        if !shared.durable.mirror || !self.schedule.is_due(now.mono) {
             return;
         }
         let longest =
             if shared.other_name() == StoreKind::Memberlist { MAX_GOSSIP_INTERVAL } else { MAX_REMOTE_INTERVAL };
-        self.due = Some(now.mono + (shared.config.heartbeat_timeout / SAMPLES).clamp(MIN_INTERVAL, longest));
+        let interval = (shared.config.heartbeat_timeout / SAMPLES).clamp(MIN_INTERVAL, longest);
         let keys: Vec<_> = self.live(shared, now).into_iter().map(|(key, _)| key.clone()).collect();
         self.rings.retain(|key, _| keys.contains(key));
         let other = shared.other();
-        for key in keys {
+        for key in self.schedule.take_due(keys, interval, now.mono) {
             self.rings.entry(key.clone()).or_default();
             let job = Job::Heartbeats(key.clone());
             if !shared.requests.is_open(&job) {
@@ -129,21 +131,22 @@ impl Heartbeats {
         }
     }
 
+    /// Postpones the ring's next sample, because another request has provided one.
+    pub(crate) fn postpone(&mut self, key: &Arc<str>, now: Now) {
+        if self.rings.contains_key(key) {
+            self.schedule.postpone(key, now.mono);
+        }
+    }
+
     /// Records a sample of the secondary.
-    pub(crate) fn on_result(
-        &mut self,
-        shared: &Shared,
-        now: Now,
-        key: &Arc<str>,
-        result: Result<TaskResult, StoreError>,
-    ) {
-        let (Ok(TaskResult::Value(found)), Some(known)) = (result, shared.durable.known.get(key)) else { return };
+    pub(crate) fn on_sample(&mut self, shared: &Shared, now: Now, key: &Arc<str>, found: Option<&Value>) {
+        let Some(known) = shared.durable.known.get(key) else { return };
         if shared.carry_over_to.is_some() {
             self.may_copy(key, known);
         }
         let (Some(primary), Some(ring)) = (known.downcast_ref::<Desc>(), self.rings.get_mut(key)) else { return };
         let empty = Desc::default();
-        let secondary = found.as_ref().and_then(|value| value.downcast_ref::<Desc>()).unwrap_or(&empty);
+        let secondary = found.and_then(|value| value.downcast_ref::<Desc>()).unwrap_or(&empty);
         let (limit, oldest) = (timeout(shared, key) / 2, oldest_live(shared, key, now));
         ring.stalled = false;
         ring.removed.clear();
@@ -186,7 +189,7 @@ impl Heartbeats {
     pub(crate) fn evidence(&self, shared: &Shared, key: &str, id: &str, now: Now) -> Evidence {
         let Some(track) = self.track(key, id) else { return Evidence::Advances(0) };
         let expired = track.confirmed.is_some_and(|at| at < expiry(timeout(shared, key), now));
-        if track.stalled || expired { Evidence::Stalled } else { Evidence::Advances(track.advances) }
+        if expired { Evidence::Stalled } else { track.evidence() }
     }
 
     /// Returns the instances that a flip would remove, according to the last samples.
@@ -221,9 +224,14 @@ impl Heartbeats {
 }
 
 impl Track {
+    /// Returns the evidence from the samples so far.
+    pub(crate) const fn evidence(&self) -> Evidence {
+        if self.stalled { Evidence::Stalled } else { Evidence::Advances(self.advances) }
+    }
+
     /// Records the instance's latest heartbeat in each store. The instance counts as stalled once the secondary has
     /// lacked one of the primary's heartbeats for `limit`.
-    fn sample(&mut self, primary: i64, secondary: Option<i64>, limit: Duration, now: Instant) {
+    pub(crate) fn sample(&mut self, primary: i64, secondary: Option<i64>, limit: Duration, now: Instant) {
         if self.baseline.is_some() && secondary > self.baseline {
             self.confirmed = secondary;
             self.advances = self.advances.saturating_add(1);
@@ -241,9 +249,18 @@ impl Track {
 }
 
 impl Extra {
+    pub(crate) const fn first_seen(&self) -> Instant {
+        self.first_seen
+    }
+
+    /// Returns the time from the first sighting to the latest write, or `None` if the entry has shown no activity.
+    pub(crate) fn active_for(&self) -> Option<Duration> {
+        self.active.map(|at| at.saturating_duration_since(self.first_seen))
+    }
+
     /// Returns the updated record of an entry that only the secondary has. If there is no earlier record, `is_new`
     /// determines whether the entry counts as active.
-    fn after(before: Option<Self>, entry: &Instance, is_new: bool, now: Instant) -> Self {
+    pub(crate) fn after(before: Option<Self>, entry: &Instance, is_new: bool, now: Instant) -> Self {
         let (timestamp, left) = (entry.timestamp, entry.state.is_left());
         let Some(before) = before else {
             return Self { timestamp, left, first_seen: now, active: is_new.then_some(now) };
@@ -255,7 +272,8 @@ impl Extra {
     }
 }
 
-fn live_entry<'a>(desc: &'a Desc, id: &str) -> Option<&'a Instance> {
+/// Returns an instance's entry, unless it is absent or a tombstone.
+pub(crate) fn live_entry<'a>(desc: &'a Desc, id: &str) -> Option<&'a Instance> {
     desc.instances.get(id).filter(|instance| !instance.state.is_left())
 }
 

@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 
 use super::MAX_LISTED_KEYS;
 use crate::clock::Now;
-use crate::kv::StoreError;
-use crate::migration::message::{Task, TaskResult};
+use crate::kv::Value;
+use crate::migration::message::Task;
 use crate::migration::requests::job::{Job, Requester};
+use crate::migration::requests::schedule::Schedule;
 use crate::migration::shared::Shared;
 use crate::ring::Desc;
 
@@ -25,7 +26,7 @@ const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Observations of other instances in the secondary store.
 #[derive(Debug, Default)]
 pub(crate) struct StoreMismatch {
-    due: Option<Instant>,
+    schedule: Schedule,
     /// For each ring key: when the fleet was first seen writing to the secondary, and the instances last seen there.
     rings: BTreeMap<Arc<str>, Sighting>,
 }
@@ -45,17 +46,18 @@ impl StoreMismatch {
     }
 
     pub(crate) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        self.due.filter(|due| *due > now)
+        self.schedule.next_deadline(now)
     }
 
     /// Reads the rings from the secondary when a check is due.
     pub(crate) fn step(&mut self, shared: &mut Shared, now: Now) {
-        if shared.config.rings.is_empty() || self.due.is_some_and(|due| due > now.mono) {
+        if shared.config.rings.is_empty() || !self.schedule.is_due(now.mono) {
             return;
         }
-        self.due = Some(now.mono + (shared.config.heartbeat_timeout / 4).min(MAX_CHECK_INTERVAL));
+        let interval = (shared.config.heartbeat_timeout / 4).min(MAX_CHECK_INTERVAL);
+        let keys = shared.config.rings.keys().map(|key| key.as_str().into()).collect();
         let other = shared.other();
-        for key in shared.config.rings.keys().map(|key| Arc::<str>::from(key.as_str())).collect::<Vec<_>>() {
+        for key in self.schedule.take_due(keys, interval, now.mono) {
             let job = Job::StoreMismatch(key.clone());
             if !shared.requests.is_open(&job) {
                 shared.requests.submit(job, other, Task::Get { key });
@@ -63,18 +65,16 @@ impl StoreMismatch {
         }
     }
 
-    pub(crate) fn on_result(
-        &mut self,
-        shared: &Shared,
-        now: Now,
-        key: Arc<str>,
-        result: Result<TaskResult, StoreError>,
-    ) {
-        // A failed read gives no information about the fleet.
-        let Ok(TaskResult::Value(found)) = result else { return };
+    /// Postpones the ring's next check, because another request has provided a sample.
+    pub(crate) fn postpone(&mut self, key: &Arc<str>, now: Now) {
+        self.schedule.postpone(key, now.mono);
+    }
+
+    /// Records a sample of a ring in the secondary.
+    pub(crate) fn on_sample(&mut self, shared: &Shared, now: Now, key: &Arc<str>, found: Option<&Value>) {
         let mirror = shared.durable.mirror;
-        let secondary_ring = found.as_ref().and_then(|value| value.downcast_ref::<Desc>());
-        let primary_ring = shared.durable.known.get(&key).and_then(|value| value.downcast_ref::<Desc>());
+        let secondary_ring = found.and_then(|value| value.downcast_ref::<Desc>());
+        let primary_ring = shared.durable.known.get(key).and_then(|value| value.downcast_ref::<Desc>());
         let timeout = i64::try_from(shared.config.heartbeat_timeout.as_secs()).unwrap_or(i64::MAX);
         let fresh = secondary_ring.into_iter().flat_map(Desc::live).filter(|(id, one)| {
             ***id != *shared.config.own && one.timestamp.abs_diff(now.unix_secs()) <= timeout.unsigned_abs()
@@ -89,21 +89,21 @@ impl StoreMismatch {
         let away = if mirror { behind.len() > level.len() } else { !(behind.is_empty() && level.is_empty()) };
         // If the primary rejects writes, that is the real problem and is reported separately.
         if !away || shared.refused(now).is_some() {
-            self.rings.remove(&key);
+            self.rings.remove(key);
             return;
         }
         let seen = behind.iter().chain(if mirror { &[][..] } else { &level });
         let ids: Vec<_> = seen.clone().take(MAX_LISTED_KEYS).map(|(id, _)| (*id).clone()).collect();
         let count = seen.count();
-        let since = self.rings.get(&key).map_or(now.mono, |sighting| sighting.since);
-        self.rings.insert(key, Sighting { since, count, ids });
+        let since = self.rings.get(key).map_or(now.mono, |sighting| sighting.since);
+        self.rings.insert(key.clone(), Sighting { since, count, ids });
     }
 
     /// Returns a message for each ring whose mismatch has lasted a heartbeat timeout. That is longer than all nodes
     /// need to reload a runtime file.
     pub(crate) fn problems(&self, shared: &Shared, now: Now) -> impl Iterator<Item = (&Arc<str>, String)> {
         let (primary, other, mirror) = (shared.primary_name(), shared.other_name(), shared.durable.mirror);
-        let timeout = shared.config.heartbeat_timeout;
+        let (timeout, is_observer) = (shared.config.heartbeat_timeout, shared.config.observer);
         let lasts = move |sighting: &Sighting| now.mono.saturating_duration_since(sighting.since) >= timeout;
         self.rings.iter().filter(move |(_, sighting)| lasts(sighting)).map(move |(key, sighting)| {
             let ids = sighting.ids.iter().map(|id| &**id).collect::<Vec<_>>().join(", ");
@@ -113,6 +113,8 @@ impl StoreMismatch {
                     "but those heartbeats are stale in the primary store {primary}, so this node treats live \
                      instances as dead"
                 )
+            } else if is_observer {
+                format!("but this observer expects them only in {primary}")
             } else {
                 format!(
                     "but this node writes its heartbeat only to {primary}, so nodes that read {other} cannot see it"

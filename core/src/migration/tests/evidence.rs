@@ -24,13 +24,16 @@ struct Scenario {
     /// The instances that write to the primary, and those that write to the secondary.
     writers: [Vec<&'static str>; 2],
     second: u64,
+    /// The number of reads of side B.
+    reads: usize,
 }
 
 impl Scenario {
     fn new(config: MultiConfig) -> Self {
         let bench = Harness::comparing(config, Now::read());
         let all = vec!["a", "b", "c"];
-        let mut scenario = Self { bench, stores: Stores::default(), writers: [all.clone(), Vec::new()], second: 0 };
+        let mut scenario =
+            Self { bench, stores: Stores::default(), writers: [all.clone(), Vec::new()], second: 0, reads: 0 };
         scenario.set_kind_of_c(Some(ON));
         scenario.run(5);
         scenario.bench.runtime(mirror(true));
@@ -41,7 +44,12 @@ impl Scenario {
 
     fn input(&mut self, input: Input) {
         self.bench.input(input);
-        self.stores.work(&mut self.bench);
+        self.work();
+    }
+
+    fn work(&mut self) {
+        let is_read = |output: &&Output| matches!(output, Output::Task { side: Side::B, task: Task::Get { .. }, .. });
+        self.reads += self.stores.work(&mut self.bench).iter().filter(is_read).count();
     }
 
     /// Sets the gossip members to `a`, `b` and `reader`. If `kind` is set, also adds a member of that kind for instance
@@ -202,6 +210,39 @@ fn without_gossip_heartbeats_are_the_only_evidence() {
     assert_eq!(scenario.blocking(), "heartbeats unknown");
     scenario.run(15);
     assert_eq!(scenario.blocking(), "");
+}
+
+#[test]
+fn mirrored_writes_replace_samples_of_a_server_and_still_reveal_a_stalled_instance() {
+    let rings = [("ring".to_owned(), crate::ring::RingOptions::default())].into();
+    let config =
+        MultiConfig { secondary: StoreKind::Etcd, rings, parity_period: secs(100_000), ..MultiConfig::default() };
+    let mut scenario = Scenario::new(config);
+    scenario.run(15);
+    // Runs for a minute, optionally with a write by this node every second. Returns the reads of the secondary.
+    let run_minute = |scenario: &mut Scenario, writes: bool| {
+        scenario.reads = 0;
+        for _ in 0..60 {
+            if writes {
+                let ring = scenario.stores.0[Side::A.index()]["ring"].downcast_ref::<Desc>().unwrap();
+                let instances = [("a".into(), ring.instances["a"].clone())].into_iter().collect();
+                let delta = Value::new(Desc { instances, ..Desc::default() });
+                scenario.bench.op(OpKind::Join(delta.clone()));
+                scenario.bench.done(Side::A, Ok(OpEffect::Written(delta)));
+                scenario.work();
+            }
+            scenario.run(1);
+        }
+        scenario.reads
+    };
+    let is_stalled = |scenario: &Scenario| scenario.blocking().contains("heartbeats closed");
+    assert_eq!(run_minute(&mut scenario, false), 12, "the check for a store mismatch shares these samples");
+    assert_eq!((run_minute(&mut scenario, true), is_stalled(&scenario)), (0, false));
+    scenario.writers[1].pop();
+    assert_eq!((run_minute(&mut scenario, true), is_stalled(&scenario)), (0, true));
+    assert!(scenario.reason("heartbeats").ends_with(": c"), "{}", scenario.reason("heartbeats"));
+    scenario.writers[1].push("c");
+    assert_eq!((run_minute(&mut scenario, false), is_stalled(&scenario)), (12, false));
 }
 
 #[test]

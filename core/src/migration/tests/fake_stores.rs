@@ -37,7 +37,8 @@ impl Stores {
             Task::Get { key } => TaskResult::Value(store.get(&**key).cloned()),
             Task::Exists { key } => TaskResult::Exists(store.contains_key(&**key)),
             Task::Join { key, delta } => {
-                let joined = match store.get(&**key) {
+                let before = store.get(&**key).cloned();
+                let joined = match &before {
                     Some(value) => value.join(delta, now).unwrap().value,
                     None => delta.clone(),
                 };
@@ -45,7 +46,7 @@ impl Stores {
                 if !(forgets && joined.is_empty()) {
                     store.insert(key.to_string(), joined);
                 }
-                TaskResult::Done
+                before.map_or(TaskResult::Done, |before| TaskResult::Value(Some(before)))
             }
             Task::Restore { key, value } => {
                 let there = store.get(&**key).map(|there| there.join(value, now).unwrap().value);

@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use annulus_core::kv::{CasAction, CasOutcome, Store, StoreError, Value};
+use parking_lot::Mutex;
 
 /// Merges `delta` into `key` in `store`. If the key is missing there, creates it only if `source` has the key, or if
-/// `source` cannot be queried within `patience`.
+/// `source` cannot be queried within `patience`. Returns the value that the key had before, if it existed.
 ///
 /// # Errors
 /// Returns [`StoreError::Absent`] if neither store has the key, and otherwise the store's error.
@@ -21,9 +22,9 @@ pub(super) async fn join(
     key: &str,
     delta: Value,
     patience: Duration,
-) -> Result<(), StoreError> {
-    if join_if_exists(store, key, &delta).await? {
-        return Ok(());
+) -> Result<Option<Value>, StoreError> {
+    if let Some(found) = join_if_exists(store, key, &delta).await? {
+        return Ok(Some(found));
     }
     let ask = async || {
         let asked = tokio::time::timeout(patience, key_exists(source, key)).await;
@@ -39,26 +40,26 @@ pub(super) async fn join(
                 store.delete(key).await?;
                 return Err(StoreError::Absent { key: key.to_owned() });
             }
-            Ok(())
+            Ok(None)
         }
         Ok(false) => Err(StoreError::Absent { key: key.to_owned() }),
         // `source` is unavailable and `store` remembers that the key was deleted. Fail rather than risk recreating it.
         Err(error) if store.remembers_deletion(key) => Err(error),
         // An unavailable primary must not block writes to the other store.
-        Err(_) => store.join(key, delta).await.map(drop),
+        Err(_) => store.join(key, delta).await.map(|_| None),
     }
 }
 
-/// Merges `delta` into the key if it exists. Returns whether it existed.
-async fn join_if_exists(store: &dyn Store, key: &str, delta: &Value) -> Result<bool, StoreError> {
-    let absent = Arc::new(AtomicBool::new(false));
-    let (seen, delta) = (absent.clone(), delta.clone());
+/// Merges `delta` into the key if it exists. Returns the value that it had before.
+async fn join_if_exists(store: &dyn Store, key: &str, delta: &Value) -> Result<Option<Value>, StoreError> {
+    let before = Arc::new(Mutex::new(None));
+    let (seen, delta) = (before.clone(), delta.clone());
     let join = move |found: Option<&Value>| {
-        seen.store(found.is_none(), Ordering::Relaxed);
+        *seen.lock() = found.cloned();
         found.map_or(CasAction::Keep, |_| CasAction::Join(delta.clone()))
     };
     store.cas(key, Box::new(join)).await?;
-    Ok(!absent.load(Ordering::Relaxed))
+    Ok(before.lock().take())
 }
 
 /// Returns whether a key exists. Uses a CAS rather than a read, so that a lagging server cannot give a stale result.

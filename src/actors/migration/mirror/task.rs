@@ -30,10 +30,10 @@ async fn execute(
     patience: Duration,
 ) -> Result<TaskResult, StoreError> {
     Ok(match task {
-        Task::Join { key, delta } => {
-            join::join(store, source, &key, delta, patience).await?;
-            TaskResult::Done
-        }
+        Task::Join { key, delta } => match join::join(store, source, &key, delta, patience).await? {
+            Some(found) => TaskResult::Value(Some(found)),
+            None => TaskResult::Done,
+        },
         Task::Restore { key, .. } if store.remembers_deletion(&key) => {
             return Err(StoreError::Absent { key: key.to_string() });
         }

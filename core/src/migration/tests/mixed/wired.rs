@@ -154,6 +154,7 @@ impl Fleet {
     fn perform(&mut self, n: usize, side: Side, task: Task) -> Result<TaskResult, StoreError> {
         let exists = self.stored(n, side).is_some();
         let gone = !exists && self.stored(n, side.other()).is_none() && self.reachable(n, side.other()).is_ok();
+        let before = self.stored(n, side).filter(|_| matches!(task, Task::Join { .. })).cloned().map(Value::new);
         Ok(match task {
             Task::Get { .. } => TaskResult::Value(self.stored(n, side).cloned().map(Value::new)),
             Task::Exists { .. } => TaskResult::Exists(exists),
@@ -168,7 +169,7 @@ impl Fleet {
                         self.put_central(ring);
                     }
                 }
-                TaskResult::Done
+                before.map_or(TaskResult::Done, |before| TaskResult::Value(Some(before)))
             }
             Task::Delete { .. } => panic!("no caller deletes the ring"),
         })
