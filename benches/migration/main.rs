@@ -1,14 +1,14 @@
 //! Compares a flip under load and the cost of mirroring with dskit: N nodes in one process, and a real Consul.
 //!
 //! ```sh
-//! cargo bench --bench migration                                   # everything: some six minutes
-//! cargo bench --bench migration -- --sizes 100 --seconds 5        # quick run: a minute
+//! cargo bench --bench migration                   # 100 and 300 instances: under six minutes
+//! cargo bench --bench migration -- --sizes 300    # 300 instances only: three minutes
 //! ```
 //!
 //! Each side is a process with N nodes, each with a multi store over Consul and gossip and with default settings.
 //! Placeholder instances fill the ring to `--sizes`. The nodes write timed heartbeats at the rate that a full ring
 //! would, at one per instance every `--beat`. One thread continuously looks up keys, rotating over the nodes. A proxy
-//! counts the requests to Consul.
+//! counts the requests to Consul and their bytes. Each window prints a line of JSON that breaks them down by kind.
 //!
 //! 1. `before`: Consul is read and written, the mirror is off;
 //! 2. `mirror`: both are written, Consul is read;
@@ -18,7 +18,7 @@
 //! | file | subject |
 //! |---|---|
 //! | `fleet` | the process with N Annulus nodes; `interop/dskit-mirror` is the other side |
-//! | `proxy` | counts requests to Consul |
+//! | `proxy` | measures the load on Consul |
 //! | `report` | the tables |
 
 mod fleet;
@@ -27,7 +27,6 @@ mod report;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::config::parse_duration;
@@ -35,6 +34,7 @@ use anyhow::{Context, Result};
 use clap::{Args, Parser};
 use serde_json::json;
 
+use self::proxy::Meter;
 use self::report::Report;
 use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
 use annulus_testkit::measure::fleet::FleetProcess;
@@ -50,9 +50,12 @@ struct Options {
     /// Sizes of the ring.
     #[arg(long, value_delimiter = ',', default_value = "100,300")]
     sizes: Vec<usize>,
-    /// Length of each measurement but the flip, in seconds.
-    #[arg(long, default_value_t = 20)]
+    /// Length of a window, in seconds.
+    #[arg(long, default_value_t = 7)]
     seconds: u64,
+    /// Number of consecutive windows in each phase but the flip.
+    #[arg(long, default_value_t = 3)]
+    windows: usize,
     /// Time between the heartbeats of an instance.
     #[arg(long, default_value = "15s", value_parser = parse_duration)]
     beat: Duration,
@@ -104,14 +107,14 @@ fn main() -> Result<()> {
         for size in &options.sizes {
             for program in [Some(&own), dskit.as_ref()].into_iter().flatten() {
                 let Some(consul) = Consul::start() else { return Ok(()) };
-                let (address, counts) = runtime.block_on(proxy::start(consul.addr()))?;
+                let (address, meter) = runtime.block_on(proxy::start(&consul))?;
                 let mut side = Side::start(program, *program == own, &address.to_string(), *size, &options)?;
-                side.run(&counts, &options, &mut report)?;
+                side.run(&meter, &options, &mut report)?;
             }
         }
     }
     if !options.json {
-        report.print();
+        report.print(options.windows * options.rounds, options.seconds);
     }
     Ok(())
 }
@@ -146,23 +149,26 @@ impl Side {
         Ok(Self { process, name, size, _file: file })
     }
 
-    fn run(&mut self, counts: &Arc<proxy::Counts>, options: &Options, report: &mut Report) -> Result<()> {
+    fn run(&mut self, meter: &Meter, options: &Options, report: &mut Report) -> Result<()> {
         let settle = Duration::from_secs(3);
         let measure = format!("measure {}", options.seconds);
+        let windows = |side: &mut Self, phase: &str, report: &mut Report| {
+            (0..options.windows).try_for_each(|_| side.measure(phase, &measure, meter, report))
+        };
         std::thread::sleep(settle);
-        self.measure("before", &measure, counts, report)?;
+        windows(self, "before", report)?;
         self.process.request("mirror")?;
         std::thread::sleep(settle);
-        self.measure("mirror", &measure, counts, report)?;
-        self.measure("flip", "flip", counts, report)?;
-        self.measure("after", &measure, counts, report)
+        windows(self, "mirror", report)?;
+        self.measure("flip", "flip", meter, report)?;
+        windows(self, "after", report)
     }
 
     /// Runs one measurement, and counts the requests to Consul during it.
-    fn measure(&mut self, phase: &str, command: &str, counts: &Arc<proxy::Counts>, report: &mut Report) -> Result<()> {
-        let asked = counts.since_now();
+    fn measure(&mut self, phase: &str, command: &str, meter: &Meter, report: &mut Report) -> Result<()> {
+        let before = meter.read()?;
         let mut line = json!({ "program": self.name, "instances": self.size, "phase": phase });
-        for part in [self.process.request(command)?, asked()] {
+        for part in [self.process.request(command)?, meter.read()?.rates_since(&before)] {
             let part = part.as_object().cloned().context("the fleet answered something else")?;
             line.as_object_mut().context("an object")?.extend(part);
         }

@@ -1,10 +1,13 @@
-//! A proxy in front of Consul that counts requests and bytes. Connections stay open until the client or Consul closes
-//! them.
+//! Measures the load on Consul: a proxy counts requests and the bytes in both directions, and `/proc` gives the CPU
+//! time. Connections stay open until the client or Consul closes them.
 
+use std::io::Read as _;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::time::Instant;
 
+use annulus_testkit::servers::consul::Consul;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,54 +17,94 @@ use tokio::net::{TcpListener, TcpStream};
 /// Maximum size of a request line and its headers, in bytes.
 const MAX_HEAD: usize = 64 * 1024;
 
-/// Traffic counters.
+/// The unit of the CPU times in `/proc/PID/stat`.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// The kinds of request. Each write follows one read; the other reads sample or compare the stores.
+const KINDS: [&str; 4] = ["watch", "read", "list", "write"];
+const WATCH: usize = 0;
+const READ: usize = 1;
+const LIST: usize = 2;
+const WRITE: usize = 3;
+
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
-    /// Blocking queries of watches.
-    watches: AtomicU64,
-    /// Reads made by compare-and-swaps and by store comparisons.
-    reads: AtomicU64,
-    /// Attempts to write.
-    writes: AtomicU64,
-    bytes: AtomicU64,
+struct Counts {
+    /// Requests and bytes, in the order of [`KINDS`].
+    requests: [AtomicU64; 4],
+    bytes: [AtomicU64; 4],
+    /// Writes that Consul applied.
+    applied: AtomicU64,
+    /// Writes that Consul rejected because the key had changed.
+    conflicts: AtomicU64,
 }
 
-impl Counts {
-    /// Counts so far: watches, reads, writes, bytes.
-    fn now(&self) -> [u64; 4] {
-        [&self.watches, &self.reads, &self.writes, &self.bytes].map(|count| count.load(Ordering::Relaxed))
-    }
+/// The source of [`Reading`]s.
+pub(crate) struct Meter {
+    counts: Arc<Counts>,
+    pid: u32,
+}
 
-    /// Starts a measurement. The returned closure gives the rates since this call.
-    pub(crate) fn since_now(self: &Arc<Self>) -> impl FnOnce() -> Value + use<> {
-        let (counts, before, began) = (self.clone(), self.now(), std::time::Instant::now());
-        move || {
-            let seconds = began.elapsed().as_secs_f64();
-            let after = counts.now();
-            let rate = |index: usize| (after[index] - before[index]) as f64 / seconds;
-            json!({
-                "consul_requests_per_s": rate(0) + rate(1) + rate(2),
-                "consul_watches_per_s": rate(0),
-                "consul_reads_per_s": rate(1),
-                "consul_writes_per_s": rate(2),
-                "consul_kb_per_s": rate(3) / 1e3,
-            })
+/// The totals at one moment.
+pub(crate) struct Reading {
+    at: Instant,
+    requests: [u64; 4],
+    bytes: [u64; 4],
+    applied: u64,
+    conflicts: u64,
+    cpu_ticks: u64,
+}
+
+impl Meter {
+    pub(crate) fn read(&self) -> Result<Reading> {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid))?;
+        // User and system time are the 12th and 13th fields after the program's name.
+        let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
+        let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        Ok(Reading {
+            at: Instant::now(),
+            requests: self.counts.requests.each_ref().map(load),
+            bytes: self.counts.bytes.each_ref().map(load),
+            applied: load(&self.counts.applied),
+            conflicts: load(&self.counts.conflicts),
+            cpu_ticks: times.map(str::parse::<u64>).sum::<Result<u64, _>>()?,
+        })
+    }
+}
+
+impl Reading {
+    /// Returns the rates between `before` and this reading.
+    pub(crate) fn rates_since(&self, before: &Self) -> Value {
+        let seconds = self.at.duration_since(before.at).as_secs_f64();
+        let rate = |now: u64, before: u64| (now - before) as f64 / seconds;
+        let requests = |kind: usize| rate(self.requests[kind], before.requests[kind]);
+        let megabytes = |kind: usize| rate(self.bytes[kind], before.bytes[kind]) / 1e6;
+        let mut rates = json!({
+            "consul_requests_per_s": (0..KINDS.len()).map(requests).sum::<f64>(),
+            "consul_mb_per_s": (0..KINDS.len()).map(megabytes).sum::<f64>(),
+            "consul_applied_per_s": rate(self.applied, before.applied),
+            "consul_conflicts_per_s": rate(self.conflicts, before.conflicts),
+            "consul_cpu_percent": rate(self.cpu_ticks, before.cpu_ticks) / TICKS_PER_SECOND * 100.0,
+        });
+        for (kind, name) in KINDS.iter().enumerate() {
+            rates[format!("consul_{name}_requests_per_s")] = requests(kind).into();
+            rates[format!("consul_{name}_mb_per_s")] = megabytes(kind).into();
         }
+        rates
     }
 }
 
 /// Starts a proxy on a port of its own.
-pub(crate) async fn start(consul: SocketAddr) -> Result<(SocketAddr, Arc<Counts>)> {
+pub(crate) async fn start(consul: &Consul) -> Result<(SocketAddr, Meter)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let (address, counts) = (listener.local_addr()?, Arc::<Counts>::default());
-    let shared = counts.clone();
+    let (shared, upstream) = (counts.clone(), consul.addr());
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let counts = shared.clone();
-            tokio::spawn(async move { serve(client, consul, &counts).await });
+            tokio::spawn(async move { serve(client, upstream, &counts).await });
         }
     });
-    Ok((address, counts))
+    Ok((address, Meter { counts, pid: consul.pid() }))
 }
 
 async fn serve(client: TcpStream, consul: SocketAddr, counts: &Counts) -> Result<()> {
@@ -69,47 +112,76 @@ async fn serve(client: TcpStream, consul: SocketAddr, counts: &Counts) -> Result
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let ((from_client, to_client), (from_server, to_server)) = (client.into_split(), server.into_split());
+    // Neither client pipelines requests, so a response belongs to the connection's latest request.
+    let kind = AtomicUsize::new(READ);
     tokio::select! {
-        done = requests(from_client, to_server, counts) => done,
-        done = answers(from_server, to_client, counts) => done,
+        done = requests(from_client, to_server, counts, &kind) => done,
+        done = responses(from_server, to_client, counts, &kind) => done,
     }
 }
 
-async fn answers(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, counts: &Counts) -> Result<()> {
+async fn responses(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, counts: &Counts, kind: &AtomicUsize) -> Result<()> {
     let mut buffer = vec![0; 64 * 1024];
     loop {
         let length = from.read(&mut buffer).await?;
         if length == 0 {
             return Ok(());
         }
-        counts.bytes.fetch_add(length as u64, Ordering::Relaxed);
+        let kind = kind.load(Ordering::Relaxed);
+        counts.bytes[kind].fetch_add(length as u64, Ordering::Relaxed);
+        if kind == WRITE
+            && let Some(applied) = was_applied(&buffer[..length])
+        {
+            let count = if applied { &counts.applied } else { &counts.conflicts };
+            count.fetch_add(1, Ordering::Relaxed);
+        }
         to.write_all(&buffer[..length]).await?;
     }
 }
 
+/// Parses the response to a write, which is small enough to arrive in one piece. Its body may be compressed.
+fn was_applied(response: &[u8]) -> Option<bool> {
+    let body = &response[head_length(response)?..];
+    let mut text = String::new();
+    if flate2::read::GzDecoder::new(body).read_to_string(&mut text).is_err() {
+        text = String::from_utf8_lossy(body).into_owned();
+    }
+    text.trim().parse().ok()
+}
+
+/// Returns the length of a message's first line and headers, if they are complete.
+fn head_length(message: &[u8]) -> Option<usize> {
+    message.windows(4).position(|window| window == b"\r\n\r\n").map(|end| end + 4)
+}
+
 /// Forwards HTTP requests one at a time, so that each can be classified and counted.
-async fn requests(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, counts: &Counts) -> Result<()> {
+async fn requests(
+    mut from: OwnedReadHalf,
+    mut to: OwnedWriteHalf,
+    counts: &Counts,
+    latest: &AtomicUsize,
+) -> Result<()> {
     let mut buffer = Vec::new();
     loop {
         let head = loop {
-            if let Some(end) = buffer.windows(4).position(|window| window == b"\r\n\r\n") {
-                break end + 4;
+            if let Some(length) = head_length(&buffer) {
+                break length;
             }
             if buffer.len() > MAX_HEAD {
-                bail!("a head without an end");
+                bail!("the request's headers exceed {MAX_HEAD} bytes");
             }
             if from.read_buf(&mut buffer).await? == 0 {
                 return Ok(());
             }
         };
-        let text = std::str::from_utf8(&buffer[..head]).context("a head that is no text")?;
+        let text = std::str::from_utf8(&buffer[..head]).context("the request's headers are not UTF-8")?;
         let line = text.lines().next().unwrap_or_default();
-        let counter = match line.split(' ').next() {
-            Some("GET") if line.contains("index=") => &counts.watches,
-            Some("GET") => &counts.reads,
-            _ => &counts.writes,
+        let kind = match line.split(' ').next() {
+            Some("GET") if line.contains("index=") => WATCH,
+            Some("GET") if line.contains("keys") => LIST,
+            Some("GET") => READ,
+            _ => WRITE,
         };
-        counter.fetch_add(1, Ordering::Relaxed);
         let headers = text.lines().filter_map(|line| line.split_once(':'));
         let mut lengths = headers.filter(|(name, _)| name.eq_ignore_ascii_case("content-length"));
         let length = lengths.next().map_or(Ok(0), |(_, value)| value.trim().parse::<usize>())?;
@@ -118,7 +190,9 @@ async fn requests(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, counts: &Coun
                 return Ok(());
             }
         }
-        counts.bytes.fetch_add((head + length) as u64, Ordering::Relaxed);
+        latest.store(kind, Ordering::Relaxed);
+        counts.requests[kind].fetch_add(1, Ordering::Relaxed);
+        counts.bytes[kind].fetch_add((head + length) as u64, Ordering::Relaxed);
         to.write_all(&buffer[..head + length]).await?;
         buffer.drain(..head + length);
     }

@@ -1,83 +1,116 @@
-//! Prints each side's medians over all rounds, and the ratio of dskit to Annulus.
+//! Prints the tables of `docs/performance.md`.
 
 use std::collections::BTreeMap;
 
+use annulus_testkit::measure::samples::{NOT_MEASURED, Samples, digits};
+use annulus_testkit::measure::table::Table;
 use serde_json::Value;
 
-/// The results, keyed by ring size, phase and program.
+/// The results of all windows, by ring size.
 #[derive(Default)]
 pub(crate) struct Report {
-    results: BTreeMap<u64, BTreeMap<(String, String), Vec<Value>>>,
+    results: BTreeMap<u64, Vec<Value>>,
 }
 
-/// A row's title, phase and JSON field.
-type Row = (&'static str, &'static str, &'static str);
+/// Each program's name in the results, and its title.
+const PROGRAMS: [(&str, &str); 2] = [("annulus", "Annulus"), ("dskit", "dskit")];
 
-const ROWS: &[Row] = &[
-    ("a lookup while mirroring: p50, ns", "mirror", "lookup_p50_ns"),
-    ("p99, ns", "mirror", "lookup_p99_ns"),
-    ("p99.9, ns", "mirror", "lookup_p999_ns"),
-    ("longest, ns", "mirror", "lookup_max_ns"),
-    ("a lookup during the flip: p50, ns", "flip", "lookup_p50_ns"),
-    ("p99, ns", "flip", "lookup_p99_ns"),
-    ("p99.9, ns", "flip", "lookup_p999_ns"),
-    ("longest, ns", "flip", "lookup_max_ns"),
-    ("lookups that failed during the flip", "flip", "lookups_failed"),
-    ("owners that moved", "flip", "owners_moved"),
-    ("last node flipped after the change of the file, ms", "flip", "flip_ms"),
-    ("heartbeat, mirror off: p50, ms", "before", "cas_p50_ms"),
-    ("p99, ms", "before", "cas_p99_ms"),
-    ("heartbeat, mirror on: p50, ms", "mirror", "cas_p50_ms"),
-    ("p99, ms", "mirror", "cas_p99_ms"),
-    ("heartbeat, after the flip: p50, ms", "after", "cas_p50_ms"),
-    ("p99, ms", "after", "cas_p99_ms"),
-    ("heartbeats that failed, mirror on", "mirror", "cas_failed"),
-    ("heartbeats that failed, after the flip", "after", "cas_failed"),
-    ("requests/s to Consul, mirror off", "before", "consul_requests_per_s"),
-    ("requests/s to Consul, mirror on", "mirror", "consul_requests_per_s"),
-    ("requests/s to Consul, after the flip", "after", "consul_requests_per_s"),
-    ("KB/s from and to Consul, mirror off", "before", "consul_kb_per_s"),
-    ("KB/s from and to Consul, mirror on", "mirror", "consul_kb_per_s"),
-    ("KB/s from and to Consul, after the flip", "after", "consul_kb_per_s"),
+const PHASES: [(&str, &str); 3] = [("before", "Mirror off"), ("mirror", "Mirror on"), ("after", "After the flip")];
+
+/// Each measure of load: its title, its JSON field, and whether the table shows its ratio.
+const LOAD: [(&str, &str, bool); 5] = [
+    ("Requests/s", "consul_requests_per_s", true),
+    ("Traffic, MB/s", "consul_mb_per_s", true),
+    ("Consul's CPU, % of a core", "consul_cpu_percent", true),
+    ("Applied writes/s", "consul_applied_per_s", false),
+    ("Conflicting writes/s", "consul_conflicts_per_s", false),
 ];
+
+/// Each row about lookups and heartbeats: its title, phase, JSON field, and the factor that converts to its unit.
+const LATENCY: &[(&str, &str, &str, f64)] = &[
+    ("Lookup while mirroring, p50, µs", "mirror", "lookup_p50_ns", 1e-3),
+    ("Lookup while mirroring, p99.9, µs", "mirror", "lookup_p999_ns", 1e-3),
+    ("Lookup during the flip, p50, µs", "flip", "lookup_p50_ns", 1e-3),
+    ("Lookup during the flip, p99.9, µs", "flip", "lookup_p999_ns", 1e-3),
+    ("Lookup during the flip, maximum, ms", "flip", "lookup_max_ns", 1e-6),
+    ("Failed lookups during the flip", "flip", "lookups_failed", 1.0),
+    ("Keys whose owners changed", "flip", "owners_moved", 1.0),
+    ("Time until the last node flips, s", "flip", "flip_ms", 1e-3),
+    ("Heartbeat, mirror off, p50, ms", "before", "cas_p50_ms", 1.0),
+    ("Heartbeat, mirror off, p99, ms", "before", "cas_p99_ms", 1.0),
+    ("Heartbeat, mirror on, p50, ms", "mirror", "cas_p50_ms", 1.0),
+    ("Heartbeat, mirror on, p99, ms", "mirror", "cas_p99_ms", 1.0),
+    ("Heartbeat, after the flip, p50, ms", "after", "cas_p50_ms", 1.0),
+    ("Heartbeat, after the flip, p99, ms", "after", "cas_p99_ms", 1.0),
+    ("Failed heartbeats per window, mirror on", "mirror", "cas_failed", 1.0),
+];
+
+/// The ring size of the README's figures.
+const HEADLINE_SIZE: u64 = 300;
 
 impl Report {
     pub(crate) fn add(&mut self, result: Value) {
-        let text = |key: &str| result[key].as_str().unwrap_or_default().to_owned();
-        let size = result["instances"].as_u64().unwrap_or_default();
-        let key = (text("program"), text("phase"));
-        self.results.entry(size).or_default().entry(key).or_default().push(result);
+        self.results.entry(result["instances"].as_u64().unwrap_or_default()).or_default().push(result);
     }
 
-    pub(crate) fn print(&self) {
-        for (size, results) in &self.results {
-            println!("\n{size} instances\n\n| | Annulus | dskit | dskit : Annulus |\n|---|---|---|---|");
-            for (what, phase, figure) in ROWS {
-                let side = |program: &str| {
-                    let found = results.get(&(program.to_owned(), (*phase).to_owned()))?;
-                    median(found.iter().filter_map(|result| result[figure].as_f64()))
-                };
-                let (ours, theirs) = (side("annulus"), side("dskit"));
-                let ratio = ours.zip(theirs).filter(|(ours, _)| *ours > 0.0).map(|(ours, theirs)| theirs / ours);
-                println!("| {what} | {} | {} | {} |", text(ours), text(theirs), text(ratio));
+    /// Prints both tables. Each phase was measured in `windows` windows of `seconds` each.
+    pub(crate) fn print(&self, windows: usize, seconds: u64) {
+        let method = format!("Median (range) of {windows} windows of {seconds} s");
+        self.load().print(&format!("{method}; a ratio is Annulus's total over all windows divided by dskit's"));
+        self.latency().print(&format!("{method}; each fleet flips once"));
+    }
+
+    fn load(&self) -> Table {
+        let mut table = self.table("migration-consul", &["Phase", "Measurement"], Some("Ratio"));
+        for (phase, phase_title) in PHASES {
+            for (row, (title, field, has_ratio)) in LOAD.into_iter().enumerate() {
+                let mut cells = vec![title.to_owned()];
+                for size in self.results.keys() {
+                    let windows = PROGRAMS.map(|(program, _)| self.windows(*size, program, phase));
+                    cells.extend(windows.iter().map(|windows| Samples::field(windows.iter().copied(), field).plain()));
+                    // Divide totals, because a median would hide periodic work that falls into a single window.
+                    let [annulus, dskit] =
+                        windows.map(|windows| windows.iter().filter_map(|one| one[field].as_f64()).sum::<f64>());
+                    cells.push(match (has_ratio, dskit > 0.0) {
+                        (false, _) => String::new(),
+                        (true, false) => NOT_MEASURED.to_owned(),
+                        (true, true) => digits(annulus / dskit),
+                    });
+                }
+                table.row(if row == 0 { phase_title } else { "" }, cells);
             }
         }
+        let traffic = |program| Samples::field(self.windows(HEADLINE_SIZE, program, "mirror"), "consul_mb_per_s");
+        table.headline("consul-bytes-annulus", &traffic("annulus").plain());
+        table.headline("consul-bytes-dskit", &traffic("dskit").plain());
+        table
     }
-}
 
-fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
-    let mut values: Vec<f64> = values.collect();
-    values.sort_by(f64::total_cmp);
-    values.get(values.len() / 2).copied()
-}
+    fn latency(&self) -> Table {
+        let mut table = self.table("migration", &["Measurement"], None);
+        for &(title, phase, field, factor) in LATENCY {
+            let cell = |size, program| Samples::field(self.windows(size, program, phase), field).scaled(factor).plain();
+            table.row(title, self.results.keys().flat_map(|size| PROGRAMS.map(|(program, _)| cell(*size, program))));
+        }
+        table
+    }
 
-/// Formats a figure to about three significant digits.
-fn text(value: Option<f64>) -> String {
-    match value {
-        None => "–".to_owned(),
-        Some(0.0) => "0".to_owned(),
-        Some(value) if value >= 100.0 => format!("{value:.0}"),
-        Some(value) if value >= 10.0 => format!("{value:.1}"),
-        Some(value) => format!("{value:.2}"),
+    /// Creates a table with the columns `labels`, and for each ring size one column per program and the column `extra`.
+    fn table(&self, name: &str, labels: &[&str], extra: Option<&str>) -> Table {
+        let mut heads: Vec<String> = labels.iter().map(|&label| label.to_owned()).collect();
+        for size in self.results.keys() {
+            heads.extend(PROGRAMS.map(|(_, title)| format!("{title}, {size} instances")));
+            heads.extend(extra.map(str::to_owned));
+        }
+        let mut table = Table::new(name, heads).label_columns(labels.len());
+        if self.windows(HEADLINE_SIZE, "dskit", "after").is_empty() {
+            table.incomplete(&format!("dskit was not measured with {HEADLINE_SIZE} instances"));
+        }
+        table
+    }
+
+    fn windows(&self, size: u64, program: &str, phase: &str) -> Vec<&Value> {
+        let results = self.results.get(&size).into_iter().flatten();
+        results.filter(|result| result["program"] == program && result["phase"] == phase).collect()
     }
 }

@@ -205,6 +205,11 @@ impl Consul {
         format!("http://{}", self.addr())
     }
 
+    /// Returns the server's process ID.
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Returns the server's log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.log.path()).unwrap_or_default()
