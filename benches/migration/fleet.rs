@@ -42,8 +42,8 @@ pub(crate) fn main(options: &FleetOptions) -> Result<()> {
             }
             ["mirror"] => {
                 fleet.tell(MIRROR)?;
-                // Ignore the `members` gate. It stays closed because most instances are placeholders without a node.
-                let ready = |gate: &Gate| gate.open || gate.name == "members";
+                // Ignore the gates that stay closed because most instances are placeholders without a node.
+                let ready = |gate: &Gate| gate.open || ["members", "heartbeats", "mirroring"].contains(&&*gate.name);
                 fleet.wait(|node| node.preflight().is_some_and(|said| said.gates.iter().all(ready)))?;
                 json!({})
             }
