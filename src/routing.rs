@@ -196,7 +196,7 @@ impl Router {
     }
 
     fn remote_destination(&self, key: u32, head: &Parts) -> Option<Destination> {
-        let (ring, own) = (self.ring.snapshot(), self.ring.own_id());
+        let (ring, own) = (self.ring.current(), self.ring.own_id());
         let owners = self.owners(&ring, key);
         if own.is_some_and(|own| owners.iter().any(|owner| *owner.id == *own)) {
             return None;

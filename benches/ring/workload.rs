@@ -1,5 +1,7 @@
 //! The workload for instance rings and partition rings.
 
+use std::time::Duration;
+
 /// Lookups per timed batch.
 pub(crate) const LOOKUPS: u32 = 20_000;
 
@@ -10,6 +12,17 @@ pub(crate) const TENANTS: u32 = 1000;
 
 /// The first key to look up. Tokens are generated from smaller numbers, so no key equals a token.
 pub(crate) const KEYS: u32 = 1 << 31;
+
+/// The number of distinct keys in lookups that include hashing.
+pub(crate) const NAMES: u32 = 1 << 16;
+
+/// Keeps all instances healthy during the measurement.
+pub(crate) const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Returns a new starting key for each run, because repeated keys would always hit the CPU cache.
+pub(crate) fn fresh_keys() -> u32 {
+    KEYS + rand::random_range(0..1 << 30)
+}
 
 pub(crate) fn tenants(count: u32) -> Vec<String> {
     (0..count).map(|number| format!("tenant-{number}")).collect()

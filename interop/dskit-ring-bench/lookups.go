@@ -2,7 +2,6 @@ package main
 
 import (
 	"math/rand/v2"
-	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,39 +16,29 @@ const (
 	// lookups that are timed together.
 	lookups = 20_000
 	// threadLookups is the same for each of two threads: long beside their start.
-	threadLookups = 100_000
+	threadLookups = 20_000
 	// threadRuns is how often two threads run.
-	threadRuns = 11
+	threadRuns = 7
 	// sample is the number of keys of which both sides name the owners.
 	sample = 1 << 16
 	// keys begin here. Tokens come from smaller numbers, so no key is one.
 	keys = uint32(1) << 31
 )
 
-func lookUps(one, other *reader) map[string]float64 {
-	before := mallocs()
-	lookUp(one, lookups)
-	allocations := mallocs() - before
+func lookUps(one *reader) map[string]float64 {
 	get := measure.Nanos(measure.Nothing, func(struct{}) { lookUp(one, lookups) }) / lookups
+	two := twoThreads(one)
 	return map[string]float64{
 		"get":             get,
-		"get_each":        get, // dskit has no call that only looks up several keys.
 		"get_chained":     measure.Nanos(measure.Nothing, func(struct{}) { lookUpChained(one) }) / lookups,
-		"get_shared":      twoThreads(one, one),
-		"get_apart":       twoThreads(one, other),
-		"get_allocations": float64(allocations) / lookups,
+		"get_two_threads": two,
+		"get_scaling":     2 * get / two,
 		"healthy_set": measure.Nanos(measure.Nothing, func(struct{}) {
 			_, err := one.ring.GetReplicationSetForOperation(ring.Read)
 			measure.Check(err)
 		}),
 		"owners": owners(one),
 	}
-}
-
-func mallocs() uint64 {
-	var stats runtime.MemStats
-	runtime.ReadMemStats(&stats)
-	return stats.Mallocs
 }
 
 // freshKeys is where the keys of a run begin. With the same ones each time, caches would hold all that they need.
@@ -77,23 +66,21 @@ func lookUpChained(r *reader) {
 }
 
 // twoThreads is how long a look-up takes while two threads look up at the same time.
-func twoThreads(one, other *reader) float64 {
+func twoThreads(r *reader) float64 {
 	times := make([]float64, threadRuns)
 	for run := range times {
 		var ready, done sync.WaitGroup
 		ready.Add(2)
-		took := [2]time.Duration{}
-		for i, r := range []*reader{one, other} {
+		began := time.Now()
+		for range 2 {
 			done.Go(func() {
 				ready.Done()
 				ready.Wait()
-				began := time.Now()
 				lookUp(r, threadLookups)
-				took[i] = time.Since(began)
 			})
 		}
 		done.Wait()
-		times[run] = float64(took[0]+took[1]) / 2 / threadLookups
+		times[run] = float64(time.Since(began)) / threadLookups
 	}
 	return measure.Quantile(times, 0.5)
 }

@@ -12,16 +12,25 @@ import (
 func main() {
 	instances := flag.Int("instances", 1000, "instances in the ring")
 	tokens := flag.Int("tokens", 128, "tokens of each")
+	memory := flag.Bool("memory", false, "measure only the ring's memory")
+	only := flag.String("only", "", "make only this call, without timing it")
+	count := flag.Uint("count", 0, "number of calls with -only")
 	flag.Parse()
 
-	bytes := bytesOfRing(*instances, *tokens)
+	if *memory {
+		measure.Answer(map[string]float64{"bytes_per_token": bytesOfRing(*instances, *tokens) / float64(*instances**tokens)})
+		return
+	}
 	desc := measure.Ring(*instances, *tokens)
-	one, other := newReader(desc), newReader(desc)
-	figures := lookUps(one, other)
+	if *only != "" {
+		runOnly(desc, *only, uint32(*count))
+		return
+	}
+	one := newReader(desc)
+	figures := lookUps(one)
 	chooseShards(figures, desc, one)
 	lookUpPartitions(figures, desc)
 	figures["changed"] = updates(one, desc, withoutOne(desc))
 	figures["heartbeat"] = updates(one, desc, withHeartbeat(desc))
-	figures["bytes_per_token"] = bytes / float64(*instances**tokens)
 	measure.Answer(figures)
 }

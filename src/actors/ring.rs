@@ -2,4 +2,5 @@
 
 pub(crate) mod heartbeat;
 pub(crate) mod partitions;
+pub(crate) mod published;
 pub(crate) mod watcher;

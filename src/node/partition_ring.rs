@@ -22,7 +22,7 @@ use crate::actors::supervision::exit::Exit;
 /// A handle for looking up partitions and their owners, returned by
 /// [`Node::partition_ring`](super::Node::partition_ring).
 ///
-/// It is cheap to clone. Key lookups never wait or allocate.
+/// It is cheap to clone. Its key lookups have [the same costs](RingHandle#cost-of-lookups) as those of a ring.
 #[derive(Clone)]
 pub struct PartitionRingHandle {
     pub(super) shared: Arc<PartitionRingShared>,
@@ -43,14 +43,16 @@ impl PartitionRingHandle {
     /// Returns the partition that a key is written to. Hash keys with [`key_hash`](crate::key_hash). See
     /// [`PartitionRing::partition_for_key`].
     #[must_use]
+    #[inline]
     pub fn partition_for_key(&self, key: u32) -> Option<i32> {
-        self.shared.ring.load().partition_for_key(key)
+        self.shared.ring.local().partition_for_key(key)
     }
 
     /// Returns a tenant's shuffle shard of `size` partitions, where 0 means all. See [`PartitionRing::shuffle_shard`].
     #[must_use]
+    #[inline]
     pub fn shuffle_shard(&self, tenant: &str, size: usize) -> PartitionShard {
-        self.shared.ring.load().shuffle_shard(tenant, size)
+        self.shared.ring.local().into_shard(tenant, size)
     }
 
     /// Returns a tenant's shuffle shard, with the size given by
@@ -67,7 +69,7 @@ impl PartitionRingHandle {
     #[must_use]
     pub fn shuffle_shard_with_lookback(&self, tenant: &str, size: usize, lookback: Duration) -> PartitionShard {
         let now = self.shared.env.now().unix;
-        self.shared.ring.load().shuffle_shard_with_lookback(tenant, size, lookback, now)
+        self.shared.ring.local().into_shard_with_lookback(tenant, size, lookback, now)
     }
 
     /// Groups keys by partition and invokes `call` once per partition. See [`PartitionRing::batch`].
@@ -75,7 +77,7 @@ impl PartitionRingHandle {
     where
         F: Future<Output = Result<(), E>>,
     {
-        self.shared.ring.load().batch(keys, call)
+        self.shared.ring.local().batch(keys, call)
     }
 
     /// Returns the owners of a partition that can serve the operation. A response from any one of them is enough. See
@@ -84,8 +86,8 @@ impl PartitionRingHandle {
     /// # Errors
     /// Returns [`RingError`] if no owner can serve the operation.
     pub fn replicas(&self, partition: i32, operation: Operation) -> Result<ReplicationSet, RingError> {
-        let instances = self.instances.as_ref().ok_or(RingError::Empty)?.snapshot();
-        self.shared.ring.load().replicas(partition, &instances, operation)
+        let instances = self.instances.as_ref().ok_or(RingError::Empty)?.current();
+        instances.partition_replicas(&self.shared.ring.local(), partition, operation)
     }
 
     /// Returns the [replicas](Self::replicas) of every partition that may hold data, for queries over all data.
@@ -93,8 +95,8 @@ impl PartitionRingHandle {
     /// # Errors
     /// Returns the number of the first partition that has no serving owner, with the error.
     pub fn all_replicas(&self, operation: Operation) -> Result<Vec<PartitionReplicas>, (i32, RingError)> {
-        let instances = self.instances.as_ref().ok_or((-1, RingError::Empty))?.snapshot();
-        self.shared.ring.load().all_replicas(&instances, operation)
+        let instances = self.instances.as_ref().ok_or((-1, RingError::Empty))?.current();
+        instances.all_partition_replicas(&self.shared.ring.local(), operation)
     }
 
     /// Returns the current snapshot. Use it when several lookups must see the same ring.

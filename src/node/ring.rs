@@ -9,8 +9,9 @@ use std::time::Duration;
 
 use actix::Recipient;
 use annulus_core::kv::{CasAction, CasOutcome, SharedStore, StoreError, Value};
-use annulus_core::ring::{Batch, Desc, Operation, Owner, ReplicationSet, RingError, RingInstance, Shard, Snapshot};
-use arc_swap::ArcSwap;
+use annulus_core::ring::{
+    Batch, Desc, Operation, Owner, ReplicationSet, RingError, RingInstance, Shard, Snapshot, SnapshotRef,
+};
 use tokio::sync::watch;
 
 pub use self::shards::{ShardChange, shard_of};
@@ -24,6 +25,7 @@ use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::SetReadOnly;
 use crate::actors::ring::heartbeat::hand_over::ShardSizes;
 use crate::actors::ring::heartbeat::shared::{HeartbeatShared, OwnInstance};
+use crate::actors::ring::published::Published;
 #[cfg(feature = "routing")]
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
 use crate::actors::ring::watcher::shadow::ShadowRing;
@@ -36,11 +38,22 @@ use crate::actors::system::rings::RingEntry;
 
 /// A handle for looking up owners in one ring, returned by [`Node::ring`](super::Node::ring).
 ///
-/// It is `Send + Sync` and cheap to clone. Key lookups never wait, and do not allocate up to a replication factor of 8.
+/// It is `Send + Sync` and cheap to clone.
+///
+/// # Cost of lookups
+///
+/// - [`get`](Self::get) and [`owner`](Self::owner) never wait, and always use the latest snapshot.
+/// - Each thread counts its results separately, so threads do not slow each other down. The exception is
+///   `migration.shadow_lookups`, which counts all lookups in one place.
+/// - A thread's first lookup after each new snapshot allocates 256 bytes, and may also grow two small tables. Other
+///   successful key lookups do not allocate, for results of up to 8 instances.
+/// - A tenant's shard also allocates when it is computed, on its first key lookup, and when it becomes busy enough to
+///   be indexed. Up to 8,192 shards are cached without a lock, and further ones behind a lock.
+/// - A result keeps its snapshot in memory. An idle thread does not.
 #[derive(Clone)]
 pub struct RingHandle {
     name: Arc<str>,
-    snapshot: Arc<ArcSwap<Snapshot>>,
+    snapshot: Arc<Published<Snapshot>>,
     /// The secondary store's copy of the ring, if shadow lookups are enabled.
     shadow: Option<Arc<ShadowRing>>,
     shared: Arc<RingShared>,
@@ -82,13 +95,24 @@ impl RingHandle {
 
     /// Returns the healthy replicas of a key for an operation. Hash keys with [`key_hash`](crate::key_hash).
     ///
-    /// This reads the current snapshot without locking, and does not allocate up to a replication factor of 8.
+    /// Any number of threads can call this at once. See [the cost of lookups](Self#cost-of-lookups).
     ///
     /// # Errors
     /// Returns [`RingError`] if the ring is empty or too few of the key's replicas are healthy for a quorum.
+    #[inline]
     pub fn get(&self, key: u32, operation: Operation) -> Result<ReplicationSet, RingError> {
-        let _traced = self.traced(key);
-        let answer = self.snapshot.load_full().into_get(key, operation);
+        if self.shadow.is_some() || may_trace() {
+            return self.get_observed(key, operation);
+        }
+        self.current().into_replicas(key, operation)
+    }
+
+    /// Like [`RingHandle::get`], with tracing and shadow lookups. Kept out of line so that callers can inline the rest.
+    #[cold]
+    #[inline(never)]
+    fn get_observed(&self, key: u32, operation: Operation) -> Result<ReplicationSet, RingError> {
+        let _span = self.enter_span(key);
+        let answer = self.current().into_replicas(key, operation);
         if let Some(shadow) = &self.shadow {
             shadow.record_lookup(key, operation, &answer.as_ref().map(ReplicationSet::replicas).map_err(Clone::clone));
         }
@@ -100,22 +124,35 @@ impl RingHandle {
     /// If none of the key's replicas can serve, this falls back to the next instance on the ring. Use it for work that
     /// any instance can take over, and [`get`](Self::get) for stored data. See [`Snapshot::owner`].
     #[must_use]
+    #[inline]
     pub fn owner(&self, key: u32, operation: Operation) -> Option<Owner> {
-        let _traced = self.traced(key);
-        self.snapshot.load_full().into_owner(key, operation)
+        if may_trace() {
+            return self.owner_traced(key, operation);
+        }
+        self.current().into_owner(key, operation)
     }
 
-    /// Enters a `lookup` span only if debug logging is enabled, because creating a span costs more than the lookup.
-    #[inline]
-    fn traced(&self, key: u32) -> Option<tracing::span::EnteredSpan> {
-        let wanted = tracing::Level::DEBUG <= tracing::level_filters::LevelFilter::current();
-        wanted.then(|| tracing::debug_span!("lookup", ring = %self.name, key).entered())
+    #[cold]
+    #[inline(never)]
+    fn owner_traced(&self, key: u32, operation: Operation) -> Option<Owner> {
+        let _span = self.enter_span(key);
+        self.current().into_owner(key, operation)
+    }
+
+    fn enter_span(&self, key: u32) -> Option<tracing::span::EnteredSpan> {
+        may_trace().then(|| tracing::debug_span!("lookup", ring = %self.name, key).entered())
+    }
+
+    /// Returns the current snapshot for one lookup, without writing to memory that other threads use.
+    #[inline(always)]
+    pub(crate) fn current(&self) -> SnapshotRef<Snapshot> {
+        self.snapshot.local()
     }
 
     /// Returns a per-task cached view of the ring, for lookups in hot loops.
     #[must_use]
     pub fn view(&self) -> RingView {
-        RingView::new(self.snapshot.clone(), self.shadow.clone())
+        RingView::new(&self.snapshot, self.shadow.clone())
     }
 
     /// Returns the instances to query in order to cover every key.
@@ -123,7 +160,7 @@ impl RingHandle {
     /// # Errors
     /// Returns [`RingError`] if the ring is empty or so many instances are unhealthy that keys may be missing.
     pub fn get_all(&self, operation: Operation) -> Result<ReplicationSet, RingError> {
-        self.snapshot.load_full().get_all(operation)
+        self.current().into_all(operation)
     }
 
     /// Groups keys by replica and invokes `call` once per instance, with the indices of that instance's keys.
@@ -138,7 +175,7 @@ impl RingHandle {
     where
         F: Future<Output = Result<(), E>>,
     {
-        let snapshot = self.snapshot.load_full();
+        let snapshot = self.current();
         if let Some(shadow) = &self.shadow {
             // Compare only the first 16 keys with the secondary store's ring. Each comparison costs another lookup, and
             // 16 are enough to show whether the stores agree.
@@ -163,8 +200,9 @@ impl RingHandle {
     /// # }
     /// ```
     #[must_use]
+    #[inline]
     pub fn shuffle_shard(&self, tenant: &str, size: usize) -> Shard {
-        self.snapshot.load_full().shuffle_shard(tenant, size)
+        self.current().into_shard(tenant, size)
     }
 
     /// Returns a tenant's shuffle shard, with the size given by
@@ -187,10 +225,12 @@ impl RingHandle {
     #[must_use]
     pub fn shuffle_shard_with_lookback(&self, tenant: &str, size: usize, lookback: Duration) -> Shard {
         let now = self.shared.env.now().unix;
-        self.snapshot.load_full().shuffle_shard_with_lookback(tenant, size, lookback, now)
+        self.current().into_shard_with_lookback(tenant, size, lookback, now)
     }
 
     /// Returns the current snapshot. Use it when several lookups must see the same ring.
+    ///
+    /// All threads share the reference count of this `Arc`, so [`RingHandle::get`] is faster for a single lookup.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.load_full()
@@ -363,6 +403,12 @@ impl RingHandle {
             (CasOutcome::Unchanged, Some(mirror)) => forget_in_secondary(mirror, &self.shared.key, id).await,
         }
     }
+}
+
+/// Returns `true` if a subscriber may want debug spans. Even a disabled span adds much to the cost of a lookup.
+#[inline]
+fn may_trace() -> bool {
+    tracing::Level::DEBUG <= tracing::level_filters::LevelFilter::current()
 }
 
 /// Writes a tombstone for an instance to the secondary store, if the instance exists there.

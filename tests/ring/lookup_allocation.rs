@@ -1,8 +1,10 @@
-//! Checks that a ring lookup allocates nothing, and that a large ring's snapshot is built off the node's thread.
+//! Checks that ring lookups allocate only once per snapshot, and that a large ring's snapshot is built off the node's
+//! thread.
 
 #![allow(clippy::unwrap_used)]
 
 use std::hint::black_box;
+use std::sync::Arc;
 
 use annulus::kv::{CasAction, Value};
 use annulus::testing::{Cluster, RING};
@@ -11,7 +13,7 @@ use annulus_testkit::cluster::fleet::{self, Fleet, RING_KEY, until};
 use annulus_testkit::measure::large_ring;
 
 #[test]
-fn lookups_do_not_allocate_even_with_a_dead_instance() {
+fn lookups_allocate_only_once_per_snapshot_even_with_a_dead_instance() {
     let mut cluster = Cluster::new(5);
     let ring = cluster.node(0).ring(RING).unwrap();
     let allocations = || {
@@ -21,17 +23,28 @@ fn lookups_do_not_allocate_even_with_a_dead_instance() {
                 for operation in [Operation::Write, Operation::WriteNoExtend, Operation::Read] {
                     black_box(ring.get(key, operation).unwrap());
                     black_box(ring.owner(key, operation).unwrap());
+                    black_box(ring.shuffle_shard("tenant", 4).get(key, operation).unwrap());
                     black_box(view.get(key, operation).unwrap());
                     black_box(view.owner(key, operation).unwrap());
                 }
             }
         };
-        allocation_counter::measure(look_up).count_total
+        let counted = allocation_counter::measure(look_up);
+        (counted.count_total, counted.bytes_total)
     };
-    assert_eq!(allocations(), 0);
+    let check = |cluster: &Cluster| {
+        // The first pass also computes and indexes the tenant's shard.
+        allocations();
+        assert_eq!(allocations(), (0, 0));
+        let before = ring.snapshot();
+        cluster.until("a heartbeat arrives", || !Arc::ptr_eq(&before, &ring.snapshot()));
+        assert_eq!(allocations(), (1, 256));
+        assert_eq!(allocations(), (0, 0));
+    };
+    check(&cluster);
     cluster.kill(4);
     cluster.until("it is unhealthy", || ring.snapshot().healthy_count(Operation::Write) == 4);
-    assert_eq!(allocations(), 0);
+    check(&cluster);
 }
 
 /// Returns the bytes that the node's thread allocates to publish a new ring of 100 instances with this many tokens

@@ -167,7 +167,7 @@ impl StreamHandler<KeyChange> for PartitionRing {
         let before = shared.ring.load();
         if ring != *before.desc() {
             let partitions = ring.live().count();
-            shared.ring.store(Arc::new(before.updated(&ring)));
+            shared.ring.swap(Arc::new(before.updated(&ring)));
             shared.published.send_modify(|count| *count += 1);
             shared.events.publish(NodeEvent::PartitionRingChanged { ring: shared.name.clone(), partitions });
         }

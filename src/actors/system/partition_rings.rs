@@ -8,7 +8,6 @@ use annulus_core::kv::Codecs;
 use annulus_core::ring::partition::{
     PartitionConfig, PartitionMonitor, PartitionRing, PartitionRingCodec, PartitionRingDesc,
 };
-use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 use super::rings::RingEntry;
@@ -16,6 +15,7 @@ use super::spawner::Spawner;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::ring::partitions::PartitionRing as PartitionRingActor;
 use crate::actors::ring::partitions::shared::PartitionRingShared;
+use crate::actors::ring::published::Published;
 use crate::config::{Config, PartitionRingConfig, RingConfig};
 use crate::stores::timed::NodeStore;
 
@@ -63,7 +63,7 @@ pub(super) fn start_partition_ring(
         name: ring.name.clone(),
         key: config.kv.full_key(&ring.key),
         store: store.used_by(format!("{}-lifecycler", ring.name)),
-        ring: ArcSwap::from_pointee(PartitionRing::new(&PartitionRingDesc::default())),
+        ring: Published::new(PartitionRing::new(&PartitionRingDesc::default())),
         published: watch::Sender::new(0),
         events: events.clone(),
         instances: instances.map(|entry| entry.shared.snapshot.clone()),

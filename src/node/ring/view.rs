@@ -5,13 +5,14 @@ use std::sync::Arc;
 use annulus_core::ring::{Operation, Replicas, RingError, RingInstance, Snapshot};
 use arc_swap::{ArcSwap, Cache};
 
+use crate::actors::ring::published::Published;
 use crate::actors::ring::watcher::shadow::ShadowRing;
 
 /// A per-task cached view of a ring, for lookups in hot loops.
 ///
-/// Unlike [`RingHandle`](super::RingHandle), a view returns borrowed results and avoids writes to memory shared between
-/// threads. Create one per task or thread. Each lookup uses the latest snapshot, and the view keeps the last snapshot
-/// that it used in memory.
+/// A view returns borrowed results, which saves the reference counting of [`RingHandle::get`](super::RingHandle::get).
+/// Create one per task or thread. Each lookup uses the latest snapshot. Unlike a handle, an idle view keeps the last
+/// snapshot that it used in memory.
 ///
 /// ```
 /// # use annulus::{RingHandle, key_hash, ring::Operation};
@@ -32,8 +33,8 @@ pub struct RingView {
 }
 
 impl RingView {
-    pub(super) fn new(snapshot: Arc<ArcSwap<Snapshot>>, shadow: Option<Arc<ShadowRing>>) -> Self {
-        Self { snapshot: Cache::new(snapshot), shadow }
+    pub(super) fn new(snapshot: &Published<Snapshot>, shadow: Option<Arc<ShadowRing>>) -> Self {
+        Self { snapshot: snapshot.cache(), shadow }
     }
 
     /// Returns the healthy replicas of a key for an operation.
@@ -50,6 +51,7 @@ impl RingView {
     }
 
     /// Returns a single owner for a key. See [`Snapshot::owner`].
+    #[inline]
     pub fn owner(&mut self, key: u32, operation: Operation) -> Option<&RingInstance> {
         self.snapshot.load().owner(key, operation)
     }

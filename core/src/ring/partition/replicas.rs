@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::desc::{PartitionState, instance_of};
 use super::ring::PartitionRing;
 use crate::ring::lookup::operation::Operation;
+use crate::ring::lookup::reference::SnapshotRef;
 use crate::ring::lookup::replication::{RingError, SelectedReplicas};
 use crate::ring::lookup::ring_instance::RingInstance;
 use crate::ring::lookup::snapshot::{ReplicationSet, Snapshot};
@@ -40,13 +41,40 @@ impl PartitionRing {
         instances: &Arc<Snapshot>,
         op: Operation,
     ) -> Result<ReplicationSet, RingError> {
+        SnapshotRef::from(instances.clone()).partition_replicas(self, partition, op)
+    }
+
+    /// Returns the replicas of every ACTIVE or INACTIVE partition, in numeric order. Use this to read all data.
+    ///
+    /// # Errors
+    /// Returns the number of the first partition without a healthy owner, and its error.
+    pub fn all_replicas(
+        &self,
+        instances: &Arc<Snapshot>,
+        op: Operation,
+    ) -> Result<Vec<PartitionReplicas>, (i32, RingError)> {
+        SnapshotRef::from(instances.clone()).all_partition_replicas(self, op)
+    }
+}
+
+impl SnapshotRef<Snapshot> {
+    /// Like [`PartitionRing::replicas`] with this snapshot as the instance ring. The result clones this reference.
+    ///
+    /// # Errors
+    /// As [`PartitionRing::replicas`].
+    pub fn partition_replicas(
+        &self,
+        ring: &PartitionRing,
+        partition: i32,
+        op: Operation,
+    ) -> Result<ReplicationSet, RingError> {
         let (mut found, mut unhealthy): (Vec<(u32, &RingInstance, bool)>, _) = (Vec::new(), Vec::new());
-        for owner in self.owners(partition) {
+        for owner in ring.owners(partition) {
             let id = instance_of(owner, partition);
             let shared = id.len() < owner.len();
-            let Some(number) = instances.number_of(id) else { continue };
-            let one = instances.at(number);
-            if !instances.is_healthy(id, op) {
+            let Some(number) = self.number_of(id) else { continue };
+            let one = self.at(number);
+            if !self.is_healthy(id, op) {
                 unhealthy.push(one.addr.clone());
                 continue;
             }
@@ -69,21 +97,21 @@ impl PartitionRing {
         };
         let members = found.iter().map(|(number, ..)| *number).collect();
         let chosen = SelectedReplicas { members, max_errors, max_unavailable_zones };
-        Ok(ReplicationSet { snapshot: instances.clone(), chosen })
+        Ok(ReplicationSet { snapshot: self.clone(), chosen })
     }
 
-    /// Returns the replicas of every ACTIVE or INACTIVE partition, in numeric order. Use this to read all data.
+    /// Like [`PartitionRing::all_replicas`] with this snapshot as the instance ring. The results clone this reference.
     ///
     /// # Errors
-    /// Returns the number of the first partition without a healthy owner, and its error.
-    pub fn all_replicas(
+    /// As [`PartitionRing::all_replicas`].
+    pub fn all_partition_replicas(
         &self,
-        instances: &Arc<Snapshot>,
+        ring: &PartitionRing,
         op: Operation,
     ) -> Result<Vec<PartitionReplicas>, (i32, RingError)> {
         let is_read = |state| matches!(state, PartitionState::Active | PartitionState::Inactive);
-        let partitions = self.desc().live().filter(|(_, one)| is_read(one.state));
-        let replicas = partitions.map(|(partition, _)| match self.replicas(partition, instances, op) {
+        let partitions = ring.desc().live().filter(|(_, one)| is_read(one.state));
+        let replicas = partitions.map(|(partition, _)| match self.partition_replicas(ring, partition, op) {
             Ok(replicas) => Ok(PartitionReplicas { partition, replicas }),
             Err(error) => Err((partition, error)),
         });

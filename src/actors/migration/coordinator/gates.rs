@@ -7,12 +7,12 @@ use std::time::Duration;
 use annulus_core::guide::{READY, RingGates, RingObservation};
 use annulus_core::migration::Objection;
 use annulus_core::ring::Snapshot;
-use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::ring::published::Published;
 use crate::actors::ring::watcher::shadow::ShadowRing;
 
 /// Interval at which a node checks its own progress, and the leader checks the acknowledgements.
@@ -20,7 +20,7 @@ pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A ring of the node, with its gates.
 pub(crate) struct GatedRing {
-    pub(crate) snapshot: Arc<ArcSwap<Snapshot>>,
+    pub(crate) snapshot: Arc<Published<Snapshot>>,
     pub(crate) shadow: Option<Arc<ShadowRing>>,
     pub(crate) gates: Mutex<RingGates>,
 }

@@ -9,11 +9,11 @@ use annulus_core::ring::Snapshot;
 use annulus_core::ring::partition::{
     PartitionConfig, PartitionError, PartitionLifecycler, PartitionMonitor, PartitionRing, PartitionRingDesc,
 };
-use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::ring::published::Published;
 use crate::env::Env;
 
 /// Timeout for an edit in the store.
@@ -38,12 +38,12 @@ pub(crate) struct PartitionRingShared {
     /// The ring's key in the store, including the prefix.
     pub(crate) key: String,
     pub(crate) store: SharedStore,
-    pub(crate) ring: ArcSwap<PartitionRing>,
+    pub(crate) ring: Published<PartitionRing>,
     /// Incremented on each publication, so that tasks can wait for the next one.
     pub(crate) published: watch::Sender<u64>,
     pub(crate) events: EventHub,
     /// The ring whose instances own the partitions, if the node has one.
-    pub(crate) instances: Option<Arc<ArcSwap<Snapshot>>>,
+    pub(crate) instances: Option<Arc<Published<Snapshot>>>,
     /// The initial state of the actor's monitor.
     pub(crate) monitor: PartitionMonitor,
     /// The partitions that this node owns; `None` if it only reads the ring.

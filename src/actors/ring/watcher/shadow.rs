@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use annulus_core::ring::{Operation, Replicas, RingError, Snapshot};
-use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::actors::ring::published::Published;
 use crate::env::Env;
 
 /// A ring in the secondary store, with statistics on how its lookups compare.
 pub(crate) struct ShadowRing {
     env: Env,
-    snapshot: Arc<ArcSwap<Snapshot>>,
+    snapshot: Arc<Published<Snapshot>>,
     /// One in this many lookups is compared.
     every: u64,
     lookups: AtomicU64,
@@ -59,7 +59,7 @@ type LookupResult<'a> = Result<Replicas<'a>, RingError>;
 impl ShadowRing {
     /// Creates a shadow that compares the fraction `share` of lookups (above 0, at most 1) against `snapshot`.
     #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "validated: 0 < share ≤ 1")]
-    pub(crate) fn new(env: Env, snapshot: Arc<ArcSwap<Snapshot>>, share: f64) -> Self {
+    pub(crate) fn new(env: Env, snapshot: Arc<Published<Snapshot>>, share: f64) -> Self {
         Self {
             env,
             snapshot,
@@ -76,7 +76,7 @@ impl ShadowRing {
         if !self.lookups.fetch_add(1, Ordering::Relaxed).is_multiple_of(self.every) {
             return;
         }
-        let snapshot = self.snapshot.load_full();
+        let snapshot = self.snapshot.load();
         let shadow = snapshot.replicas(key, operation);
         self.compared.fetch_add(1, Ordering::Relaxed);
         if same(answer, &shadow) {

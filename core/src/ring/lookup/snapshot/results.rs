@@ -5,13 +5,15 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::Snapshot;
-use crate::ring::lookup::replication::SelectedReplicas;
+use crate::ring::lookup::operation::Operation;
+use crate::ring::lookup::reference::SnapshotRef;
+use crate::ring::lookup::replication::{RingError, SelectedReplicas};
 use crate::ring::lookup::ring_instance::RingInstance;
 
 /// The healthy instances that serve a key or a whole ring. Keeps its [`Snapshot`] alive.
 #[derive(Clone)]
 pub struct ReplicationSet {
-    pub(in crate::ring) snapshot: Arc<Snapshot>,
+    pub(in crate::ring) snapshot: SnapshotRef<Snapshot>,
     pub(in crate::ring) chosen: SelectedReplicas,
 }
 
@@ -20,6 +22,25 @@ pub struct ReplicationSet {
 pub struct Replicas<'a> {
     pub(in crate::ring) snapshot: &'a Snapshot,
     pub(in crate::ring) chosen: SelectedReplicas,
+}
+
+impl SnapshotRef<Snapshot> {
+    /// Like [`Snapshot::get`], but moves this reference into the result.
+    ///
+    /// # Errors
+    /// As [`Snapshot::get`].
+    #[inline(always)]
+    pub fn into_replicas(self, key: u32, op: Operation) -> Result<ReplicationSet, RingError> {
+        let chosen = self.choose(key, op)?;
+        Ok(ReplicationSet { snapshot: self, chosen })
+    }
+
+    /// Like [`Snapshot::owner`], but moves this reference into the result.
+    #[inline]
+    #[must_use]
+    pub fn into_owner(self, key: u32, op: Operation) -> Option<Owner> {
+        self.owner_number(key, op).map(|number| Owner { snapshot: self, number })
+    }
 }
 
 impl ReplicationSet {
@@ -72,14 +93,14 @@ impl ReplicationSet {
     /// Returns the snapshot that this set came from.
     #[must_use]
     pub fn snapshot(&self) -> &Arc<Snapshot> {
-        &self.snapshot
+        self.snapshot.as_arc()
     }
 }
 
 /// The instance returned by [`Snapshot::into_owner`]. Keeps its snapshot alive.
 #[derive(Clone)]
 pub struct Owner {
-    pub(in crate::ring) snapshot: Arc<Snapshot>,
+    pub(in crate::ring) snapshot: SnapshotRef<Snapshot>,
     pub(in crate::ring) number: u32,
 }
 

@@ -6,17 +6,25 @@ use std::time::Duration;
 
 use super::{ReplicationSet, Snapshot};
 use crate::ring::lookup::operation::Operation;
+use crate::ring::lookup::reference::SnapshotRef;
 use crate::ring::lookup::replication::{RingError, SelectedReplicas, Strategy};
 use crate::ring::lookup::ring_instance::RingInstance;
-use crate::ring::lookup::shuffle::{Request, ShardMembers};
+use crate::ring::lookup::shuffle::{CachedShard, Request, ShardMembers};
 use crate::ring::lookup::topology::Topology;
 
 /// A subset of a ring's instances that divides all keys among itself. See [`Snapshot::shuffle_shard`]. It refers to its
 /// [`Snapshot`] and is cheap to clone.
 #[derive(Clone)]
 pub struct Shard {
-    snapshot: Arc<Snapshot>,
-    part: Arc<ShardMembers>,
+    snapshot: SnapshotRef<Snapshot>,
+    cached: CachedShard,
+}
+
+/// A borrowed shard, on which the lookups of [`Shard`] and of partition shards are implemented.
+#[derive(Clone, Copy)]
+pub(in crate::ring) struct ShardView<'a> {
+    snapshot: &'a Snapshot,
+    part: &'a ShardMembers,
 }
 
 impl Snapshot {
@@ -43,7 +51,7 @@ impl Snapshot {
     /// ```
     #[must_use]
     pub fn shuffle_shard(self: &Arc<Self>, tenant: &str, size: usize) -> Shard {
-        self.shard(Request { tenant, size, lookback: None })
+        SnapshotRef::from(self.clone()).into_shard(tenant, size)
     }
 
     /// Returns a tenant's shard with every instance that belonged to it within `lookback` before `now` (since the Unix
@@ -59,14 +67,34 @@ impl Snapshot {
         lookback: Duration,
         now: Duration,
     ) -> Shard {
-        let since = i64::try_from(now.saturating_sub(lookback).as_secs()).unwrap_or(i64::MAX);
-        self.shard(Request { tenant, size, lookback: (!lookback.is_zero()).then_some((lookback, since)) })
+        SnapshotRef::from(self.clone()).into_shard_with_lookback(tenant, size, lookback, now)
     }
 
-    fn shard(self: &Arc<Self>, request: Request<'_>) -> Shard {
+    #[inline(always)]
+    pub(in crate::ring) fn cached_shard(&self, request: Request<'_>) -> CachedShard {
         let layout = &*self.layout;
-        let part = layout.shards.get(request, layout.options.zone_awareness, &layout.roster, &layout.topology);
-        Shard { snapshot: self.clone(), part }
+        layout.shards.get(request, layout.options.zone_awareness, &layout.roster, &layout.topology)
+    }
+
+    /// Borrows a shard that this snapshot's [`Snapshot::cached_shard`] returned.
+    #[inline]
+    pub(in crate::ring) fn shard_view<'a>(&'a self, cached: &'a CachedShard) -> ShardView<'a> {
+        ShardView { snapshot: self, part: self.layout.shards.members(cached) }
+    }
+}
+
+impl SnapshotRef<Snapshot> {
+    /// Like [`Snapshot::shuffle_shard`], but moves this reference into the shard.
+    #[inline]
+    #[must_use]
+    pub fn into_shard(self, tenant: &str, size: usize) -> Shard {
+        Shard { cached: self.cached_shard(Request::new(tenant, size)), snapshot: self }
+    }
+
+    /// Like [`Snapshot::shuffle_shard_with_lookback`], but moves this reference into the shard.
+    #[must_use]
+    pub fn into_shard_with_lookback(self, tenant: &str, size: usize, lookback: Duration, now: Duration) -> Shard {
+        Shard { cached: self.cached_shard(Request::new(tenant, size).with_lookback(lookback, now)), snapshot: self }
     }
 }
 
@@ -75,6 +103,7 @@ impl Shard {
     ///
     /// # Errors
     /// Returns [`RingError`] if no instance in the shard has tokens, or too few replicas are healthy.
+    #[inline]
     pub fn get(&self, key: u32, op: Operation) -> Result<ReplicationSet, RingError> {
         self.choose(key, op).map(|chosen| self.set(chosen))
     }
@@ -84,7 +113,7 @@ impl Shard {
     /// # Errors
     /// As [`Shard::get`].
     pub fn get_with(&self, key: u32, op: Operation, strategy: Strategy) -> Result<ReplicationSet, RingError> {
-        let chosen = self.snapshot.choose_healthy(self.topology(), key, op, strategy)?;
+        let chosen = self.snapshot.choose_healthy(self.view().topology(), key, op, strategy)?;
         Ok(self.set(chosen))
     }
 
@@ -93,26 +122,21 @@ impl Shard {
     /// # Errors
     /// Returns [`RingError`] if no instance in the shard has tokens, or so many are unhealthy that keys may be missing.
     pub fn get_all(&self, op: Operation) -> Result<ReplicationSet, RingError> {
-        let Some(members) = &self.part.members else { return self.snapshot.get_all(op) };
+        let Some(members) = &self.view().part.members else { return self.snapshot.clone().into_all(op) };
         let members = members.iter().map(|number| (*number, self.snapshot.at(*number)));
         self.snapshot.choose_all(op, members).map(|chosen| self.set(chosen))
     }
 
     /// Returns the single instance responsible for a key within the shard, like [`Snapshot::owner`].
     #[must_use]
+    #[inline]
     pub fn owner(&self, key: u32, op: Operation) -> Option<&RingInstance> {
-        self.owner_number(key, op).map(|number| self.snapshot.at(number))
-    }
-
-    pub(in crate::ring) fn owner_number(&self, key: u32, op: Operation) -> Option<u32> {
-        let serves = |number| self.snapshot.health.serves(number, op);
-        let any_serving = || (0..self.len()).any(|place| serves(self.number(place)));
-        self.snapshot.first_serving(self.topology(), key, op, any_serving)
+        self.view().owner_number(key, op).map(|number| self.snapshot.at(number))
     }
 
     /// Iterates over the instances in id order.
     pub fn instances(&self) -> impl ExactSizeIterator<Item = &RingInstance> {
-        (0..self.len()).map(|place| self.snapshot.at(self.number(place)))
+        self.view().instances()
     }
 
     /// Iterates over the instance ids in order.
@@ -125,14 +149,14 @@ impl Shard {
     pub fn contains(&self, id: &str) -> bool {
         let roster = &self.snapshot.layout.roster;
         let Some((place, _)) = roster.find(id) else { return false };
-        let members = self.part.members.as_ref();
+        let members = self.view().part.members.as_ref();
         members.is_none_or(|members| members.binary_search_by_key(&place, |one| roster.place_of(*one) as usize).is_ok())
     }
 
     /// Returns the number of instances.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.part.members.as_ref().map_or(self.snapshot.instances().len(), |members| members.len())
+        self.view().len()
     }
 
     /// Returns `true` if the shard has no instances.
@@ -144,30 +168,86 @@ impl Shard {
     /// Returns the snapshot that this shard came from.
     #[must_use]
     pub fn snapshot(&self) -> &Arc<Snapshot> {
-        &self.snapshot
+        self.snapshot.as_arc()
     }
 
+    #[inline(always)]
     pub(in crate::ring) fn choose(&self, key: u32, op: Operation) -> Result<SelectedReplicas, RingError> {
-        match self.part.members {
-            Some(_) => self.snapshot.choose_healthy(self.topology(), key, op, Strategy::Quorum),
-            None => self.snapshot.choose(key, op),
+        let view = self.view();
+        // See `Snapshot::choose` for why the slow path's result is rewrapped.
+        let chosen = match view.fast_lookup(key, op) {
+            Some(chosen) => chosen,
+            None => view.choose_healthy(key, op)?,
+        };
+        Ok(chosen)
+    }
+
+    #[inline]
+    fn set(&self, chosen: SelectedReplicas) -> ReplicationSet {
+        ReplicationSet { snapshot: self.snapshot.clone(), chosen }
+    }
+
+    #[inline]
+    fn view(&self) -> ShardView<'_> {
+        self.snapshot.shard_view(&self.cached)
+    }
+}
+
+impl<'a> ShardView<'a> {
+    pub(in crate::ring) fn len(self) -> usize {
+        self.part.members.as_ref().map_or(self.snapshot.instances().len(), |members| members.len())
+    }
+
+    /// Iterates over the instances in id order.
+    pub(in crate::ring) fn instances(self) -> impl ExactSizeIterator<Item = &'a RingInstance> {
+        (0..self.len()).map(move |place| self.snapshot.at(self.number(place)))
+    }
+
+    #[inline]
+    pub(in crate::ring) fn owner_number(self, key: u32, op: Operation) -> Option<u32> {
+        match self.indexed().and_then(|topology| topology.fast_lookup(key)) {
+            Some(([first, ..], _)) if self.snapshot.health.serves(first, op) => Some(first),
+            _ => self.owner_after(key, op),
         }
     }
 
-    fn number(&self, place: usize) -> u32 {
+    #[inline(never)]
+    fn owner_after(self, key: u32, op: Operation) -> Option<u32> {
+        let any_serving = || (0..self.len()).any(|place| self.snapshot.health.serves(self.number(place), op));
+        self.snapshot.first_serving(self.topology(), key, op, any_serving)
+    }
+
+    #[inline(always)]
+    fn fast_lookup(self, key: u32, op: Operation) -> Option<SelectedReplicas> {
+        let (replicas, width) = self.indexed()?.fast_lookup(key)?;
+        let max_errors = width.checked_sub(self.snapshot.quorum_of(width, width))?;
+        self.snapshot.if_all_serve(replicas, width, max_errors, op)
+    }
+
+    #[inline(never)]
+    fn choose_healthy(self, key: u32, op: Operation) -> Result<SelectedReplicas, RingError> {
+        self.snapshot.choose_healthy(self.topology(), key, op, Strategy::Quorum)
+    }
+
+    fn number(self, place: usize) -> u32 {
         match &self.part.members {
             Some(members) => members[place],
             None => self.snapshot.layout.roster.number_at(place),
         }
     }
 
-    fn set(&self, chosen: SelectedReplicas) -> ReplicationSet {
-        ReplicationSet { snapshot: self.snapshot.clone(), chosen }
+    /// Returns the shard's topology if it has an index.
+    #[inline(always)]
+    fn indexed(self) -> Option<&'a Topology> {
+        match self.part.members {
+            Some(_) => self.part.indexed(),
+            None => Some(&self.snapshot.layout.topology),
+        }
     }
 
-    fn topology(&self) -> &Topology {
+    fn topology(self) -> &'a Topology {
         let layout = &self.snapshot.layout;
-        layout.shards.topology(&self.part, &layout.roster, &layout.options, &layout.topology)
+        layout.shards.topology(self.part, &layout.roster, &layout.options, &layout.topology)
     }
 }
 
