@@ -102,12 +102,12 @@ fn main() -> Result<()> {
     }
     let dskit = if options.no_go { None } else { go::build("dskit-ring-bench", "dskit-ring-bench", &[]) };
     let dskit = dskit.as_deref();
-    let measured = options.sizes.iter().map(|size| measure(*size, options.rounds, dskit));
-    let measured = measured.collect::<Result<Vec<_>>>()?;
     let counts = match options.no_instructions {
         true => instructions::Counts::default(),
         false => instructions::count(options.sizes[0], dskit)?,
     };
+    let measured = options.sizes.iter().map(|size| measure(*size, options.rounds, dskit));
+    let measured = measured.collect::<Result<Vec<_>>>()?;
     report::print(&measured, &counts, options.rounds);
     Ok(())
 }
