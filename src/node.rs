@@ -151,6 +151,13 @@ impl Node {
         &self.system.config
     }
 
+    /// Returns whether the node is an observer (`node.observer`). Its writes fail with
+    /// [`StoreError::ReadOnly`](annulus_core::kv::StoreError::ReadOnly).
+    #[must_use]
+    pub fn is_observer(&self) -> bool {
+        self.system.config.node.observer
+    }
+
     /// Returns the local address of the gossip socket, or `None` if the node does not use gossip.
     #[must_use]
     pub fn gossip_addr(&self) -> Option<SocketAddr> {

@@ -11,6 +11,7 @@ pub mod consul;
 #[cfg(feature = "etcd")]
 pub mod etcd;
 pub mod memory;
+pub(crate) mod read_only;
 mod remote;
 mod target;
 pub(crate) mod timed;

@@ -84,6 +84,11 @@ impl<T> ApiResponse<T> {
         self.store_names_in("")
     }
 
+    /// Returns whether the response lists the node `name` as an observer.
+    pub(crate) fn lists_observer(&self, name: &str) -> bool {
+        self.json["observers"].as_array().is_some_and(|names| names.iter().any(|listed| listed == name))
+    }
+
     /// Like [`Self::store_names`], for the object at a JSON pointer.
     pub(crate) fn store_names_in(&self, pointer: &str) -> annulus::kv::StoreNames {
         let names = self.json.pointer(&format!("{pointer}/store_names"));
@@ -132,6 +137,15 @@ impl NodeArgs {
 
     /// Returns clients for a read-only command: the nodes in `--node` and, with `--all`, their live members.
     pub(crate) async fn read_clients(&self) -> anyhow::Result<Vec<Client>> {
+        self.discover_clients(true).await
+    }
+
+    /// Like [`Self::read_clients`], but `--all` adds no observers.
+    pub(crate) async fn participant_clients(&self) -> anyhow::Result<Vec<Client>> {
+        self.discover_clients(false).await
+    }
+
+    async fn discover_clients(&self, with_observers: bool) -> anyhow::Result<Vec<Client>> {
         let mut clients = self.named_clients()?;
         if !self.all {
             return Ok(clients);
@@ -141,6 +155,7 @@ impl NodeArgs {
             known.insert(client.get::<Index>("/").await?.name.clone());
             let members = client.get::<MembershipStatus>("/api/v1/members").await?;
             let live = members.members.iter().filter(|member| member.state == MemberState::Alive);
+            let live = live.filter(|member| with_observers || !members.lists_observer(&member.name));
             urls.extend(live.filter_map(|member| Some((member.name.clone(), member.api.clone()?))));
         }
         for (_, url) in urls.into_iter().filter(|(name, _)| !known.contains(name)) {

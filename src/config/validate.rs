@@ -103,7 +103,9 @@ fn node(config: &Config, found: &mut Problems) {
     if !node.address.is_empty() && !found_at_start && !is_host_port(&node.address) {
         found.add("node.address", format!("`{}` is not host:port", node.address));
     }
-    if node.address.is_empty() && config.rings.iter().any(|ring| ring.join) {
+    if node.observer {
+        observer(config, found);
+    } else if node.address.is_empty() && config.rings.iter().any(|ring| ring.join) {
         found.add(
             "node.address",
             "is not set, but a ring is joined; set it to the application's host:port, or to :port alone",
@@ -114,6 +116,21 @@ fn node(config: &Config, found: &mut Problems) {
         "node.instance_interface_names",
         "is not used, because node.address has a host; write node.address as `:9095`, or remove the interface names",
     );
+}
+
+fn observer(config: &Config, found: &mut Problems) {
+    let reason = "is true (the default), but joining writes to the store, which node.observer forbids; set join: false";
+    for (index, ring) in config.rings.iter().enumerate() {
+        found.check(!ring.join, &format!("rings[{index}].join"), reason);
+    }
+    for (index, ring) in config.partition_rings.iter().enumerate() {
+        found.check(!ring.join, &format!("partition_rings[{index}].join"), reason);
+        found.check(
+            ring.partitions.is_empty(),
+            &format!("partition_rings[{index}].partitions"),
+            "is set, but a node with node.observer cannot own partitions; remove the list",
+        );
+    }
 }
 
 fn runtime_config(files: &RuntimeConfigFiles, found: &mut Problems) {

@@ -73,7 +73,7 @@ impl From<StoreError> for ApiError {
             StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_) => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
-            StoreError::Refused { .. } => StatusCode::FORBIDDEN,
+            StoreError::Refused { .. } | StoreError::ReadOnly { .. } => StatusCode::FORBIDDEN,
             StoreError::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             StoreError::Conflict { .. } | StoreError::Aborted(_) => StatusCode::CONFLICT,
             StoreError::Decode { .. } | StoreError::Type { .. } => StatusCode::UNPROCESSABLE_ENTITY,

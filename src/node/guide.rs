@@ -64,7 +64,7 @@ pub enum GuideError {
     /// `migration.enabled` is not set on this node.
     #[error("the guided migration is off on this node; set migration.enabled on every node")]
     Off,
-    /// The target stage cannot be reached, or another node is the leader.
+    /// The target stage cannot be reached, another node is the leader, or this node is an observer.
     #[error("{0}")]
     Refused(String),
     /// The node has shut down, or the migration coordinator crashed during the request.
@@ -156,6 +156,10 @@ impl Node {
     }
 
     async fn aim(&self, aim: SetGoal) -> Result<(), GuideError> {
+        if self.is_observer() {
+            let reason = "this node is an observer (node.observer) and cannot lead a migration; use another node";
+            return Err(GuideError::Refused(reason.to_owned()));
+        }
         let (_, guide) = self.system.guide.as_ref().ok_or(GuideError::Off)?;
         let answer = ask_once(guide.clone(), aim).await;
         answer.map_err(|_| GuideError::Unanswered)?.map_err(GuideError::Refused)

@@ -52,8 +52,8 @@ pub struct Preflight {
     pub runtime_config_healthy: bool,
     /// The digest of each ring as this node sees it, excluding heartbeats.
     pub rings: BTreeMap<String, String>,
-    /// The nodes that a verdict must cover: the live members of the gossip cluster or, if neither store is gossip, the
-    /// live instances of this node's rings.
+    /// The nodes that a verdict must cover: the live members of the gossip cluster except observers or, if neither
+    /// store is gossip, the live instances of this node's rings.
     pub members: Vec<String>,
 }
 
@@ -85,10 +85,16 @@ impl Preflight {
     ///
     /// A closed or unknown gate blocks the flip unless `overrides` names it. Members that are missing from `nodes` make
     /// the gate `others` unknown. Nodes that differ in their stores, rings or runtime configuration close `agreement`.
+    /// The results of observers count only if all of `nodes` are observers.
     #[must_use]
     pub fn verdict(nodes: &[&Self], overrides: &[&str]) -> FlipVerdict {
+        let (observers, writers): (Vec<&Self>, Vec<&Self>) =
+            nodes.iter().copied().partition(|node| node.gates.iter().any(Gate::marks_observer));
+        let nodes = if writers.is_empty() { &observers } else { &writers };
         let gates: Vec<_> = nodes.iter().map(|node| (&*node.node, &*node.gates)).collect();
-        let members: Vec<_> = nodes.iter().flat_map(|node| &node.members).map(String::as_str).collect();
+        let mut members: Vec<_> = nodes.iter().flat_map(|node| &node.members).map(String::as_str).collect();
+        // Earlier versions list observers among the members to check.
+        members.retain(|member| observers.iter().all(|observer| observer.node != *member));
         let mut verdict = FlipVerdict::of(&gates, &members, overrides);
         let mut close = |gate: &str, reason: String| {
             let list = if overrides.contains(&gate) { &mut verdict.overridden } else { &mut verdict.blockers };
@@ -190,10 +196,10 @@ impl Node {
     /// everything in the secondary store belongs to this cluster. Nothing is removed or replaced by an older version.
     ///
     /// Returns `true` once the restore has started, and [`MigrationStatus::restore`] shows its progress. Returns
-    /// `false` if `kv.store` is not `multi` or the node has shut down.
+    /// `false` if `kv.store` is not `multi`, the node is an observer, or it has shut down.
     pub async fn restore(&self) -> bool {
         let Some(mirror) = &self.system.mirror_actor else { return false };
-        mirror.send(RestoreNow).await.is_ok()
+        !self.is_observer() && mirror.send(RestoreNow).await.is_ok()
     }
 
     /// Returns whether this node could flip to the other store now, with any blockers. Returns `None` if `kv.store` is
@@ -203,7 +209,9 @@ impl Node {
         let status = self.migration()?;
         let runtime = self.runtime_config();
         let members = if self.system.config.kv.uses_gossip() {
-            self.members().list.iter().filter(|one| one.is_live()).map(|one| one.name.to_string()).collect()
+            let members = self.members();
+            let writers = members.list.iter().filter(|one| one.is_live() && !one.is_observer());
+            writers.map(|one| one.name.to_string()).collect()
         } else {
             self.live_instances()
         };

@@ -44,7 +44,7 @@ pub struct Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Notice {
-    /// The kind of notice, such as `no_cluster_label` or `suspected_merge`.
+    /// The kind of notice, such as `observer`, `no_cluster_label` or `suspected_merge`.
     pub code: String,
     /// The risk and how to remove it.
     pub text: String,
@@ -149,5 +149,9 @@ fn notices(system: &System) -> Vec<Notice> {
     };
     let merges = system.rings.iter().filter_map(|ring| earlier_merge(&ring.shared));
     let merges = merges.map(|text| Notice { code: ProblemCode::SuspectedMerge.as_str().to_owned(), text });
-    merges.chain(is_unlabelled.then(notice)).collect()
+    let observer = system.config.node.observer.then(|| Notice {
+        code: "observer".to_owned(),
+        text: "This node is an observer (node.observer). It writes to no store and mirrors nothing.".to_owned(),
+    });
+    observer.into_iter().chain(merges).chain(is_unlabelled.then(notice)).collect()
 }

@@ -208,6 +208,12 @@ impl ShardingBuilder {
                 return Err((setting, format!("must have a duration between {least} and {most}, not {value}")));
             }
         }
+        if runs_shards && self.ring.sharding().0.config.node.observer {
+            return Err((
+                "node.observer",
+                "is set, and running shards writes to the store; use start_router".to_owned(),
+            ));
+        }
         if runs_shards && self.ring.own().is_none() {
             let ring = self.ring.name();
             return Err((

@@ -199,10 +199,19 @@ fn completed_rows(guided: &GuidedMove, names: StoreNames) -> Rows {
 
 fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &Migration, names: StoreNames) {
     rows.add("secondary", names.of(status.secondary));
-    rows.add("mirror", if status.mirror_enabled { "on" } else { "off" });
-    rows.add("mirror lag", millis(status.mirror_lag_ms));
-    rows.add("outbox", format!("{}, oldest {}", count(status.outbox_len, "key"), millis(status.oldest_outbox_age_ms)));
-    rows.add("backfill", backfill(&status.backfill));
+    let mirror = if status.mirror_enabled { "on" } else { "off" };
+    if status.gates.iter().any(annulus::migration::Gate::marks_observer) {
+        rows.add(
+            "mirror",
+            format!("expected to be {mirror} in the fleet; this node is an observer and mirrors nothing"),
+        );
+    } else {
+        rows.add("mirror", mirror);
+        rows.add("mirror lag", millis(status.mirror_lag_ms));
+        let oldest = millis(status.oldest_outbox_age_ms);
+        rows.add("outbox", format!("{}, oldest {oldest}", count(status.outbox_len, "key")));
+        rows.add("backfill", backfill(&status.backfill));
+    }
     rows.add("flips", status.flips_total);
     rows.add("rollback", rollback(status.rollback));
     rows.add("parity", parity_summary(status));

@@ -20,7 +20,7 @@ pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyho
     let response: ApiResponse<WithVerdict<Fleet>> = target.client()?.get("/api/v1/fleet").await?;
     let (fleet, verdict) = (&response.body, response.verdict.as_ref());
     let names = |index: usize| response.store_names_in(&format!("/nodes/{index}/summary"));
-    output.try_print(&response, || text(fleet, verdict, view, names))?;
+    output.try_print(&response, || text(fleet, verdict, view, names, |name| response.lists_observer(name)))?;
     // Older nodes send no verdict. For those, use their counts of healthy instances.
     let all_are_fine = || {
         fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).all(|node| {
@@ -61,12 +61,17 @@ fn text(
     verdict: Option<&Verdict>,
     view: &View,
     names: impl Fn(usize) -> StoreNames,
+    is_observer: impl Fn(&str) -> bool,
 ) -> anyhow::Result<String> {
     let mut table = Table::new(&["NODE", "STATE", "RINGS (HEALTHY/ALL)", "STORE", "PROBLEMS", "VERSION"]);
     let unlisted = verdict.map_or(0, |verdict| add_dead(&mut table, verdict));
     for (index, node) in fleet.nodes.iter().enumerate() {
         let Some(said) = &node.summary else {
-            let unknown = if node.api.is_some() { "silent" } else { "another program" };
+            let unknown = match node.api {
+                Some(_) => "silent",
+                None if is_observer(&node.name) => "observer",
+                None => "another program",
+            };
             let cells = [cell(&node.name), cell(unknown), cell("-"), cell("-"), cell("-"), cell("-")];
             table.marked(if node.api.is_some() { Highlight::Bad } else { Highlight::Normal }, cells);
             continue;
@@ -82,7 +87,7 @@ fn text(
             mark,
             [
                 cell(&node.name),
-                cell(&said.state),
+                cell(if is_observer(&node.name) { format!("{} (observer)", said.state) } else { said.state.clone() }),
                 cell(rings.collect::<Vec<_>>().join(", ")),
                 cell(format!("{}{stage}", names(index).of(said.store))),
                 cell(said.problems.len()),

@@ -263,7 +263,7 @@ impl Coordinator {
     pub fn roster(&mut self, members: &Arc<[Arc<Member>]>, now: Instant) -> Fleet {
         self.observe(members, now);
         let mut fleet = Fleet { gone: self.participants.missing(), ..Fleet::default() };
-        for member in members.iter().filter(|member| member.is_live()) {
+        for member in members.iter().filter(|member| member.is_live() && !member.is_observer()) {
             if member.reads_own_types() {
                 fleet.nodes.insert(member.name.to_string(), None);
             } else {

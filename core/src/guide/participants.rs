@@ -34,7 +34,7 @@ impl Participants {
             match at.ok().map(|at| &members[at]) {
                 Some(member) if member.is_live() => {
                     *gone = None;
-                    member.reads_own_types()
+                    takes_part(member)
                 }
                 // A member that left cleanly cannot be running on the other side of a partition.
                 Some(member) if member.state == MemberState::Left => false,
@@ -44,7 +44,7 @@ impl Participants {
                 }
             }
         });
-        let live = members.iter().filter(|member| member.is_live() && member.reads_own_types());
+        let live = members.iter().filter(|member| member.is_live() && takes_part(member));
         self.known.extend(live.map(|member| (member.name.clone(), None)));
     }
 
@@ -70,6 +70,10 @@ impl Participants {
         first.is_some_and(|(name, _)| name.as_str() == own)
             && self.started.is_some_and(|started| now.saturating_duration_since(started) >= RETENTION)
     }
+}
+
+fn takes_part(member: &Member) -> bool {
+    member.reads_own_types() && !member.is_observer()
 }
 
 #[cfg(test)]

@@ -127,7 +127,11 @@ impl Parity {
             self.due = None;
         } else if *self.due.get_or_insert(now.mono + shared.config.parity_period) <= now.mono {
             let survey = self.survey.is_none_or(|due| due <= now.mono);
-            self.run = Some(Run::continuous(survey, shared));
+            // An observer has no backfill to verify the keys that it does not watch, so it compares all keys each time.
+            self.run = Some(match shared.config.observer {
+                true => Run::thorough(Vec::new(), shared),
+                false => Run::continuous(survey, shared),
+            });
         }
     }
 

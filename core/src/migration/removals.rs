@@ -112,6 +112,10 @@ impl Removals {
     /// an entry that is still tracked as absent.
     pub(super) fn flipped(&mut self, shared: &mut Shared) {
         self.checks.retain(|_, check| check.reading.is_some());
+        if shared.config.observer {
+            // An observer writes no tombstone, so it would hide these entries for as long as the fleet sees them.
+            shared.durable.absences = Absences::default();
+        }
         let absences = &shared.durable.absences.0;
         let followed = |key: &str, id: &Id| absences.contains_key(&(Arc::from(key), id.clone()));
         shared.durable.corrections.remove_where(|key, id, correction| correction.entry.is_some() || !followed(key, id));

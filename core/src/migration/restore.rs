@@ -190,6 +190,7 @@ impl Restore {
     pub(super) fn check_at_startup(&mut self, shared: &mut Shared, now: Now) {
         let volatile = |store: StoreName| store == StoreKind::Memberlist;
         if !shared.durable.mirror
+            || shared.config.observer
             || !volatile(shared.primary_name())
             || volatile(shared.other_name())
             || self.is_running()
@@ -215,7 +216,7 @@ impl Restore {
 
     /// Starts a restore at an operator's request.
     pub(super) fn start_on_request(&mut self, shared: &mut Shared, now: Now) {
-        if !self.is_running() {
+        if !self.is_running() && !shared.config.observer {
             self.start_in_background(shared, true, now);
             shared.event(MigrationEvent::RestoreStarted { from: shared.other_name() });
         }

@@ -179,11 +179,11 @@ impl Shared {
         }
     }
 
-    /// Queues a delta in the outbox of `side`. Returns its position in the outbox.
+    /// Queues a delta in the outbox of `side`, unless this node is an observer. Returns its position in the outbox.
     pub(super) fn enqueue(&mut self, side: Side, key: &Arc<str>, delta: &Value, reason: Reason, now: Now) -> u64 {
         let stamp = self.stamp(now);
         // Skip a key that the store can never hold, because it would stay queued forever.
-        if !self.check_unstorable(side, key) {
+        if !self.config.observer && !self.check_unstorable(side, key) {
             self.durable.outbox[side.index()].push_delta(key, delta, stamp, reason, now);
         }
         stamp.seq

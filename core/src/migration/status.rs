@@ -153,7 +153,8 @@ pub struct LargeValue {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Gate {
     /// The gate's name: `mirror`, `keys` (present only while closed), `size`, `backfill`, `outbox`, `lag`, `parity`,
-    /// `primary`, `members`, `versions`, `heartbeats`, `mirroring`, `prefix` or `propagation`.
+    /// `primary`, `members`, `versions`, `heartbeats`, `mirroring`, `prefix` or `propagation`. An observer has the
+    /// gate `observer` instead of `backfill`, `outbox`, `lag` and `primary`.
     pub name: Cow<'static, str>,
     /// Whether the condition is met. `false` if it is violated or cannot be checked.
     pub open: bool,

@@ -63,12 +63,17 @@ impl Propagation {
         self.interval.send_replace(interval);
     }
 
-    /// Writes beacons and measures those of other nodes until the node ends.
-    pub(crate) async fn track(self: Arc<Self>, store: SharedStore, mut exit: watch::Receiver<Option<Exit>>) {
+    /// Measures the beacons of other nodes until the node ends. With `writes`, also writes beacons.
+    pub(crate) async fn track(
+        self: Arc<Self>,
+        store: SharedStore,
+        writes: bool,
+        mut exit: watch::Receiver<Option<Exit>>,
+    ) {
         let write = async {
             let mut intervals = self.interval.subscribe();
             loop {
-                let interval = *intervals.borrow_and_update();
+                let interval = intervals.borrow_and_update().filter(|_| writes);
                 tokio::select! {
                     _ = intervals.changed() => {}
                     () = self.write_every(interval, &store) => {}

@@ -18,6 +18,8 @@ use actix::{
 };
 use annulus_core::guide::{Adopted, Chain};
 use annulus_core::kv::KeyChange;
+use annulus_core::migration::{Peer, PeerKind};
+use annulus_core::swim::Member;
 
 use self::gates::CHECK_INTERVAL;
 use self::shared::GuideShared;
@@ -69,10 +71,9 @@ impl Guide {
         let settings = state.settings();
         if let Some(propagation) = self.shared.mirror.propagation.as_ref() {
             let is_migrating = settings.is_some_and(|settings| settings.guided && !settings.retired);
-            let wanted = is_migrating.then_some(self.shared.beacon_interval);
-            let members = self.shared.members.load();
-            propagation
-                .set_migration_interval(wanted, members.list.iter().any(|one| one.is_live() && !one.reads_own_types()));
+            // An observer expects no beacons, because earlier versions write none while it is a member.
+            let wanted = (is_migrating && !self.shared.is_observer()).then_some(self.shared.beacon_interval);
+            propagation.set_migration_interval(wanted, may_lack_beacons(&self.shared.members.load().list));
         }
         if let Some(settings) = settings {
             self.report_overruled(state.overrules_file());
@@ -95,6 +96,9 @@ impl Guide {
         let now = self.shared.env.instant();
         self.shared.state.lock().observe(&self.shared.members.load().list, now);
         self.apply();
+        if self.shared.is_observer() {
+            return;
+        }
         if self.update_ack() {
             let shared = self.shared.clone();
             ctx.spawn(async move { shared.write_ack().await }.into_actor(self));
@@ -124,6 +128,14 @@ impl Guide {
         let besides = gates::closed_gates(own, rings, &members.load(), mirror, state.follower().is_canary(own));
         state.acknowledge(&status, &besides, self.shared.env.now())
     }
+}
+
+/// Returns whether some members take no part in the beacons of a guided migration. That applies to other programs, and
+/// to earlier versions while an observer is a member.
+fn may_lack_beacons(members: &[Arc<Member>]) -> bool {
+    let live = || members.iter().filter(|one| one.is_live());
+    let has_outdated = || Peer::live(members).iter().any(|peer| peer.kind == PeerKind::Outdated);
+    live().any(|one| !one.reads_own_types()) || (live().any(|one| one.is_observer()) && has_outdated())
 }
 
 impl Actor for Guide {

@@ -117,7 +117,7 @@ impl Mirror {
                 Output::Task { id, side, task } => self.task(id, side, task, ctx),
                 Output::View(view) => {
                     self.shared.views.send_replace(view);
-                    self.announce(view.mirror_enabled);
+                    self.announce(view.mirror_enabled && !self.shared.config.observer);
                     self.listed = None;
                 }
                 Output::Corrections(corrections) => {

@@ -146,6 +146,11 @@ impl PrimaryWatch {
         let view = *self.views.borrow_and_update();
         if self.join.follow(view) {
             self.inner = None;
+            if self.shared.config.observer {
+                // An observer carries nothing over, so it shows only what the new primary has.
+                self.join = WatchJoin::new(view, self.shared.config.tombstone_ttl);
+                self.corrections.mark_changed();
+            }
         }
     }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use actix::{Addr, AsyncContext as _, Context};
 use annulus_core::backoff::Backoff;
-use annulus_core::kv::Codecs;
 use annulus_core::kv::gossip::{Contents, GossipConfig};
+use annulus_core::kv::{Codecs, SharedStore};
 use annulus_core::swim::{LocalNode, Mirroring, Place, SwimConfig, Trailer};
 use annulus_core::wire::grafana;
 use annulus_core::wire::message::NodeName;
@@ -37,6 +37,7 @@ use crate::actors::transport::framing::GrafanaFraming;
 use crate::actors::transport::{TransportActor, TransportShared};
 use crate::config::{Config, Networks, StoreKind, TransportKind};
 use crate::env::Env;
+use crate::stores::read_only::ReadOnlyStore;
 use crate::transport::{ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport};
 
 /// Maximum bytes of peers' states and updates queued for the store: three states of the maximum size.
@@ -44,7 +45,7 @@ const MAX_QUEUED_STATE_BYTES: usize = 3 * annulus_core::wire::stream::MAX_USER_S
 
 /// The gossip side of a node: transport, membership, store.
 pub(super) struct GossipStack {
-    pub(super) client: Arc<GossipClient>,
+    pub(super) client: SharedStore,
     pub(super) hub: Arc<WatchHub>,
     pub(super) membership: Addr<Membership>,
     pub(super) transport: Arc<TransportShared>,
@@ -128,18 +129,20 @@ pub(super) fn start_gossip(
     let env = events.env().clone();
     let queue = Arc::new(PacketQueue::default());
     let name = gossip_name(config, &env);
-    let (compact, to_all) = (config.memberlist.compact_gossip, config.memberlist.own_types_to_all);
+    // Earlier versions treat an observer as a member of another program, with which they use the full encoding.
+    let observer = config.node.observer;
+    let (compact, to_all) = (config.memberlist.compact_gossip && !observer, config.memberlist.own_types_to_all);
     // If `compact_gossip` is off and `own_types_to_all` is on, peers need not recognize this node as Annulus. The
     // metadata then contains only the application's bytes.
     let front = config.memberlist.zone_aware_routing.place(&config.node.zone).and_then(Place::encode);
-    let own_types = compact || !to_all;
+    let own_types = compact || !to_all || observer;
     // The initial mirror setting to announce to peers. With two stores, the mirror actor keeps it up to date.
     let mirroring = match config.kv.store {
-        _ if config.kv.is_multi() => Some(Mirroring::Off),
+        _ if config.kv.is_multi() || observer => Some(Mirroring::Off),
         StoreKind::Memberlist => own_types.then_some(Mirroring::GossipOnly),
         _ => own_types.then_some(Mirroring::Off),
     };
-    let trailer = Trailer { compact, own_types, mirroring, api: None, front: front.unwrap_or_default() };
+    let trailer = Trailer { compact, own_types, observer, mirroring, api: None, front: front.unwrap_or_default() };
     let store_config = GossipConfig {
         left_timeout: config.memberlist.left_ingesters_timeout,
         obsolete_timeout: config.memberlist.obsolete_entries_timeout,
@@ -214,7 +217,7 @@ pub(super) fn start_gossip(
     spawner.spawn_in(membership_context, "membership", Membership::new(membership_shared.clone()));
     let joined = membership_shared.joined.subscribe();
     GossipStack {
-        client: GossipClient::new(env, gossip, gossip_shared.clone(), joined),
+        client: ReadOnlyStore::wrap_if(observer, GossipClient::new(env, gossip, gossip_shared.clone(), joined)),
         hub: gossip_shared.hub.clone(),
         membership,
         transport: transport_shared,

@@ -45,6 +45,7 @@ use crate::actors::system::host_name_check;
 use crate::actors::transport::tls::certificates::Expiries;
 use crate::config::runtime::RuntimeLoader;
 use crate::config::{Config, JSON_PREFIX, StoreKind, StoreName};
+use crate::stores::read_only::ReadOnlyStore;
 use crate::stores::timed::{BOTH_STORES, NodeStore, PRIMARY, Requests, SECONDARY};
 use crate::task;
 use crate::transport::Transport;
@@ -89,7 +90,7 @@ impl System {
                 Some(backend) => open_custom_store(name, backend, &config, &env, &codecs)?,
                 None => open_non_gossip_store(name.kind(), &config, &env, &codecs, &memory, &requests, &mut monitors)?,
             };
-            others.push((name, store));
+            others.push((name, ReadOnlyStore::wrap_if(config.node.observer, store)));
         }
 
         let own = sockets.as_ref().map(|(_, own)| *own);
@@ -124,7 +125,7 @@ impl System {
         let propagation = gossip.as_ref().filter(|_| tracker.enabled || config.migration.enabled).map(|gossip| {
             let propagation = Propagation::new(env.clone(), &config.node.id, tracker);
             let (store, exit) = (gossip.client.clone(), spawner.tree.exit());
-            task::spawn_local(propagation.clone().track(store, exit));
+            task::spawn_local(propagation.clone().track(store, !config.node.observer, exit));
             propagation
         });
         let known = gossip.is_some().then(|| members.clone());
@@ -140,7 +141,8 @@ impl System {
                     propagation: propagation.clone(),
                 };
                 let two_stores = start_mirror(&spawner, &config, &codecs, &events, links, sides)?;
-                (two_stores.store.clone() as SharedStore, Some(two_stores))
+                // Both stores already reject an observer's writes. Reject them here too, before the mirror queues them.
+                (ReadOnlyStore::wrap_if(config.node.observer, two_stores.store.clone()), Some(two_stores))
             }
             single => (stores.find(single)?, None),
         };
@@ -185,7 +187,7 @@ impl System {
             codecs: codecs.clone(),
             events: events.clone(),
             store: store.clone(),
-            backend: extras.backends.get(config.kv.store_name()),
+            backend: extras.backends.get(config.kv.store_name()).filter(|_| !config.node.observer),
             gossip: gossip.as_ref().map(|gossip| (gossip.store.clone(), gossip.shared.clone())),
             mirror: two_stores.as_ref().map(|two_stores| two_stores.shared.clone()),
             members: members.clone(),

@@ -9,7 +9,7 @@ use annulus_core::kv::StoreNames;
 use futures_util::{StreamExt, stream};
 
 use super::health::{WithVerdict, state};
-use super::members::membership;
+use super::members::{WithObservers, membership, observers};
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, add_store_names, json, json_with_names};
@@ -60,6 +60,7 @@ pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
 pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
     let fleet = call.fleet.query(call.node()).await;
     let response = WithVerdict { body: &*fleet, verdict: Some(call.fleet.verdict(call.node(), &fleet)) };
+    let response = WithObservers { body: response, observers: observers(call.node()) };
     let names: Vec<_> = fleet.nodes.iter().map(|one| call.fleet.names_of(call.node(), &one.name)).collect();
     if names.iter().all(StoreNames::is_empty) {
         return Ok(json(&response));

@@ -1,5 +1,6 @@
 //! Handler for the gossip member list.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
@@ -12,7 +13,23 @@ use crate::http::types::{MemberStatus, MembershipStatus, StoreKind};
 use crate::node::{Members, Node, RingHandle};
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
-    Ok(json(&membership(call.node())))
+    Ok(json(&WithObservers { body: membership(call.node()), observers: observers(call.node()) }))
+}
+
+/// A response plus the names of the observers. This is a wrapper because released response types must stay unchanged.
+#[derive(serde::Serialize)]
+pub(super) struct WithObservers<T> {
+    #[serde(flatten)]
+    pub(super) body: T,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) observers: BTreeSet<String>,
+}
+
+/// Returns the names of the observers among the members. An observer also lists its own ID, even without gossip.
+pub(crate) fn observers(node: &Node) -> BTreeSet<String> {
+    let members = node.members();
+    let names = members.list.iter().filter(|member| member.is_observer()).map(|member| member.name.to_string());
+    names.chain(node.is_observer().then(|| node.id().to_owned())).collect()
 }
 
 /// Returns this node's view of the cluster membership.

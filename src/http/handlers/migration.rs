@@ -54,6 +54,11 @@ pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn restore(call: Call) -> Result<Response, ApiError> {
+    if call.node().is_observer() {
+        return Err(ApiError::forbidden(
+            "this node is an observer (node.observer) and cannot restore; use another node",
+        ));
+    }
     match call.node().restore().await {
         true => Ok(json(&RestoreBegun { begun: true })),
         false => Err(single_store_error()),
@@ -102,6 +107,7 @@ pub(crate) async fn guided(node: &Node, order: GuideOrder, strict: bool) -> Resu
     let ordered = if strict { node.guide_strict(order).await } else { node.guide(order).await };
     ordered.map_err(|error| match error {
         GuideError::Off => guide_disabled_error(node),
+        GuideError::Refused(_) if node.is_observer() => ApiError::forbidden(error.to_string()),
         GuideError::Refused(_) => ApiError::new(StatusCode::CONFLICT, error.to_string()),
         GuideError::Unanswered => ApiError::unavailable(error.to_string()),
     })
@@ -117,7 +123,14 @@ pub(crate) async fn log(call: Call) -> Result<Response, ApiError> {
 
 /// Returns the error for a node without guided migration. It may have only one store, for example after migrating.
 fn guide_disabled_error(node: &Node) -> ApiError {
-    if node.migration().is_none() { single_store_error() } else { ApiError::not_found(GuideError::Off.to_string()) }
+    match node.migration() {
+        None => single_store_error(),
+        Some(_) if node.is_observer() => ApiError::not_found(
+            "this node is an observer (node.observer) without migration.enabled, so it neither leads nor follows a \
+             guided migration; use another node",
+        ),
+        Some(_) => ApiError::not_found(GuideError::Off.to_string()),
+    }
 }
 
 fn single_store_error() -> ApiError {

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::display::{count, name, span, visible};
-use super::layout::{csrf_field, may_change, page, see_other};
+use super::layout::{csrf_field, is_admin, page, see_other};
 use super::parts::{Tone, badge, form_result, table};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
@@ -17,7 +17,7 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
         return actors::list(call).await;
     }
     let all = call.node().actors();
-    let drills = call.node().config().http.drills_enabled && may_change(&call);
+    let drills = call.node().config().http.drills_enabled && is_admin(&call);
     let mut columns = vec!["Actor", "State", "Restarted", "Last failure"];
     columns.extend(drills.then_some("Inject fault"));
     let rows = html! { @for actor in &all { (row(&call, actor, drills)) } };

@@ -64,7 +64,7 @@ pub(super) fn page_with_verdict(
             header {
                 div.bar {
                     a.brand href=(root) { "Annulus" }
-                    span.node { strong { (display::name(node.id())) } " " span.quiet { (state) } }
+                    span.node { strong { (display::name(node.id())) } " " span.quiet { (state) @if node.is_observer() { ", observer" } } }
                     a.health href=(root) {
                         (badge(tone, health))
                         span class="if-stale" { (badge(Tone::Neutral, "Unknown")) }
@@ -144,8 +144,13 @@ pub(super) fn csrf_field(call: &Call) -> Markup {
     }
 }
 
-/// Returns `true` if the visitor may change state.
+/// Returns `true` if the visitor may change stored data through this node.
 pub(super) fn may_change(call: &Call) -> bool {
+    is_admin(call) && !call.node().is_observer()
+}
+
+/// Returns `true` if the visitor is an administrator.
+pub(super) fn is_admin(call: &Call) -> bool {
     matches!(call.visitor, Visitor::Admin { .. })
 }
 

@@ -16,6 +16,7 @@ use super::parts::{Tone, badge, card, message, snippet};
 use crate::config::runtime::{MultiKvConfig, RuntimeConfig};
 use crate::http::call::Call;
 use crate::http::error::ApiError;
+use crate::http::handlers::members::observers;
 use crate::http::handlers::migration;
 use crate::http::response::Response;
 use crate::http::types::{Fleet, FleetNode, GuidedMove, MigrationStatus, Preflight, Rollback, StoreKind};
@@ -148,8 +149,8 @@ fn flip_blockers(call: &Call, fleet: &Fleet) -> Blockers {
         _ => None,
     };
     let nodes: Vec<_> = fleet.nodes.iter().filter_map(|node| node.summary.as_ref()?.preflight.as_ref()).collect();
-    let mut blockers = Blockers::default();
-    for node in &fleet.nodes {
+    let (mut blockers, observers) = (Blockers::default(), observers(call.node()));
+    for node in fleet.nodes.iter().filter(|node| !observers.contains(&node.name)) {
         if let Some(reason) = reason(node) {
             blockers.add("", "not checked", &reason, Some(&node.name));
         }
@@ -235,13 +236,18 @@ fn gates(status: &MigrationStatus, fleet: &Fleet, blockers: &Blockers, stores: S
 fn figures(status: &MigrationStatus) -> Markup {
     html! {
         dl {
-            dt { "Mirror backlog" }
-            dd {
-                (count(status.outbox_len, "key"))
-                @if status.outbox_len > 0 { ", the oldest queued for " (span(status.oldest_outbox_age_ms)) }
+            @if status.gates.iter().any(annulus_core::migration::Gate::marks_observer) {
+                dt { "Mirroring" }
+                dd { "This node is an observer and mirrors nothing." }
+            } @else {
+                dt { "Mirror backlog" }
+                dd {
+                    (count(status.outbox_len, "key"))
+                    @if status.outbox_len > 0 { ", the oldest queued for " (span(status.oldest_outbox_age_ms)) }
+                }
+                dt { "Mirror lag" }
+                dd { (span(status.mirror_lag_ms)) }
             }
-            dt { "Mirror lag" }
-            dd { (span(status.mirror_lag_ms)) }
             dt { "Store comparison" }
             dd {
                 @match (&status.parity, &status.parity_error) {

@@ -176,7 +176,7 @@ impl Node {
             instance.unwrap_or_default()
         };
         let members = self.members();
-        let live = || members.list.iter().filter(|member| member.is_live());
+        let live = || members.list.iter().filter(|member| member.is_live() && !member.is_observer());
         let zones: BTreeMap<String, String> =
             live().map(|member| (member.name.to_string(), zone_of(member.name.as_str()))).collect();
         let own = self.gossip_name().to_owned();

@@ -44,7 +44,7 @@ pub(crate) async fn run(
 ) -> anyhow::Result<ExitCode> {
     let mut nodes: Vec<ApiResponse<Preflight>> = Vec::new();
     let mut silent = Vec::new();
-    let clients = target.read_clients().await?;
+    let clients = target.participant_clients().await?;
     let alone = clients.len() == 1;
     let mut answered = None;
     for client in &clients {

@@ -93,6 +93,13 @@ pub enum StoreError {
         /// The function that panicked and its message.
         source: Panicked,
     },
+    /// The node is an observer (`node.observer`), which writes to no store. Write through another node.
+    #[error("cannot change key {key:?}: this node is an observer (node.observer) and writes to no store")]
+    #[non_exhaustive]
+    ReadOnly {
+        /// The key.
+        key: String,
+    },
     /// The callback aborted with this reason.
     #[error("{0}")]
     Aborted(String),
@@ -153,6 +160,11 @@ impl StoreError {
         let (store, key) = (store.into(), key.into());
         let reason = reason_field(store, &refusal(operation, &key), reason.into());
         Self::Refused { store: store.kind(), operation, key, reason }
+    }
+
+    /// Creates a [`StoreError::ReadOnly`].
+    pub fn read_only(key: impl Into<String>) -> Self {
+        Self::ReadOnly { key: key.into() }
     }
 
     /// Creates a [`StoreError::TooLarge`] for a built-in or custom store.

@@ -8,6 +8,7 @@ use crate::migration::gates::heartbeats::IdsByRing;
 use crate::migration::requests::job::Requester;
 use crate::migration::status::event::MigrationEvent;
 use crate::migration::write_path::deletions;
+use crate::shared_map::SharedMap;
 
 impl MultiCore {
     /// Applies a runtime configuration.
@@ -106,6 +107,10 @@ impl MultiCore {
         durable.totals.flips += 1;
         durable.totals.last_flip_took = Some(swap.took);
         durable.safe_at = Some(now.mono);
+        if shared.config.observer {
+            // An observer carries nothing over, so the known values may hold data that the new primary lacks.
+            durable.known = SharedMap::default();
+        }
         // Drop entries with future timestamps: they were not carried over, and nodes that start later never see them.
         let known = durable.known.iter();
         let stripped: Vec<_> = known

@@ -120,6 +120,10 @@ impl MultiCore {
         let extras = self.heartbeats.foreign(shared, Duration::ZERO, now);
         match summarize_names(extras.values().flatten().map(|id| &**id)) {
             Some((instances, such_as)) => Err(Objection::ForeignHeartbeats { store, instances, such_as }),
+            // An observer has no instance of its own, so with a wrong key every check would pass on an empty ring.
+            None if shared.config.observer && live.is_empty() => {
+                Err(Objection::NoLiveInstances { store: shared.primary_kind() })
+            }
             None if self.retains_lost => Err(Objection::PrimaryLostEntries { store: shared.primary_kind() }),
             None => Ok(format!("every live instance writes heartbeats to {store}", store = shared.other_name())),
         }
@@ -154,6 +158,7 @@ impl MultiCore {
             Some(Err(error)) => Err(Objection::PrefixNotListed { store, prefix, error: Some(error.clone()) }),
             Some(Ok(keys)) => match summarize_names(keys.iter().map(String::as_str)) {
                 Some((keys, such_as)) => Err(Objection::UnmirroredKeys { store, keys, such_as }),
+                None if self.shared.config.observer => Ok(format!("this node compares every key under {prefix:?}")),
                 None => Ok(format!("this node mirrors every key under {prefix:?}")),
             },
         })

@@ -66,6 +66,8 @@ pub enum Objection {
     RemovedInSecondary { store: StoreKind, instances: usize, such_as: String },
     /// Gate `heartbeats`, unknown: the primary store was wiped or restored, and has not regained all its ring entries.
     PrimaryLostEntries { store: StoreKind },
+    /// Gate `heartbeats`, unknown: an observer sees no live instance in the primary store.
+    NoLiveInstances { store: StoreKind },
     /// Gate `heartbeats`: the heartbeats of some live instances do not reach the secondary store.
     HeartbeatsStalled { store: StoreKind, instances: usize, such_as: String },
     /// Gate `heartbeats`, unknown: some live instances have not been seen writing to the secondary store yet.
@@ -253,6 +255,10 @@ impl Objection {
                 if *instances == 1 { "it" } else { "them" },
                 store = names.of(*store)
             ),
+            Self::NoLiveInstances { store } => format!(
+                "this observer sees no live instance in {store}; check kv.prefix and the rings' keys",
+                store = names.of(*store)
+            ),
             Self::PrimaryLostEntries { store } => format!(
                 "{store} was wiped or restored, and this node still shows ring entries that it lost. They return with their \
                  next heartbeat, or expire after left_ingesters_timeout",
@@ -356,6 +362,7 @@ impl Objection {
                 | Self::MembersUnknown
                 | Self::MembersAmbiguous { .. }
                 | Self::HeartbeatsAwaited { .. }
+                | Self::NoLiveInstances { .. }
                 | Self::PrimaryLostEntries { .. }
                 | Self::MirroringUnknown { .. }
                 | Self::UnmirroredKeys { .. }

@@ -28,7 +28,7 @@ pub enum PeerKind {
 }
 
 impl Peer {
-    /// Returns the live members among `members`.
+    /// Returns the live members among `members`. Leaves out observers, which run no instance.
     #[must_use]
     pub fn live(members: &[std::sync::Arc<Member>]) -> Vec<Self> {
         let peer = |member: &Member| Self {
@@ -39,7 +39,7 @@ impl Peer {
                 None => PeerKind::Foreign,
             },
         };
-        members.iter().filter(|member| member.is_live()).map(|member| peer(member)).collect()
+        members.iter().filter(|member| member.is_live() && !member.is_observer()).map(|member| peer(member)).collect()
     }
 }
 

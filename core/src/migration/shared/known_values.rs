@@ -17,6 +17,10 @@ impl Shared {
     /// Records a value that was read from `side` and delivered to a reader.
     pub(crate) fn delivered(&mut self, key: &Arc<str>, side: Side, value: Option<Value>, now: Now) {
         let primary = self.durable.primary;
+        // After a flip, an observer shows only the new primary's data.
+        if self.config.observer && side != primary {
+            return;
+        }
         let Some(value) = value else {
             if side == primary {
                 self.forget(key);

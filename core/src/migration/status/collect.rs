@@ -1,8 +1,17 @@
 //! Assembles the migration status from the state machines.
 
-use super::{MigrationStatus, ParitySummary, millis};
+use super::{Gate, MigrationStatus, ParitySummary, millis};
 use crate::clock::Now;
 use crate::migration::core::MultiCore;
+use crate::migration::gates::OBSERVER;
+
+impl Gate {
+    /// Returns whether this is the gate that only an observer (`node.observer`) reports.
+    #[must_use]
+    pub fn marks_observer(&self) -> bool {
+        self.name == OBSERVER
+    }
+}
 
 impl MultiCore {
     /// Returns the current status.

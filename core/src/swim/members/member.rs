@@ -59,6 +59,13 @@ impl Member {
         Trailer::of(&self.announced).is_some_and(|trailer| trailer.own_types)
     }
 
+    /// Returns whether the member is an observer (`node.observer`). An observer relays gossip, but writes to no store
+    /// and takes no part in migrations.
+    #[must_use]
+    pub fn is_observer(&self) -> bool {
+        Trailer::of(&self.announced).is_some_and(|trailer| trailer.observer)
+    }
+
     /// Returns the member's zone and role, or `None` if it does not use zone-aware routing.
     #[must_use]
     pub fn place(&self) -> Option<Place<'_>> {

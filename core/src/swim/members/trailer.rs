@@ -38,6 +38,10 @@ const PREFIX_LEN: u8 = 5;
 /// The entry type for [`Mirroring`]. Its value is one byte.
 const MIRRORING: u8 = 6;
 
+/// The entry type for an observer. It has no value, and replaces [`OWN_TYPES`]: versions that do not know observers
+/// would wait forever for a member with that entry to acknowledge the steps of a guided migration.
+const OBSERVER: u8 = 7;
+
 /// A node's report of the stores that it writes to.
 ///
 /// A node that sends this report also runs a version whose flip never brings back instances that have left the ring.
@@ -73,6 +77,8 @@ pub struct Trailer {
     /// Whether the node supports Annulus-only value types. See
     /// [`Codec::is_known_to_others`](crate::kv::Codec::is_known_to_others).
     pub own_types: bool,
+    /// Whether the node is an observer, which writes to no store. Implies `own_types`.
+    pub observer: bool,
     /// The stores that the node writes to. `None` for earlier versions.
     pub mirroring: Option<Mirroring>,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
@@ -90,6 +96,7 @@ impl Trailer {
                 API => trailer.api = std::str::from_utf8(value).ok().map(str::to_owned),
                 COMPACT => trailer.compact = true,
                 OWN_TYPES => trailer.own_types = true,
+                OBSERVER => (trailer.observer, trailer.own_types) = (true, true),
                 MIRRORING => trailer.mirroring = Some(Mirroring::read(value)),
                 PREFIX_LEN => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
                 _ => {}
@@ -108,9 +115,10 @@ impl Trailer {
         let room = room.saturating_sub(front.len()).min(255);
         let (front_len, api) = ([front.len() as u8], self.api.as_deref().unwrap_or_default().as_bytes());
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8)];
-        let all: [(u8, &[u8], bool); 5] = [
+        let all: [(u8, &[u8], bool); 6] = [
             (PREFIX_LEN, &front_len, has_front),
-            (OWN_TYPES, &[], self.own_types),
+            (OWN_TYPES, &[], self.own_types && !self.observer),
+            (OBSERVER, &[], self.observer),
             (COMPACT, &[], self.compact),
             (MIRRORING, &mirroring, self.mirroring.is_some()),
             (API, api, !api.is_empty()),
@@ -206,6 +214,14 @@ mod tests {
         }
         let alone = api(":1").around(&Bytes::new());
         assert!(![1, 255].contains(&alone[0]), "neither dskit's metadata nor Serf's");
+    }
+
+    #[test]
+    fn an_observer_omits_the_entry_that_earlier_versions_treat_as_a_participant() {
+        let observer = Trailer { observer: true, own_types: true, ..Trailer::default() };
+        let meta = observer.around(&Bytes::from_static(&[7; MAX_APPLICATION_META]));
+        assert_eq!(Trailer::of(&meta), Some(observer));
+        assert_eq!(entries(&meta, begin(&meta).unwrap()).map(|(number, _)| number).collect::<Vec<_>>(), [OBSERVER]);
     }
 
     #[test]

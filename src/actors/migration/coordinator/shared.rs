@@ -59,6 +59,11 @@ impl GuideShared {
         self.rings.get().expect("the rings are set before any actor runs")
     }
 
+    /// Returns whether this node is an observer, which follows decisions but neither acknowledges nor makes them.
+    pub(super) fn is_observer(&self) -> bool {
+        self.mirror.config.observer
+    }
+
     /// Returns the path at which a node with this configuration saves its decision.
     pub(crate) fn state_file(config: &Config) -> Option<PathBuf> {
         let scope = config.kv.migration_scope().map(|scope| scope + ".").unwrap_or_default();
@@ -132,7 +137,7 @@ impl GuideShared {
     /// Merges the locally known decisions into gossip.
     pub(super) async fn gossip_decisions(&self) {
         let chain = self.state.lock().chain().clone();
-        if chain.latest().is_some() {
+        if chain.latest().is_some() && !self.is_observer() {
             // A failure is harmless, because the leader also writes the decisions to gossip.
             let _ = self.sides[1].join(&self.key, Value::new(chain)).await;
         }
@@ -178,7 +183,7 @@ impl GuideShared {
     pub(crate) async fn leave(&self, limit: Duration) {
         self.state.lock().leave();
         let key = self.own_ack_key();
-        if matches!(self.sides[1].get(&key).await, Ok(Some(_))) {
+        if !self.is_observer() && matches!(self.sides[1].get(&key).await, Ok(Some(_))) {
             let _ = tokio::time::timeout(limit, self.sides[1].delete(&key)).await;
         }
     }

@@ -54,7 +54,8 @@ pub(crate) fn panel(call: &Call, status: &GuideStatus) -> Markup {
             (nodes(status))
             (blockers(status, call.node().store_names()))
             @if let Some(step) = status.next_steps.first() { h3 { "Next step" } (next_step(step)) }
-            @if !may_change(call) { p { "To change the stage, " a href={ (call.root) "login" } { "log in" } "." } }
+            @if call.node().is_observer() { p { "This node is an observer. To change the stage, use another node." } }
+            @else if !may_change(call) { p { "To change the stage, " a href={ (call.root) "login" } { "log in" } "." } }
             @else { @for (goal, about) in orders { (stage_form(call, *goal, about)) } }
             @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
         }

@@ -79,6 +79,9 @@ pub(super) static METRICS: &[Metric] = &[
         &["health"],
         |node| each(Health::ALL.map(|health| (health, health == node.verdict.health))),
     ),
+    gauge("annulus_observer", "Whether the node is an observer, which writes to no store", &[], |node| {
+        one(node.system.config.node.observer)
+    }),
     gauge("annulus_ready", "Whether the node is ready to receive work, as reported by /ready", &[], |node| {
         one(readiness::missing(node.system).is_empty())
     }),
