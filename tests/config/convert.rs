@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulus::config::dskit::{Converted, Converter, Program};
-use annulus::config::{Compression, Config, RingConfig, StoreKind, TransportKind};
+use annulus::config::{Compression, Config, Placement, RingConfig, StoreKind, TransportKind};
 
 const SEEDS: &str = "memberlist: {join_members: [seed]}\n";
 
@@ -43,6 +43,13 @@ fn rings_follow_from_the_target_and_switches() {
         (&loki, "target: all", "ring distributor compactor scheduler", ""),
         (&loki, "target: read\nindex_gateway: {mode: ring}", "", "ring scheduler index-gateway"),
         (&loki, "target: backend\nfrontend: {scheduler_address: 's:1'}", "compactor", "ring"),
+        (
+            &loki,
+            "-target=ruler -querier.query-partition-ingesters -ring.store=memberlist",
+            "",
+            "ring ingester-partitions-key",
+        ),
+        (&loki, "-target=ingester -querier.query-partition-ingesters", "ring", ""),
         (&tempo, "target: distributor", "", "ring"),
         (&tempo, "target: ingester\ningester: {override_ring_key: east}", "east", ""),
         (&tempo, "target: live-store", "live-store livestore-partitions", ""),
@@ -57,6 +64,26 @@ fn rings_follow_from_the_target_and_switches() {
             config.rings.iter().map(|ring| ring.join).chain(config.partition_rings.iter().map(|ring| ring.join));
         assert_eq!(joins.filter(|join| *join).count(), converted.joined_rings.len(), "{text}");
     }
+}
+
+#[test]
+fn an_observer_reads_the_rings_of_the_process_without_its_identity() {
+    let text = "target: write\ningest_storage: {enabled: true}\nmemberlist: {node_name: a-1, advertise_addr: 10.0.0.1}\n\
+                ingester: {ring: {instance_id: a-1, instance_interface_names: [eth0], tokens_file_path: /tokens}}";
+    let converted = Converter::new(Program::Mimir).text(text).observer().convert().unwrap();
+    assert_eq!((converted.joined_rings.len(), converted.read_rings.len()), (0, 3));
+    let Config { node, memberlist, rings, .. } = load(&converted);
+    assert!(node.observer);
+    assert_eq!([node.id, memberlist.node_name, memberlist.advertise_addr], ["observer-pod-0", "", ""]);
+    assert!(rings.iter().all(|ring| ring.tokens_file_path.is_empty()));
+}
+
+#[test]
+fn only_cortex_rings_use_the_cortex_placement() {
+    let cortex = Converter::cortex().text("-target=all -store-gateway.sharding-enabled").convert().unwrap();
+    let placements: Vec<_> = load(&cortex).rings.iter().map(|ring| ring.placement).collect();
+    assert_eq!(placements, [Placement::Cortex; 2]);
+    assert_eq!(ring(&convert(Program::Mimir, SEEDS), "ingester").placement, Placement::Dskit);
 }
 
 #[test]

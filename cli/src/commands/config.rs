@@ -31,8 +31,8 @@ pub(crate) enum ConfigCommand {
     Reference,
     /// Convert a Cortex, Mimir, Loki or Tempo configuration to an Annulus configuration.
     ///
-    /// The node joins the rings that the process's -target joins, and standard error lists them. The output includes
-    /// secrets. Comments in it explain the settings that were not converted.
+    /// The node joins the rings that the process's -target joins, and standard error lists them. With --observer, it
+    /// only reads them. The output includes secrets. Comments in it explain the settings that were not converted.
     #[command(after_help = "Example:\n  annulus config convert --from mimir http://querier:8080/config > annulus.yaml")]
     Convert(ConvertArgs),
 }

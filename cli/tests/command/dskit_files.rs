@@ -206,6 +206,11 @@ fn config_convert_lists_omitted_settings_and_accepts_flags() {
     let yaml = answer["yaml"].as_str().unwrap();
     assert!(yaml.contains("join_members: [\"a:1\"]") && yaml.contains("store: inmemory"), "{yaml}");
     assert_eq!(answer["problems"], serde_json::json!([]));
+    for (option, summary) in [(None, "add --observer, or use `annulus inspect`"), (Some("--observer"), "an observer")] {
+        let output = annulus(&["config", "convert", "--from", "mimir"]).args(option).arg(&file).output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stderr).contains(summary), "{output:?}");
+        assert_eq!(text(&output).contains("observer: true"), option.is_some());
+    }
     let wrong = annulus(&["config", "convert", "--from", "thanos", "x.yaml"]).output().unwrap();
     assert_eq!(wrong.status.code(), Some(2));
     assert!(String::from_utf8_lossy(&wrong.stderr).contains("mimir, loki, tempo"), "{wrong:?}");

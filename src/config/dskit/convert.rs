@@ -32,7 +32,8 @@ const IDENTITY: &[&str] = &[
 
 /// Converts a Cortex, Mimir, Loki or Tempo configuration to an Annulus configuration.
 ///
-/// The resulting node joins the rings that the configured process joins, and reads those that it reads.
+/// The resulting node joins the rings that the configured process joins, and reads those that it reads. To join no
+/// ring, see [`Converter::observer`].
 #[derive(Clone)]
 #[must_use = "a converter does nothing until `convert` is called"]
 pub struct Converter {
@@ -44,6 +45,7 @@ pub struct Converter {
     is_response: bool,
     flags: Vec<String>,
     expand: Option<Variables>,
+    is_observer: bool,
 }
 
 /// Omits the input, which may contain secrets.
@@ -69,6 +71,7 @@ impl Converter {
             is_response: false,
             flags: Vec::new(),
             expand: None,
+            is_observer: false,
         }
     }
 
@@ -106,6 +109,12 @@ impl Converter {
         Self { expand: Some(Variables::from_process()), ..self }
     }
 
+    /// Produces an observer (`node.observer`), which reads the process's rings and writes to no store. The process's
+    /// ID, member name and addresses are left out.
+    pub fn observer(self) -> Self {
+        Self { is_observer: true, ..self }
+    }
+
     /// Runs the conversion.
     ///
     /// # Errors
@@ -137,6 +146,7 @@ impl Converter {
         let flags = flags::read(dialect, &arguments);
         apply_flags(&flags, &mut settings);
         let mut translator = Translator::new(dialect, settings, &self.file);
+        translator.is_observer = self.is_observer;
         for (applies, note) in [
             (is_cortex, "Mimir has no ingester.lifecycler block, so the input is converted as Cortex's."),
             (self.is_response, "The ID, addresses and tokens files of the running process are left out."),

@@ -66,9 +66,18 @@ pub(super) fn read(dialect: &Dialect, arguments: &[String]) -> Flags {
 
 /// Guesses from its name whether a key is a boolean. Used for keys that have no Annulus equivalent.
 pub(super) fn is_boolean(key: &str) -> bool {
-    ["enabled", "enable_sharding", "_scheduler_ring", "_unhealthy", "persist_tokens", "_on_shutdown", "_ring_health"]
-        .iter()
-        .any(|end| key.ends_with(end))
+    [
+        "enabled",
+        "enable_sharding",
+        "_scheduler_ring",
+        "_unhealthy",
+        "persist_tokens",
+        "_on_shutdown",
+        "_ring_health",
+        "_partition_ingesters",
+    ]
+    .iter()
+    .any(|end| key.ends_with(end))
 }
 
 /// Returns each flag's key, and whether the flag is a boolean.

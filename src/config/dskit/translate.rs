@@ -15,7 +15,7 @@ use super::converted::Converted;
 use super::draft::{Draft, render};
 use super::flags::Flags;
 use super::mapping::{DskitSetting, MEMBERLIST, Mapping, RUNTIME_CONFIG, STORE};
-use super::programs::Dialect;
+use super::programs::{CORTEX, Dialect};
 use super::rings::{Ring, RingKind};
 use super::settings::Settings;
 use super::values::{boolean, integer, items, plain, string, to_yaml};
@@ -44,6 +44,8 @@ pub(super) struct Translator {
     draft: Draft,
     /// The instance's host and port, if configured.
     address: (Option<String>, Option<String>),
+    /// Whether the node only observes, instead of joining the process's rings.
+    pub(super) is_observer: bool,
     result: Converted,
 }
 
@@ -58,6 +60,7 @@ impl Translator {
             omitted: BTreeSet::new(),
             draft: Draft::default(),
             address: (None, None),
+            is_observer: false,
             result: Converted::empty(),
         };
         let header = format!(
@@ -77,7 +80,11 @@ impl Translator {
         }
         self.rings();
         self.gossip();
-        self.node();
+        if self.is_observer {
+            self.observer();
+        } else {
+            self.node();
+        }
         self.apply(RUNTIME_CONFIG, "runtime_config", "runtime_config");
         self.unused_flags(flags);
         self.unused_keys();
@@ -298,6 +305,13 @@ impl Translator {
         for (key, value) in ring.defaults {
             self.set_default(&format!("rings[].{key}"), item, value);
         }
+        if self.dialect.name == CORTEX.name {
+            self.set_default("rings[].placement", item, "cortex");
+        }
+        if self.is_observer {
+            self.draft.drop(&format!("{item}.tokens_file_path"));
+            return;
+        }
         let is_numbered = ring.form == RingKind::Partitions
             || self.draft.get(&format!("{item}.token_generation_strategy")) == Some("spread-minimizing");
         if is_numbered && self.settings.runs(ring.component) && self.draft.get("node.id").is_none_or(is_variable) {
@@ -317,6 +331,26 @@ impl Translator {
                 self.omitted.insert(path);
             }
         }
+    }
+
+    /// Makes the node an observer with an identity of its own. With the process's member name or gossip address, it
+    /// would conflict with that process.
+    fn observer(&mut self) {
+        for key in [
+            "node.instance_interface_names",
+            "node.instance_enable_ipv6",
+            "memberlist.node_name",
+            "memberlist.bind_addr",
+            "memberlist.advertise_addr",
+            "memberlist.advertise_port",
+            "memberlist.zone_aware_routing.role",
+        ] {
+            self.draft.drop(key);
+        }
+        self.draft.put("node.id", string("observer-${HOSTNAME}"));
+        self.draft.put("node.observer", Yaml::Boolean(true));
+        let text = "An observer needs its own ID and gossip address. Start it with --expand-env, or set an ID here.";
+        self.add_comment("node", text.to_owned());
     }
 
     fn node(&mut self) {

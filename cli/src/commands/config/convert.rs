@@ -35,6 +35,10 @@ pub(crate) struct ConvertArgs {
     #[arg(long, alias = "config.expand-env")]
     expand_env: bool,
 
+    /// Produce an observer: a node that reads the rings, joins none and never writes to a store.
+    #[arg(long)]
+    observer: bool,
+
     /// The program's command-line flags, which override the file: -- -target=querier
     #[arg(last = true, value_name = "FLAG", allow_hyphen_values = true)]
     flags: Vec<String>,
@@ -61,6 +65,7 @@ impl ConvertArgs {
             Source::Grafana(program) => Converter::new(program),
         };
         let converter = if self.expand_env { converter.expand_env() } else { converter }.flags(self.flags);
+        let converter = if self.observer { converter.observer() } else { converter };
         let page = if self.from == Source::Grafana(Program::Tempo) { "/status/config" } else { "/config" };
         let url = self.file.as_deref().and_then(Path::to_str).filter(|name| name.contains("://"));
         let converter = match (url, &self.file) {
@@ -76,9 +81,19 @@ impl ConvertArgs {
         let converted = converter.convert()?;
         // Standard output is usually redirected to a file, so the summary goes to standard error.
         let list = |keys: &[String]| if keys.is_empty() { "no ring".to_owned() } else { keys.join(", ") };
-        eprintln!("the node will join: {}", escape(&list(&converted.joined_rings)));
+        if self.observer {
+            eprintln!("the node will be an observer: it joins no ring and writes to no store");
+        } else {
+            eprintln!("the node will join: {}", escape(&list(&converted.joined_rings)));
+        }
         if !converted.read_rings.is_empty() {
             eprintln!("the node will only read: {}", escape(&list(&converted.read_rings)));
+        }
+        if !converted.joined_rings.is_empty() {
+            eprintln!(
+                "note: The node owns a share of the keys of each ring that it joins. To only watch the fleet, add \
+                 --observer, or use `annulus inspect`."
+            );
         }
         for note in &converted.notes {
             eprintln!("note: {}", escape(note));
@@ -95,6 +110,7 @@ impl ConvertArgs {
             "joined_rings": converted.joined_rings,
             "read_rings": converted.read_rings,
             "notes": converted.notes,
+            "observer": self.observer,
         });
         output.print(&report, || converted.yaml.trim_end().to_owned())?;
         Ok(())

@@ -19,7 +19,9 @@ pub(super) const LOKI: Dialect = Dialect {
             .key("ingester-partitions-key")
             .read_by(INGESTER_CLIENTS)
             .only_if(|settings| {
-                settings.is_on("ingester.kafka_ingestion.enabled") || settings.is_on("distributor.kafka_writes_enabled")
+                // Only Kafka ingestion makes an ingester own a partition. The querier's switch only reads the ring.
+                settings.is_on("ingester.kafka_ingestion.enabled")
+                    || (settings.is_on("querier.query_partition_ingesters") && !settings.runs("ingester"))
             }),
         Ring::new("distributor", "distributor.ring")
             .flags("distributor.ring.")
@@ -87,7 +89,7 @@ pub(super) const LOKI: Dialect = Dialect {
     switches: &[
         ("ingester.autoforget-unhealthy", "ingester.autoforget_unhealthy"),
         ("ingester.kafka-ingestion-enabled", "ingester.kafka_ingestion.enabled"),
-        ("distributor.kafka-writes-enabled", "distributor.kafka_writes_enabled"),
+        ("querier.query-partition-ingesters", "querier.query_partition_ingesters"),
         ("distributor.ingestion-rate-limit-strategy", "limits_config.ingestion_rate_strategy"),
         ("compactor.horizontal-scaling-mode", "compactor.horizontal_scaling_mode"),
         ("query-scheduler.use-scheduler-ring", "query_scheduler.use_scheduler_ring"),

@@ -66,7 +66,7 @@ impl Translator {
         let enabled = || rings.iter().filter(|ring| (ring.enabled)(settings));
         let mut selected: Vec<Selected> = enabled()
             .filter(|ring| settings.runs(ring.component) || ring.readers.iter().any(|reader| settings.runs(reader)))
-            .map(|ring| Selected { ring, join: settings.runs(ring.component) })
+            .map(|ring| Selected { ring, join: !self.is_observer && settings.runs(ring.component) })
             .collect();
         if selected.is_empty() {
             selected.extend(enabled().next().map(|ring| Selected { ring, join: false }));
