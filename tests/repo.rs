@@ -42,6 +42,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("sharding", &["ring", "kv", "clock"]),
             ("migration", &["swim", "kv", "ring", "wire", "clock"]),
             ("guide", &["migration", "swim", "ring", "wire", "kv", "clock"]),
+            ("inspect", &["migration", "ring", "kv", "clock"]),
         ],
     ),
     (
@@ -76,6 +77,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("stores", &["env", "histogram", "config", "tls", "connector", CORE]),
             ("actors", &["transport", "stores", "env", "histogram", "config", "tls", CORE]),
             ("node", &["actors", "transport", "stores", "env", "histogram", "config", CORE]),
+            ("readers", &["actors", "stores", "env", "config", "tls", "connector", CORE]),
             ("sharding", &["node", "actors", "stores", "config", CORE]),
             ("routing", &["node", "env", "sharding", "actors", "connector", "tls", CORE]),
             ("testing", &["node", "transport", "stores", "env", "config", CORE]),
@@ -103,7 +105,7 @@ const TOOLS: &[&str] = &[
 
 /// All of `annulus-core`.
 const CORE: &str = "core";
-const CORE_MODULES: &[&str] = &["clock", "wire", "swim", "kv", "ring", "migration", "guide", "sharding"];
+const CORE_MODULES: &[&str] = &["clock", "wire", "swim", "kv", "ring", "migration", "guide", "sharding", "inspect"];
 
 #[test]
 fn modules_import_only_from_lower_layers() {

@@ -9,6 +9,7 @@
 //! | [`kv`] | the store contract, mergeable values, the gossip store |
 //! | [`migration`] | the multi store: mirroring, backfill, flip |
 //! | [`guide`] | guided migration: decisions, followers, the leader |
+//! | [`inspect`] | the verdict on the migration of a Cortex, Mimir, Loki or Tempo fleet |
 //! | [`sharding`] | shard tables: placement, handoff, leases |
 //! | [`swim`] | membership: probes, suspicion, gossip, push/pull |
 //! | [`wire`] | encoding and decoding of memberlist's wire format |
@@ -29,6 +30,7 @@ pub mod clock;
 pub mod escape;
 pub mod guide;
 mod hash;
+pub mod inspect;
 pub mod kv;
 pub mod migration;
 pub mod names;

@@ -67,11 +67,16 @@ impl FlipVerdict {
             let reason = format!("cluster members not checked: {names}");
             found.push(Blocker::of_fleet(OTHERS, GateState::Unknown, reason));
         }
-        let (overridden, mut blockers): (Vec<_>, Vec<_>) =
-            found.into_iter().partition(|blocker| overrides.contains(&&*blocker.gate));
+        let mut verdict = Self::of_blockers(found.into_iter(), overrides);
         if nodes.is_empty() {
-            blockers.push(Blocker::of_fleet(OTHERS, GateState::Unknown, "no node was checked".to_owned()));
+            verdict.blockers.push(Blocker::of_fleet(OTHERS, GateState::Unknown, "no node was checked".to_owned()));
         }
+        verdict
+    }
+
+    /// Combines gates that are not open. Gates named in `overrides` do not block.
+    pub(crate) fn of_blockers(found: impl Iterator<Item = Blocker>, overrides: &[&str]) -> Self {
+        let (overridden, blockers) = found.partition(|blocker| overrides.contains(&&*blocker.gate));
         Self { blockers, overridden }
     }
 

@@ -1,0 +1,186 @@
+//! Writes the configuration that takes processes to a stage or to a round of the label rollout.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::fleet::{Fleet, RingView, User};
+use super::input::Program;
+use super::label::LabelRound;
+use super::observation::Store;
+use super::report::{Change, ConfigFile};
+use super::stage::{Stage, Step};
+
+/// The placeholder for a cluster label.
+const LABEL: &str = "ENVIRONMENT.APPLICATION";
+
+const RESTART: &str = "Merge this into the configuration of every process that registers in or reads these rings, and restart the \
+     processes one at a time. A command-line flag takes precedence over the file.";
+
+/// YAML settings by the path of their block. Each setting is a relative path and a YAML value.
+type Blocks<'a> = BTreeMap<&'a str, Vec<(&'static str, String)>>;
+
+/// Returns the changes that take the processes of each ring to the stage that `target` returns for that ring.
+pub(super) fn reach<'a>(
+    fleet: &Fleet<'a>,
+    label: Option<&str>,
+    target: impl Fn(&RingView<'a>) -> Option<Stage>,
+) -> Vec<Change> {
+    let mut restarts = BTreeMap::<Stage, Vec<(&RingView<'a>, &User<'a>)>>::new();
+    let mut reloads = Vec::new();
+    for ring in &fleet.rings {
+        let Some(target) = target(ring) else { continue };
+        for user in ring.users.iter().filter(|user| user.stage.is_ok_and(|stage| stage != target)) {
+            if !user.follows_runtime_file() || matches!(target, Stage::Wired | Stage::Finished) {
+                restarts.entry(target).or_default().push((ring, user));
+            } else if user.stage == Ok(Stage::Solo) {
+                restarts.entry(Stage::Wired).or_default().push((ring, user));
+            } else {
+                reloads.push((target, ring));
+            }
+        }
+    }
+    let restarts = restarts.into_iter().map(|(stage, users)| static_change(fleet, stage, &users, label));
+    runtime_change(fleet, &reloads).into_iter().chain(restarts).collect()
+}
+
+fn runtime_change(fleet: &Fleet<'_>, rings: &[(Stage, &RingView<'_>)]) -> Option<Change> {
+    let &(stage, ring) = rings.iter().max_by_key(|(stage, _)| *stage)?;
+    let (primary, _) = stores(stage, ring);
+    // Both settings are always given, so that a process that restarts returns to the same stage.
+    let settings = vec![("primary", primary.to_owned()), ("mirror_enabled", stage.mirrors().to_string())];
+    Some(Change {
+        file: ConfigFile::Runtime,
+        purpose: purpose(fleet, stage),
+        rings: keys(rings.iter().map(|(_, ring)| ring.key)),
+        yaml: yaml(&Blocks::from([("multi_kv_config", settings)])),
+        notes: vec!["Put this in the runtime file of every process. It takes effect without a restart.".to_owned()],
+    })
+}
+
+fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User<'_>)], label: Option<&str>) -> Change {
+    let mut blocks = Blocks::new();
+    for (ring, user) in users {
+        let (primary, secondary) = stores(stage, ring);
+        let settings = if stage == Stage::Finished {
+            vec![("store", primary.to_owned())]
+        } else {
+            vec![
+                ("store", "multi".to_owned()),
+                ("multi.primary", primary.to_owned()),
+                ("multi.secondary", secondary.to_owned()),
+                ("multi.mirror_enabled", stage.mirrors().to_string()),
+            ]
+        };
+        blocks.insert(&user.ring.path, settings);
+    }
+    let mut notes = vec![RESTART.to_owned()];
+    let joining: Vec<_> =
+        users.iter().map(|(_, user)| user.node.process).filter(|process| !process.gossips()).collect();
+    let mut gossip = Vec::new();
+    // A process that joins a cluster without a label must not have one, or it could not communicate.
+    let is_first = !fleet.nodes.iter().any(|node| node.process.gossips());
+    let lacks_label = joining.iter().any(|process| process.gossip.label.as_deref() == Some(""));
+    if lacks_label && (is_first || label.is_some()) {
+        gossip.push(("cluster_label", quoted(label.unwrap_or(LABEL))));
+        notes.extend(label.is_none().then(|| format!("Replace {LABEL} with a name that no other cluster uses.")));
+    }
+    if joining.iter().any(|process| !process.gossip.has_join_members) {
+        gossip.push(("join_members", "[\"dns+GOSSIP_HOST:7946\"]".to_owned()));
+        notes.push("Replace GOSSIP_HOST with a name that resolves to the addresses of the processes.".to_owned());
+        if joining.iter().any(|process| process.program == Program::Loki) {
+            let note = "With join_members set, Loki moves every ring without an explicit store to memberlist at once. \
+                        Set the store of every ring.";
+            notes.push(note.to_owned());
+        }
+    }
+    if !gossip.is_empty() {
+        blocks.insert("memberlist", gossip);
+    }
+    let follows = |(_, user): &(&RingView<'_>, &User<'_>)| user.follows_runtime_file();
+    match stage {
+        Stage::Wired => notes.push(
+            "An instance keeps its tokens across the restart only if it has a tokens file or stays registered on shutdown."
+                .to_owned(),
+        ),
+        Stage::Finished => {
+            if users.iter().any(follows) {
+                notes.push("Keep multi_kv_config in the runtime file until the last process has restarted.".to_owned());
+            }
+            notes.push("An HA tracker has its own kvstore setting, which this migration does not change.".to_owned());
+        }
+        _ if !users.iter().any(follows) => notes.push("These rings do not follow a runtime file.".to_owned()),
+        _ => {}
+    }
+    Change {
+        file: ConfigFile::Static,
+        purpose: purpose(fleet, stage),
+        rings: keys(users.iter().map(|(ring, _)| ring.key)),
+        yaml: yaml(&blocks),
+        notes,
+    }
+}
+
+/// Returns the change that takes every process to a round of the label rollout.
+pub(super) fn label_round(round: LabelRound, label: Option<&str>) -> Change {
+    let (purpose, is_sent, is_verified) = match round {
+        LabelRound::None => ("Return to gossip without a label", false, true),
+        LabelRound::Accept => ("Accept any cluster label", false, false),
+        LabelRound::Send => ("Send the cluster label", true, false),
+        LabelRound::Verify => ("Verify the cluster label", true, true),
+    };
+    let settings = vec![
+        ("cluster_label", quoted(if is_sent { label.unwrap_or(LABEL) } else { "" })),
+        ("cluster_label_verification_disabled", (!is_verified).to_string()),
+    ];
+    let mut notes = vec!["Restart every process with these settings, one at a time, before the next round.".to_owned()];
+    if is_sent && label.is_none() {
+        notes.push(format!("Replace {LABEL} with a name that no other cluster uses."));
+    }
+    let yaml = yaml(&Blocks::from([("memberlist", settings)]));
+    Change { file: ConfigFile::Static, purpose: purpose.to_owned(), rings: Vec::new(), yaml, notes }
+}
+
+/// Returns the names of the primary and the secondary store at a stage.
+fn stores(stage: Stage, ring: &RingView<'_>) -> (&'static str, &'static str) {
+    let primary = if stage < Stage::Flipped { Store::Old } else { Store::Gossip };
+    (ring.store_name(primary), ring.store_name(primary.other()))
+}
+
+fn purpose(fleet: &Fleet<'_>, stage: Stage) -> String {
+    let old = fleet.old_store_name();
+    let mut text = match stage {
+        Stage::Solo | Stage::Wired => Step::Wire.describe(old),
+        Stage::Dual => format!("read {old} and write to both stores"),
+        Stage::Flipped => "read memberlist and write to both stores".to_owned(),
+        Stage::Sealed => Step::Seal.describe(old),
+        Stage::Finished => Step::Finish.describe(old),
+    };
+    text[..1].make_ascii_uppercase();
+    text
+}
+
+fn keys<'a>(keys: impl Iterator<Item = &'a str>) -> Vec<String> {
+    keys.collect::<BTreeSet<_>>().into_iter().map(str::to_owned).collect()
+}
+
+/// Returns a YAML string with this content. A JSON string is also one in YAML.
+fn quoted(text: &str) -> String {
+    serde_json::Value::from(text).to_string()
+}
+
+/// Writes nested YAML. Paths with a common prefix are adjacent in the map, so each mapping is opened only once.
+fn yaml(blocks: &Blocks<'_>) -> String {
+    let (mut text, mut open) = (String::new(), Vec::<&str>::new());
+    for (block, settings) in blocks {
+        for (setting, value) in settings {
+            let mut path: Vec<_> = block.split('.').chain(setting.split('.')).collect();
+            let key = path.pop().unwrap_or_default();
+            let shared = path.iter().zip(&open).take_while(|(new, old)| new == old).count();
+            for (depth, name) in path.iter().enumerate().skip(shared) {
+                text += &format!("{}{name}:\n", "  ".repeat(depth));
+            }
+            text += &format!("{}{key}: {value}\n", "  ".repeat(path.len()));
+            open = path;
+        }
+    }
+    text
+}

@@ -1,0 +1,154 @@
+//! The gates on a ring's samples: `sources`, `ring`, `health`, `heartbeats`, `foreign` and `parity`.
+
+use std::collections::BTreeMap;
+
+use super::{Check, FOREIGN, HEALTH, HEARTBEATS, PARITY, RING, SOURCES, group};
+use crate::inspect::fleet::{Fleet, RingView};
+use crate::inspect::observation::Store;
+use crate::inspect::ownership::{moved_keys, share};
+use crate::inspect::report::GateReport;
+use crate::kv::StoreKind;
+use crate::migration::GateState::{Closed, Unknown};
+use crate::migration::{Objection, live_entry, ppm, would_move};
+use crate::plural::{count, counted};
+use crate::ring::Desc;
+
+pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
+    let has_instances = fleet.rings.iter().filter_map(RingView::primary_value).any(|ring| ring.live().next().is_some());
+    let mut gates = Vec::new();
+    for ring in &fleet.rings {
+        gates.push(sources(ring));
+        let Some(primary) = ring.primary_value() else { continue };
+        gates.push(content(ring, primary, has_instances));
+        gates.extend((!ring.log.is_partition_ring).then(|| health(ring)));
+        gates.extend(ring.is_compared().then(|| foreign(ring)));
+        if let (true, Ok(secondary)) = (ring.is_mirrored(), ring.log.store(ring.primary.other()).value()) {
+            gates.extend(ring.timing.has_heartbeats.then(|| heartbeats(ring)));
+            gates.push(parity(ring, primary, secondary));
+        }
+    }
+    gates
+}
+
+fn sources(ring: &RingView<'_>) -> GateReport {
+    let (mut check, window) = (Check::of_ring(SOURCES, ring), ring.timing.window());
+    for &store in ring.needed_stores() {
+        let (log, name) = (ring.log.store(store), ring.store_name(store));
+        match log.value() {
+            Err(error) => check.fail(Unknown, format!("{name} could not be read: {error}")),
+            Ok(_) if log.observed() < window => {
+                let (observed, needed) = (log.observed().as_secs(), window.as_secs());
+                check.fail(Unknown, format!("{name} was observed for only {observed} s of the required {needed} s"));
+            }
+            Ok(_) => {}
+        }
+    }
+    let names: Vec<_> = ring.needed_stores().iter().map(|store| ring.store_name(*store)).collect();
+    check.finish(format!("the ring was observed in {}", names.join(" and ")))
+}
+
+/// Checks that the sampled value is the ring that the processes use. A wrong prefix, a wrong server and a token without
+/// access all look like an absent key.
+fn content(ring: &RingView<'_>, primary: &Desc, fleet_has_instances: bool) -> GateReport {
+    let (mut check, store) = (Check::of_ring(RING, ring), ring.store_name(ring.primary));
+    let ids: Vec<_> = ring.users.iter().filter_map(|user| user.ring.instance_id.as_deref()).collect();
+    let (entries, key) = (primary.live().count(), ring.key);
+    if entries > 0 {
+        let absent = ids.into_iter().filter(|id| !ring.log.is_partition_ring && live_entry(primary, id).is_none());
+        check.blame(Unknown, absent, |_, list| {
+            format!("the ring in {store} lacks {list}. The process may be starting or stopping, or use another server")
+        });
+    } else if ids.is_empty() && !ring.is_given && fleet_has_instances {
+        check.note(format!("{key:?} is empty or absent in {store}, and no queried process registers in it"));
+    } else {
+        check
+            .fail(Unknown, format!("{key:?} is empty or absent in {store}. Check the address, prefix and permissions"));
+    }
+    check.finish(format!("{store} has {}", counted(entries, "entry", "entries")))
+}
+
+fn health(ring: &RingView<'_>) -> GateReport {
+    let (mut check, found, store) = (Check::of_ring(HEALTH, ring), &ring.findings, ring.store_name(ring.primary));
+    check.blame(Closed, found.stale.iter().copied(), |instances, list| {
+        let instances = count(instances, "instance");
+        format!("the heartbeats of {instances} have timed out in {store}: {list}. Start or forget these instances")
+    });
+    let state = if found.is_silence_confirmed { Closed } else { Unknown };
+    check.blame(state, found.silent.iter().copied(), |instances, list| {
+        let seconds = ring.log.store(ring.primary).observed().as_secs();
+        format!("{} wrote no heartbeat to {store} in {seconds} s: {list}", count(instances, "instance"))
+    });
+    check.finish(if ring.timing.has_heartbeats {
+        format!("every instance's heartbeats advance in {store}")
+    } else {
+        "heartbeats are switched off, and no instance has timed out".to_owned()
+    })
+}
+
+fn heartbeats(ring: &RingView<'_>) -> GateReport {
+    let (mut check, found) = (Check::of_ring(HEARTBEATS, ring), &ring.findings);
+    let store = match ring.primary {
+        Store::Old => StoreKind::Memberlist,
+        // Only a process reports the stage `flipped`, and then it also names the old store.
+        Store::Gossip => ring.old_store.unwrap_or(StoreKind::Consul),
+    };
+    check.blame(Closed, found.stalled.iter().copied(), |instances, such_as| {
+        Objection::HeartbeatsStalled { store, instances, such_as }.to_string()
+    });
+    check.blame(Unknown, found.awaited.iter().copied(), |instances, such_as| {
+        Objection::HeartbeatsAwaited { store, instances, such_as }.to_string()
+    });
+    check.finish(format!("every live instance's heartbeats reach {store}"))
+}
+
+fn foreign(ring: &RingView<'_>) -> GateReport {
+    let (mut check, found) = (Check::of_ring(FOREIGN, ring), &ring.findings);
+    let (primary, secondary) = (ring.store_name(ring.primary), ring.store_name(ring.primary.other()));
+    check.blame(Closed, found.foreign.iter().copied(), |instances, list| {
+        format!(
+            "{} heartbeats to {secondary} but not to {primary}: {list}. Such an instance belongs to another cluster, or \
+             is at another stage",
+            counted(instances, "instance writes", "instances write")
+        )
+    });
+    // A suspect that has not kept writing by the deadline has left the ring.
+    let (suspects, is_decided) = (found.suspects.iter().copied(), ring.log.observed() >= ring.timing.deadline());
+    let describe = |_: usize, list: String| format!("{secondary} has a recent entry that {primary} lacks for {list}");
+    if is_decided {
+        check.warn(suspects, describe);
+    } else {
+        check.blame(Unknown, suspects, describe);
+    }
+    check.finish(format!("no instance writes only to {secondary}"))
+}
+
+fn parity(ring: &RingView<'_>, primary: &Desc, secondary: &Desc) -> GateReport {
+    let (mut check, found) = (Check::of_ring(PARITY, ring), &ring.findings);
+    let (read, copy) = (ring.store_name(ring.primary), ring.store_name(ring.primary.other()));
+    let kinds = group_by_presence(&found.differing, primary, secondary);
+    for (presence, ids) in kinds {
+        check.blame(Closed, ids, |entries, list| {
+            let entries = counted(entries, "entry", "entries");
+            match presence {
+                (true, true) => format!("{copy} has a different version of {entries}: {list}"),
+                (true, false) => format!("{copy} lacks {entries}: {list}"),
+                (false, _) => format!("{copy} has {entries} that {read} lacks: {list}"),
+            }
+        });
+    }
+    if !found.differing.is_empty() {
+        check.fail(Closed, would_move(ppm(share(moved_keys((primary, None), (secondary, None))))));
+        if !ring.timing.has_heartbeats {
+            check.fail(Closed, "without heartbeats, a ring is mirrored only when it changes".to_owned());
+        }
+    }
+    check.blame(Unknown, found.settling.iter().copied(), |_, list| {
+        format!("a change to {list} has not reached {copy} yet")
+    });
+    check.finish(format!("{copy} has the same entries as {read}"))
+}
+
+/// Groups ids by whether the primary and the secondary have them.
+fn group_by_presence<'a>(ids: &[&'a str], primary: &Desc, secondary: &Desc) -> BTreeMap<(bool, bool), Vec<&'a str>> {
+    group(ids.iter().map(|id| ((live_entry(primary, id).is_some(), live_entry(secondary, id).is_some()), *id)))
+}

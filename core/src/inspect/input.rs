@@ -1,0 +1,194 @@
+//! The facts about a fleet that the caller collects.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::kv::StoreKind;
+use crate::ring::Desc;
+use crate::ring::partition::PartitionRingDesc;
+
+/// The sections of Loki's configuration whose rings follow the runtime file.
+const LOKI_RUNTIME_RINGS: &[&str] = &[
+    "compactor.",
+    "dataobj.consumer.lifecycler.",
+    "distributor.ring.",
+    "index_gateway.",
+    "ingest_limits.",
+    "ingest_limits_frontend.",
+    "ingester.lifecycler.",
+    "query_scheduler.",
+    "ruler.",
+];
+
+/// A database that keeps its rings with dskit, or with the Cortex code from which dskit derives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, strum::Display)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum Program {
+    /// Cortex.
+    Cortex,
+    /// Grafana Mimir.
+    Mimir,
+    /// Grafana Loki.
+    Loki,
+    /// Grafana Tempo.
+    Tempo,
+}
+
+/// The static configuration of one process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Process {
+    /// The program that the process runs.
+    pub program: Program,
+    /// The rings that the process registers in or reads.
+    pub rings: Vec<ProcessRing>,
+    /// The `memberlist` section.
+    pub gossip: GossipSettings,
+    /// Whether `runtime_config.file` is set.
+    pub has_runtime_file: bool,
+}
+
+/// A process's `memberlist` section.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct GossipSettings {
+    /// The member's name without its random suffix, or empty if it is not known.
+    pub node_name: String,
+    /// The cluster label, which is empty if none is set. `None` if this version of the program has no such setting.
+    pub label: Option<String>,
+    /// Whether the process accepts traffic with any label.
+    pub verification_disabled: bool,
+    /// Whether `join_members` is set.
+    pub has_join_members: bool,
+}
+
+/// One ring in a process's static configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProcessRing {
+    /// The settings that do not concern the store.
+    pub spec: RingSpec,
+    /// The path of the ring's `kvstore` block, such as `ingester.lifecycler.ring.kvstore`.
+    pub path: String,
+    /// The process's id in the ring, or `None` if it only reads the ring.
+    pub instance_id: Option<String>,
+    /// The value of `store`.
+    pub store: StoreKind,
+    /// The value of `multi.primary`.
+    pub primary: Option<StoreKind>,
+    /// The value of `multi.secondary`.
+    pub secondary: Option<StoreKind>,
+    /// The value of `multi.mirror_enabled`.
+    pub mirror_enabled: bool,
+}
+
+/// A ring's identity and settings. `None` means that a setting is not known.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RingSpec {
+    /// The name for reports, or empty to use the key.
+    pub name: String,
+    /// The key including the store's prefix, such as `collectors/ring`.
+    pub key: String,
+    /// The interval between heartbeats. Zero means that instances write none.
+    pub heartbeat_period: Option<Duration>,
+    /// The age at which a heartbeat makes its instance unhealthy. Zero means never.
+    pub heartbeat_timeout: Option<Duration>,
+    /// The placement of replicas.
+    pub replication: Option<Replication>,
+}
+
+/// The settings that determine a key's replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Replication {
+    /// The number of replicas per key.
+    pub factor: usize,
+    /// Whether each replica must be in a different zone.
+    pub zone_aware: bool,
+}
+
+/// The state of a running process at one moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Metrics {
+    /// The process's multi store clients.
+    pub clients: Vec<MultiClient>,
+    /// The hash of the active runtime file.
+    pub runtime_hash: Option<String>,
+    /// Whether the last reload of the runtime file succeeded.
+    pub runtime_reload_ok: Option<bool>,
+    /// The content of the runtime file, if the process serves it.
+    pub runtime: Option<RuntimeFile>,
+}
+
+/// The `multi_kv_config` section of a runtime file. `None` leaves a setting unchanged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RuntimeFile {
+    /// The store to read.
+    pub primary: Option<StoreKind>,
+    /// Whether to write to both stores.
+    pub mirror_enabled: Option<bool>,
+}
+
+/// The `multikv_*` metrics of one client.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MultiClient {
+    /// The key of the client's ring. A client with `None` applies to every ring that has no client of its own.
+    pub ring: Option<String>,
+    /// The store that the client reads.
+    pub primary: StoreKind,
+    /// Whether the client writes to both stores.
+    pub mirror_enabled: bool,
+    /// The number of mirror writes so far, including those that failed.
+    pub writes: u64,
+    /// The number of mirror writes that failed.
+    pub errors: u64,
+}
+
+/// The value under a ring's key in one store.
+#[derive(Clone, Debug)]
+pub enum RingValue {
+    /// The key does not exist.
+    Absent,
+    /// A ring of instances, including its tombstones.
+    Instances(Desc),
+    /// A partition ring.
+    Partitions(PartitionRingDesc),
+}
+
+impl Process {
+    /// Returns `true` if the process applies `multi_kv_config` from its runtime file to `ring`.
+    pub(super) fn follows_runtime_file(&self, ring: &ProcessRing) -> bool {
+        self.has_runtime_file
+            && match self.program {
+                Program::Cortex => ring.path.starts_with("ingester."),
+                Program::Mimir => true,
+                Program::Loki => LOKI_RUNTIME_RINGS.iter().any(|section| ring.path.starts_with(section)),
+                Program::Tempo => false,
+            }
+    }
+
+    /// Returns `true` if the process runs memberlist. These programs start it only when a ring needs it.
+    pub(super) fn gossips(&self) -> bool {
+        self.rings.iter().any(|ring| ring.stores().any(|store| store == StoreKind::Memberlist))
+    }
+}
+
+impl ProcessRing {
+    /// Returns the store that the migration leaves, if the configuration still has it.
+    pub(super) fn old_store(&self) -> Option<StoreKind> {
+        self.stores().find(|store| store.is_remote())
+    }
+
+    pub(super) fn stores(&self) -> impl Iterator<Item = StoreKind> + use<> {
+        let stores =
+            if self.store == StoreKind::Multi { [self.primary, self.secondary] } else { [Some(self.store), None] };
+        stores.into_iter().flatten()
+    }
+}
+
+impl Metrics {
+    /// Returns the clients of the ring with this key, or else the clients whose ring is not known.
+    pub(super) fn clients_of(&self, key: &str) -> Vec<&MultiClient> {
+        let of = |ring: Option<&str>| self.clients.iter().filter(|client| client.ring.as_deref() == ring).collect();
+        let own: Vec<_> = of(Some(key));
+        if own.is_empty() { of(None) } else { own }
+    }
+}

@@ -1,0 +1,156 @@
+//! The rounds of restarts that give a gossip cluster its label.
+
+use serde::Serialize;
+
+use super::fleet::Fleet;
+use super::gates::{Check, LABEL, all_queried, group, minority};
+use super::report::{GateReport, Verdict};
+use super::stage::Stage;
+use crate::migration::GateState::Closed;
+
+/// A process's label settings. Processes that are two rounds apart cannot communicate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, strum::Display)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum LabelRound {
+    /// Sends and accepts no label.
+    None,
+    /// Sends no label and accepts any.
+    Accept,
+    /// Sends its label and accepts any.
+    Send,
+    /// Sends and accepts only its label.
+    Verify,
+}
+
+/// The progress of the label rollout.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct LabelReport {
+    /// The lowest round of any process.
+    pub round: LabelRound,
+    /// The highest round, if the processes are between rounds.
+    pub moving_to: Option<LabelRound>,
+    /// The label that most processes send, if any sends one.
+    pub label: Option<String>,
+    /// Whether the next round can start. `None` if the rollout is complete.
+    pub next_round: Option<Verdict>,
+}
+
+/// The evaluation of the fleet's label settings.
+#[derive(Default)]
+pub(super) struct Labels {
+    pub(super) report: Option<LabelReport>,
+    /// The gate `label`, from the stage `wired` on.
+    pub(super) gate: Option<GateReport>,
+    /// The round that every process should be given next, if that is known to be safe.
+    pub(super) target: Option<LabelRound>,
+}
+
+impl LabelRound {
+    const fn of(label: &str, verification_disabled: bool) -> Self {
+        match (label.is_empty(), verification_disabled) {
+            (true, false) => Self::None,
+            (true, true) => Self::Accept,
+            (false, true) => Self::Send,
+            (false, false) => Self::Verify,
+        }
+    }
+
+    const fn next(self) -> Option<Self> {
+        match self {
+            Self::None => Some(Self::Accept),
+            Self::Accept => Some(Self::Send),
+            Self::Send => Some(Self::Verify),
+            Self::Verify => None,
+        }
+    }
+
+    const fn meaning(self) -> &'static str {
+        match self {
+            Self::None => "no cluster label is set",
+            Self::Accept => "no cluster label is set and any label is accepted",
+            Self::Send => "the cluster label is not verified",
+            Self::Verify => "the cluster label is verified",
+        }
+    }
+}
+
+impl Labels {
+    pub(super) fn of(fleet: &Fleet<'_>) -> Self {
+        let mut check = Check::of_fleet(LABEL);
+        let (mut processes, mut unsupported) = (Vec::new(), Vec::new());
+        for node in fleet.nodes.iter().filter(|node| node.process.gossips()) {
+            let gossip = &node.process.gossip;
+            match gossip.label.as_deref() {
+                Some(label) => {
+                    processes.push((LabelRound::of(label, gossip.verification_disabled), label, node.name()))
+                }
+                None => unsupported.push(node.name()),
+            }
+        }
+        check.blame(Closed, unsupported, |_, list| {
+            format!("the version of {list} has no cluster label. Upgrade it, or use --override label=REASON")
+        });
+        processes.sort_unstable();
+        let applies = fleet.has_reached(Stage::Wired);
+        let (Some(&(low, ..)), Some(&(high, ..))) = (processes.first(), processes.last()) else {
+            let accepted = fleet.members.filter(|members| members.latest.is_ok()).map(|members| members.label.as_str());
+            if accepted == Some("") {
+                check.fail(Closed, "the gossip cluster accepts traffic without a label".to_owned());
+            }
+            let gate = accepted
+                .filter(|_| applies)
+                .map(|label| check.finish(format!("the cluster accepts the label {label:?}")));
+            return Self { gate, ..Self::default() };
+        };
+
+        let labels =
+            || processes.iter().filter(|(_, label, _)| !label.is_empty()).map(|&(_, label, name)| (label, name));
+        let label = group(labels()).into_iter().max_by_key(|(_, names)| names.len()).map(|(label, _)| label);
+        let deviating = minority(labels());
+        let has_one_label = deviating.is_empty();
+        check.blame(Closed, deviating, |_, list| format!("the cluster label of {list} differs from the others"));
+
+        // Processes that are two rounds apart are already cut off from each other, so the minority joins the majority.
+        let is_split = low != high && low.next() != Some(high);
+        let current = if is_split { processes[processes.len() / 2].0 } else { high };
+        let is_uniform = low == high;
+        for (round, names) in group(processes.iter().map(|&(round, _, name)| (round, name))) {
+            let meaning = round.meaning();
+            if round != current {
+                check.blame(Closed, names, |_, list| {
+                    let effect = if is_split { ", so they cannot communicate" } else { "" };
+                    format!("{meaning} on {list} (round {round}), while others are in round {current}{effect}")
+                });
+            } else if is_uniform && round != LabelRound::Verify {
+                check.blame(Closed, names, |_, _| {
+                    format!(
+                        "{meaning} (round {round}), so another cluster that reuses an address can merge with this one"
+                    )
+                });
+            }
+        }
+        let (next_round, target) = match current.next() {
+            _ if !has_one_label => (Some(Verdict::Unsafe), None),
+            _ if !is_uniform => (Some(Verdict::Unsafe), Some(current)),
+            None => (None, None),
+            Some(next) if all_queried(fleet) => (Some(Verdict::Safe), Some(next)),
+            // The first round only widens what a process accepts, so it is safe whatever the others do.
+            Some(LabelRound::Accept) => (Some(Verdict::Safe), Some(LabelRound::Accept)),
+            Some(_) => {
+                let warning = "the next round is safe only if every member has completed this one. Add the URLs of \
+                               all gossip members";
+                check.note(warning.to_owned());
+                (Some(Verdict::Unknown), None)
+            }
+        };
+        let gate = check.finish(format!("every queried process verifies the label {:?}", label.unwrap_or_default()));
+        let report = LabelReport {
+            round: low,
+            moving_to: (!is_uniform).then_some(high),
+            label: label.map(str::to_owned),
+            next_round,
+        };
+        Self { report: Some(report), gate: applies.then_some(gate), target }
+    }
+}

@@ -1,0 +1,333 @@
+//! The result of an inspection.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use super::advice;
+use super::fleet::{Fleet, RingView, Stages};
+use super::gates::{self, GATES, HEARTBEATS, LABEL, MIRRORING, OTHERS, PARITY, RING, SOURCES, STAGE};
+use super::input::Program;
+use super::label::{LabelReport, Labels};
+use super::stage::{Stage, Step};
+use crate::migration::{Blocker, FlipVerdict, GateState, millis};
+
+/// The gates that show whether the old store is a current copy of the rings.
+const ROLLBACK_GATES: &[&str] = &[SOURCES, RING, MIRRORING, HEARTBEATS, PARITY, OTHERS];
+
+/// Whether a change is safe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, strum::Display)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum Verdict {
+    /// Every gate is open or overridden.
+    Safe,
+    /// A gate is closed.
+    Unsafe,
+    /// No gate is closed, but one could not be checked.
+    Unknown,
+}
+
+/// The stage of a fleet, and the verdict on its next step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Report {
+    /// Whether `step` is safe. Without a step, whether the migration is complete.
+    pub verdict: Verdict,
+    /// The lowest stage of any process, or `None` if it is not known.
+    pub stage: Option<Stage>,
+    /// The highest stage, if the fleet is between stages.
+    pub moving_to: Option<Stage>,
+    /// Whether the stage was inferred from the stores alone.
+    pub inferred: bool,
+    /// The step after the highest stage.
+    pub step: Option<Step>,
+    /// The verdict as a sentence.
+    pub summary: String,
+    /// All gates that apply at this stage.
+    pub gates: Vec<GateReport>,
+    /// The instances that the closed gates blame. If no gate is closed, those that the unknown gates blame.
+    pub blame: Vec<String>,
+    /// The rings, in key order.
+    pub rings: Vec<RingReport>,
+    /// The processes, in URL order.
+    pub processes: Vec<ProcessReport>,
+    /// The label rollout, if any queried process gossips.
+    pub label: Option<LabelReport>,
+    /// The configuration to apply next.
+    pub changes: Vec<Change>,
+    /// Whether `changes` repair a closed gate. Otherwise they must wait until the verdict is safe.
+    pub remedy: bool,
+    /// Whether reads can return to the old store, from the stage `flipped` on.
+    pub rollback: Option<RollbackReport>,
+    /// The time between the first and the last sample, in milliseconds.
+    pub observed_ms: u64,
+}
+
+/// One condition for the next step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct GateReport {
+    /// One of [`GATES`].
+    pub name: &'static str,
+    /// The key of the ring, or `None` if the gate concerns the whole fleet.
+    pub ring: Option<String>,
+    /// Whether the condition is met.
+    pub state: GateState,
+    /// The explanation of the state.
+    pub reason: String,
+    /// The causes of the state: instance ids, member names, and the URLs of processes that have no known instance.
+    pub blame: Vec<String>,
+    /// A condition that needs attention but does not block.
+    pub warning: Option<String>,
+    /// Whether the gate is not open and the operator has overridden it.
+    pub overridden: bool,
+}
+
+/// The stage of one ring.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct RingReport {
+    /// The ring's name.
+    pub name: String,
+    /// The ring's key.
+    pub key: String,
+    /// The lowest stage of any process that uses the ring.
+    pub stage: Option<Stage>,
+    /// The highest stage, if the ring is between stages.
+    pub moving_to: Option<Stage>,
+    /// The number of instances or partitions in the primary store, if it was read.
+    pub instances: Option<usize>,
+}
+
+/// The state of one process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ProcessReport {
+    /// The URL under which the process was added.
+    pub url: String,
+    /// The program, if its settings were read.
+    pub program: Option<Program>,
+    /// The process's id in the first ring in which it registers.
+    pub instance: Option<String>,
+    /// The lowest stage among its rings.
+    pub stage: Option<Stage>,
+    /// The reason why its settings or metrics could not be read.
+    pub error: Option<String>,
+}
+
+/// A live instance whose process was not queried.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Unchecked {
+    /// The instance's id.
+    pub id: String,
+    /// The instance's address in the ring, whose port serves gRPC.
+    pub addr: String,
+}
+
+/// A change to one configuration file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Change {
+    /// The file to change.
+    pub file: ConfigFile,
+    /// The effect of the change, as a heading.
+    pub purpose: String,
+    /// The keys of the affected rings.
+    pub rings: Vec<String>,
+    /// The settings to merge into the file.
+    pub yaml: String,
+    /// Instructions and caveats, as sentences.
+    pub notes: Vec<String>,
+}
+
+/// One of a process's two configuration files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, strum::Display)]
+#[serde(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase")]
+pub enum ConfigFile {
+    /// The file that a process reloads while it runs.
+    Runtime,
+    /// The file that a process reads when it starts.
+    Static,
+}
+
+/// Whether reads can return to the old store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct RollbackReport {
+    /// Whether a rollback is safe now.
+    pub verdict: Verdict,
+    /// The explanation of the verdict.
+    pub reason: String,
+    /// The configuration that rolls back. At the stage `sealed`, the configuration that resumes mirroring.
+    pub changes: Vec<Change>,
+}
+
+impl Verdict {
+    fn of<'a>(gates: impl Iterator<Item = &'a GateReport>, overrides: &[&str]) -> Self {
+        let blocking = gates.filter(|gate| gate.state != GateState::Open);
+        let found = blocking.map(|gate| Blocker::of_fleet(gate.name, gate.state, gate.reason.clone()));
+        let verdict = FlipVerdict::of_blockers(found, overrides);
+        if verdict.is_safe() {
+            Self::Safe
+        } else if verdict.blockers.iter().any(|blocker| blocker.state == GateState::Closed) {
+            Self::Unsafe
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
+impl GateReport {
+    /// Returns `true` if the gate is neither open nor overridden.
+    #[must_use]
+    pub fn blocks(&self) -> bool {
+        self.state != GateState::Open && !self.overridden
+    }
+}
+
+impl Report {
+    pub(super) fn of(fleet: &Fleet<'_>, overrides: &[&str]) -> Self {
+        let mut labels = Labels::of(fleet);
+        let mut gates = gates::evaluate(fleet);
+        gates.extend(labels.gate.take());
+        gates.sort_by_key(|gate| GATES.iter().position(|name| *name == gate.name));
+        for gate in &mut gates {
+            gate.overridden = gate.state != GateState::Open && overrides.contains(&gate.name);
+        }
+        let verdict = match Verdict::of(gates.iter(), overrides) {
+            // No override can make a step safe that is not known.
+            Verdict::Safe if fleet.stages.is_none() => Verdict::Unknown,
+            verdict => verdict,
+        };
+        let decisive = if verdict == Verdict::Unsafe { GateState::Closed } else { GateState::Unknown };
+        let blame: BTreeSet<_> =
+            gates.iter().filter(|gate| gate.blocks() && gate.state == decisive).flat_map(|gate| &gate.blame).collect();
+        let step = fleet.stages.and_then(|stages| stages.high.next_step());
+        let (changes, remedy) = changes(fleet, &gates, &labels, step);
+        Self {
+            verdict,
+            stage: fleet.stages.map(|stages| stages.low),
+            moving_to: fleet.stages.and_then(Stages::moving_to),
+            inferred: fleet.rings.iter().any(|ring| ring.counts && ring.users.is_empty()),
+            step,
+            summary: summary(fleet, verdict, step),
+            blame: blame.into_iter().cloned().collect(),
+            rings: fleet.rings.iter().map(RingReport::of).collect(),
+            processes: processes(fleet),
+            label: labels.report,
+            changes,
+            remedy,
+            rollback: rollback(fleet, &gates, overrides),
+            observed_ms: millis(fleet.rings.iter().map(|ring| ring.log.observed()).max().unwrap_or_default()),
+            gates,
+        }
+    }
+}
+
+impl RingReport {
+    fn of(ring: &RingView<'_>) -> Self {
+        let is_counted = |id: &str| !ring.log.is_partition_ring || id.starts_with("partition-");
+        Self {
+            name: ring.name.to_owned(),
+            key: ring.key.to_owned(),
+            stage: ring.stages.map(|stages| stages.low),
+            moving_to: ring.stages.and_then(Stages::moving_to),
+            instances: ring.primary_value().map(|value| value.live().filter(|(id, _)| is_counted(id)).count()),
+        }
+    }
+}
+
+fn processes(fleet: &Fleet<'_>) -> Vec<ProcessReport> {
+    let nodes: BTreeMap<_, _> = fleet.nodes.iter().map(|node| (node.url, *node)).collect();
+    let mut stages = BTreeMap::<&str, Option<Stage>>::new();
+    for user in fleet.users() {
+        let lowest = stages.entry(user.node.url).or_insert(Some(Stage::Finished));
+        *lowest = (*lowest).min(user.stage.ok());
+    }
+    let mut reports = Vec::new();
+    for (url, endpoint) in fleet.endpoints {
+        let node = nodes.get(url.as_str());
+        reports.push(ProcessReport {
+            url: url.clone(),
+            program: node.map(|node| node.process.program),
+            instance: node.and_then(|node| node.instance()).map(str::to_owned),
+            stage: stages.get(url.as_str()).copied().flatten(),
+            error: endpoint.error().map(str::to_owned),
+        });
+    }
+    reports
+}
+
+fn summary(fleet: &Fleet<'_>, verdict: Verdict, step: Option<Step>) -> String {
+    match (step.map(|step| step.describe(fleet.old_store_name())), verdict) {
+        _ if fleet.stages.is_none() => "The stage of the fleet is not known.".to_owned(),
+        (Some(step), Verdict::Safe) => format!("It is safe to {step}."),
+        (Some(step), Verdict::Unsafe) => format!("It is not safe to {step}."),
+        (Some(step), Verdict::Unknown) => format!("It is not known whether it is safe to {step}."),
+        (None, Verdict::Safe) => "The migration is complete: these rings use only memberlist.".to_owned(),
+        (None, Verdict::Unsafe) => "The migration is not complete.".to_owned(),
+        (None, Verdict::Unknown) => "It is not known whether the migration is complete.".to_owned(),
+    }
+}
+
+/// Returns the configuration to apply next, and whether it repairs a closed gate.
+fn changes(fleet: &Fleet<'_>, gates: &[GateReport], labels: &Labels, step: Option<Step>) -> (Vec<Change>, bool) {
+    let label = labels.report.as_ref().and_then(|report| report.label.as_deref());
+    let is_closed =
+        |name: &str| gates.iter().any(|gate| gate.name == name && gate.blocks() && gate.state == GateState::Closed);
+    let mut remedies = Vec::new();
+    if is_closed(STAGE) {
+        remedies = advice::reach(fleet, label, |ring| catch_up(fleet, ring, gates));
+    }
+    if let Some(round) = labels.target.filter(|_| is_closed(LABEL)) {
+        remedies.push(advice::label_round(round, label));
+    }
+    if !remedies.is_empty() {
+        return (remedies, true);
+    }
+    // The next step of a fleet that is between stages would skip a stage for some of its processes.
+    let target = step.filter(|_| !is_closed(STAGE)).map(Step::target);
+    (advice::reach(fleet, label, |ring| target.filter(|_| ring.counts)), false)
+}
+
+/// Returns the stage to which a ring should move while the fleet is between stages.
+///
+/// A ring whose processes differ completes the step that it has begun. A ring that is entirely behind the others takes
+/// one step, if the gates other than `stage` allow that.
+fn catch_up(fleet: &Fleet<'_>, ring: &RingView<'_>, gates: &[GateReport]) -> Option<Stage> {
+    let (own, highest) = (ring.stages.filter(|_| ring.counts)?, fleet.stages?.high);
+    if own.low != own.high {
+        return Some(own.high);
+    }
+    let concerns_ring = |gate: &&GateReport| gate.ring.as_deref().is_none_or(|key| key == ring.key);
+    let is_blocked = gates.iter().filter(concerns_ring).any(|gate| gate.blocks() && gate.name != STAGE);
+    own.low.next_step().map(Step::target).filter(|target| *target <= highest && !is_blocked)
+}
+
+fn rollback(fleet: &Fleet<'_>, gates: &[GateReport], overrides: &[&str]) -> Option<RollbackReport> {
+    let old = fleet.old_store_name();
+    let return_to = |target: Stage| {
+        let is_beyond = |ring: &RingView<'_>| ring.counts && ring.stages.is_some_and(|stages| stages.high > target);
+        advice::reach(fleet, None, |ring| is_beyond(ring).then_some(target))
+    };
+    let (verdict, reason, changes) = match fleet.stages?.high {
+        Stage::Solo | Stage::Wired | Stage::Dual => return None,
+        Stage::Flipped => {
+            let relevant = gates.iter().filter(|gate| {
+                ROLLBACK_GATES.contains(&gate.name) || (gate.name == STAGE && gate.state == GateState::Unknown)
+            });
+            let blocking: BTreeSet<_> = relevant.clone().filter(|gate| gate.blocks()).map(|gate| gate.name).collect();
+            let reason = if blocking.is_empty() {
+                format!("{old} has a current copy of every ring")
+            } else {
+                format!("the copy in {old} is not confirmed by these gates: {}", Vec::from_iter(blocking).join(", "))
+            };
+            (Verdict::of(relevant, overrides), reason, return_to(Stage::Dual))
+        }
+        Stage::Sealed => {
+            let reason =
+                format!("writes are not mirrored to {old}. Resume mirroring and inspect again before a rollback");
+            (Verdict::Unsafe, reason, return_to(Stage::Flipped))
+        }
+        Stage::Finished => {
+            (Verdict::Unsafe, format!("{old} is not configured, so a return takes a new migration"), Vec::new())
+        }
+    };
+    Some(RollbackReport { verdict, reason, changes })
+}
