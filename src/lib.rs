@@ -119,6 +119,9 @@ mod histogram;
 #[cfg(feature = "http")]
 pub mod http;
 pub mod node;
+#[cfg(all(feature = "consul-tls", feature = "etcd-tls"))]
+#[doc(hidden)]
+pub mod readers;
 #[cfg(feature = "routing")]
 pub mod routing;
 pub mod sharding;

@@ -6,6 +6,7 @@ pub(crate) mod decode;
 pub(crate) mod deploy;
 pub(crate) mod dev;
 pub(crate) mod explain;
+pub(crate) mod inspect;
 pub(crate) mod keygen;
 pub(crate) mod keys;
 pub(crate) mod kv;

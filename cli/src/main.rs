@@ -10,6 +10,7 @@
 //! | `signals.rs` | handles signals |
 //!
 //! Exit codes: 0 for success, 1 for a refusal or failure (with the reason on standard error), 2 for a usage error.
+//! `inspect` exits with 3 if its verdict is unknown.
 
 mod agent;
 mod client;
@@ -83,6 +84,8 @@ enum Command {
     /// Run or inspect a migration from one store to another.
     #[command(subcommand)]
     Migrate(commands::migrate::MigrateCommand),
+    /// Check whether the next migration step of a Cortex, Mimir, Loki or Tempo fleet is safe. Only reads.
+    Inspect(Box<commands::inspect::Inspect>),
     /// Show the cluster labels in use, and check whether the next step of a label change is safe.
     #[command(subcommand)]
     Label(commands::label::LabelCommand),
@@ -155,6 +158,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Shards(shards) => block_on(shards.run(&target, output)),
         Command::Kv(command) => block_on(command.run(&target, output)),
         Command::Migrate(command) => block_on_with_code(command.run(&target, output)),
+        Command::Inspect(inspect) => block_on_with_code(inspect.run(target.ca_cert(), output)),
         Command::Label(command) => block_on_with_code(command.run(&target, output)),
         Command::Keygen(command) => command.run(output),
         Command::Keys(command) => block_on(command.run(&target, output)),

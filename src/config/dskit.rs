@@ -21,6 +21,7 @@
 // | `mapping.rs` | every dskit setting and its Annulus equivalent |
 // | `programs.rs`, `rings.rs` | the targets, rings and defaults of each program |
 // | `input.rs`, `arguments.rs`, `flags.rs`, `settings.rs` | reading files and command lines |
+// | `running.rs` | the settings of a running process, for `annulus inspect`; not part of the stable API |
 // | `values.rs` | value conversion |
 // | `convert.rs`, `translate.rs`, `draft.rs`, `check.rs` | building and validating the output |
 
@@ -34,6 +35,8 @@ mod input;
 mod mapping;
 mod programs;
 mod rings;
+#[doc(hidden)]
+pub mod running;
 mod settings;
 mod translate;
 mod values;

@@ -1,7 +1,7 @@
 //! Configures reqwest for one HTTP API, and explains its errors.
 
 use std::net::ToSocketAddrs as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use annulus_core::certificate_advice;
@@ -28,6 +28,31 @@ pub(crate) struct Endpoint {
     /// Scheme, host and path prefix, without credentials or a trailing slash.
     base: String,
     client: reqwest::Client,
+}
+
+/// Creates the clients for any number of endpoints. Each is built once, because loading CA certificates is slow.
+pub(crate) struct Clients {
+    ca_cert: Option<PathBuf>,
+    plain: Option<reqwest::Client>,
+    tls: Option<reqwest::Client>,
+}
+
+impl Clients {
+    /// `ca_cert` replaces the system's CA certificates for `https://`.
+    pub(crate) fn new(ca_cert: Option<&Path>) -> Self {
+        Self { ca_cert: ca_cert.map(Path::to_owned), plain: None, tls: None }
+    }
+
+    fn plain(&mut self) -> anyhow::Result<reqwest::Client> {
+        // An empty trust store lets plain HTTP work on a system without CA certificates.
+        let client = self.plain.take().map_or_else(|| builder().tls_certs_only([]).build(), Ok)?;
+        Ok(self.plain.insert(client).clone())
+    }
+
+    fn tls(&mut self) -> anyhow::Result<reqwest::Client> {
+        let client = self.tls.take().map_or_else(|| tls_client(self.ca_cert.as_deref()), Ok)?;
+        Ok(self.tls.insert(client).clone())
+    }
 }
 
 /// The reason that a request got no complete response.
@@ -62,6 +87,11 @@ impl Endpoint {
     /// Parses `url`. `ca_cert` replaces the system's CA certificates for `https://`. `option` is the name of the
     /// command-line option, for error messages.
     pub(crate) fn new(option: &str, url: &str, ca_cert: Option<&Path>) -> anyhow::Result<Self> {
+        Self::with_clients(option, url, &mut Clients::new(ca_cert))
+    }
+
+    /// Like [`new`](Self::new), but shares the client with other endpoints.
+    pub(crate) fn with_clients(option: &str, url: &str, clients: &mut Clients) -> anyhow::Result<Self> {
         let public = escape(&hide_password(url));
         let invalid = || format!("{option} {public} is not a URL");
         let uri: Uri = url.parse().with_context(invalid)?;
@@ -88,12 +118,11 @@ impl Endpoint {
             });
         }
         let client = match scheme {
-            // An empty trust store lets plain HTTP work on a system without CA certificates.
-            "http" => builder().tls_certs_only([]).build()?,
+            "http" => clients.plain()?,
             "https" => {
                 ServerName::try_from(host)
                     .with_context(|| format!("{} is not a valid TLS server name", escape(host)))?;
-                tls_client(ca_cert)?
+                clients.tls()?
             }
             _ => bail!("{option} {public}: the URL must start with http:// or https://"),
         };

@@ -171,7 +171,8 @@ fn truncate_cell(cell: String) -> String {
     }
 }
 
-pub(super) fn paint((line, mark): (&str, Highlight)) -> String {
+/// Colours one line for a terminal.
+pub(crate) fn paint((line, mark): (&str, Highlight)) -> String {
     let style = mark.style();
     if style.is_plain() { line.to_owned() } else { format!("{style}{line}{style:#}") }
 }

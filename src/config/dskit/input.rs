@@ -150,7 +150,7 @@ fn unwrap_manifest(manifest: &TopLevel) -> Result<TopLevel, String> {
 }
 
 /// Collects all values under their full dotted keys.
-fn flatten(path: &str, table: &TopLevel, into: &mut BTreeMap<String, Value>) {
+pub(super) fn flatten(path: &str, table: &TopLevel, into: &mut BTreeMap<String, Value>) {
     for (name, value) in table {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
         match &value.kind {

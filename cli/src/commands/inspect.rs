@@ -1,0 +1,226 @@
+//! `annulus inspect`: reads a Cortex, Mimir, Loki or Tempo fleet, and reports whether its next migration step is safe.
+//!
+//! The verdict comes from [`annulus_core::inspect`]. These modules collect the evidence. None of them can write to a
+//! store or a process.
+//!
+//! | file | job |
+//! |---|---|
+//! | `access.rs` | the options for store and gossip addresses, and their credentials |
+//! | `contacts.rs` | lists addresses before they are contacted, and refuses those that a remote process must not name |
+//! | `http.rs` | requests to a process, with time and size limits |
+//! | `process.rs`, `metrics.rs` | a process's configuration, metrics and runtime configuration |
+//! | `stores.rs`, `gossip.rs` | choose and read the stores and the gossip members |
+//! | `fleet.rs` | finds the processes and rings, and observes them |
+//! | `annulus_node.rs` | reads the rings of Annulus nodes |
+//! | `baseline.rs` | the files of `--save` and `--against` |
+//! | `text.rs` | text output |
+
+mod access;
+mod annulus_node;
+mod baseline;
+mod contacts;
+mod fleet;
+mod gossip;
+mod http;
+mod metrics;
+mod process;
+mod stores;
+mod text;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use annulus::config::parse_duration;
+use annulus_core::clock::Now;
+use annulus_core::inspect::{GATES, Ownership, Verdict};
+use serde_json::{Value, json};
+
+use self::access::{Access, AccessArgs};
+use self::contacts::Contacts;
+use self::fleet::Fleet;
+use self::http::{Http, Target};
+use self::process::Discovered;
+use crate::output::log::print_stderr;
+use crate::output::{Format, clear_screen, compact_json, escape, print_text};
+
+const EXIT_UNSAFE: u8 = 1;
+const EXIT_UNKNOWN: u8 = 3;
+
+const AFTER_HELP: &str = "\
+Exit codes: 0 safe, 1 unsafe, 3 unknown. For Annulus nodes there is no verdict, and 0
+means that --save or --against read every ring.
+
+Examples:
+  annulus inspect http://ingester-0:8080 --http-port 8080
+  annulus inspect localhost:8080 --consul localhost:8500 --consul-token-file token
+  annulus inspect --consul consul:8500 --gossip ingester-0:7946 --label prod
+  annulus inspect http://ingester-0:8080 --save before.json
+  annulus inspect http://ingester-0:8080 --against before.json";
+
+/// The fleet to inspect.
+#[derive(Debug, clap::Args)]
+#[command(after_help = AFTER_HELP)]
+pub(crate) struct Inspect {
+    /// The HTTP port of a process. Name each process itself, not a load balancer.
+    #[arg(value_name = "URL", required_unless_present_any = ["consul", "etcd", "gossip"])]
+    urls: Vec<String>,
+
+    /// Also query all other ring instances and gossip members, at this port. These requests carry no credentials.
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    http_port: Option<u16>,
+
+    /// File containing the Authorization header's value, such as `Bearer TOKEN`. It is sent only to the given URLs.
+    #[arg(long, value_name = "FILE", requires = "urls")]
+    authorization_file: Option<PathBuf>,
+
+    /// Inspect only the ring with this key, such as collectors/ring. May be repeated.
+    #[arg(long = "ring", value_name = "KEY")]
+    rings: Vec<String>,
+
+    /// Search this key prefix for rings. May be repeated. Default: the processes' prefixes, or else collectors/,
+    /// rulers/ and alertmanagers/.
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "rings")]
+    prefixes: Vec<String>,
+
+    /// How long to observe. Default: two heartbeat periods, and longer while a suspected fault is unconfirmed.
+    #[arg(long, value_name = "DURATION", value_parser = bounded_duration)]
+    window: Option<Duration>,
+
+    /// Timeout of each request.
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = positive_duration)]
+    timeout: Duration,
+
+    /// The rings' heartbeat period. Default: the processes' setting, or else the measured period.
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
+    heartbeat_period: Option<Duration>,
+
+    /// The rings' heartbeat timeout. Default: the processes' setting, or else 1m.
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
+    heartbeat_timeout: Option<Duration>,
+
+    /// Leave a gate out of the verdict, after you have checked it in another way. May be repeated.
+    #[arg(long = "override", value_name = "GATE=REASON", value_parser = gate_and_reason)]
+    overrides: Vec<(String, String)>,
+
+    /// Inspect repeatedly until interrupted, pausing for 2 seconds or for the given time (`--watch=30s`).
+    #[arg(long, value_name = "PAUSE", num_args = 0..=1, default_missing_value = "2s", require_equals = true,
+        value_parser = bounded_duration)]
+    watch: Option<Duration>,
+
+    /// Save the owners of all keys to this file, for a later run with --against.
+    #[arg(long, value_name = "FILE")]
+    save: Option<PathBuf>,
+
+    /// Report the share of keys that changed owner since this file was saved.
+    #[arg(long, value_name = "FILE")]
+    against: Option<PathBuf>,
+
+    #[command(flatten)]
+    access: AccessArgs,
+}
+
+/// The options, clients and contact list that all stages of a run share.
+struct Context<'a> {
+    options: &'a Inspect,
+    access: Access,
+    http: Http,
+    contacts: Contacts,
+}
+
+/// The result of one run, before the comparison with `--against`.
+struct Outcome {
+    json: Value,
+    text: String,
+    exit_code: u8,
+    /// `None` if no ring was found.
+    ownership: Option<Ownership>,
+}
+
+impl Inspect {
+    pub(crate) async fn run(self, ca_cert: Option<&Path>, output: Format) -> anyhow::Result<ExitCode> {
+        // Check all local input before the first request.
+        let earlier = self.against.as_deref().map(baseline::load).transpose()?;
+        self.save.as_deref().map(baseline::check_writable).transpose()?;
+        let http = Http::new(ca_cert, self.timeout);
+        let targets = http.given_targets(&self.urls, self.authorization_file.as_deref())?;
+        let access = Access::new(&self.access, self.timeout)?;
+        let context = Context { options: &self, access, http, contacts: Contacts::default() };
+
+        let mut is_first = true;
+        loop {
+            let Outcome { mut json, mut text, mut exit_code, ownership } = context.inspect(&targets, output).await?;
+            json["contacted"] = context.contacts.to_json();
+            if let (Some(earlier), Some(ownership)) = (&earlier, &ownership) {
+                let movement = ownership.movement_since(earlier);
+                json["movement"] = serde_json::to_value(&movement)?;
+                text.push_str(&text::movement(&movement));
+            }
+            if !std::mem::take(&mut is_first) {
+                clear_screen(output)?;
+            }
+            let saved = self.save.as_deref().map(|file| baseline::save(file, ownership.as_ref()));
+            if let Some(Err(error)) = saved {
+                print_stderr(&format!("annulus: {}", escape(&format!("{error:#}"))));
+                exit_code = if exit_code == 0 { EXIT_UNKNOWN } else { exit_code };
+            }
+            let printed = print_text(&if output == Format::Json { compact_json(&json) } else { text });
+            match self.watch {
+                Some(pause) => {
+                    printed?;
+                    tokio::time::sleep(pause).await;
+                }
+                // A closed pipe must not turn the verdict's exit code into success.
+                None if printed.as_ref().is_err_and(crate::output::is_broken_pipe) => return Ok(exit_code.into()),
+                None => return printed.map(|()| exit_code.into()),
+            }
+        }
+    }
+
+    fn selects(&self, ring_key: &str) -> bool {
+        self.rings.is_empty() || self.rings.iter().any(|key| key == ring_key)
+    }
+}
+
+impl Context<'_> {
+    async fn inspect(&self, targets: &[Target], output: Format) -> anyhow::Result<Outcome> {
+        let found = process::discover(self, targets.to_vec()).await;
+        let has = |wanted: fn(&Discovered) -> bool| found.iter().any(|(_, found)| found.as_ref().is_ok_and(wanted));
+        if has(|found| matches!(found, Discovered::Annulus(_))) && !has(|found| matches!(found, Discovered::Dskit(_))) {
+            return Ok(annulus_node::inspect(self, found).await);
+        }
+        let mut fleet = Fleet::survey(self, found).await;
+        let (inspection, window) = fleet.observe(output).await;
+        let overrides = &self.options.overrides;
+        let report = inspection.report(&overrides.iter().map(|(gate, _)| gate.as_str()).collect::<Vec<_>>());
+        let mut json = serde_json::to_value(&report)?;
+        json["window_ms"] = json!(u64::try_from(window.as_millis()).unwrap_or(u64::MAX));
+        json["overrides"] = overrides.iter().map(|(gate, reason)| (gate.clone(), json!(reason))).collect();
+        let exit_code = match report.verdict {
+            Verdict::Safe => 0,
+            Verdict::Unsafe => EXIT_UNSAFE,
+            Verdict::Unknown => EXIT_UNKNOWN,
+        };
+        let compares = self.options.save.is_some() || self.options.against.is_some();
+        let ownership = (compares && !report.rings.is_empty()).then(|| inspection.ownership(Now::read()));
+        Ok(Outcome { json, text: text::report(&report), exit_code, ownership })
+    }
+}
+
+fn bounded_duration(text: &str) -> Result<Duration, String> {
+    let duration = parse_duration(text).map_err(|error| error.to_string())?;
+    if duration > Duration::from_secs(24 * 3600) { Err("must be at most 24h".to_owned()) } else { Ok(duration) }
+}
+
+fn positive_duration(text: &str) -> Result<Duration, String> {
+    let duration = bounded_duration(text)?;
+    if duration.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(duration) }
+}
+
+fn gate_and_reason(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((gate, _)) if !GATES.contains(&gate) => Err(format!("the gates are {}", GATES.join(", "))),
+        Some((gate, reason)) if !reason.trim().is_empty() => Ok((gate.to_owned(), reason.to_owned())),
+        _ => Err("expected GATE=REASON".to_owned()),
+    }
+}

@@ -1,0 +1,451 @@
+//! Finds the processes and rings of a fleet, and samples them for the length of the window.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulus_core::clock::Now;
+use annulus_core::inspect::{Inspection, RingSpec, RingValue};
+use annulus_core::migration::PeerKind;
+use annulus_core::ring::codec::RING_CODEC_ID;
+use annulus_core::ring::partition::PARTITION_RING_CODEC_ID;
+use futures_util::future::join_all;
+use indicatif::{ProgressBar, ProgressStyle};
+use tokio::time::{Instant, sleep};
+
+use super::Context;
+use super::contacts::{self, host_of, host_port};
+use super::gossip::{Gossip, View};
+use super::http::concurrently;
+use super::process::{self, Discovered, Found, Process, Scraped};
+use super::stores::{self, Choice, Server, decode};
+use crate::output::{Format, whole_seconds};
+
+const DEFAULT_PREFIXES: [&str; 3] = ["collectors/", "rulers/", "alertmanagers/"];
+
+/// Maximum number of keys under the prefixes that are read to find rings.
+const MAX_LISTED_KEYS: usize = 64;
+
+/// Maximum number of times that `--http-port` follows the rings. Each time, new processes may reveal new rings.
+const MAX_EXPANSIONS: usize = 3;
+
+/// The key that stands for the rings that a failed listing may have missed.
+const UNLISTED: &str = "*";
+
+const NO_GOSSIP: &str = "no gossip address is known; pass --gossip";
+
+/// The processes, rings and stores that one run observes.
+pub(super) struct Fleet<'a> {
+    context: &'a Context<'a>,
+    processes: Vec<Process>,
+    /// The URLs that cannot be used, with the reason.
+    failures: BTreeMap<String, String>,
+    /// All URLs that have been tried.
+    tried: BTreeSet<String>,
+    /// By key.
+    rings: BTreeMap<String, Ring>,
+    gossip: Option<Gossip>,
+}
+
+struct Ring {
+    server: Choice,
+    is_partition_ring: bool,
+    /// Whether a process's configuration describes the ring.
+    is_configured: bool,
+    /// Set only for the entry [`UNLISTED`].
+    listing_error: Option<String>,
+}
+
+impl<'a> Fleet<'a> {
+    /// Finds the rings, and with `--http-port` the other processes.
+    pub(super) async fn survey(context: &'a Context<'a>, found: Vec<Found>) -> Self {
+        let (processes, failures, tried, rings) = Default::default();
+        let mut fleet = Self { context, processes, failures, tried, rings, gossip: None };
+        fleet.add(found);
+        fleet.find_rings().await;
+        if let Some(port) = context.options.http_port {
+            for _ in 0..MAX_EXPANSIONS {
+                if !fleet.expand(port).await {
+                    break;
+                }
+                fleet.find_rings().await;
+            }
+        }
+        fleet
+    }
+
+    /// Adds processes. A process that responds at two URLs counts once.
+    fn add(&mut self, found: Vec<Found>) {
+        let mut urls: HashMap<u64, String> =
+            self.processes.iter().map(|process| (process.fingerprint, process.target.url.clone())).collect();
+        for (target, result) in found {
+            self.tried.insert(target.url.clone());
+            let reason = match result {
+                Err(reason) => reason,
+                Ok(Discovered::Annulus(_)) => {
+                    "this is an Annulus node; use `annulus migrate preflight` for it".to_owned()
+                }
+                Ok(Discovered::Dskit(process)) => {
+                    let first = urls.entry(process.fingerprint).or_insert_with(|| target.url.clone());
+                    if *first == target.url {
+                        self.processes.push(*process);
+                    } else {
+                        self.context.contacts.note(&format!("{} is the same process as {first}", target.url));
+                    }
+                    continue;
+                }
+            };
+            self.failures.insert(target.url, reason);
+        }
+        self.reject_other_clusters();
+    }
+
+    /// Sets aside each process whose program or ring keys differ from those of most processes.
+    fn reject_other_clusters(&mut self) {
+        let facts = |process: &Process| -> Vec<(String, String)> {
+            let described = &process.config.process;
+            let rings = described.rings.iter();
+            let keys = rings.map(|ring| (format!("the key of its {} ring", ring.spec.name), ring.spec.key.clone()));
+            std::iter::once(("its program".to_owned(), described.program.to_string())).chain(keys).collect()
+        };
+        let mut counts: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
+        for (subject, value) in self.processes.iter().flat_map(facts) {
+            *counts.entry(subject).or_default().entry(value).or_default() += 1;
+        }
+        self.processes.retain(|process| {
+            let difference = facts(process).into_iter().find_map(|(subject, value)| {
+                let (usual, _) = counts.get(&subject)?.iter().max_by_key(|(_, count)| **count)?;
+                (*usual != value).then(|| {
+                    format!("{subject} is {value}, but other processes have {usual}; inspect one cluster at a time")
+                })
+            });
+            let Some(reason) = difference else { return true };
+            self.failures.insert(process.target.url.clone(), reason);
+            false
+        });
+    }
+
+    /// Collects the rings from the processes, from `--ring` and from the stores' keys.
+    async fn find_rings(&mut self) {
+        let context = self.context;
+        self.gossip = Gossip::new(context, &self.processes);
+        self.rings.clear();
+        let mut configured = BTreeMap::new();
+        for config in self.processes.iter().map(|process| &process.config) {
+            let rings = config.process.rings.iter().zip(&config.locations);
+            configured.extend(rings.map(|(ring, location)| (ring.spec.key.clone(), location.is_partition_ring)));
+        }
+        for (key, is_partition_ring) in configured.into_iter().filter(|(key, _)| context.options.selects(key)) {
+            let server = stores::choose(context, &self.processes, &key, &self.servers()).await;
+            self.rings.insert(key, Ring { server, is_partition_ring, is_configured: true, listing_error: None });
+        }
+        for key in &context.options.rings {
+            self.add_unconfigured(key, None).await;
+        }
+        if context.options.rings.is_empty() {
+            self.list_rings().await;
+        }
+    }
+
+    /// Returns the distinct servers of the known rings.
+    fn servers(&self) -> Vec<Rc<Server>> {
+        let mut servers: Vec<Rc<Server>> = Vec::new();
+        for server in self.rings.values().filter_map(|ring| ring.server.as_ref().ok()) {
+            if !servers.iter().any(|known| Rc::ptr_eq(known, server)) {
+                servers.push(server.clone());
+            }
+        }
+        servers
+    }
+
+    /// Adds a ring that no reached process describes. Its server defaults to that of the other rings.
+    async fn add_unconfigured(&mut self, key: &str, server: Option<Rc<Server>>) {
+        if self.rings.contains_key(key) {
+            return;
+        }
+        let server = match server.or_else(|| self.servers().into_iter().next()) {
+            Some(server) => Ok(server),
+            None => stores::choose(self.context, &[], key, &[]).await,
+        };
+        let ring = Ring { server, is_partition_ring: names_partitions(key), is_configured: false, listing_error: None };
+        self.rings.insert(key.to_owned(), ring);
+    }
+
+    fn prefixes(&self) -> BTreeSet<String> {
+        let given = &self.context.options.prefixes;
+        if !given.is_empty() {
+            return given.iter().cloned().collect();
+        }
+        if self.processes.is_empty() {
+            return DEFAULT_PREFIXES.into_iter().map(str::to_owned).collect();
+        }
+        // An empty prefix would list the keys of every other user of the store.
+        let configured = self.processes.iter().flat_map(|process| &process.config.prefixes);
+        configured.filter(|prefix| !prefix.is_empty()).cloned().collect()
+    }
+
+    /// Adds the rings under the prefixes that only other processes run.
+    async fn list_rings(&mut self) {
+        let (context, prefixes) = (self.context, self.prefixes());
+        let servers = Some(self.servers()).filter(|used| !used.is_empty());
+        for server in servers.unwrap_or_else(|| context.access.servers.clone()) {
+            let listings = join_all(prefixes.iter().map(|prefix| self.new_rings(&server, prefix))).await;
+            for listing in listings {
+                match listing {
+                    Ok(keys) => {
+                        for key in keys {
+                            self.add_unconfigured(&key, Some(server.clone())).await;
+                        }
+                    }
+                    Err(reason) => self.add_unlisted(Ok(server.clone()), reason),
+                }
+            }
+        }
+        match self.read_gossip().await {
+            Some(Ok(view)) => {
+                let is_new = |key: &str| {
+                    !self.rings.contains_key(key) && prefixes.iter().any(|prefix| key.starts_with(prefix.as_str()))
+                };
+                let keys = view.pairs.iter().map(|pair| pair.key.as_str()).filter(|key| is_new(key));
+                let keys: Vec<&str> =
+                    keys.filter(|key| is_in_use(&gossiped(&view, key))).take(MAX_LISTED_KEYS).collect();
+                for key in keys {
+                    self.add_unconfigured(key, None).await;
+                }
+            }
+            Some(Err(reason)) if self.servers().is_empty() => self.add_unlisted(Err(reason.clone()), reason),
+            _ => {}
+        }
+    }
+
+    /// Returns the unknown keys under a prefix that hold a ring with at least one entry.
+    async fn new_rings(&self, server: &Server, prefix: &str) -> Result<Vec<String>, String> {
+        let mut keys = server.list(self.context, prefix).await?;
+        keys.retain(|key| !self.rings.contains_key(key) && !key.ends_with('/'));
+        if keys.len() > MAX_LISTED_KEYS {
+            return Err(format!("the prefix has more than {MAX_LISTED_KEYS} keys; name the rings with --ring"));
+        }
+        let mut rings = Vec::new();
+        for key in keys {
+            if is_in_use(&decode(server.get(self.context, &key).await?.as_deref(), names_partitions(&key))) {
+                rings.push(key);
+            }
+        }
+        Ok(rings)
+    }
+
+    /// Records that the keys could not be listed, so that the verdict is not safe.
+    fn add_unlisted(&mut self, server: Choice, reason: String) {
+        if !self.rings.contains_key(UNLISTED) {
+            let ring = Ring { server, is_partition_ring: false, is_configured: false, listing_error: Some(reason) };
+            self.rings.insert(UNLISTED.to_owned(), ring);
+        }
+    }
+
+    /// Queries the processes that no URL has reached at `port` of their hosts. Returns whether any process was added.
+    async fn expand(&mut self, port: u16) -> bool {
+        let (context, timeout) = (self.context, self.context.options.timeout);
+        let mut inspection = self.inspection();
+        let view = self.sample(&mut inspection).await;
+        let is_https = self.processes.iter().any(|process| process.target.url.starts_with("https://"));
+        let scheme = if is_https { "https" } else { "http" };
+        let hosts = inspection.unchecked().into_iter().filter_map(|instance| host_of(&instance.addr));
+        let hosts = hosts.chain(view.map(|view| self.hosts_outside_rings(&view)).unwrap_or_default());
+        let urls = hosts.map(|host| format!("{scheme}://{}", host_port(&host, port)));
+        let urls: BTreeSet<String> = urls.filter(|url| !self.tried.contains(url)).collect();
+
+        let is_local = self.is_local().await;
+        let checks = concurrently(urls.iter().map(|url| contacts::check(url, is_local, timeout))).await;
+        let mut targets = Vec::new();
+        for (url, check) in urls.into_iter().zip(checks) {
+            let check = check.map_err(|reason| format!("the address in the ring {reason}; pass the process's URL"));
+            match check.and_then(|()| context.http.target(&url).map_err(|error| format!("{error:#}"))) {
+                Ok(target) => targets.push(target),
+                Err(reason) => {
+                    self.tried.insert(url.clone());
+                    self.failures.insert(url, reason);
+                }
+            }
+        }
+        let before = self.processes.len();
+        self.add(process::discover(context, targets).await);
+        self.processes.len() != before
+    }
+
+    /// Returns the hosts of the gossip members that are in no ring and have not been reached, such as queriers.
+    fn hosts_outside_rings(&self, view: &View) -> Vec<String> {
+        let names = self.processes.iter().map(|process| process.config.process.gossip.node_name.as_str());
+        let names: BTreeSet<&str> = names.collect();
+        let mut in_rings = BTreeSet::new();
+        for key in self.rings.keys() {
+            if let Ok(RingValue::Instances(ring)) = gossiped(view, key) {
+                in_rings.extend(ring.instances.iter().filter_map(|(_, instance)| host_of(&instance.addr)));
+            }
+        }
+        // dskit appends a random suffix to a member's name.
+        let is_reached =
+            |name: &str| names.contains(name) || name.rsplit_once('-').is_some_and(|(stem, _)| names.contains(stem));
+        let members =
+            view.members.iter().filter(|member| member.kind == PeerKind::Foreign && !is_reached(&member.name));
+        members.filter_map(|member| Some(member.ip?.to_string())).filter(|host| !in_rings.contains(host)).collect()
+    }
+
+    /// Returns whether all processes and stores are on loopback, so that the rings' loopback addresses are valid here.
+    async fn is_local(&self) -> bool {
+        let servers = self.servers();
+        let sources = servers.iter().flat_map(|server| server.addresses()).chain(&self.context.access.gossip);
+        let checks = sources.map(|address| contacts::is_loopback(address, self.context.options.timeout));
+        self.processes.iter().all(|process| process.is_local) && join_all(checks).await.into_iter().all(|local| local)
+    }
+
+    /// Returns an inspection that has the processes and rings, but no samples.
+    fn inspection(&self) -> Inspection {
+        let (options, mut inspection) = (self.context.options, Inspection::new());
+        for process in &self.processes {
+            let mut described = process.config.process.clone();
+            described.rings.retain(|ring| options.selects(&ring.spec.key));
+            inspection.add_process(&process.target.url, Ok(described));
+        }
+        for (url, reason) in &self.failures {
+            inspection.add_process(url, Err(reason.clone()));
+        }
+        let (heartbeat_period, heartbeat_timeout) = (options.heartbeat_period, options.heartbeat_timeout);
+        for (key, ring) in &self.rings {
+            if ring.listing_error.is_some() {
+                // This entry has no heartbeats, so it must not lengthen the window.
+                let (name, heartbeat_period) = ("(not listed)".to_owned(), Some(Duration::ZERO));
+                inspection.add_ring(RingSpec { name, key: key.clone(), heartbeat_period, ..RingSpec::default() }, None);
+            } else if !ring.is_configured || heartbeat_period.is_some() || heartbeat_timeout.is_some() {
+                let spec = RingSpec { key: key.clone(), heartbeat_period, heartbeat_timeout, ..RingSpec::default() };
+                inspection.add_ring(spec, ring.server.as_ref().ok().map(|server| server.kind));
+            }
+        }
+        inspection
+    }
+
+    /// Samples the fleet until the window ends. Returns the evidence and the nominal length of the window.
+    pub(super) async fn observe(&mut self, output: Format) -> (Inspection, Duration) {
+        let mut inspection = self.inspection();
+        let start_times = self.record_metrics(&mut inspection, process::scrape(&self.processes, None).await);
+        let (fixed, bar, start) = (self.context.options.window, progress_bar(output), Instant::now());
+        loop {
+            self.sample(&mut inspection).await;
+            let wanted = inspection.next_sample(Now::read());
+            let wait = match fixed {
+                Some(window) => {
+                    let left = window.checked_sub(start.elapsed());
+                    left.map(|left| wanted.unwrap_or_else(|| inspection.window() / 4).min(left))
+                }
+                None => wanted,
+            };
+            let Some(wait) = wait.filter(|_| !self.rings.is_empty()) else { break };
+            show_progress(&bar, start, fixed.unwrap_or_else(|| inspection.window()), wait).await;
+        }
+        bar.finish_and_clear();
+        self.record_metrics(&mut inspection, process::scrape(&self.processes, Some(&start_times)).await);
+        let window = fixed.unwrap_or_else(|| inspection.window());
+        (inspection, window)
+    }
+
+    /// Records one scrape of each process, and returns their start times.
+    fn record_metrics(&self, inspection: &mut Inspection, scraped: Vec<Scraped>) -> Vec<Option<String>> {
+        let mut start_times = Vec::new();
+        for (process, Scraped { mut metrics, start_time }) in self.processes.iter().zip(scraped) {
+            if let Ok(metrics) = &mut metrics {
+                metrics
+                    .clients
+                    .retain(|client| client.ring.as_ref().is_none_or(|key| self.context.options.selects(key)));
+            }
+            inspection.record_metrics(&process.target.url, metrics);
+            start_times.push(start_time);
+        }
+        start_times
+    }
+
+    async fn read_gossip(&mut self) -> Option<Result<View, String>> {
+        Some(self.gossip.as_mut()?.read(self.context).await)
+    }
+
+    /// Reads each ring from both stores at the same time. Returns the gossip state, if it was read.
+    async fn sample(&mut self, inspection: &mut Inspection) -> Option<View> {
+        let (context, gossip) = (self.context, &mut self.gossip);
+        let stored = join_all(self.rings.iter().map(|(key, ring)| ring.read(context, key)));
+        let (stored, view) = tokio::join!(stored, async {
+            match gossip {
+                Some(gossip) => Some(gossip.read(context).await),
+                None => None,
+            }
+        });
+        let now = Now::read();
+        match &view {
+            Some(Ok(view)) => inspection.record_members(&view.label, Ok(view.members.clone())),
+            Some(Err(reason)) => inspection.record_members("", Err(reason.clone())),
+            None => {}
+        }
+        for ((key, ring), stored) in self.rings.iter().zip(stored) {
+            let in_gossip = match (&ring.listing_error, &view) {
+                (Some(reason), _) | (None, Some(Err(reason))) => Err(reason.clone()),
+                (None, Some(Ok(view))) => gossiped(view, key),
+                (None, None) => Err(NO_GOSSIP.to_owned()),
+            };
+            inspection.record_ring(now, key, stored, in_gossip);
+        }
+        view?.ok()
+    }
+}
+
+impl Ring {
+    /// Reads the ring from Consul or etcd.
+    async fn read(&self, context: &Context<'_>, key: &str) -> Result<RingValue, String> {
+        if let Some(reason) = &self.listing_error {
+            return Err(reason.clone());
+        }
+        let bytes = self.server.as_ref().map_err(String::clone)?.get(context, key).await?;
+        decode(bytes.as_deref(), self.is_partition_ring)
+    }
+}
+
+/// Returns whether a key is that of a partition ring. Consul and etcd do not store the type of a value.
+fn names_partitions(key: &str) -> bool {
+    key.rsplit('/').next().is_some_and(|name| name.contains("partitions"))
+}
+
+fn gossiped(view: &View, key: &str) -> Result<RingValue, String> {
+    let Some(pair) = view.pairs.iter().find(|pair| pair.key == key) else { return Ok(RingValue::Absent) };
+    match pair.codec.as_str() {
+        RING_CODEC_ID => decode(Some(&pair.value[..]), false),
+        PARTITION_RING_CODEC_ID => decode(Some(&pair.value[..]), true),
+        other => Err(format!("the value in gossip is not a ring: its codec is {other}")),
+    }
+}
+
+fn is_in_use(value: &Result<RingValue, String>) -> bool {
+    match value {
+        Ok(RingValue::Instances(ring)) => ring.live().next().is_some(),
+        Ok(RingValue::Partitions(_)) => true,
+        _ => false,
+    }
+}
+
+/// Returns a progress bar that is visible only on a terminal.
+fn progress_bar(output: Format) -> ProgressBar {
+    match ProgressStyle::with_template("{bar:24} {msg}") {
+        Ok(style) if output == Format::Text => ProgressBar::new(1).with_style(style),
+        _ => ProgressBar::hidden(),
+    }
+}
+
+/// Sleeps for `wait`, and updates the bar meanwhile.
+async fn show_progress(bar: &ProgressBar, start: Instant, window: Duration, wait: Duration) {
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let end = Instant::now() + wait;
+    while let Some(left) = end.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
+        bar.set_length(millis(window));
+        bar.set_position(millis(start.elapsed().min(window)));
+        bar.set_message(match window.checked_sub(start.elapsed()) {
+            Some(rest) => format!("observing heartbeats, {} left", whole_seconds(millis(rest) + 999)),
+            None => "observing for longer, to confirm a suspected fault".to_owned(),
+        });
+        sleep(left.min(Duration::from_millis(200))).await;
+    }
+}

@@ -1,0 +1,205 @@
+//! Chooses the gossip members to read, and reads their state.
+//!
+//! A member's view can be partial, for example just after it has started. Several members are therefore read, and the
+//! view with the most live members is used. Views are never merged, because that would hide a split cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use annulus::config::{TransportKind, format_duration};
+use annulus::readers::{GossipReader, GossipState, resolve_seed};
+use annulus_core::kv::pair::KeyValuePair;
+use annulus_core::migration::Peer;
+use annulus_core::swim::Member;
+use annulus_core::wire::{Label, PushNode, VSN};
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::Context;
+use super::contacts::{host_of, host_port, may_follow};
+use super::process::Process;
+
+/// The number of members that are read at once, and the number that are tried in all.
+const BATCH: usize = 3;
+const MAX_MEMBERS: usize = 9;
+
+/// Maximum number of labels that are tried at one address.
+const MAX_LABELS: usize = 3;
+
+/// One member's view of the cluster.
+pub(super) struct View {
+    /// The label that the member accepted.
+    pub(super) label: String,
+    pub(super) members: Vec<Peer>,
+    pub(super) pairs: Vec<KeyValuePair>,
+}
+
+/// A name that resolves to members.
+struct Seed {
+    name: String,
+    /// The labels to try.
+    labels: Vec<Label>,
+    /// Whether the process that named the seed is local. `None` for a seed from the command line.
+    source_is_local: Option<bool>,
+}
+
+/// The settings with which a member is read.
+#[derive(Clone)]
+struct Route {
+    address: SocketAddr,
+    transport: TransportKind,
+    label: Label,
+}
+
+/// The gossip cluster of a fleet.
+pub(super) struct Gossip {
+    reader: Result<GossipReader, String>,
+    seeds: Vec<Seed>,
+    transports: Vec<TransportKind>,
+    /// The member with the best view. Later samples read only this member, so that they are comparable.
+    preferred: Option<Route>,
+}
+
+impl Gossip {
+    /// Returns `None` if no process gossips and `--gossip` is not given.
+    pub(super) fn new(context: &Context<'_>, processes: &[Process]) -> Option<Self> {
+        let access = &context.access;
+        let gossiping = || processes.iter().filter_map(|process| Some((process, process.config.gossip.as_ref()?)));
+        let label_of = |process: &Process| {
+            let configured = process.config.process.gossip.label.as_ref().and_then(|label| Label::new(label).ok());
+            access.label.clone().or(configured).unwrap_or(Label::NONE)
+        };
+        let mut counts: BTreeMap<Vec<u8>, (usize, Label)> = BTreeMap::new();
+        for label in gossiping().map(|(process, _)| label_of(process)) {
+            counts.entry(label.as_bytes().to_vec()).or_insert((0, label)).0 += 1;
+        }
+        let mut counts = Vec::from_iter(counts.into_values());
+        counts.sort_by_key(|(count, _)| std::cmp::Reverse(*count));
+        let mut labels: Vec<Label> = counts.into_iter().take(MAX_LABELS).map(|(_, label)| label).collect();
+        if labels.is_empty() {
+            labels.push(access.label.clone().unwrap_or(Label::NONE));
+        }
+
+        let given = |name: &String| Seed { name: name.clone(), labels: labels.clone(), source_is_local: None };
+        let mut seeds: Vec<Seed> = access.gossip.iter().map(given).collect();
+        if seeds.is_empty() {
+            // Processes with the most common label come first, then their seeds.
+            let mut ordered: Vec<_> = gossiping().collect();
+            ordered.sort_by_key(|(process, _)| label_of(process) != labels[0]);
+            let seed = |process: &Process, name: String| Seed {
+                name,
+                labels: vec![label_of(process)],
+                source_is_local: Some(process.is_local),
+            };
+            for (process, endpoint) in ordered.iter().take(MAX_MEMBERS - BATCH) {
+                let host = endpoint.host.clone().or_else(|| host_of(&process.target.url));
+                seeds.extend(host.map(|host| seed(process, host_port(&host, endpoint.port))));
+            }
+            if let Some((process, endpoint)) = ordered.first() {
+                seeds.extend(endpoint.join_members.iter().take(MAX_MEMBERS).map(|name| seed(process, name.clone())));
+            }
+        }
+        let transports = match access.transport {
+            Some(transport) => vec![transport],
+            None if processes.is_empty() => vec![TransportKind::Tcp, TransportKind::Udp],
+            None => vec![TransportKind::Tcp],
+        };
+        let reader = access.gossip_reader(gossiping().any(|(_, endpoint)| endpoint.tls));
+        (!seeds.is_empty()).then_some(Self { reader, seeds, transports, preferred: None })
+    }
+
+    /// Returns the best available view.
+    pub(super) async fn read(&mut self, context: &Context<'_>) -> Result<View, String> {
+        if let Some(route) = &self.preferred
+            && let Ok(view) = self.pull(context, route).await
+        {
+            return Ok(view);
+        }
+        let (members, mut errors) = self.resolve(context).await;
+        for batch in members.chunks(BATCH) {
+            context.contacts.announce("gossip", batch.iter().map(|(address, _)| address.to_string()));
+            let results = join_all(batch.iter().map(|(address, labels)| self.try_member(context, *address, labels)));
+            let mut best: Option<(Route, View)> = None;
+            for result in results.await {
+                match result {
+                    Ok(found) if best.as_ref().is_none_or(|(_, view)| found.1.members.len() > view.members.len()) => {
+                        best = Some(found);
+                    }
+                    Ok(_) => {}
+                    Err(reason) => errors.push(reason),
+                }
+            }
+            if let Some((route, view)) = best {
+                self.preferred = Some(route);
+                return Ok(view);
+            }
+        }
+        errors.truncate(BATCH);
+        let advice = if context.access.gossip.is_empty() { "; to use another address, pass --gossip" } else { "" };
+        Err(format!("no gossip member could be read ({}){advice}", errors.join("; ")))
+    }
+
+    /// Returns the addresses that may be contacted, each with its labels, and the reasons for seeds without any.
+    async fn resolve(&self, context: &Context<'_>) -> (Vec<(SocketAddr, Vec<Label>)>, Vec<String>) {
+        let lookups = self.seeds.iter().map(|seed| timeout(context.options.timeout, resolve_seed(&seed.name)));
+        let (mut members, mut errors, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+        for (seed, result) in self.seeds.iter().zip(join_all(lookups).await) {
+            match result {
+                Err(_) => errors.push(format!("{:.100}: the DNS lookup timed out", seed.name)),
+                Ok(Err(reason)) => errors.push(format!("{reason:.300}")),
+                Ok(Ok(addresses)) => {
+                    for address in addresses.into_iter().filter(|address| seen.insert(*address)) {
+                        if seed.source_is_local.is_none_or(|is_local| may_follow(address.ip(), is_local)) {
+                            members.push((address, seed.labels.clone()));
+                        } else {
+                            errors
+                                .push(format!("{address} in /config is valid only on the process's own host or link"));
+                        }
+                    }
+                }
+            }
+        }
+        members.truncate(MAX_MEMBERS);
+        (members, errors)
+    }
+
+    /// Tries each transport and label at one address, within one timeout.
+    async fn try_member(
+        &self,
+        context: &Context<'_>,
+        address: SocketAddr,
+        labels: &[Label],
+    ) -> Result<(Route, View), String> {
+        let deadline = tokio::time::Instant::now() + context.options.timeout;
+        let mut first_error = None;
+        for &transport in &self.transports {
+            for label in labels.iter().take_while(|_| tokio::time::Instant::now() < deadline) {
+                let route = Route { address, transport, label: label.clone() };
+                match self.pull(context, &route).await {
+                    Ok(view) => return Ok((route, view)),
+                    Err(reason) => first_error = first_error.or(Some(reason)),
+                }
+            }
+        }
+        Err(format!("{address}: {}", first_error.unwrap_or_default()))
+    }
+
+    async fn pull(&self, context: &Context<'_>, route: &Route) -> Result<View, String> {
+        let (reader, limit) = (self.reader.as_ref().map_err(String::clone)?, context.options.timeout);
+        let state = timeout(limit, reader.read(route.address, route.transport, &route.label)).await;
+        let GossipState { members, pairs, .. } =
+            state.map_err(|_| format!("no complete response within {} (--timeout)", format_duration(limit)))??;
+        let label = String::from_utf8_lossy(route.label.as_bytes()).into_owned();
+        Ok(View { label, members: live_peers(members), pairs })
+    }
+}
+
+fn live_peers(nodes: Vec<PushNode>) -> Vec<Peer> {
+    let since = std::time::Instant::now();
+    let member = |PushNode { name, addr, port, meta, incarnation, state, vsn }: PushNode| {
+        let (announced, vsn) = (meta.clone(), vsn.unwrap_or(VSN));
+        Some(Arc::new(Member { name, addr, port, meta, announced, incarnation, state: state?, vsn, since }))
+    };
+    Peer::live(&nodes.into_iter().filter_map(member).collect::<Vec<_>>())
+}

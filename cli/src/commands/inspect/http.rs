@@ -1,0 +1,182 @@
+//! `GET` requests to a process, with time and size limits.
+
+use std::cell::RefCell;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulus::config::format_duration;
+use anyhow::Context as _;
+use futures_util::{StreamExt as _, stream};
+use reqwest::header::{AUTHORIZATION, HeaderValue};
+use reqwest::{Method, Response, StatusCode};
+
+use super::access::secret_file;
+use crate::client::connection::{Clients, Endpoint, RequestError, read_body};
+
+/// Maximum number of processes that are queried at once.
+const CONCURRENCY: usize = 64;
+
+/// Maximum size of a body that is read line by line, and of one line in it.
+const MAX_STREAMED_BYTES: usize = 256 << 20;
+const MAX_LINE_BYTES: usize = 1 << 20;
+
+/// Creates [`Target`]s that share their HTTP clients.
+pub(super) struct Http {
+    clients: RefCell<Clients>,
+    timeout: Duration,
+}
+
+/// The HTTP port of one process. Every request opens a new connection.
+#[derive(Clone)]
+pub(super) struct Target {
+    /// The base URL, without credentials.
+    pub(super) url: String,
+    /// Whether the URL is from the command line, as opposed to a ring.
+    pub(super) is_given: bool,
+    endpoint: Rc<Endpoint>,
+    authorization: Option<HeaderValue>,
+    timeout: Duration,
+}
+
+/// A failed request.
+pub(super) struct Failure {
+    /// The response's status, if it was the cause.
+    pub(super) status: Option<StatusCode>,
+    /// The path and the cause. It never quotes the body.
+    pub(super) reason: String,
+}
+
+impl From<Failure> for String {
+    fn from(failure: Failure) -> Self {
+        failure.reason
+    }
+}
+
+impl From<String> for Failure {
+    fn from(reason: String) -> Self {
+        Self { status: None, reason }
+    }
+}
+
+impl From<RequestError> for Failure {
+    fn from(error: RequestError) -> Self {
+        let (RequestError::Connect(reason) | RequestError::Broken(reason)) = error;
+        reason.into()
+    }
+}
+
+impl Http {
+    pub(super) fn new(ca_cert: Option<&Path>, timeout: Duration) -> Self {
+        Self { clients: RefCell::new(Clients::new(ca_cert)), timeout }
+    }
+
+    /// Returns the targets for the URLs on the command line. Only these carry the `Authorization` header.
+    pub(super) fn given_targets(&self, urls: &[String], authorization: Option<&Path>) -> anyhow::Result<Vec<Target>> {
+        let header = |file: &Path| {
+            let value = HeaderValue::from_str(secret_file(file)?.expose());
+            let mut value = value.with_context(|| format!("{} must contain one line of text", file.display()))?;
+            value.set_sensitive(true);
+            anyhow::Ok(value)
+        };
+        let authorization = authorization.map(header).transpose()?;
+        let mut targets: Vec<Target> = Vec::new();
+        for url in urls {
+            let target = Target { is_given: true, authorization: authorization.clone(), ..self.target(url)? };
+            if targets.iter().all(|known| known.url != target.url) {
+                targets.push(target);
+            }
+        }
+        Ok(targets)
+    }
+
+    /// Returns a target without credentials. The URL may lack its scheme, or end in the configuration page's path.
+    pub(super) fn target(&self, url: &str) -> anyhow::Result<Target> {
+        let url = url.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/');
+        let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+        let without_page = ["/status/config", "/config"].into_iter().find_map(|page| url.strip_suffix(page));
+        let url = without_page.filter(|base| !base.ends_with('/')).unwrap_or(&url);
+        let endpoint = Rc::new(Endpoint::with_clients("URL", url, &mut self.clients.borrow_mut())?);
+        let (scheme, rest) = url.split_once("://").unwrap_or_default();
+        let url = format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default());
+        Ok(Target { url, is_given: false, endpoint, authorization: None, timeout: self.timeout })
+    }
+}
+
+impl Target {
+    /// Returns a body of at most `limit` bytes.
+    pub(super) async fn text(&self, path: &str, limit: usize) -> Result<String, Failure> {
+        self.get(path, async |response: Response| {
+            let body = read_body(response, limit).await?.ok_or_else(|| too_large(limit))?;
+            String::from_utf8(body).map_err(|_| Failure::from("the response is not text".to_owned()))
+        })
+        .await
+    }
+
+    /// Calls `visit` for each block of complete lines in a body, without keeping the body in memory.
+    pub(super) async fn lines(
+        &self,
+        path: &str,
+        mut visit: impl FnMut(&str) -> Result<(), String>,
+    ) -> Result<(), Failure> {
+        self.get(path, async |mut response: Response| {
+            let (mut pending, mut total) = (Vec::new(), 0);
+            while let Some(chunk) = response.chunk().await.map_err(RequestError::from)? {
+                total += chunk.len();
+                let complete = chunk.iter().rposition(|byte| *byte == b'\n').map(|end| pending.len() + end + 1);
+                pending.extend_from_slice(&chunk);
+                if let Some(end) = complete {
+                    visit_lines(&pending[..end], &mut visit)?;
+                    pending.drain(..end);
+                }
+                if total > MAX_STREAMED_BYTES {
+                    return Err(too_large(MAX_STREAMED_BYTES));
+                }
+                if pending.len() > MAX_LINE_BYTES {
+                    return Err(Failure::from("the response has a line of more than 1 MiB".to_owned()));
+                }
+            }
+            visit_lines(&pending, &mut visit).map_err(Failure::from)
+        })
+        .await
+    }
+
+    /// Sends a request and reads the response within the timeout. Redirects are not followed.
+    async fn get<T>(&self, path: &str, read: impl AsyncFnOnce(Response) -> Result<T, Failure>) -> Result<T, Failure> {
+        let mut request = self.endpoint.request(Method::GET, path);
+        if let Some(authorization) = &self.authorization {
+            request = request.header(AUTHORIZATION, authorization.clone());
+        }
+        let exchange = async {
+            let response = request.send().await.map_err(RequestError::from)?;
+            let status = response.status();
+            let advice = match status.as_u16() {
+                200 => return read(response).await,
+                300..=399 => "; redirects are not followed, so pass the process's own URL",
+                401 | 403 => "; pass the URL with --authorization-file",
+                _ => "",
+            };
+            Err(Failure { status: Some(status), reason: format!("the response is {status}{advice}") })
+        };
+        let result = tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| {
+            Err(format!("no complete response within {} (--timeout)", format_duration(self.timeout)).into())
+        });
+        result.map_err(|Failure { status, reason }| Failure { status, reason: format!("GET {path}: {reason}") })
+    }
+}
+
+fn visit_lines(bytes: &[u8], visit: &mut impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+    visit(std::str::from_utf8(bytes).map_err(|_| "the response is not text".to_owned())?)
+}
+
+fn too_large(limit: usize) -> Failure {
+    format!("the response is larger than {} MiB", limit >> 20).into()
+}
+
+/// Runs a bounded number of futures at a time, and returns their results in order.
+pub(super) async fn concurrently<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
+    let numbered = futures.into_iter().enumerate().map(|(index, future)| async move { (index, future.await) });
+    let mut results: Vec<_> = stream::iter(numbered).buffer_unordered(CONCURRENCY).collect().await;
+    results.sort_unstable_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
+}

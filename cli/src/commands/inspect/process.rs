@@ -1,0 +1,152 @@
+//! Reads a process's configuration, metrics and runtime configuration.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+
+use annulus::config::dskit::running::{RunningConfig, runtime_file};
+use annulus_core::inspect::{Metrics, RuntimeFile};
+use reqwest::StatusCode;
+
+use super::Context;
+use super::annulus_node::NodeConfig;
+use super::contacts::is_loopback;
+use super::http::{Target, concurrently};
+use super::metrics::Scrape;
+
+const MAX_CONFIG_BYTES: usize = 1 << 20;
+
+/// Maximum size of the `multi_kv_config` section of a runtime configuration.
+const MAX_SECTION_BYTES: usize = 4096;
+
+const CHANGED_PROCESS: &str = "different processes responded at this URL, so it belongs to a load balancer or the \
+                               process restarted; pass each process's own URL, or try again";
+
+/// The program behind a URL.
+pub(super) enum Discovered {
+    Dskit(Box<Process>),
+    Annulus(NodeConfig),
+}
+
+/// A URL and the result of reading its configuration.
+pub(super) type Found = (Target, Result<Discovered, String>);
+
+/// A Cortex, Mimir, Loki or Tempo process.
+pub(super) struct Process {
+    pub(super) target: Target,
+    pub(super) config: RunningConfig,
+    /// Whether the process was reached on loopback, so that its loopback addresses may be followed.
+    pub(super) is_local: bool,
+    /// A hash of the whole configuration, which includes the process's IDs and addresses.
+    pub(super) fingerprint: u64,
+    config_path: &'static str,
+}
+
+/// Reads the configuration of each target.
+pub(super) async fn discover(context: &Context<'_>, targets: Vec<Target>) -> Vec<Found> {
+    context.contacts.announce("process", targets.iter().map(|target| target.url.clone()));
+    let results = concurrently(targets.iter().map(|target| read_config(context, target))).await;
+    targets.into_iter().zip(results).collect()
+}
+
+async fn read_config(context: &Context<'_>, target: &Target) -> Result<Discovered, String> {
+    let (config_path, body) = match target.text("/config", MAX_CONFIG_BYTES).await {
+        Ok(body) => ("/config", body),
+        Err(first) if first.status == Some(StatusCode::NOT_FOUND) => {
+            let body = target.text("/status/config", MAX_CONFIG_BYTES).await;
+            ("/status/config", body.map_err(|second| format!("{}; {}", first.reason, second.reason))?)
+        }
+        Err(failure) => return Err(failure.reason),
+    };
+    if let Ok(config) = serde_json::from_str(&body) {
+        return Ok(Discovered::Annulus(config));
+    }
+    let config = RunningConfig::parse(&body).map_err(|reason| format!("GET {config_path}: {reason}"))?;
+    let fingerprint = fingerprint(&body);
+    let is_local = is_loopback(&target.url, context.options.timeout).await;
+    Ok(Discovered::Dskit(Box::new(Process { target: target.clone(), config, is_local, fingerprint, config_path })))
+}
+
+fn fingerprint(body: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    body.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The metrics of one process at one time.
+pub(super) struct Scraped {
+    pub(super) metrics: Result<Metrics, String>,
+    /// The value of `process_start_time_seconds`.
+    pub(super) start_time: Option<String>,
+}
+
+/// Reads the metrics and the runtime configuration of each process.
+///
+/// `earlier` holds the start times from the previous call. With it, each URL must still lead to the same process.
+pub(super) async fn scrape(processes: &[Process], earlier: Option<&[Option<String>]>) -> Vec<Scraped> {
+    let scrapes = processes.iter().enumerate().map(|(index, process)| async move {
+        let scraped = process.scrape(earlier.and_then(|times| times.get(index))).await;
+        scraped.unwrap_or_else(|reason| Scraped { metrics: Err(reason), start_time: None })
+    });
+    let mut all = concurrently(scrapes).await;
+
+    // A runtime configuration can have megabytes of tenant limits, so each version is read from only one process.
+    let mut by_hash: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    for (index, scraped) in all.iter().enumerate() {
+        if let Ok(Metrics { runtime_hash: Some(hash), .. }) = &scraped.metrics {
+            by_hash.entry(hash.clone()).or_default().push(index);
+        }
+    }
+    let files = concurrently(by_hash.values().map(|indexes| processes[indexes[0]].runtime_file())).await;
+    for (indexes, file) in by_hash.values().zip(files) {
+        match file {
+            Ok(file) => indexes.iter().for_each(|index| {
+                if let Ok(metrics) = &mut all[*index].metrics {
+                    metrics.runtime = file;
+                }
+            }),
+            Err(reason) => all[indexes[0]].metrics = Err(reason),
+        }
+    }
+    all
+}
+
+impl Process {
+    async fn scrape(&self, earlier: Option<&Option<String>>) -> Result<Scraped, String> {
+        let mut scrape = Scrape::default();
+        self.target.lines("/metrics", |lines| scrape.read(lines)).await?;
+        let start_time = scrape.start_time.take();
+        if let Some(earlier) = earlier {
+            let restarted = earlier.is_some() && *earlier != start_time;
+            // An address from a ring is the instance's own, so only a given URL can be a load balancer.
+            if restarted || (self.target.is_given && self.current_fingerprint().await? != self.fingerprint) {
+                return Err(CHANGED_PROCESS.to_owned());
+            }
+        }
+        let metrics = scrape.finish(|kv_name| self.config.ring_of_client(kv_name).map(str::to_owned));
+        Ok(Scraped { metrics: metrics.map_err(|reason| format!("GET /metrics: {reason}")), start_time })
+    }
+
+    async fn current_fingerprint(&self) -> Result<u64, String> {
+        Ok(fingerprint(&self.target.text(self.config_path, MAX_CONFIG_BYTES).await?))
+    }
+
+    /// Returns the `multi_kv_config` section, or `None` if the process does not serve it.
+    async fn runtime_file(&self) -> Result<Option<RuntimeFile>, String> {
+        let (mut section, mut inside) = (String::new(), false);
+        let mut keep = |line: &str| {
+            inside = line.starts_with("multi_kv_config:") || (inside && line.starts_with(' '));
+            if inside {
+                section.push_str(line);
+                section.push('\n');
+            }
+            if section.len() > MAX_SECTION_BYTES { Err("multi_kv_config is too long".to_owned()) } else { Ok(()) }
+        };
+        let read = self.target.lines("/runtime_config", |lines| lines.lines().try_for_each(&mut keep)).await;
+        match read {
+            Err(failure) if failure.status.is_some_and(|status| status.is_client_error()) => Ok(None),
+            Err(failure) => Err(failure.reason),
+            Ok(()) if section.is_empty() => Ok(None),
+            Ok(()) => runtime_file(&section).map(Some).map_err(|reason| format!("GET /runtime_config: {reason}")),
+        }
+    }
+}

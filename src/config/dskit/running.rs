@@ -1,0 +1,279 @@
+//! Reads the rings, stores and gossip settings of a running process from its `/config` response.
+//!
+//! The response has all defaults and inherited values resolved. Secrets and the paths of TLS files are never read.
+
+mod prune;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+
+use annulus_core::inspect::{GossipSettings, Process, ProcessRing, Program, Replication, RingSpec, RuntimeFile};
+use annulus_core::kv::StoreKind;
+
+use super::input::flatten;
+use super::programs::{CORTEX, Dialect};
+use super::rings::{Ring, RingKind};
+use super::settings::Settings;
+use super::values::{duration, items, plain};
+use crate::config::text::parse_verbatim;
+
+const DEFAULT_GOSSIP_PORT: u16 = 7946;
+
+/// The settings of a running Cortex, Mimir, Loki or Tempo process.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RunningConfig {
+    /// The settings that a verdict depends on.
+    pub process: Process,
+    /// The location of each ring in `process.rings`, in the same order.
+    pub locations: Vec<RingLocation>,
+    /// The key prefixes of all enabled rings, including the rings that other targets run.
+    pub prefixes: BTreeSet<String>,
+    /// The process's gossip port, or `None` if none of its rings uses gossip.
+    pub gossip: Option<GossipEndpoint>,
+}
+
+/// Where and in which format a ring is stored.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RingLocation {
+    /// The Consul or etcd server, if the ring uses one.
+    pub server: Option<StoreServer>,
+    /// Whether the value is a partition ring.
+    pub is_partition_ring: bool,
+    component: &'static str,
+    default_key: &'static str,
+}
+
+/// A Consul or etcd server, as a process's configuration names it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct StoreServer {
+    /// Consul or etcd.
+    pub kind: StoreKind,
+    /// Consul's address, or etcd's endpoints in sorted order.
+    pub addresses: Vec<String>,
+    /// Whether TLS is enabled.
+    pub tls: bool,
+}
+
+/// The addresses at which a process and its peers accept gossip.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct GossipEndpoint {
+    /// The advertised or bound address, unless the process listens on all addresses.
+    pub host: Option<String>,
+    /// The port that belongs to `host`.
+    pub port: u16,
+    /// The seeds, as in `memberlist.join_members`.
+    pub join_members: Vec<String>,
+    /// Whether TLS is enabled.
+    pub tls: bool,
+}
+
+impl RunningConfig {
+    /// Parses the body of `/config`, or of Tempo's `/status/config`.
+    ///
+    /// # Errors
+    /// Returns the reason if the body is not such a response, or if a ring uses an unsupported store.
+    pub fn parse(body: &str) -> Result<Self, String> {
+        let tempo = body.strip_prefix("GET /status/config\n");
+        Self::from_settings(settings(&prune::relevant_lines(tempo.unwrap_or(body)))?, tempo.is_some())
+    }
+
+    fn from_settings(mut settings: Settings, is_tempo: bool) -> Result<Self, String> {
+        let targets = list(&settings, "target");
+        if targets.is_empty() {
+            return Err("the response names no target, so it is not a complete configuration".to_owned());
+        }
+        let program = if is_tempo { Program::Tempo } else { program(&settings)? };
+        let dialect = dialect(program);
+        for target in targets {
+            if !dialect.has_target(&target) {
+                return Err(format!("`{target:.60}` is not a known target of {program}, so its rings are unknown"));
+            }
+            let group = dialect.groups.iter().filter(|(group, _)| *group == target).flat_map(|(_, parts)| *parts);
+            settings.targets.extend(group.map(|part| (*part).to_owned()));
+            settings.targets.push(target);
+        }
+
+        let (mut rings, mut locations, mut prefixes) = (Vec::new(), Vec::new(), BTreeSet::new());
+        // A version of the program that lacks a ring also lacks its block.
+        let exists = |ring: &&Ring| settings.is_set(&format!("{}.store", ring.store())) && (ring.enabled)(&settings);
+        for ring in dialect.rings.iter().filter(exists) {
+            prefixes.insert(prefix(&settings, ring));
+            if settings.runs(ring.component) || ring.readers.iter().any(|reader| settings.runs(reader)) {
+                let (used, location) = read_ring(&settings, ring)?;
+                if used.store != StoreKind::InMemory {
+                    rings.push(used);
+                    locations.push(location);
+                }
+            }
+        }
+        let gossips = rings.iter().any(|ring| stores(ring).any(|store| store == StoreKind::Memberlist));
+        let process = Process {
+            program,
+            rings,
+            gossip: gossip_settings(&settings, dialect),
+            has_runtime_file: settings.is_set("runtime_config.file"),
+        };
+        Ok(Self { process, locations, prefixes, gossip: gossips.then(|| gossip_endpoint(&settings)) })
+    }
+
+    /// Returns the key of the ring that belongs to a `kv_name` label of the process's metrics, such as
+    /// `ingester-lifecycler` or `querier-store-gateway`.
+    #[must_use]
+    pub fn ring_of_client(&self, kv_name: &str) -> Option<&str> {
+        let name = kv_name.replace('-', "");
+        let matched_length = |location: &RingLocation| {
+            let words = [location.component, location.default_key].map(|word| word.replace('-', ""));
+            words.iter().filter(|word| *word != "ring" && name.contains(word.as_str())).map(String::len).max()
+        };
+        let rings = self.process.rings.iter().zip(&self.locations);
+        let rings = rings.filter(|(_, location)| location.is_partition_ring == name.contains("partition"));
+        let matches = rings.filter_map(|(ring, location)| Some((matched_length(location)?, ring.spec.key.as_str())));
+        matches.max().map(|(_, key)| key)
+    }
+}
+
+/// Parses the `multi_kv_config` section of a `/runtime_config` response.
+///
+/// # Errors
+/// Returns the reason if the section is malformed.
+pub fn runtime_file(section: &str) -> Result<RuntimeFile, String> {
+    let settings = settings(section)?;
+    Ok(RuntimeFile {
+        primary: store_kind(&settings, "multi_kv_config.primary")?,
+        mirror_enabled: settings.switch("multi_kv_config.mirror_enabled"),
+    })
+}
+
+fn settings(text: &str) -> Result<Settings, String> {
+    let table = parse_verbatim(text).map_err(|_| "the response is not a YAML configuration".to_owned())?;
+    let mut settings = Settings::default();
+    flatten("", &table, &mut settings.values);
+    Ok(settings)
+}
+
+fn program(settings: &Settings) -> Result<Program, String> {
+    if settings.has_section("limits_config") || settings.has_section("compactor.compactor_ring") {
+        Ok(Program::Loki)
+    } else if settings.has_section("ingester.lifecycler") {
+        Ok(Program::Cortex)
+    } else if settings.has_section("ingester.ring") {
+        Ok(Program::Mimir)
+    } else {
+        Err("the response has no ingester ring, so it is not from Cortex, Mimir, Loki or Tempo".to_owned())
+    }
+}
+
+fn dialect(program: Program) -> &'static Dialect {
+    match program {
+        Program::Cortex => &CORTEX,
+        Program::Mimir => super::Program::Mimir.dialect(),
+        Program::Loki => super::Program::Loki.dialect(),
+        Program::Tempo => super::Program::Tempo.dialect(),
+    }
+}
+
+fn list(settings: &Settings, key: &str) -> Vec<String> {
+    settings.values.get(key).and_then(items).unwrap_or_default()
+}
+
+fn store_kind(settings: &Settings, key: &str) -> Result<Option<StoreKind>, String> {
+    let parse = |name: String| {
+        name.parse::<StoreKind>().map_err(|_| format!("{key} is `{name:.60}`, which is not a supported store"))
+    };
+    settings.text(key).map(parse).transpose()
+}
+
+fn stores(ring: &ProcessRing) -> impl Iterator<Item = StoreKind> {
+    [Some(ring.store), ring.primary, ring.secondary].into_iter().flatten()
+}
+
+fn prefix(settings: &Settings, ring: &Ring) -> String {
+    // An explicitly empty prefix overrides the default.
+    let given = settings.values.get(&format!("{}.prefix", ring.store())).and_then(plain);
+    given.unwrap_or_else(|| ring.prefix.to_owned())
+}
+
+/// Returns the path of the block that holds a ring's replication settings and heartbeat timeout.
+fn shared_block(ring: &Ring) -> String {
+    format!("{}{}", ring.path, if ring.form == RingKind::Lifecycler { ".ring" } else { "" })
+}
+
+fn id_key(ring: &Ring) -> String {
+    format!("{}.{}", ring.path, if ring.form == RingKind::Lifecycler { "id" } else { "instance_id" })
+}
+
+fn read_ring(settings: &Settings, ring: &Ring) -> Result<(ProcessRing, RingLocation), String> {
+    let path = ring.store();
+    let at = |key: &str| format!("{path}.{key}");
+    let is_partition_ring = ring.form == RingKind::Partitions;
+    let store = store_kind(settings, &at("store"))?.unwrap_or(StoreKind::InMemory);
+    let side = |key: &str| if store == StoreKind::Multi { store_kind(settings, &at(key)) } else { Ok(None) };
+    let used = ProcessRing {
+        spec: ring_spec(settings, ring),
+        instance_id: settings.text(&id_key(ring)).filter(|_| settings.runs(ring.component) && !is_partition_ring),
+        store,
+        primary: side("multi.primary")?,
+        secondary: side("multi.secondary")?,
+        mirror_enabled: settings.is_on(&at("multi.mirror_enabled")),
+        path: path.clone(),
+    };
+    let server = stores(&used).find(|store| matches!(store, StoreKind::Consul | StoreKind::Etcd)).map(|kind| {
+        let mut addresses =
+            list(settings, &at(if kind == StoreKind::Consul { "consul.host" } else { "etcd.endpoints" }));
+        addresses.sort();
+        StoreServer { kind, addresses, tls: settings.is_on(&at(&format!("{kind}.tls_enabled"))) }
+    });
+    Ok((used, RingLocation { server, is_partition_ring, component: ring.component, default_key: ring.key }))
+}
+
+fn ring_spec(settings: &Settings, ring: &Ring) -> RingSpec {
+    let block = shared_block(ring);
+    let time = |block: &str, key: &str| duration(&settings.text(&format!("{block}.{key}"))?);
+    // Rings with a fixed replication factor omit the setting, or show it as 0.
+    let given = settings.text(&format!("{block}.replication_factor")).filter(|factor| factor != "0");
+    let fixed = ring.defaults.iter().find(|(key, _)| *key == "replication_factor").map(|(_, factor)| *factor);
+    let zone_aware = settings.is_on(&format!("{block}.zone_awareness_enabled"));
+    let key = settings.text(&ring.override_key()).filter(|_| ring.form != RingKind::Partitions);
+    RingSpec {
+        name: ring.name().to_owned(),
+        key: format!("{}{}", prefix(settings, ring), key.as_deref().unwrap_or(ring.key)),
+        heartbeat_period: time(ring.path, "heartbeat_period"),
+        heartbeat_timeout: time(&block, "heartbeat_timeout"),
+        replication: given
+            .as_deref()
+            .or(fixed)
+            .and_then(|factor| factor.parse().ok())
+            .map(|factor| Replication { factor, zone_aware }),
+    }
+}
+
+fn gossip_settings(settings: &Settings, dialect: &Dialect) -> GossipSettings {
+    // The member's name defaults to the host name. So does the ID in a ring that the process does not join.
+    let mut unjoined = dialect.rings.iter().filter(|ring| !settings.runs(ring.component));
+    let host_name = || unjoined.find_map(|ring| settings.text(&id_key(ring)));
+    GossipSettings {
+        node_name: settings.text("memberlist.node_name").or_else(host_name).unwrap_or_default(),
+        label: settings.values.get("memberlist.cluster_label").and_then(plain),
+        verification_disabled: settings.is_on("memberlist.cluster_label_verification_disabled"),
+        has_join_members: settings.is_set("memberlist.join_members"),
+    }
+}
+
+fn gossip_endpoint(settings: &Settings) -> GossipEndpoint {
+    let port = |key: &str| settings.text(key)?.parse::<u16>().ok().filter(|port| *port != 0);
+    let advertised = settings.text("memberlist.advertise_addr");
+    let is_specific = |address: &String| address.parse().is_ok_and(|ip: std::net::IpAddr| !ip.is_unspecified());
+    // dskit ignores the advertised port unless an address is advertised too.
+    let advertised_port = port("memberlist.advertise_port").filter(|_| advertised.is_some());
+    GossipEndpoint {
+        host: advertised.or_else(|| list(settings, "memberlist.bind_addr").into_iter().find(is_specific)),
+        port: advertised_port.or_else(|| port("memberlist.bind_port")).unwrap_or(DEFAULT_GOSSIP_PORT),
+        join_members: list(settings, "memberlist.join_members"),
+        tls: settings.is_on("memberlist.tls_enabled"),
+    }
+}
