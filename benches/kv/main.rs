@@ -21,6 +21,7 @@ mod heartbeats;
 mod report;
 
 use std::net::TcpListener;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -108,6 +109,10 @@ fn main() -> Result<()> {
     }
     let isolated = process_stats::has_namespaces();
     ensure!(isolated || options.mixed, "this benchmark needs network namespaces; run it as root");
+    if options.mixed || options.side.contains(&Side::Dskit) {
+        // Build before any node starts, because the nodes of a mixed cluster wait only a minute for the other side.
+        dskit_program()?;
+    }
     let mut runs = Vec::new();
     for instances in options.instances.iter().copied() {
         if options.mixed {
@@ -120,6 +125,10 @@ fn main() -> Result<()> {
     }
     report::print(&runs, &options);
     Ok(())
+}
+
+fn dskit_program() -> Result<PathBuf> {
+    go::build("dskit-kv-bench", "dskit-kv-bench", &[]).context("Go is missing")
 }
 
 /// Runs Annulus and dskit nodes in one cluster. Network traffic cannot be attributed to either implementation in this
@@ -143,7 +152,7 @@ fn mixed(instances: usize, options: &FleetOptions) -> Result<[Run; 2]> {
 /// Runs one side: alone in a network namespace, or in a mixed cluster whose first dskit node listens on `mixed_port`.
 fn run(side: Side, instances: usize, mixed_port: Option<u16>, options: &FleetOptions) -> Result<Run> {
     let (program, size_flag) = match side {
-        Side::Dskit => (go::build("dskit-kv-bench", "dskit-kv-bench", &[]).context("Go is missing")?, "--instances"),
+        Side::Dskit => (dskit_program()?, "--instances"),
         Side::Annulus | Side::Whole => (std::env::current_exe()?, "--be-fleet"),
     };
     eprintln!("{}: {instances} instances", side.title());
