@@ -82,8 +82,6 @@ struct Ring {
     configured: RingSpec,
     /// Whether `configured` comes from processes that register. A reader's heartbeat period is an unused default.
     is_configured_by_instance: bool,
-    /// Whether the caller added the ring itself.
-    is_given: bool,
     old_store: Option<StoreKind>,
     log: RingLog,
 }
@@ -118,7 +116,7 @@ impl Inspection {
     /// Adds a ring that need not belong to any added process. Its known settings replace those of the processes.
     pub fn add_ring(&mut self, spec: RingSpec, old_store: Option<StoreKind>) {
         let ring = self.rings.entry(spec.key.clone()).or_default();
-        (ring.given, ring.is_given) = (spec, true);
+        ring.given = spec;
         ring.old_store = old_store.or(ring.old_store);
     }
 

@@ -12,8 +12,8 @@ use super::stage::{Stage, Step};
 /// The placeholder for a cluster label.
 const LABEL: &str = "ENVIRONMENT.APPLICATION";
 
-const RESTART: &str = "Merge this into the configuration of every process that registers in or reads these rings, and restart the \
-     processes one at a time. A command-line flag takes precedence over the file.";
+const RESTART: &str = "Merge this into the configuration of every process that registers in or reads these \
+    rings, and restart the processes one at a time. A command-line flag takes precedence over the file.";
 
 /// YAML settings by the path of their block. Each setting is a relative path and a YAML value.
 type Blocks<'a> = BTreeMap<&'a str, Vec<(&'static str, String)>>;
@@ -98,7 +98,7 @@ fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User
     let follows = |(_, user): &(&RingView<'_>, &User<'_>)| user.follows_runtime_file();
     match stage {
         Stage::Wired => notes.push(
-            "An instance keeps its tokens across the restart only if it has a tokens file or stays registered on shutdown."
+            "An instance keeps its tokens across a restart only if it has a tokens file or does not unregister."
                 .to_owned(),
         ),
         Stage::Finished => {

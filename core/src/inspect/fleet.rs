@@ -51,7 +51,6 @@ pub(super) struct RingView<'a> {
     pub(super) name: &'a str,
     pub(super) replication: Option<Replicas>,
     pub(super) old_store: Option<StoreKind>,
-    pub(super) is_given: bool,
     pub(super) users: Vec<User<'a>>,
     /// The stages of the users, or the inferred stage if the ring has no users.
     pub(super) stages: Option<Stages>,
@@ -174,7 +173,6 @@ impl<'a> RingView<'a> {
             name: names.into_iter().find(|name| !name.is_empty()).unwrap_or(key),
             replication: replication.filter(|_| !log.is_partition_ring),
             old_store: ring.old_store,
-            is_given: ring.is_given,
             users,
             stages: Stages::of(stages.into_iter()),
             stage,

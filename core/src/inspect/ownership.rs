@@ -42,7 +42,7 @@ pub enum OwnershipError {
     #[error("the file was not written by `annulus inspect --save`")]
     OtherFormat,
     /// The file has a version that this release does not read.
-    #[error("the file has version {0}, but this release reads version {known}; use the release that saved it", known = VERSION)]
+    #[error("the file has version {0}, which this release cannot read; use the release that saved it")]
     OtherVersion(u64),
     /// The file is truncated or has invalid content.
     #[error("the file is not valid: {0}")]

@@ -85,7 +85,10 @@ fn readers_are_members(fleet: &Fleet<'_>) -> GateReport {
         format!("{} not in the gossip cluster: {list}", counted(processes, "wired process is", "wired processes are"))
     });
     check.blame(Unknown, ambiguous.into_iter().chain(unsure), |_, list| {
-        format!("no gossip member matches {list} by name or address. Set memberlist.node_name, or use the member's IP address in the URL")
+        format!(
+            "no gossip member matches {list} by name or address. Set memberlist.node_name, or use the member's IP \
+             address in the URL"
+        )
     });
     check.finish(format!("the gossip cluster has {}", counted(latest.len(), "live member", "live members")))
 }

@@ -180,7 +180,8 @@ fn mirroring(ring: &RingView<'_>) -> GateReport {
         let Some((first, last)) = user.node.endpoint.scrapes() else { continue };
         let clients = last.clients_of(ring.key);
         if !clients.iter().any(|client| client.mirror_enabled) {
-            unreported.push(user.name());
+            // A reader writes nothing, so its static configuration is evidence enough.
+            unreported.extend(user.ring.instance_id.as_deref());
             continue;
         }
         let (before, after) = (counters(first, ring.key), counters(last, ring.key));

@@ -58,7 +58,7 @@ fn content(ring: &RingView<'_>, primary: &Desc, fleet_has_instances: bool) -> Ga
         check.blame(Unknown, absent, |_, list| {
             format!("the ring in {store} lacks {list}. The process may be starting or stopping, or use another server")
         });
-    } else if ids.is_empty() && !ring.is_given && fleet_has_instances {
+    } else if ids.is_empty() && !ring.users.is_empty() && fleet_has_instances {
         check.note(format!("{key:?} is empty or absent in {store}, and no queried process registers in it"));
     } else {
         check
@@ -106,8 +106,8 @@ fn foreign(ring: &RingView<'_>) -> GateReport {
     let (primary, secondary) = (ring.store_name(ring.primary), ring.store_name(ring.primary.other()));
     check.blame(Closed, found.foreign.iter().copied(), |instances, list| {
         format!(
-            "{} heartbeats to {secondary} but not to {primary}: {list}. Such an instance belongs to another cluster, or \
-             is at another stage",
+            "{} heartbeats to {secondary} but not to {primary}: {list}. Such an instance belongs to another cluster, \
+             or is at another stage",
             counted(instances, "instance writes", "instances write")
         )
     });

@@ -63,9 +63,8 @@ fn cortex_flips_only_the_ingester_ring_at_runtime_and_tempo_none() {
     let expected = [runtime("memberlist", true), (ConfigFile::Static, distributor.to_owned())];
     assert_eq!(changes(Program::Cortex, Stage::Dual), expected);
     let tempo = changes(Program::Tempo, Stage::Dual);
-    assert!(
-        matches!(&tempo[..], [(ConfigFile::Static, yaml)] if yaml.starts_with(distributor) && yaml.contains("ingester:"))
-    );
+    let [(ConfigFile::Static, yaml)] = &tempo[..] else { panic!("{tempo:?}") };
+    assert!(yaml.starts_with(distributor) && yaml.contains("ingester:"));
 }
 
 #[test]

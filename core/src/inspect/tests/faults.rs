@@ -227,6 +227,21 @@ fn absent_ring_is_unknown() {
 }
 
 #[test]
+fn empty_ring_that_the_processes_only_read_is_a_warning() {
+    let mut world = World::at(Stage::Solo);
+    let mut inspection = Inspection::new();
+    let mut process = world.process(&world.members[0]);
+    process.rings[1].instance_id = None;
+    inspection.add_process(&world.members[0].url(), Ok(process));
+    world.scrape(&mut inspection);
+    world.observe(&mut inspection, |world, _| world.stores[1].consul = Desc::default());
+    world.scrape(&mut inspection);
+    let report = inspection.report(&[]);
+    assert_eq!(report.verdict, Verdict::Safe, "{}", reasons(&report));
+    assert!(report.gates.iter().any(|gate| gate.name == "ring" && gate.warning.is_some()));
+}
+
+#[test]
 fn unreadable_source_is_unknown_with_its_reason() {
     let mut world = World::at(Stage::Dual);
     let mut inspection = world.inspect_during(|_, _| {});

@@ -1,15 +1,19 @@
 //! Healthy fleets, at each step.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::model::{RINGS, World, secs};
 use super::{STAGES, gates, reasons};
+use crate::clock::Now;
 use crate::inspect::{Inspection, Program, Report, RingSpec, RingValue, Stage, Step, Verdict};
 use crate::kv::StoreKind;
 use crate::migration::GateState::Unknown;
+use crate::migration::{Peer, PeerKind};
 use crate::ring::partition::{Partition, PartitionRingDesc, PartitionState};
+use crate::ring::{Desc, Instance};
 
 #[test]
 fn healthy_fleet_is_safe_at_every_step_within_the_window() {
@@ -161,6 +165,28 @@ fn partition_ring_must_have_been_copied() {
     assert_eq!(report.verdict, Verdict::Safe, "{}", reasons(&report));
     let report = inspect(RingValue::Absent);
     assert_eq!((report.verdict, report.blame), (Verdict::Unsafe, vec!["partition-0".to_owned()]));
+}
+
+#[test]
+fn only_the_latest_sample_of_a_large_ring_is_kept() {
+    let (mut inspection, start) = (Inspection::new(), Now::read());
+    let spec = RingSpec { key: "ring".to_owned(), heartbeat_period: Some(secs(1)), ..RingSpec::default() };
+    inspection.add_ring(spec, Some(StoreKind::Consul));
+    let peer = |number: u32| Peer { name: format!("i{number}"), ip: None, kind: PeerKind::Foreign };
+    let mut samples = Vec::new();
+    for second in 0..4 {
+        let (now, tokens) = (start + secs(second), Arc::<[u32]>::from_iter(0..512));
+        let instance = Instance { timestamp: now.unix_secs(), tokens: tokens.clone(), ..Instance::default() };
+        let instances = (0..1000).map(|number| (Arc::<str>::from(format!("i{number}")), instance.clone())).collect();
+        let ring = RingValue::Instances(Desc { instances, ..Desc::default() });
+        inspection.record_members("prod", Ok((0..1000).map(peer).collect()));
+        inspection.record_ring(now, "ring", Ok(ring.clone()), Ok(ring));
+        samples.push(Arc::downgrade(&tokens));
+    }
+    let is_kept: Vec<_> = samples.iter().map(|tokens| tokens.strong_count() > 0).collect();
+    assert_eq!(is_kept, [false, false, false, true]);
+    let report = inspection.report(&["others"]);
+    assert_eq!((report.verdict, report.rings[0].instances), (Verdict::Safe, Some(1000)), "{}", reasons(&report));
 }
 
 #[test]
