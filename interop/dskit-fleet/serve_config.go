@@ -44,13 +44,14 @@ type serveConfig struct {
 
 // ringBlock configures a ring that has no lifecycler block.
 type ringBlock struct {
-	KVStore          kv.Config     `yaml:"kvstore"`
-	HeartbeatPeriod  time.Duration `yaml:"heartbeat_period"`
-	HeartbeatTimeout time.Duration `yaml:"heartbeat_timeout"`
-	InstanceID       string        `yaml:"instance_id"`
-	InstanceAddr     string        `yaml:"instance_addr"`
-	NumTokens        int           `yaml:"num_tokens,omitempty"`
-	TokensFilePath   string        `yaml:"tokens_file_path,omitempty"`
+	KVStore           kv.Config     `yaml:"kvstore"`
+	HeartbeatPeriod   time.Duration `yaml:"heartbeat_period"`
+	HeartbeatTimeout  time.Duration `yaml:"heartbeat_timeout"`
+	InstanceID        string        `yaml:"instance_id"`
+	InstanceAddr      string        `yaml:"instance_addr"`
+	NumTokens         int           `yaml:"num_tokens,omitempty"`
+	TokensFilePath    string        `yaml:"tokens_file_path,omitempty"`
+	ReplicationFactor int           `yaml:"replication_factor,omitempty"`
 }
 
 func newFlagSet() *flag.FlagSet {
@@ -75,6 +76,7 @@ func (b *ringBlock) lifecycler() ring.LifecyclerConfig {
 	config := defaultLifecycler()
 	config.RingConfig.KVStore, config.RingConfig.HeartbeatTimeout = b.KVStore, b.HeartbeatTimeout
 	config.HeartbeatPeriod, config.HeartbeatTimeout = b.HeartbeatPeriod, b.HeartbeatTimeout
+	config.RingConfig.ReplicationFactor = max(b.ReplicationFactor, 1)
 	config.ID, config.Addr = b.InstanceID, b.InstanceAddr
 	config.NumTokens, config.TokensFilePath = max(b.NumTokens, 1), b.TokensFilePath
 	return *config
@@ -92,6 +94,7 @@ func loadServeConfig(program string, files []string) (*serveConfig, error) {
 		config.Limits.IngestionRateStrategy = "global"
 	case "mimir":
 		ingester := defaultRingBlock("memberlist", 128)
+		ingester.ReplicationFactor = 3
 		config.Distributor.Ring, config.Ingester.Ring = defaultRingBlock("memberlist", 0), &ingester
 	default:
 		return nil, fmt.Errorf("-program is %q; use cortex or mimir", program)

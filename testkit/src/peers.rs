@@ -6,6 +6,7 @@
 pub mod alertmanager;
 pub mod core_node;
 pub mod dskit;
+pub mod dskit_fleet;
 pub mod failure_detection;
 pub mod go;
 pub mod loopback;
