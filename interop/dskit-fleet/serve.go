@@ -116,16 +116,18 @@ func (s *server) start() error {
 			if err = s.run(ring.NewLifecycler(distributor, nil, target, target, false, s.logger, metrics)); err != nil {
 				return err
 			}
-			if err = s.watch(distributor.RingConfig, target, target, metrics); err != nil {
-				return err
-			}
-			err = s.watch(ingester.RingConfig, "ingester", ringKey, metrics)
+			err = s.watch(distributor.RingConfig, target, target, metrics)
+		case "querier":
+			// A querier joins no ring.
 		default:
-			err = fmt.Errorf("the target is %q; use distributor or ingester", target)
+			err = fmt.Errorf("the target is %q; use distributor, ingester or querier", target)
 		}
 		if err != nil {
 			return err
 		}
+	}
+	if slices.Contains(s.config.Target, "distributor") || slices.Contains(s.config.Target, "querier") {
+		return s.watch(ingester.RingConfig, "ingester", ringKey, metrics)
 	}
 	return nil
 }

@@ -161,7 +161,7 @@ impl DskitFleet {
             }}),
         };
         let base = json!({
-            "target": "distributor,ingester",
+            "target": "distributor,ingester,querier",
             "server": {"http_listen_address": ip, "http_listen_port": HTTP_PORT},
             "distributor": {"ring": ring},
             "ingester": ingester,
