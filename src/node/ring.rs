@@ -43,12 +43,15 @@ use crate::actors::system::rings::RingEntry;
 /// # Cost of lookups
 ///
 /// - [`get`](Self::get) and [`owner`](Self::owner) never wait, and always use the latest snapshot.
-/// - Each thread counts its results separately, so threads do not slow each other down. The exception is
+/// - Each thread has its own reference count for the snapshot, so threads do not slow each other down. The exception is
 ///   `migration.shadow_lookups`, which counts all lookups in one place.
 /// - A thread's first lookup after each new snapshot allocates 256 bytes, and may also grow two small tables. Other
 ///   successful key lookups do not allocate, for results of up to 8 instances.
 /// - A tenant's shard also allocates when it is computed, on its first key lookup, and when it becomes busy enough to
-///   be indexed. Up to 8,192 shards are cached without a lock, and further ones behind a lock.
+///   be indexed.
+/// - Shards are cached without a lock up to 128 MiB, and never more than 8,192 of them. With 15 members each, that is
+///   about 3,000 shards in a ring of 1,000 instances with 128 tokens each, or 1,000 shards with 512 tokens. Further
+///   shards, and all shards with a lookback, are cached behind a lock.
 /// - A result keeps its snapshot in memory. An idle thread does not.
 #[derive(Clone)]
 pub struct RingHandle {

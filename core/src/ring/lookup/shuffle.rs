@@ -5,7 +5,8 @@
 //! they were chosen from, so they are never stale. Any ring change other than a heartbeat creates a new topology.
 //!
 //! The cache has two levels. The first shards requested become [`resident`] and are read without any write to shared
-//! memory. Once that level is full, further shards go to a locked cache that evicts unused entries.
+//! memory. Once that level is full, further shards go to a locked cache that evicts unused entries. Shards with a
+//! lookback always go there, because they expire as time passes and the first level cannot remove them.
 //!
 //! A shard's data grows with its use. Selecting it yields only the members. The first key lookup adds their sorted
 //! tokens, and a shard that receives many lookups also gets an index like that of the whole ring.
@@ -70,7 +71,7 @@ pub(crate) struct ShardMembers {
     plain: OnceLock<Box<ShardTopology>>,
     /// The number of lookups before `indexed` was set.
     walks: AtomicUsize,
-    /// The same with an index, once the shard is busy. `None` if the memory limit did not allow one.
+    /// The topology with an index, once the shard is busy. `None` if the memory limit did not allow one.
     indexed: OnceLock<Option<Box<ShardTopology>>>,
 }
 
@@ -161,7 +162,6 @@ struct Validity {
 }
 
 impl Validity {
-    #[inline]
     fn matches(&self, request: &Request<'_>) -> bool {
         let (lookback, since) = request.lookback.unwrap_or_default();
         self.size == request.size && self.lookback == lookback && self.since.0 <= since && since <= self.since.1
@@ -219,8 +219,8 @@ impl ShardCache {
             self.evict_if_full();
         }
         let plain = &plain.topology;
-        // The shard of all tenants is certain to be busy. Only one lookup gets the due count, so the others do not wait
-        // while it builds the index.
+        // The shard of all tenants is certain to be busy. Exactly one lookup reaches the threshold and builds the
+        // index, so the others do not wait for it.
         let due = if part.is_for_all { 0 } else { plain.tokens() / TOKENS_PER_WALK };
         if part.indexed.get().is_none() && part.walks.fetch_add(1, Ordering::Relaxed) == due {
             part.indexed.get_or_init(|| {
@@ -272,11 +272,11 @@ impl ShardCache {
         let Selection { members, until } = ring.select(request.tenant, request.size, since);
         let bytes = BYTES_PER_SHARD + members.as_ref().map_or(0, |members| size_of_val(&**members));
         let grown = bytes + members.as_ref().map_or(0, |members| topology_size(members, ring.roster));
-        let (lookback, since) = request.lookback.unwrap_or_default();
-        let validity = Validity { size: request.size, lookback, since: (since, until) };
-        match self.resident.insert(&request, validity, ShardMembers::new(members, request.size == 0), grown) {
+        match self.resident.insert(&request, ShardMembers::new(members, request.size == 0), grown) {
             Ok(slot) => CachedShard::Resident(slot),
             Err(part) => {
+                let (lookback, since) = request.lookback.unwrap_or_default();
+                let validity = Validity { size: request.size, lookback, since: (since, until) };
                 let part = Arc::new(part);
                 self.known.lock().keep(request.tenant, Entry { validity, bytes, part: part.clone() });
                 CachedShard::Evictable(part)

@@ -1,7 +1,8 @@
 //! The first level of the shard cache: a hash table that readers use without a lock or a reference count.
 //!
 //! Entries are never removed, so a slot number identifies a shard for as long as the table exists. The table is dropped
-//! with the ring's topology. Shards that do not fit go to the second level, which locks and evicts.
+//! with the ring's topology. Shards that do not fit go to the second level, which locks and evicts. So do shards with a
+//! lookback, whose expired entries would fill the table.
 //!
 //! A search visits at most [`PROBES`] slots, so the hash can be fast instead of strong: tenant names that were crafted
 //! to collide only end up in the second level.
@@ -10,7 +11,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 
 use super::budget::Reservation;
-use super::{MAX_TOPOLOGY_BYTES, Request, ShardMembers, Validity};
+use super::{MAX_TOPOLOGY_BYTES, Request, ShardMembers};
 
 /// The number of slots, which take 24 bytes each.
 const SLOTS: usize = 8192;
@@ -21,7 +22,8 @@ const PROBES: usize = 8;
 /// The number of bytes of a name that [`ends`] covers.
 const ENDS_BYTES: usize = 16;
 
-/// Memory limit for resident shards, in bytes. A shard counts with its topology, even before that is built.
+/// Memory limit for resident shards, in bytes. A shard counts with its topology even before that is built, because a
+/// lookup may build it at any time and it is never freed. This limit is usually reached before the slots run out.
 pub(super) const MAX_RESIDENT_BYTES: usize = MAX_TOPOLOGY_BYTES / 2;
 
 /// A shard with the low half of its request's hash.
@@ -33,7 +35,7 @@ struct Resident {
     /// The [`ends`] of `tenant`.
     ends: [u64; 2],
     tenant: Box<str>,
-    validity: Validity,
+    size: usize,
     shard: ShardMembers,
     _memory: Reservation,
 }
@@ -54,6 +56,9 @@ impl ResidentShards {
     /// Returns the slot of the requested shard.
     #[inline(always)]
     pub(super) fn find(&self, request: &Request<'_>) -> Option<usize> {
+        if request.lookback.is_some() {
+            return None;
+        }
         let (slots, hash) = (self.slots.get()?, self.hash(request));
         for slot in probes(hash) {
             let (tag, resident) = slots[slot].get()?;
@@ -71,21 +76,24 @@ impl ResidentShards {
         &resident.expect("a filled slot is never emptied").1.shard
     }
 
-    /// Adds a shard that can grow to `bytes` and returns its slot. Returns the shard itself if it does not fit.
+    /// Adds a shard that can grow to `bytes` and returns its slot. Returns the shard itself if it does not fit or has a
+    /// lookback.
     pub(super) fn insert(
         &self,
         request: &Request<'_>,
-        validity: Validity,
         shard: ShardMembers,
         bytes: usize,
     ) -> Result<usize, ShardMembers> {
+        if request.lookback.is_some() {
+            return Err(shard);
+        }
         let bytes = bytes + request.tenant.len();
         let Some(memory) = Reservation::within(&self.bytes, bytes, MAX_RESIDENT_BYTES) else {
             return Err(shard);
         };
         let slots = self.slots.get_or_init(|| (0..SLOTS).map(|_| OnceLock::new()).collect());
         let (hash, ends, tenant) = (self.hash(request), ends(request.tenant), request.tenant.into());
-        let mut entry = (hash as u32, Box::new(Resident { ends, tenant, validity, shard, _memory: memory }));
+        let mut entry = (hash as u32, Box::new(Resident { ends, tenant, size: request.size, shard, _memory: memory }));
         for slot in probes(hash) {
             match slots[slot].set(entry) {
                 Ok(()) => return Ok(slot),
@@ -100,8 +108,7 @@ impl ResidentShards {
     #[inline(always)]
     fn hash(&self, request: &Request<'_>) -> u64 {
         let (name, [first, last]) = (request.tenant.as_bytes(), ends(request.tenant));
-        let lookback = request.lookback.map_or(0, |(lookback, _)| lookback.as_secs());
-        let mut hash = mix(self.seed ^ first) ^ request.size as u64 ^ lookback << 24;
+        let mut hash = mix(self.seed ^ first) ^ request.size as u64;
         if name.len() > ENDS_BYTES {
             hash = name[8..].as_chunks().0.iter().fold(hash, |hash, word| mix(hash) ^ u64::from_le_bytes(*word));
         }
@@ -113,7 +120,7 @@ impl Resident {
     #[inline(always)]
     fn matches(&self, request: &Request<'_>) -> bool {
         let tenant = request.tenant;
-        self.validity.matches(request)
+        self.size == request.size
             && (self.tenant.len(), self.ends) == (tenant.len(), ends(tenant))
             && (tenant.len() <= ENDS_BYTES || *self.tenant == *tenant)
     }

@@ -201,6 +201,30 @@ fn both_cache_levels_return_each_tenants_own_shard() {
 }
 
 #[test]
+fn expired_lookback_shards_do_not_accumulate() {
+    let (mut desc, options) = (ring(&mut SmallRng::seed_from_u64(11), 30), RingOptions::default());
+    for number in 0..20 {
+        desc.instances.get_mut(format!("n{number:03}").as_str()).unwrap().registered_timestamp = NOW + number;
+    }
+    let roster = Roster::of(&desc, &options, &Roster::default());
+    let topology = Topology::build(&roster, &options, Placement::Dskit, None);
+    let ring = RingView { zones: &Zones::of(&roster, &topology, false), roster: &roster, topology: &topology };
+    let shards = ShardCache::new(3);
+    let get = |lookback| shards.get(Request { tenant: "a", size: 6, lookback }, false, &roster, &topology);
+    // The registrations leave a fixed period one by one, while a second period differs in every request.
+    for step in 0..=20 {
+        for lookback in [3600, 7200 + step] {
+            let shard = get(Some((at(lookback), NOW + step)));
+            assert_eq!(shards.members(&shard).members, ring.select("a", 6, Some(NOW + step)).members);
+        }
+    }
+    assert_eq!(shards.resident.bytes.load(Ordering::Relaxed), 0);
+    assert!(shards.known.lock().young["a"].len() <= MAX_SHARDS_PER_TENANT);
+    assert!(matches!(get(None), CachedShard::Resident(_)));
+    assert!(matches!(get(Some((at(3600), NOW))), CachedShard::Evictable(_)));
+}
+
+#[test]
 fn a_busy_shard_is_indexed_if_memory_allows() {
     let (desc, options) = (ring(&mut SmallRng::seed_from_u64(8), 12), RingOptions::default());
     let roster = Roster::of(&desc, &options, &Roster::default());

@@ -34,7 +34,8 @@ impl Claims {
         let numbers: Vec<u32> = roster.numbered().map(|(number, _)| number).collect();
         let number = |claim: &u64| numbers[(*claim & 0x7FFF_FFFF) as usize];
         let token = |claim: &u64| (*claim >> 32) as u32;
-        let (mut owners, mut contested, mut owned) = (Vec::new(), Vec::new(), vec![0; roster.numbers()]);
+        let mut owners = Vec::with_capacity(claims.len());
+        let (mut contested, mut owned) = (Vec::new(), vec![0; roster.numbers()]);
         for claims in claims.chunk_by(|one, next| token(one) == token(next)) {
             let [first, rest @ ..] = claims else { continue };
             owners.push((token(first), number(first)));
@@ -43,6 +44,8 @@ impl Claims {
                 contested.push((token(first), claims.iter().map(number).collect()));
             }
         }
+        // Free the claims first, so that the map can reuse their memory.
+        drop(claims);
         Self { owners: owners.into_iter().collect(), contested: contested.into_iter().collect(), owned }
     }
 
