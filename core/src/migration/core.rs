@@ -15,6 +15,7 @@ use super::message::{Input, Output, TaskId, TaskResult};
 use super::parity::Parity;
 use super::removals::Removals;
 use super::requests::job::{BackfillJob, Job, ParityJob, Reading, Requester};
+use super::requests::schedule::Sample;
 use super::restore::Restore;
 use super::restore::after_crash::AfterCrash;
 use super::shared::durable::{Durable, RestoreStage};
@@ -341,7 +342,7 @@ impl MultiCore {
             if let Ok(TaskResult::Value(found)) = &result
                 && delivery.side == shared.other()
             {
-                self.share_sample(now, None, &delivery.key, found.as_ref());
+                self.share_sample(now, &Sample { task: id, reader: None, key: &delivery.key, found: found.as_ref() });
             }
             return self.delivery_ended(now, &delivery);
         }
@@ -351,10 +352,12 @@ impl MultiCore {
             | Job::StoreMismatch(key)
             | Job::Parity(ParityJob::Read(Reading::Secondary, key)) = job
         {
-            self.share_sample(now, Some(job.requester()), key, found.as_ref());
+            self.share_sample(now, &Sample { task: id, reader: Some(job.requester()), key, found: found.as_ref() });
         }
         let shared = &mut self.shared;
         match job {
+            // Foreign instances expire with time, also while the secondary is unreachable.
+            Some(Job::Heartbeats(_)) if result.is_err() => self.update_foreign(now),
             None | Some(Job::Heartbeats(_) | Job::StoreMismatch(_)) => {}
             Some(Job::Restore(job)) => self.restore.on_result(shared, now, job, result),
             Some(Job::Flip(_)) => self.flip.on_result(result),
@@ -372,30 +375,25 @@ impl MultiCore {
         }
     }
 
-    /// Passes a value from the secondary to the state machines that sample its rings. `reader` requested the value, and
-    /// is `None` for a mirrored write. If the secondary is a server, the other state machines save a request of their
-    /// own. Reading gossip is local, so they need no such help there.
-    fn share_sample(&mut self, now: Now, reader: Option<Requester>, key: &Arc<str>, found: Option<&Value>) {
-        let shared = &self.shared;
+    /// Passes a value from the secondary to the state machines that sample its rings. If the secondary is a server,
+    /// sharing saves them a request of their own. Samples of gossip are not shared, because reading it is local.
+    fn share_sample(&mut self, now: Now, sample: &Sample<'_>) {
         let is_shared = self.may_inspect()
-            && shared.other_name() != StoreKind::Memberlist
-            && shared.config.rings.contains_key(&**key);
-        let requested = reader == Some(Requester::Heartbeats);
-        if requested || (is_shared && shared.durable.mirror) {
-            if !requested {
-                self.heartbeats.postpone(key, now);
-            }
-            self.heartbeats.on_sample(shared, now, key, found);
-            self.evidence.clear();
-            self.parity.set_foreign(self.heartbeats.foreign(shared, shared.grace(), now), now);
+            && self.shared.other_name() != StoreKind::Memberlist
+            && self.shared.config.rings.contains_key(&**sample.key);
+        if sample.reader == Some(Requester::Heartbeats) || (is_shared && self.shared.durable.mirror) {
+            self.heartbeats.on_sample(&self.shared, now, sample);
+            self.update_foreign(now);
         }
-        let requested = reader == Some(Requester::StoreMismatch);
-        if requested || is_shared {
-            if !requested {
-                self.store_mismatch.postpone(key, now);
-            }
-            self.store_mismatch.on_sample(shared, now, key, found);
+        if sample.reader == Some(Requester::StoreMismatch) || is_shared {
+            self.store_mismatch.on_sample(&self.shared, now, sample);
         }
+    }
+
+    /// Updates the parity check's foreign instances, and discards the cached evidence for the gates.
+    fn update_foreign(&mut self, now: Now) {
+        self.evidence.clear();
+        self.parity.set_foreign(self.heartbeats.foreign(&self.shared, self.shared.grace(), now), now);
     }
 
     /// Notifies the state machines of the outcome of an outbox delivery. Waiting callers are answered last, after all

@@ -15,7 +15,7 @@ use crate::clock::Now;
 use crate::kv::{StoreKind, Value};
 use crate::migration::message::Task;
 use crate::migration::requests::job::{Job, Requester};
-use crate::migration::requests::schedule::Schedule;
+use crate::migration::requests::schedule::{Sample, Schedule};
 use crate::migration::shared::Shared;
 use crate::ring::{Desc, Instance};
 
@@ -131,15 +131,12 @@ impl Heartbeats {
         }
     }
 
-    /// Postpones the ring's next sample, because another request has provided one.
-    pub(crate) fn postpone(&mut self, key: &Arc<str>, now: Now) {
-        if self.rings.contains_key(key) {
-            self.schedule.postpone(key, now.mono);
-        }
-    }
-
     /// Records a sample of the secondary.
-    pub(crate) fn on_sample(&mut self, shared: &Shared, now: Now, key: &Arc<str>, found: Option<&Value>) {
+    pub(crate) fn on_sample(&mut self, shared: &Shared, now: Now, sample: &Sample<'_>) {
+        let Sample { key, found, .. } = *sample;
+        if self.rings.contains_key(key) && !self.schedule.accept(shared, sample, Requester::Heartbeats, now.mono) {
+            return;
+        }
         let Some(known) = shared.durable.known.get(key) else { return };
         if shared.carry_over_to.is_some() {
             self.may_copy(key, known);

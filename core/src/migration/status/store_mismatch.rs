@@ -13,10 +13,9 @@ use std::time::{Duration, Instant};
 
 use super::MAX_LISTED_KEYS;
 use crate::clock::Now;
-use crate::kv::Value;
 use crate::migration::message::Task;
 use crate::migration::requests::job::{Job, Requester};
-use crate::migration::requests::schedule::Schedule;
+use crate::migration::requests::schedule::{Sample, Schedule};
 use crate::migration::shared::Shared;
 use crate::ring::Desc;
 
@@ -65,13 +64,12 @@ impl StoreMismatch {
         }
     }
 
-    /// Postpones the ring's next check, because another request has provided a sample.
-    pub(crate) fn postpone(&mut self, key: &Arc<str>, now: Now) {
-        self.schedule.postpone(key, now.mono);
-    }
-
     /// Records a sample of a ring in the secondary.
-    pub(crate) fn on_sample(&mut self, shared: &Shared, now: Now, key: &Arc<str>, found: Option<&Value>) {
+    pub(crate) fn on_sample(&mut self, shared: &Shared, now: Now, sample: &Sample<'_>) {
+        if !self.schedule.accept(shared, sample, Requester::StoreMismatch, now.mono) {
+            return;
+        }
+        let Sample { key, found, .. } = *sample;
         let mirror = shared.durable.mirror;
         let secondary_ring = found.and_then(|value| value.downcast_ref::<Desc>());
         let primary_ring = shared.durable.known.get(key).and_then(|value| value.downcast_ref::<Desc>());

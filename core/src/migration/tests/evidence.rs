@@ -1,11 +1,11 @@
 //! Tests the gates that depend on observing other nodes, and the fleet-wide verdict on whether a flip is safe.
 
 use super::super::*;
-use super::fake_stores::{Stores, report};
+use super::fake_stores::{Stores, report, task};
 use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::clock::Now;
-use crate::kv::{StoreKind, Value};
+use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::MigrationFault;
 use crate::ring::{Desc, Instance, InstanceState};
 use crate::swim::Mirroring;
@@ -26,14 +26,22 @@ struct Scenario {
     second: u64,
     /// The number of reads of side B.
     reads: usize,
+    /// Whether requests to side B fail.
+    is_down: bool,
 }
 
 impl Scenario {
     fn new(config: MultiConfig) -> Self {
         let bench = Harness::comparing(config, Now::read());
         let all = vec!["a", "b", "c"];
-        let mut scenario =
-            Self { bench, stores: Stores::default(), writers: [all.clone(), Vec::new()], second: 0, reads: 0 };
+        let mut scenario = Self {
+            bench,
+            stores: Stores::default(),
+            writers: [all.clone(), Vec::new()],
+            second: 0,
+            reads: 0,
+            is_down: false,
+        };
         scenario.set_kind_of_c(Some(ON));
         scenario.run(5);
         scenario.bench.runtime(mirror(true));
@@ -48,8 +56,23 @@ impl Scenario {
     }
 
     fn work(&mut self) {
+        if self.is_down {
+            return self.work_without_side_b();
+        }
         let is_read = |output: &&Output| matches!(output, Output::Task { side: Side::B, task: Task::Get { .. }, .. });
         self.reads += self.stores.work(&mut self.bench).iter().filter(is_read).count();
+    }
+
+    fn work_without_side_b(&mut self) {
+        let mut tasks: Vec<_> = self.bench.out.iter().filter_map(task).collect();
+        while let Some((id, side, request)) = tasks.pop() {
+            let result = match side {
+                Side::A => Ok(self.stores.answer(side, &request, self.bench.now)),
+                Side::B => Err(StoreError::Unavailable { store: StoreKind::Etcd, reason: "down".into() }),
+            };
+            self.bench.task_done(id, result);
+            tasks.extend(self.bench.out.iter().filter_map(task));
+        }
     }
 
     /// Sets the gossip members to `a`, `b` and `reader`. If `kind` is set, also adds a member of that kind for instance
@@ -263,6 +286,46 @@ fn a_foreign_instance_blocks_steadily_although_it_is_usually_marked_as_left() {
     assert!(matches!(&troubles[..], [one] if one.code == MigrationFault::ForeignInstances && one.text.contains("(z)")));
     scenario.run(65);
     assert_eq!((scenario.blocking(), scenario.bench.core.problems(scenario.bench.now)), (String::new(), Vec::new()));
+}
+
+#[test]
+fn a_foreign_instance_expires_while_the_secondary_is_down() {
+    let mut scenario = Scenario::new(MultiConfig { secondary: StoreKind::Etcd, ..MultiConfig::default() });
+    let is_reported = |scenario: &Scenario| {
+        scenario.bench.core.problems(scenario.bench.now).iter().any(|one| one.code == MigrationFault::ForeignInstances)
+    };
+    scenario.writers[1].push("z");
+    scenario.run(60);
+    scenario.is_down = true;
+    scenario.run(30);
+    assert!(is_reported(&scenario));
+    scenario.run(40);
+    assert!(!is_reported(&scenario));
+}
+
+#[test]
+fn a_slow_sample_does_not_replace_a_newer_one() {
+    let rings = [("ring".to_owned(), crate::ring::RingOptions::default())].into();
+    let config =
+        MultiConfig { secondary: StoreKind::Etcd, rings, parity_period: secs(100_000), ..MultiConfig::default() };
+    let mut scenario = Scenario::new(config);
+    scenario.run(15);
+    scenario.bench.wait(secs(5));
+    let slow: Vec<_> = scenario.bench.out.iter().filter_map(task).collect();
+    assert!(slow.iter().any(|one| matches!(one, (_, Side::B, Task::Get { .. }))), "{slow:?}");
+    let answer = |(id, side, request)| (id, scenario.stores.answer(side, &request, scenario.bench.now));
+    let responses: Vec<_> = slow.into_iter().map(answer).collect();
+
+    // A comparison finds a removal before the responses arrive.
+    let before = scenario.reason("heartbeats");
+    scenario.write(Side::B, "c", InstanceState::Left);
+    scenario.input(Input::ParityRequested { id: 1 });
+    let removed = scenario.reason("heartbeats");
+    assert!(removed != before && scenario.blocking().contains("heartbeats closed"), "{removed}");
+    for (id, response) in responses {
+        scenario.bench.task_done(id, Ok(response));
+        assert_eq!(scenario.reason("heartbeats"), removed);
+    }
 }
 
 #[test]
