@@ -32,6 +32,8 @@
 //!   ring (`join: false`), responds with 503 instead.
 //! - If an owner does not respond, the next owner is tried, provided that the request was never sent, or that its
 //!   method is idempotent (RFC 9110 §9.2.2) and its body is small. Other requests fail with 502.
+//! - For a request that is served locally, the layer allocates only its boxed future. It also increments one metric
+//!   counter that all threads share, so routing scales less well across threads than [`RingHandle::get`].
 //!
 //! For both layers:
 //!
@@ -59,7 +61,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use annulus_core::ring::{Operation, RingInstance, Snapshot, Strategy};
+use annulus_core::ring::{Operation, Replicas, Strategy};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::request::Parts;
@@ -196,9 +198,18 @@ impl Router {
     }
 
     fn remote_destination(&self, key: u32, head: &Parts) -> Option<Destination> {
-        let (ring, own) = (self.ring.current(), self.ring.own_id());
-        let owners = self.owners(&ring, key);
-        if own.is_some_and(|own| owners.iter().any(|owner| *owner.id == *own)) {
+        let (ring, own, operation) = (self.ring.current(), self.ring.own_id(), self.operation);
+        let (first, replicas) = if self.first_replica {
+            (ring.first_replica(key, operation).filter(|first| ring.is_healthy(&first.id, operation)), None)
+        } else {
+            (None, ring.replicas_with(key, operation, Strategy::IgnoreUnhealthy).ok())
+        };
+        let healthy = || first.into_iter().chain(replicas.iter().flat_map(Replicas::instances));
+        let fallback = if self.strict || healthy().next().is_some() { None } else { ring.owner(key, operation) };
+        // The instances that may serve the key, in the order in which to try them. They are collected only for
+        // forwarding, so that a local request does not allocate here.
+        let owners = || healthy().chain(fallback);
+        if own.is_some_and(|own| owners().any(|owner| *owner.id == *own)) {
             return None;
         }
         if hops(head) >= MAX_HOPS {
@@ -207,31 +218,14 @@ impl Router {
                 || Destination::Unavailable("request forwarded too often: nodes disagree about the ring".to_owned());
             return (own.is_none() || self.strict).then(disagree);
         }
-        if owners.is_empty() {
+        let addresses: Vec<_> = owners().map(|owner| owner.addr.clone()).collect();
+        if addresses.is_empty() {
             return Some(Destination::Unavailable(format!(
                 "no instance in ring {} can serve the request's key",
                 self.ring.name()
             )));
         }
-        Some(Destination::Owners(owners.into_iter().map(|owner| owner.addr.clone()).collect()))
-    }
-
-    /// Returns the instances that may serve a key, in the order in which to try them.
-    fn owners<'a>(&self, ring: &'a Snapshot, key: u32) -> Vec<&'a RingInstance> {
-        let operation = self.operation;
-        let mut owners: Vec<_> = if self.first_replica {
-            ring.first_replica(key, operation)
-                .filter(|first| ring.is_healthy(&first.id, operation))
-                .into_iter()
-                .collect()
-        } else {
-            let replicas = ring.replicas_with(key, operation, Strategy::IgnoreUnhealthy);
-            replicas.iter().flat_map(|replicas| replicas.instances()).collect()
-        };
-        if owners.is_empty() && !self.strict {
-            owners.extend(ring.owner(key, operation));
-        }
-        owners
+        Some(Destination::Owners(addresses))
     }
 
     /// Forwards the request, or rejects it if it has no destination.

@@ -7,10 +7,16 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use annulus::kv::{CasAction, Value};
+use annulus::routing::RouteLayer;
 use annulus::testing::{Cluster, RING};
 use annulus::{Operation, key_hash};
 use annulus_testkit::cluster::fleet::{self, Fleet, RING_KEY, until};
 use annulus_testkit::measure::large_ring;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::request::Parts;
+use axum::{Router, ServiceExt};
+use futures_util::FutureExt as _;
 
 #[test]
 fn lookups_allocate_only_once_per_snapshot_even_with_a_dead_instance() {
@@ -45,6 +51,29 @@ fn lookups_allocate_only_once_per_snapshot_even_with_a_dead_instance() {
     cluster.kill(4);
     cluster.until("it is unhealthy", || ring.snapshot().healthy_count(Operation::Write) == 4);
     check(&cluster);
+}
+
+/// Returns the number of allocations for a request that `service` serves immediately, after a first one as a warm-up.
+fn allocations_per_request<S: ServiceExt<Request>>(mut service: S) -> u64 {
+    let mut serve = || assert!(matches!(service.call(Request::new(Body::empty())).now_or_never(), Some(Ok(_))));
+    serve();
+    allocation_counter::measure(serve).count_total
+}
+
+#[test]
+fn routing_finds_the_local_owner_without_allocating() {
+    let cluster = Cluster::new(1);
+    let ring = cluster.node(0).ring(RING).unwrap();
+    for first_replica in [false, true] {
+        // A request without a key is served locally without a lookup.
+        let [with_key, without_key] = [Some(7), None].map(|key| {
+            let layer = RouteLayer::new(ring.clone(), move |_: &Parts| key);
+            let layer = if first_replica { layer.first_replica() } else { layer };
+            let app: Router = Router::new().fallback(async || "served").layer(layer);
+            allocations_per_request(app)
+        });
+        assert_eq!(with_key, without_key, "first_replica: {first_replica}");
+    }
 }
 
 /// Returns the bytes that the node's thread allocates to publish a new ring of 100 instances with this many tokens
