@@ -28,7 +28,7 @@ impl RawReads {
     }
 
     /// Returns the key's `ModifyIndex` if a successful response with these headers and this `X-Consul-Index` holds the
-    /// unaltered value. Otherwise pauses raw reads.
+    /// unaltered value. Otherwise pauses raw reads, and logs the first pause.
     pub(super) fn version(&self, headers: &HeaderMap, index: Option<u64>) -> Option<u64> {
         // Older versions of Consul guess the type from the value. A proxy that drops `?raw` causes `application/json`.
         let is_raw = headers.get(CONTENT_TYPE).is_some_and(|found| {
@@ -36,8 +36,15 @@ impl RawReads {
         });
         let is_intact = headers.contains_key(CONTENT_LENGTH) && !headers.contains_key(CONTENT_ENCODING);
         let version = index.filter(|index| *index > 0 && is_raw && is_intact);
-        if version.is_none() {
-            *self.failed.lock() = Some(Instant::now());
+        if version.is_none() && self.failed.lock().replace(Instant::now()).is_none() {
+            tracing::info!(
+                content_type = ?headers.get(CONTENT_TYPE),
+                content_length = ?headers.get(CONTENT_LENGTH),
+                content_encoding = ?headers.get(CONTENT_ENCODING),
+                ?index,
+                "cannot verify a raw response from Consul; reading JSON for {} s after each such response",
+                PAUSE.as_secs()
+            );
         }
         version
     }
