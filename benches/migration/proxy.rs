@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
+use annulus_testkit::measure::process_stats::Process;
 use annulus_testkit::servers::consul::Consul;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
@@ -16,9 +17,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 /// Maximum size of a request line and its headers, in bytes.
 const MAX_HEAD: usize = 64 * 1024;
-
-/// The unit of the CPU times in `/proc/PID/stat`.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The kinds of request. Each write follows one read; the other reads sample or compare the stores.
 const KINDS: [&str; 4] = ["watch", "read", "list", "write"];
@@ -41,7 +39,7 @@ struct Counts {
 /// The source of [`Reading`]s.
 pub(crate) struct Meter {
     counts: Arc<Counts>,
-    pid: u32,
+    consul: Process,
 }
 
 /// The totals at one moment.
@@ -51,14 +49,11 @@ pub(crate) struct Reading {
     bytes: [u64; 4],
     applied: u64,
     conflicts: u64,
-    cpu_ticks: u64,
+    cpu_seconds: f64,
 }
 
 impl Meter {
     pub(crate) fn read(&self) -> Result<Reading> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid))?;
-        // User and system time are the 12th and 13th fields after the program's name.
-        let times = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         Ok(Reading {
             at: Instant::now(),
@@ -66,7 +61,7 @@ impl Meter {
             bytes: self.counts.bytes.each_ref().map(load),
             applied: load(&self.counts.applied),
             conflicts: load(&self.counts.conflicts),
-            cpu_ticks: times.map(str::parse::<u64>).sum::<Result<u64, _>>()?,
+            cpu_seconds: self.consul.cpu_seconds()?,
         })
     }
 }
@@ -83,7 +78,7 @@ impl Reading {
             "consul_mb_per_s": (0..KINDS.len()).map(megabytes).sum::<f64>(),
             "consul_applied_per_s": rate(self.applied, before.applied),
             "consul_conflicts_per_s": rate(self.conflicts, before.conflicts),
-            "consul_cpu_percent": rate(self.cpu_ticks, before.cpu_ticks) / TICKS_PER_SECOND * 100.0,
+            "consul_cpu_percent": (self.cpu_seconds - before.cpu_seconds) / seconds * 100.0,
         });
         for (kind, name) in KINDS.iter().enumerate() {
             rates[format!("consul_{name}_requests_per_s")] = requests(kind).into();
@@ -104,7 +99,7 @@ pub(crate) async fn start(consul: &Consul) -> Result<(SocketAddr, Meter)> {
             tokio::spawn(async move { serve(client, upstream, &counts).await });
         }
     });
-    Ok((address, Meter { counts, pid: consul.pid() }))
+    Ok((address, Meter { counts, consul: Process::with_id(consul.pid()) }))
 }
 
 async fn serve(client: TcpStream, consul: SocketAddr, counts: &Counts) -> Result<()> {

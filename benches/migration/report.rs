@@ -80,9 +80,9 @@ impl Report {
                 table.row(if row == 0 { phase_title } else { "" }, cells);
             }
         }
-        let traffic = |program| Samples::field(self.windows(HEADLINE_SIZE, program, "mirror"), "consul_mb_per_s");
-        table.headline("consul-bytes-annulus", &traffic("annulus").plain());
-        table.headline("consul-bytes-dskit", &traffic("dskit").plain());
+        let cpu = |program| Samples::field(self.windows(HEADLINE_SIZE, program, "mirror"), "consul_cpu_percent");
+        table.headline("consul-cpu-annulus", &cpu("annulus").plain());
+        table.headline("consul-cpu-dskit", &cpu("dskit").plain());
         table
     }
 

@@ -17,9 +17,10 @@ use crate::workload::{NAMES, SHARD, TENANTS, fresh_keys};
 const CALLS_PER_RUN: u32 = if cfg!(debug_assertions) { 2000 } else { 200_000 };
 
 /// Calls before a measurement, enough to cache every tenant's shard and to index one.
-pub(crate) const WARM_UP: u32 = 2 * TENANTS;
+const WARM_UP: u32 = 2 * TENANTS;
 
-/// Runs per round. A round's figure is their median.
+/// Runs per round. A round's figure is their median, which excludes the first run, in which all tenants' shards become
+/// busy enough to be indexed.
 const RUNS: usize = 7;
 
 /// A function that makes a call the given number of times.
@@ -39,6 +40,12 @@ pub(crate) const CALLS: &[(&str, Call)] = &[
     ("shard_get", |subject, count| {
         let shard = subject.ring.shuffle_shard(&subject.tenants[0], SHARD);
         repeat(count, |key| shard.get(scramble(key), Operation::Write));
+    }),
+    ("tenant_get", |subject, count| {
+        repeat(count, |number| {
+            let shard = subject.ring.shuffle_shard(&subject.tenants[(number % TENANTS) as usize], SHARD);
+            shard.get(scramble(number), Operation::Write)
+        });
     }),
     ("partition_get", |subject, count| repeat(count, |key| subject.partitions.partition_for_key(scramble(key)))),
     ("partition_shard_known", |subject, count| {

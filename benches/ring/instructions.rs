@@ -10,14 +10,18 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 use crate::Size;
-use crate::calls::{CALLS, Call, WARM_UP};
+use crate::calls::{CALLS, Call};
 use crate::subject::Subject;
 
 /// The number of calls over which instructions are averaged.
 const COUNTED_CALLS: u32 = 20_000;
 
+/// The number of distinct tenants, as in `dskit-ring-bench -only`. Indexing all tenants' shards is slow under valgrind.
+const COUNTED_TENANTS: usize = 16;
+
 /// The calls that `dskit-ring-bench -only` can make.
-const DSKIT_CALLS: [&str; 5] = ["get", "shard_known", "shard_get", "partition_get", "partition_shard_known"];
+const DSKIT_CALLS: [&str; 6] =
+    ["get", "shard_known", "tenant_get", "shard_get", "partition_get", "partition_shard_known"];
 
 /// Instructions per call, by the name of the call's figure. Empty if they were not measured.
 #[derive(Default)]
@@ -27,10 +31,11 @@ pub(crate) struct Counts {
 }
 
 /// Makes each call `count` times, after a warm-up.
-pub(crate) fn run_calls(subject: &Subject, count: u32) {
+pub(crate) fn run_calls(mut subject: Subject, count: u32) {
+    subject.tenants = subject.tenants[..COUNTED_TENANTS].iter().cycle().take(subject.tenants.len()).cloned().collect();
     for (_, call) in CALLS {
-        call(subject, WARM_UP);
-        counted(subject, *call, count);
+        call(&subject, COUNTED_CALLS);
+        counted(&subject, *call, count);
     }
 }
 

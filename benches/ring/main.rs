@@ -54,7 +54,7 @@ struct Options {
     #[arg(long)]
     no_instructions: bool,
     /// Number of alternating rounds. Each figure is the median over all rounds.
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
     /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
@@ -96,7 +96,7 @@ fn main() -> Result<()> {
     let options = Options::parse();
     if let Some(count) = options.lookups {
         for size in options.sizes {
-            instructions::run_calls(&Subject::start(size)?, count);
+            instructions::run_calls(Subject::start(size)?, count);
         }
         return Ok(());
     }

@@ -23,7 +23,8 @@ const LOOKUPS: &[Row] = &[
     ("owner", "`RingHandle::owner`", None),
     ("view", "`RingView::get`", None),
     ("shard_known", "`RingHandle::shuffle_shard`, cached", Some("dskit `ShuffleShard`, cached")),
-    ("shard_get", "`Shard::get`", Some("dskit `Get` in a shard")),
+    ("tenant_get", "`shuffle_shard(tenant, 15).get(key)`, 1,000 tenants", Some("dskit `ShuffleShard` and `Get`")),
+    ("shard_get", "`Shard::get` in one held shard", Some("dskit `Get` in one held shard")),
     ("partition_get", "`PartitionRingHandle::partition_for_key`", Some("dskit `ActivePartitionForKey`")),
     (
         "partition_shard_known",

@@ -32,6 +32,9 @@ func runOnly(desc *ring.Desc, name string, count uint32) {
 			_, err = r.ring.Get(measure.Scramble(number), ring.Write, instances, hosts, zones)
 		case "shard_known":
 			r.ring.ShuffleShard(names[number%countedTenants], shardSize)
+		case "tenant_get":
+			shard := r.ring.ShuffleShard(names[number%countedTenants], shardSize)
+			_, err = shard.Get(measure.Scramble(number), ring.Write, instances, hosts, zones)
 		case "shard_get":
 			_, err = shard.Get(measure.Scramble(number), ring.Write, instances, hosts, zones)
 		case "partition_get":

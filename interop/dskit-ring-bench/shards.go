@@ -57,6 +57,15 @@ func chooseShards(figures map[string]float64, desc *ring.Desc, remembering *read
 		}
 	}) / lookups
 
+	figures["tenant_get"] = measure.Nanos(measure.Nothing, func(struct{}) {
+		first := freshKeys()
+		for key := first; key < first+tenants; key++ {
+			shard := remembering.ring.ShuffleShard(names[key%tenants], shardSize)
+			_, err := shard.Get(measure.Scramble(key), ring.Write, instances, hosts, zones)
+			measure.Check(err)
+		}
+	}) / tenants
+
 	figures["batch_100"] = batch(remembering, 100)
 	figures["batch_5000"] = batch(remembering, 5000)
 
