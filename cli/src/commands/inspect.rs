@@ -45,11 +45,12 @@ use crate::output::log::print_stderr;
 use crate::output::{Format, clear_screen, compact_json, escape, print_text};
 
 const EXIT_UNSAFE: u8 = 1;
+const EXIT_BAD_INPUT: u8 = 2;
 const EXIT_UNKNOWN: u8 = 3;
 
 const AFTER_HELP: &str = "\
-Exit codes: 0 safe, 1 unsafe, 3 unknown. For Annulus nodes there is no verdict, and 0
-means that --save or --against read every ring.
+Exit codes: 0 safe, 1 unsafe, 2 invalid option or file, 3 unknown. For Annulus nodes
+there is no verdict, and 0 means that --save or --against read every ring.
 
 Examples:
   annulus inspect http://ingester-0:8080 --http-port 8080
@@ -108,7 +109,7 @@ pub(crate) struct Inspect {
         value_parser = bounded_duration)]
     watch: Option<Duration>,
 
-    /// Save the owners of all keys to this file, for a later run with --against.
+    /// Save the owners of all keys to this file, for a later run with --against. With --watch, the file is saved once.
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 
@@ -138,7 +139,18 @@ struct Outcome {
 }
 
 impl Inspect {
+    /// Runs the command. A local error has its own exit code, because 1 means "unsafe".
     pub(crate) async fn run(self, ca_cert: Option<&Path>, output: Format) -> anyhow::Result<ExitCode> {
+        match self.report(ca_cert, output).await {
+            Err(error) if !crate::output::is_broken_pipe(&error) => {
+                print_stderr(&format!("annulus: {}", crate::format_error(&error)));
+                Ok(EXIT_BAD_INPUT.into())
+            }
+            result => result,
+        }
+    }
+
+    async fn report(self, ca_cert: Option<&Path>, output: Format) -> anyhow::Result<ExitCode> {
         // Check all local input before the first request.
         let earlier = self.against.as_deref().map(baseline::load).transpose()?;
         self.save.as_deref().map(baseline::check_writable).transpose()?;
@@ -147,7 +159,7 @@ impl Inspect {
         let access = Access::new(&self.access, self.timeout)?;
         let context = Context { options: &self, access, http, contacts: Contacts::default() };
 
-        let mut is_first = true;
+        let (mut is_first, mut to_save) = (true, self.save.as_deref());
         loop {
             let Outcome { mut json, mut text, mut exit_code, ownership } = context.inspect(&targets, output).await?;
             json["contacted"] = context.contacts.to_json();
@@ -159,10 +171,13 @@ impl Inspect {
             if !std::mem::take(&mut is_first) {
                 clear_screen(output)?;
             }
-            let saved = self.save.as_deref().map(|file| baseline::save(file, ownership.as_ref()));
-            if let Some(Err(error)) = saved {
-                print_stderr(&format!("annulus: {}", escape(&format!("{error:#}"))));
-                exit_code = if exit_code == 0 { EXIT_UNKNOWN } else { exit_code };
+            match to_save.map(|file| baseline::save(file, ownership.as_ref())) {
+                Some(Err(error)) => {
+                    print_stderr(&format!("annulus: {}", escape(&format!("{error:#}"))));
+                    exit_code = if exit_code == 0 { EXIT_UNKNOWN } else { exit_code };
+                }
+                // Later rounds of --watch must not replace the baseline.
+                Some(Ok(())) | None => to_save = None,
             }
             let printed = print_text(&if output == Format::Json { compact_json(&json) } else { text });
             match self.watch {

@@ -56,6 +56,12 @@ impl Server {
         let unusable = |reason: &str| format!("the address of {kind} in /config {reason}; pass --{kind} ADDRESS");
         for address in &server.addresses {
             contacts::check(address, is_local, timeout).await.map_err(|reason| unusable(&reason))?;
+            if contacts::is_loopback(address, timeout).await {
+                context.contacts.note(&format!(
+                    "{address} is taken to be the process's {kind}, because the process is on loopback too; \
+                     if its URL is a port forward, pass --{kind}"
+                ));
+            }
         }
         let first = server.addresses.first().ok_or_else(|| unusable("is empty"))?;
         let reader = if kind == StoreKind::Consul {
