@@ -16,11 +16,7 @@ use crate::workload::{NAMES, SHARD, TENANTS, fresh_keys};
 /// Calls per thread and run, enough to make thread startup negligible. Unoptimised builds only check that they work.
 const CALLS_PER_RUN: u32 = if cfg!(debug_assertions) { 2000 } else { 200_000 };
 
-/// Calls before a measurement, enough to cache every tenant's shard and to index one.
-const WARM_UP: u32 = 2 * TENANTS;
-
-/// Runs per round. A round's figure is their median, which excludes the first run, in which all tenants' shards become
-/// busy enough to be indexed.
+/// Runs per round. A round's figure is their median.
 const RUNS: usize = 7;
 
 /// A function that makes a call the given number of times.
@@ -97,7 +93,8 @@ pub(crate) fn measure(subject: &Subject, figures: &mut Value) {
 fn run(subject: &Subject, call: Call, threads: usize) -> f64 {
     let ready = Barrier::new(threads);
     let timed = || {
-        call(subject, WARM_UP);
+        // A new thread starts on a core whose cache does not hold the ring, so every thread makes an untimed run first.
+        call(subject, CALLS_PER_RUN);
         ready.wait();
         let start = Instant::now();
         call(subject, CALLS_PER_RUN);
