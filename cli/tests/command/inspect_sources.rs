@@ -6,6 +6,7 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
@@ -212,13 +213,16 @@ fn faulty_endpoints_give_unknown_with_the_reason() {
 }
 
 #[test]
-fn a_load_balancer_and_processes_that_disagree_give_unknown() {
+fn a_load_balancer_and_processes_that_disagree_are_not_safe() {
     let (config, mut requests) = (cortex_config(&consul(), None), 0);
     let first = cortex(config.clone(), "1-wired");
     let other_consul = cortex(cortex_config(&consul(), None), "1-wired");
     inspect(&[&first.host, &other_consul.host]).assert_unknown("name different consul servers");
     let other_prefix = cortex(config.replace("prefix: collectors/", "prefix: another/"), "1-wired");
-    inspect(&[&first.host, &other_prefix.host]).assert_unknown("inspect one cluster at a time");
+    let run = inspect(&[&first.host, &other_prefix.host]);
+    assert!(run.code == 1 && run.stdout.contains("prefix differs"), "{}", run.stdout);
+    let mimir = cortex("target: compactor\ningester: { ring: { kvstore: { store: inmemory } } }".to_owned(), "1-wired");
+    inspect(&[&first.host, &mimir.host]).assert_unknown("inspect one cluster at a time");
     let alias = cortex(config.clone(), "1-wired");
     assert_eq!(inspect(&[&first.host, &alias.host]).json()["processes"].as_array().unwrap().len(), 1);
 
@@ -311,9 +315,20 @@ fn an_annulus_fleet_is_saved_and_compared_through_its_api_and_through_encrypted_
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("before.json").to_str().unwrap().to_owned();
     let missing = inspect(&[first.http(), "--against", &file]);
-    assert!(missing.code == 1 && !missing.stderr.contains("contacting"), "{}", missing.stderr);
+    assert!(missing.code == 2 && !missing.stderr.contains("contacting"), "{}", missing.stderr);
     assert_eq!(inspect(&[first.http()]).code, 3);
     assert_eq!(inspect(&[first.http(), "--save", &file]).code, 0);
+
+    // --watch keeps its first reading.
+    let watched = directory.path().join("watched.json");
+    let mut watch = annulus_command();
+    watch.args(["inspect", first.http(), "--watch=0s", "--output", "json", "--save"]).arg(&watched);
+    let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+    let mut rounds = BufReader::new(watch.stdout.take().unwrap()).lines();
+    rounds.next().unwrap().unwrap();
+    std::fs::remove_file(&watched).unwrap();
+    assert_eq!(rounds.take(2).count(), 2);
+    assert!(watch.wait().unwrap().success() && !watched.exists());
 
     let seed = gossip_address(&first);
     let _second = node("b", &format!("{settings}, join_members: ['{seed}']"));
