@@ -16,10 +16,12 @@
 //! - `observation`: the heartbeats and differences seen in one ring's samples.
 //! - `stage`, `fleet`: the stage of each process, of each ring and of the fleet.
 //! - `gates`, `label`: the conditions of the next step, and the rounds of the cluster label.
+//! - `convergence`: the stage on which a fleet between stages should settle.
 //! - `advice`: the YAML for a step.
 //! - `ownership`: saved token ownership, and the key movement between two saved states.
 
 mod advice;
+mod convergence;
 mod fleet;
 mod gates;
 mod input;
@@ -55,7 +57,8 @@ use crate::migration::Peer;
 /// 1. Add the processes and any further rings.
 /// 2. Record each process's metrics.
 /// 3. Record the gossip members and every ring. Repeat this for as long as [`Inspection::next_sample`] returns a delay.
-/// 4. Record the metrics again, and call [`Inspection::report`].
+/// 4. Record the metrics again. Repeat this for as long as [`Inspection::next_scrape`] returns a delay.
+/// 5. Call [`Inspection::report`].
 ///
 /// Only the latest sample of each ring and store is kept, so memory does not grow with the number of samples.
 #[derive(Debug, Default)]
@@ -72,6 +75,8 @@ struct Endpoint {
     first_metrics: Option<Result<Metrics, String>>,
     /// The latest scrape after the first.
     last_metrics: Option<Result<Metrics, String>>,
+    /// The number of scrapes.
+    scraped: u64,
 }
 
 #[derive(Debug, Default)]
@@ -110,7 +115,8 @@ impl Inspection {
                 self.rings.entry(ring.spec.key.clone()).or_default().configure(ring);
             }
         }
-        self.processes.insert(url.to_owned(), Endpoint { process, first_metrics: None, last_metrics: None });
+        self.processes
+            .insert(url.to_owned(), Endpoint { process, first_metrics: None, last_metrics: None, scraped: 0 });
     }
 
     /// Adds a ring that need not belong to any added process. Its known settings replace those of the processes.
@@ -123,6 +129,7 @@ impl Inspection {
     /// Records a scrape of an added process. Call it before the first sample and after the last.
     pub fn record_metrics(&mut self, url: &str, metrics: Result<Metrics, String>) {
         let Some(endpoint) = self.processes.get_mut(url) else { return };
+        endpoint.scraped += 1;
         match endpoint.first_metrics {
             None => endpoint.first_metrics = Some(metrics),
             Some(_) => endpoint.last_metrics = Some(metrics),
@@ -164,6 +171,13 @@ impl Inspection {
     pub fn next_sample(&self, now: Now) -> Option<Duration> {
         let fleet = Fleet::of(self);
         fleet.rings.iter().filter_map(|ring| ring.next_sample(now)).min()
+    }
+
+    /// Returns the delay until the metrics should be recorded once more, or `None` if they suffice. Further scrapes
+    /// separate a process whose mirror writes keep failing from one that lost a few races.
+    #[must_use]
+    pub fn next_scrape(&self) -> Option<Duration> {
+        gates::next_scrape(&Fleet::of(self))
     }
 
     /// Returns the live instances that belong to no added process, in id order.

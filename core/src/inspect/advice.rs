@@ -3,17 +3,28 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::fleet::{Fleet, RingView, User};
-use super::input::Program;
+use super::gates::gossiping;
+use super::input::{Process, ProcessRing, Program};
 use super::label::LabelRound;
 use super::observation::Store;
 use super::report::{Change, ConfigFile};
 use super::stage::{Stage, Step};
+use crate::kv::StoreKind;
 
 /// The placeholder for a cluster label.
 const LABEL: &str = "ENVIRONMENT.APPLICATION";
 
 const RESTART: &str = "Merge this into the configuration of every process that registers in or reads these \
     rings, and restart the processes one at a time. A command-line flag takes precedence over the file.";
+
+const NEW_LABEL: &str = "No cluster_label is included, because the configuration shows that other processes may gossip \
+    already, and a label would cut them off. If none does, set one now: adding it later takes three more restarts. If \
+    some do, use their label and join_members.";
+
+const LOKI_INHERITANCE: &str = "With join_members set, Loki's rings inherit nothing from the ingester's ring, and \
+    every ring without an explicit store moves to memberlist at once. Unless you use common.ring, give each ring its \
+    own store, store address, token, TLS, heartbeat and instance settings. Check that any address above suits every \
+    host.";
 
 /// YAML settings by the path of their block. Each setting is a relative path and a YAML value.
 type Blocks<'a> = BTreeMap<&'a str, Vec<(&'static str, String)>>;
@@ -29,17 +40,31 @@ pub(super) fn reach<'a>(
     for ring in &fleet.rings {
         let Some(target) = target(ring) else { continue };
         for user in ring.users.iter().filter(|user| user.stage.is_ok_and(|stage| stage != target)) {
-            if !user.follows_runtime_file() || matches!(target, Stage::Wired | Stage::Finished) {
-                restarts.entry(target).or_default().push((ring, user));
-            } else if user.stage == Ok(Stage::Solo) {
-                restarts.entry(Stage::Wired).or_default().push((ring, user));
-            } else {
+            if is_reloadable(user) && target.is_multi() {
                 reloads.push((target, ring));
+            } else {
+                restarts.entry(target).or_default().push((ring, user));
             }
         }
     }
+    // One runtime file governs all rings, so it must not flip, seal or roll back a ring that is not meant to move.
+    let stage = reloads.iter().map(|(stage, _)| *stage).max();
+    let would_move = |ring: &RingView<'a>| {
+        let planned = target(ring);
+        let reloading = ring.users.iter().filter(|user| is_reloadable(user));
+        let mut intended = reloading.map(|user| planned.or_else(|| user.stage.ok()));
+        intended.any(|intended| intended != stage && intended.max(stage) >= Some(Stage::Flipped))
+    };
+    if fleet.rings.iter().any(would_move) {
+        reloads.clear();
+    }
     let restarts = restarts.into_iter().map(|(stage, users)| static_change(fleet, stage, &users, label));
     runtime_change(fleet, &reloads).into_iter().chain(restarts).collect()
+}
+
+/// Returns `true` if the runtime file can change the stage at which the process has its ring.
+fn is_reloadable(user: &User<'_>) -> bool {
+    user.follows_runtime_file() && user.stage.is_ok_and(Stage::is_multi)
 }
 
 fn runtime_change(fleet: &Fleet<'_>, rings: &[(Stage, &RingView<'_>)]) -> Option<Change> {
@@ -49,7 +74,11 @@ fn runtime_change(fleet: &Fleet<'_>, rings: &[(Stage, &RingView<'_>)]) -> Option
     let settings = vec![("primary", primary.to_owned()), ("mirror_enabled", stage.mirrors().to_string())];
     Some(Change {
         file: ConfigFile::Runtime,
-        purpose: purpose(fleet, stage),
+        purpose: if stage == Stage::Wired {
+            format!("Read and write only {}", fleet.old_store_name())
+        } else {
+            purpose(fleet, stage)
+        },
         rings: keys(rings.iter().map(|(_, ring)| ring.key)),
         yaml: yaml(&Blocks::from([("multi_kv_config", settings)])),
         notes: vec!["Put this in the runtime file of every process. It takes effect without a restart.".to_owned()],
@@ -60,37 +89,49 @@ fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User
     let mut blocks = Blocks::new();
     for (ring, user) in users {
         let (primary, secondary) = stores(stage, ring);
-        let settings = if stage == Stage::Finished {
-            vec![("store", primary.to_owned())]
-        } else {
+        let settings = if stage.is_multi() {
             vec![
                 ("store", "multi".to_owned()),
                 ("multi.primary", primary.to_owned()),
                 ("multi.secondary", secondary.to_owned()),
                 ("multi.mirror_enabled", stage.mirrors().to_string()),
             ]
+        } else {
+            vec![("store", primary.to_owned())]
         };
         blocks.insert(&user.ring.path, settings);
     }
     let mut notes = vec![RESTART.to_owned()];
-    let joining: Vec<_> =
-        users.iter().map(|(_, user)| user.node.process).filter(|process| !process.gossips()).collect();
+    let joining: Vec<&Process> =
+        users.iter().map(|(_, user)| user.node).filter(|node| !node.gossips()).map(|node| node.process).collect();
     let mut gossip = Vec::new();
-    // A process that joins a cluster without a label must not have one, or it could not communicate.
-    let is_first = !fleet.nodes.iter().any(|node| node.process.gossips());
-    let lacks_label = joining.iter().any(|process| process.gossip.label.as_deref() == Some(""));
-    if lacks_label && (is_first || label.is_some()) {
-        gossip.push(("cluster_label", quoted(label.unwrap_or(LABEL))));
-        notes.extend(label.is_none().then(|| format!("Replace {LABEL} with a name that no other cluster uses.")));
+    if joining.iter().any(|process| process.gossip.label.as_deref() == Some("")) {
+        // A process that joins a cluster without a label must not have one, or it could not communicate. The cluster
+        // may consist of processes that were not queried.
+        let is_first = !fleet.nodes.iter().any(|node| node.process.mentions_gossip())
+            && fleet.members.is_none_or(|members| members.latest.is_err());
+        match label {
+            Some(label) => gossip.push(("cluster_label", quoted(label))),
+            None if is_first => {
+                gossip.push(("cluster_label", quoted(LABEL)));
+                notes.push(format!("Replace {LABEL} with a name that no other cluster uses."));
+            }
+            None => notes.extend(gossiping(fleet).is_empty().then(|| NEW_LABEL.to_owned())),
+        }
     }
     if joining.iter().any(|process| !process.gossip.has_join_members) {
         gossip.push(("join_members", "[\"dns+GOSSIP_HOST:7946\"]".to_owned()));
         notes.push("Replace GOSSIP_HOST with a name that resolves to the addresses of the processes.".to_owned());
         if joining.iter().any(|process| process.program == Program::Loki) {
-            let note = "With join_members set, Loki moves every ring without an explicit store to memberlist at once. \
-                        Set the store of every ring.";
-            notes.push(note.to_owned());
+            keep_loki_stores(fleet, &mut blocks);
+            notes.push(LOKI_INHERITANCE.to_owned());
         }
+    }
+    if users.iter().any(|(_, user)| user.stage == Ok(Stage::Finished)) {
+        notes.push(format!(
+            "Restore the address and credentials of {} where they were removed.",
+            fleet.old_store_name()
+        ));
     }
     if !gossip.is_empty() {
         blocks.insert("memberlist", gossip);
@@ -107,7 +148,9 @@ fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User
             }
             notes.push("An HA tracker has its own kvstore setting, which this migration does not change.".to_owned());
         }
-        _ if !users.iter().any(follows) => notes.push("These rings do not follow a runtime file.".to_owned()),
+        _ if stage.is_multi() && !users.iter().any(follows) => {
+            notes.push("These rings do not follow a runtime file.".to_owned())
+        }
         _ => {}
     }
     Change {
@@ -116,6 +159,35 @@ fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User
         rings: keys(users.iter().map(|(ring, _)| ring.key)),
         yaml: yaml(&blocks),
         notes,
+    }
+}
+
+/// Writes out the store settings that Loki's rings may have inherited. Without `common.ring`, they copy the ingester's
+/// ring only while `join_members` is empty. Afterwards they default to memberlist, another prefix and `localhost`.
+fn keep_loki_stores<'a>(fleet: &Fleet<'a>, blocks: &mut Blocks<'a>) {
+    let mut by_path = BTreeMap::<&str, Vec<&ProcessRing>>::new();
+    for ring in fleet.nodes.iter().flat_map(|node| node.process.rings.iter().chain(&node.process.other_rings)) {
+        by_path.entry(&ring.path).or_default().push(ring);
+    }
+    for (path, rings) in by_path {
+        let Some(&first) = rings.iter().find(|ring| ring.store.is_remote()) else { continue };
+        if rings.iter().all(|ring| ring.store == first.store) {
+            blocks.entry(path).or_insert_with(|| vec![("store", first.store.to_string())]);
+        }
+        let Some(settings) = blocks.get_mut(path).filter(|_| !path.starts_with("ingester.")) else { continue };
+        if rings.iter().all(|ring| ring.prefix == first.prefix) {
+            settings.push(("prefix", quoted(&first.prefix)));
+        }
+        // An address that differs between processes, or that contains a password, is left to the operator.
+        let is_printable = rings.iter().all(|ring| ring.addresses == first.addresses)
+            && first.addresses.iter().all(|address| !address.contains('@'));
+        match (first.store, &first.addresses[..]) {
+            (StoreKind::Consul, [host]) if is_printable => settings.push(("consul.host", quoted(host))),
+            (StoreKind::Etcd, [_, ..]) if is_printable => {
+                settings.push(("etcd.endpoints", serde_json::Value::from(first.addresses.clone()).to_string()));
+            }
+            _ => {}
+        }
     }
 }
 
@@ -148,7 +220,8 @@ fn stores(stage: Stage, ring: &RingView<'_>) -> (&'static str, &'static str) {
 fn purpose(fleet: &Fleet<'_>, stage: Stage) -> String {
     let old = fleet.old_store_name();
     let mut text = match stage {
-        Stage::Solo | Stage::Wired => Step::Wire.describe(old),
+        Stage::Solo => format!("use only {old}"),
+        Stage::Wired => Step::Wire.describe(old),
         Stage::Dual => format!("read {old} and write to both stores"),
         Stage::Flipped => "read memberlist and write to both stores".to_owned(),
         Stage::Sealed => Step::Seal.describe(old),

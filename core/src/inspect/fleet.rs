@@ -112,6 +112,20 @@ impl Stages {
 }
 
 impl<'a> Node<'a> {
+    /// Iterates over the rings that the process's target uses, and those for which its metrics have a client.
+    pub(super) fn rings(self) -> impl Iterator<Item = &'a ProcessRing> {
+        let clients = self.endpoint.metrics().map_or(&[][..], |metrics| metrics.clients.as_slice());
+        let revealed = self.process.other_rings.iter().filter(move |ring| {
+            ring.store == StoreKind::Multi && clients.iter().any(|client| client.is_of(&ring.spec.key))
+        });
+        self.process.rings.iter().chain(revealed)
+    }
+
+    /// Returns `true` if the process must be a gossip member.
+    pub(super) fn gossips(self) -> bool {
+        self.process.gossip.is_needed || self.rings().any(ProcessRing::has_gossip)
+    }
+
     /// Returns the process's id in the first ring in which it registers.
     pub(super) fn instance(self) -> Option<&'a str> {
         self.process.rings.iter().find_map(|ring| ring.instance_id.as_deref())
@@ -144,7 +158,7 @@ impl<'a> RingView<'a> {
     fn of(key: &'a str, ring: &'a Ring, nodes: &[Node<'a>]) -> Self {
         let mut users = Vec::<User<'a>>::new();
         for &node in nodes {
-            users.extend(node.process.rings.iter().filter(|ring| ring.spec.key == key).map(|ring| User {
+            users.extend(node.rings().filter(|ring| ring.spec.key == key).map(|ring| User {
                 node,
                 ring,
                 stage: Stage::of(node.process, ring, node.endpoint.metrics()),

@@ -3,12 +3,15 @@
 //! A gate that a node also evaluates for itself has the same name here, and the same message where that applies.
 
 mod members;
+mod mirroring;
 mod processes;
 mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use self::members::all_queried;
+pub(super) use self::members::{all_queried, gossiping};
+pub(super) use self::mirroring::next_scrape;
+pub(super) use self::processes::stages;
 use super::fleet::{Fleet, RingView};
 use super::report::GateReport;
 pub(super) use crate::migration::gates::{HEARTBEATS, MEMBERS, MIRRORING, OTHERS, PARITY};
@@ -22,14 +25,18 @@ pub(super) const FOREIGN: &str = "foreign";
 pub(super) const AGREEMENT: &str = "agreement";
 pub(super) const RUNTIME: &str = "runtime";
 pub(super) const LABEL: &str = "label";
+pub(super) const READERS: &str = "readers";
 
 /// The names of all gates, in the order in which a report lists them.
-pub const GATES: &[&str] =
-    &[SOURCES, STAGE, AGREEMENT, RUNTIME, LABEL, RING, HEALTH, MEMBERS, MIRRORING, HEARTBEATS, FOREIGN, PARITY, OTHERS];
+pub const GATES: &[&str] = &[
+    SOURCES, STAGE, AGREEMENT, RUNTIME, LABEL, RING, HEALTH, MEMBERS, MIRRORING, HEARTBEATS, FOREIGN, PARITY, OTHERS,
+    READERS,
+];
 
-/// Evaluates every gate that applies, except for `label`.
+/// Evaluates every gate that applies, except for `label` and `stage`.
 pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     let mut gates = processes::evaluate(fleet);
+    gates.extend(fleet.rings.iter().filter_map(mirroring::evaluate));
     gates.extend(stores::evaluate(fleet));
     gates.extend(members::evaluate(fleet));
     gates

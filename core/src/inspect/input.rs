@@ -43,6 +43,11 @@ pub struct Process {
     pub program: Program,
     /// The rings that the process registers in or reads.
     pub rings: Vec<ProcessRing>,
+    /// The other enabled rings in its configuration. The process counts as a reader of such a ring if its metrics have
+    /// a client for it, because the rings that a target reads vary between versions.
+    pub other_rings: Vec<ProcessRing>,
+    /// Whether the process runs a querier.
+    pub is_querier: bool,
     /// The `memberlist` section.
     pub gossip: GossipSettings,
     /// Whether `runtime_config.file` is set.
@@ -60,6 +65,8 @@ pub struct GossipSettings {
     pub verification_disabled: bool,
     /// Whether `join_members` is set.
     pub has_join_members: bool,
+    /// Whether a ring that the process's target uses needs memberlist. These programs start it only on demand.
+    pub is_needed: bool,
 }
 
 /// One ring in a process's static configuration.
@@ -73,6 +80,10 @@ pub struct ProcessRing {
     pub instance_id: Option<String>,
     /// The value of `store`.
     pub store: StoreKind,
+    /// The value of `prefix`.
+    pub prefix: String,
+    /// Consul's address or etcd's endpoints, if the ring uses either.
+    pub addresses: Vec<String>,
     /// The value of `multi.primary`.
     pub primary: Option<StoreKind>,
     /// The value of `multi.secondary`.
@@ -130,7 +141,9 @@ pub struct RuntimeFile {
 /// The `multikv_*` metrics of one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MultiClient {
-    /// The key of the client's ring. A client with `None` applies to every ring that has no client of its own.
+    /// The `kv_name` label. A client without one applies to every ring that has no client of its own.
+    pub name: String,
+    /// The key of the client's ring, if it is known.
     pub ring: Option<String>,
     /// The store that the client reads.
     pub primary: StoreKind,
@@ -165,9 +178,9 @@ impl Process {
             }
     }
 
-    /// Returns `true` if the process runs memberlist. These programs start it only when a ring needs it.
-    pub(super) fn gossips(&self) -> bool {
-        self.rings.iter().any(|ring| ring.stores().any(|store| store == StoreKind::Memberlist))
+    /// Returns `true` if the configuration suggests that this process or another one runs memberlist.
+    pub(super) fn mentions_gossip(&self) -> bool {
+        self.gossip.is_needed || self.gossip.has_join_members || self.other_rings.iter().any(ProcessRing::has_gossip)
     }
 }
 
@@ -175,6 +188,10 @@ impl ProcessRing {
     /// Returns the store that the migration leaves, if the configuration still has it.
     pub(super) fn old_store(&self) -> Option<StoreKind> {
         self.stores().find(|store| store.is_remote())
+    }
+
+    pub(super) fn has_gossip(&self) -> bool {
+        self.stores().any(|store| store == StoreKind::Memberlist)
     }
 
     pub(super) fn stores(&self) -> impl Iterator<Item = StoreKind> + use<> {
@@ -185,10 +202,15 @@ impl ProcessRing {
 }
 
 impl Metrics {
-    /// Returns the clients of the ring with this key, or else the clients whose ring is not known.
+    /// Returns the clients of the ring with this key, or else the clients without a name.
     pub(super) fn clients_of(&self, key: &str) -> Vec<&MultiClient> {
-        let of = |ring: Option<&str>| self.clients.iter().filter(|client| client.ring.as_deref() == ring).collect();
-        let own: Vec<_> = of(Some(key));
-        if own.is_empty() { of(None) } else { own }
+        let own: Vec<_> = self.clients.iter().filter(|client| client.is_of(key)).collect();
+        if own.is_empty() { self.clients.iter().filter(|client| client.name.is_empty()).collect() } else { own }
+    }
+}
+
+impl MultiClient {
+    pub(super) fn is_of(&self, key: &str) -> bool {
+        self.ring.as_deref() == Some(key)
     }
 }

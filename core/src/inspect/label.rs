@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::fleet::Fleet;
-use super::gates::{Check, LABEL, all_queried, group, minority};
+use super::gates::{Check, LABEL, all_queried, gossiping, group, minority};
 use super::report::{GateReport, Verdict};
 use super::stage::Stage;
 use crate::migration::GateState::Closed;
@@ -79,7 +79,7 @@ impl Labels {
     pub(super) fn of(fleet: &Fleet<'_>) -> Self {
         let mut check = Check::of_fleet(LABEL);
         let (mut processes, mut unsupported) = (Vec::new(), Vec::new());
-        for node in fleet.nodes.iter().filter(|node| node.process.gossips()) {
+        for node in gossiping(fleet) {
             let gossip = &node.process.gossip;
             match gossip.label.as_deref() {
                 Some(label) => {

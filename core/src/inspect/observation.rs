@@ -54,7 +54,7 @@ impl Store {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
     /// The interval at which timestamps advance: at least a second.
-    period: Duration,
+    pub(super) period: Duration,
     /// Whether `period` is configured, rather than assumed or measured.
     is_configured: bool,
     /// Whether instances write heartbeats at all.
@@ -342,6 +342,12 @@ impl StoreLog {
 
     fn step(&self, id: &str) -> Option<u64> {
         self.heartbeats.get(id)?.step
+    }
+
+    /// Iterates over the instances whose heartbeats advanced, and those that appeared or disappeared. The latter
+    /// include instances whose entries another process's mirror writes keep removing.
+    pub(super) fn changing(&self) -> impl Iterator<Item = &str> {
+        self.heartbeats.iter().filter(|(_, one)| one.step.is_some() || one.is_new).map(|(id, _)| &**id)
     }
 
     /// Iterates over the instances whose heartbeats advanced.

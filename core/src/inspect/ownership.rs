@@ -88,7 +88,7 @@ pub enum MovementStatus {
     Added,
     /// Only the earlier state has the ring.
     Removed,
-    /// The ring could not be read for one of the states.
+    /// The ring could not be read for one of the states, or is empty in both.
     NotCompared,
 }
 
@@ -201,7 +201,14 @@ impl Ownership {
         let keys: BTreeSet<_> = self.rings.keys().chain(earlier.rings.keys()).chain(unread.iter().copied()).collect();
         let ring = |key: &String| {
             let (before, after) = (earlier.rings.get(key), self.rings.get(key));
-            if unread.contains(key) { RingMovement::of(key, None, None) } else { RingMovement::of(key, before, after) }
+            // A wrong prefix or a token without access looks like an empty ring, and must not read as "no key moved".
+            let is_empty =
+                before.zip(after).is_some_and(|(old, new)| old.0.live().chain(new.0.live()).next().is_none());
+            if is_empty || unread.contains(key) {
+                RingMovement::of(key, None, None)
+            } else {
+                RingMovement::of(key, before, after)
+            }
         };
         Movement { since: earlier.saved_at, rings: keys.into_iter().map(ring).collect() }
     }
@@ -211,7 +218,8 @@ impl RingMovement {
     fn of(key: &str, before: Option<&(Desc, Option<Replicas>)>, after: Option<&(Desc, Option<Replicas>)>) -> Self {
         let (old, new) = (before.map(|(ring, _)| ring), after.map(|(ring, _)| ring));
         let keys_moved = old.zip(new).map(|(old, new)| moved_keys((old, None), (new, None)));
-        let replication = |state: Option<&(Desc, Option<Replicas>)>| state?.1.filter(|one| one.factor <= MAX_REPLICAS);
+        let replication =
+            |state: Option<&(Desc, Option<Replicas>)>| state?.1.filter(|one| (1..=MAX_REPLICAS).contains(&one.factor));
         let replicas_moved = old.zip(replication(before)).zip(new.zip(replication(after)));
         Self {
             key: key.to_owned(),

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 
 use super::advice;
+use super::convergence::Convergence;
 use super::fleet::{Fleet, RingView, Stages};
 use super::gates::{self, GATES, HEARTBEATS, LABEL, MIRRORING, OTHERS, PARITY, RING, SOURCES, STAGE};
 use super::input::Program;
@@ -39,7 +40,7 @@ pub struct Report {
     pub moving_to: Option<Stage>,
     /// Whether the stage was inferred from the stores alone.
     pub inferred: bool,
-    /// The step after the highest stage.
+    /// The step after the highest stage, not counting processes that should return to an earlier one.
     pub step: Option<Step>,
     /// The verdict as a sentence.
     pub summary: String,
@@ -186,10 +187,14 @@ impl Report {
         let mut labels = Labels::of(fleet);
         let mut gates = gates::evaluate(fleet);
         gates.extend(labels.gate.take());
+        let with_override = |gate: GateReport| GateReport {
+            overridden: gate.state != GateState::Open && overrides.contains(&gate.name),
+            ..gate
+        };
+        let mut gates: Vec<_> = gates.into_iter().map(with_override).collect();
+        let convergence = Convergence::of(fleet, &gates);
+        gates.extend(gates::stages(fleet, &convergence).into_iter().map(with_override));
         gates.sort_by_key(|gate| GATES.iter().position(|name| *name == gate.name));
-        for gate in &mut gates {
-            gate.overridden = gate.state != GateState::Open && overrides.contains(&gate.name);
-        }
         let verdict = match Verdict::of(gates.iter(), overrides) {
             // No override can make a step safe that is not known.
             Verdict::Safe if fleet.stages.is_none() => Verdict::Unknown,
@@ -198,8 +203,8 @@ impl Report {
         let decisive = if verdict == Verdict::Unsafe { GateState::Closed } else { GateState::Unknown };
         let blame: BTreeSet<_> =
             gates.iter().filter(|gate| gate.blocks() && gate.state == decisive).flat_map(|gate| &gate.blame).collect();
-        let step = fleet.stages.and_then(|stages| stages.high.next_step());
-        let (changes, remedy) = changes(fleet, &gates, &labels, step);
+        let step = convergence.goal.and_then(Stage::next_step);
+        let (changes, remedy) = changes(fleet, &gates, &labels, &convergence);
         Self {
             verdict,
             stage: fleet.stages.map(|stages| stages.low),
@@ -213,7 +218,7 @@ impl Report {
             label: labels.report,
             changes,
             remedy,
-            rollback: rollback(fleet, &gates, overrides),
+            rollback: convergence.goal.and_then(|stage| rollback(fleet, stage, &gates, overrides)),
             observed_ms: millis(fleet.rings.iter().map(|ring| ring.log.observed()).max().unwrap_or_default()),
             gates,
         }
@@ -267,13 +272,24 @@ fn summary(fleet: &Fleet<'_>, verdict: Verdict, step: Option<Step>) -> String {
 }
 
 /// Returns the configuration to apply next, and whether it repairs a closed gate.
-fn changes(fleet: &Fleet<'_>, gates: &[GateReport], labels: &Labels, step: Option<Step>) -> (Vec<Change>, bool) {
+fn changes(
+    fleet: &Fleet<'_>,
+    gates: &[GateReport],
+    labels: &Labels,
+    convergence: &Convergence<'_>,
+) -> (Vec<Change>, bool) {
     let label = labels.report.as_ref().and_then(|report| report.label.as_deref());
     let is_closed =
         |name: &str| gates.iter().any(|gate| gate.name == name && gate.blocks() && gate.state == GateState::Closed);
     let mut remedies = Vec::new();
     if is_closed(STAGE) {
-        remedies = advice::reach(fleet, label, |ring| catch_up(fleet, ring, gates));
+        remedies = advice::reach(fleet, label, |ring| convergence.target(ring));
+        // A rollback that is under way looks the same as an incomplete step.
+        if matches!(convergence.goal, Some(Stage::Flipped | Stage::Sealed)) {
+            for change in &mut remedies {
+                change.notes.push("If a rollback is under way, complete the rollback instead.".to_owned());
+            }
+        }
     }
     if let Some(round) = labels.target.filter(|_| is_closed(LABEL)) {
         remedies.push(advice::label_round(round, label));
@@ -282,31 +298,17 @@ fn changes(fleet: &Fleet<'_>, gates: &[GateReport], labels: &Labels, step: Optio
         return (remedies, true);
     }
     // The next step of a fleet that is between stages would skip a stage for some of its processes.
-    let target = step.filter(|_| !is_closed(STAGE)).map(Step::target);
+    let target = convergence.goal.and_then(Stage::next_step).filter(|_| !is_closed(STAGE)).map(Step::target);
     (advice::reach(fleet, label, |ring| target.filter(|_| ring.counts)), false)
 }
 
-/// Returns the stage to which a ring should move while the fleet is between stages.
-///
-/// A ring whose processes differ completes the step that it has begun. A ring that is entirely behind the others takes
-/// one step, if the gates other than `stage` allow that.
-fn catch_up(fleet: &Fleet<'_>, ring: &RingView<'_>, gates: &[GateReport]) -> Option<Stage> {
-    let (own, highest) = (ring.stages.filter(|_| ring.counts)?, fleet.stages?.high);
-    if own.low != own.high {
-        return Some(own.high);
-    }
-    let concerns_ring = |gate: &&GateReport| gate.ring.as_deref().is_none_or(|key| key == ring.key);
-    let is_blocked = gates.iter().filter(concerns_ring).any(|gate| gate.blocks() && gate.name != STAGE);
-    own.low.next_step().map(Step::target).filter(|target| *target <= highest && !is_blocked)
-}
-
-fn rollback(fleet: &Fleet<'_>, gates: &[GateReport], overrides: &[&str]) -> Option<RollbackReport> {
+fn rollback(fleet: &Fleet<'_>, stage: Stage, gates: &[GateReport], overrides: &[&str]) -> Option<RollbackReport> {
     let old = fleet.old_store_name();
     let return_to = |target: Stage| {
         let is_beyond = |ring: &RingView<'_>| ring.counts && ring.stages.is_some_and(|stages| stages.high > target);
         advice::reach(fleet, None, |ring| is_beyond(ring).then_some(target))
     };
-    let (verdict, reason, changes) = match fleet.stages?.high {
+    let (verdict, reason, changes) = match stage {
         Stage::Solo | Stage::Wired | Stage::Dual => return None,
         Stage::Flipped => {
             let relevant = gates.iter().filter(|gate| {

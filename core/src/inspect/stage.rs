@@ -60,6 +60,11 @@ impl Stage {
         matches!(self, Self::Dual | Self::Flipped)
     }
 
+    /// Returns `true` if both stores are configured.
+    pub(super) const fn is_multi(self) -> bool {
+        !matches!(self, Self::Solo | Self::Finished)
+    }
+
     /// Returns the stage at which a running process has `ring`, or the reason why that cannot be determined.
     pub(super) fn of(process: &Process, ring: &ProcessRing, metrics: Option<&Metrics>) -> Result<Self, &'static str> {
         let configured = Self::at_start(ring, RuntimeFile::default())?;
@@ -87,7 +92,7 @@ impl Stage {
         }
     }
 
-    const fn of_multi(primary: StoreKind, mirrors: bool) -> Self {
+    pub(super) const fn of_multi(primary: StoreKind, mirrors: bool) -> Self {
         match (primary, mirrors) {
             (StoreKind::Memberlist, true) => Self::Flipped,
             (StoreKind::Memberlist, false) => Self::Sealed,

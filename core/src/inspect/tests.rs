@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod advice;
+mod convergence;
+mod coverage;
 mod faults;
 mod model;
 mod ownership;

@@ -32,6 +32,8 @@ pub struct RunningConfig {
     pub prefixes: BTreeSet<String>,
     /// The process's gossip port, or `None` if none of its rings uses gossip.
     pub gossip: Option<GossipEndpoint>,
+    /// The location of each ring in `process.other_rings`, in the same order.
+    other_locations: Vec<RingLocation>,
 }
 
 /// Where and in which format a ring is stored.
@@ -99,6 +101,7 @@ impl RunningConfig {
         }
 
         let (mut rings, mut locations, mut prefixes) = (Vec::new(), Vec::new(), BTreeSet::new());
+        let (mut other_rings, mut other_locations) = (Vec::new(), Vec::new());
         // A version of the program that lacks a ring also lacks its block.
         let exists = |ring: &&Ring| settings.is_set(&format!("{}.store", ring.store())) && (ring.enabled)(&settings);
         for ring in dialect.rings.iter().filter(exists) {
@@ -109,16 +112,21 @@ impl RunningConfig {
                     rings.push(used);
                     locations.push(location);
                 }
+            } else if let Ok((other, location)) = read_ring(&settings, ring) {
+                other_rings.push(other);
+                other_locations.push(location);
             }
         }
         let gossips = rings.iter().any(|ring| stores(ring).any(|store| store == StoreKind::Memberlist));
         let process = Process {
             program,
             rings,
-            gossip: gossip_settings(&settings, dialect),
+            other_rings,
+            is_querier: settings.runs("querier"),
+            gossip: gossip_settings(&settings, dialect, gossips),
             has_runtime_file: settings.is_set("runtime_config.file"),
         };
-        Ok(Self { process, locations, prefixes, gossip: gossips.then(|| gossip_endpoint(&settings)) })
+        Ok(Self { process, locations, prefixes, gossip: gossips.then(|| gossip_endpoint(&settings)), other_locations })
     }
 
     /// Returns the key of the ring that belongs to a `kv_name` label of the process's metrics, such as
@@ -130,7 +138,8 @@ impl RunningConfig {
             let words = [location.component, location.default_key].map(|word| word.replace('-', ""));
             words.iter().filter(|word| *word != "ring" && name.contains(word.as_str())).map(String::len).max()
         };
-        let rings = self.process.rings.iter().zip(&self.locations);
+        let others = self.process.other_rings.iter().zip(&self.other_locations);
+        let rings = self.process.rings.iter().zip(&self.locations).chain(others);
         let rings = rings.filter(|(_, location)| location.is_partition_ring == name.contains("partition"));
         let matches = rings.filter_map(|(ring, location)| Some((matched_length(location)?, ring.spec.key.as_str())));
         matches.max().map(|(_, key)| key)
@@ -213,10 +222,12 @@ fn read_ring(settings: &Settings, ring: &Ring) -> Result<(ProcessRing, RingLocat
     let is_partition_ring = ring.form == RingKind::Partitions;
     let store = store_kind(settings, &at("store"))?.unwrap_or(StoreKind::InMemory);
     let side = |key: &str| if store == StoreKind::Multi { store_kind(settings, &at(key)) } else { Ok(None) };
-    let used = ProcessRing {
+    let mut used = ProcessRing {
         spec: ring_spec(settings, ring),
         instance_id: settings.text(&id_key(ring)).filter(|_| settings.runs(ring.component) && !is_partition_ring),
         store,
+        prefix: prefix(settings, ring),
+        addresses: Vec::new(),
         primary: side("multi.primary")?,
         secondary: side("multi.secondary")?,
         mirror_enabled: settings.is_on(&at("multi.mirror_enabled")),
@@ -228,6 +239,7 @@ fn read_ring(settings: &Settings, ring: &Ring) -> Result<(ProcessRing, RingLocat
         addresses.sort();
         StoreServer { kind, addresses, tls: settings.is_on(&at(&format!("{kind}.tls_enabled"))) }
     });
+    used.addresses.extend(server.iter().flat_map(|server| server.addresses.iter().cloned()));
     Ok((used, RingLocation { server, is_partition_ring, component: ring.component, default_key: ring.key }))
 }
 
@@ -252,7 +264,7 @@ fn ring_spec(settings: &Settings, ring: &Ring) -> RingSpec {
     }
 }
 
-fn gossip_settings(settings: &Settings, dialect: &Dialect) -> GossipSettings {
+fn gossip_settings(settings: &Settings, dialect: &Dialect, is_needed: bool) -> GossipSettings {
     // The member's name defaults to the host name. So does the ID in a ring that the process does not join.
     let mut unjoined = dialect.rings.iter().filter(|ring| !settings.runs(ring.component));
     let host_name = || unjoined.find_map(|ring| settings.text(&id_key(ring)));
@@ -261,6 +273,7 @@ fn gossip_settings(settings: &Settings, dialect: &Dialect) -> GossipSettings {
         label: settings.values.get("memberlist.cluster_label").and_then(plain),
         verification_disabled: settings.is_on("memberlist.cluster_label_verification_disabled"),
         has_join_members: settings.is_set("memberlist.join_members"),
+        is_needed,
     }
 }
 

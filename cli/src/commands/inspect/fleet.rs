@@ -97,31 +97,20 @@ impl<'a> Fleet<'a> {
             };
             self.failures.insert(target.url, reason);
         }
-        self.reject_other_clusters();
+        self.reject_other_programs();
     }
 
-    /// Sets aside each process whose program or ring keys differ from those of most processes.
-    fn reject_other_clusters(&mut self) {
-        let facts = |process: &Process| -> Vec<(String, String)> {
-            let described = &process.config.process;
-            let rings = described.rings.iter();
-            let keys = rings.map(|ring| (format!("the key of its {} ring", ring.spec.name), ring.spec.key.clone()));
-            std::iter::once(("its program".to_owned(), described.program.to_string())).chain(keys).collect()
-        };
-        let mut counts: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
-        for (subject, value) in self.processes.iter().flat_map(facts) {
-            *counts.entry(subject).or_default().entry(value).or_default() += 1;
-        }
+    /// Sets aside each process that runs another program than the first process does.
+    fn reject_other_programs(&mut self) {
+        let Some(first) = self.processes.first().map(|process| process.config.process.program) else { return };
         self.processes.retain(|process| {
-            let difference = facts(process).into_iter().find_map(|(subject, value)| {
-                let (usual, _) = counts.get(&subject)?.iter().max_by_key(|(_, count)| **count)?;
-                (*usual != value).then(|| {
-                    format!("{subject} is {value}, but other processes have {usual}; inspect one cluster at a time")
-                })
-            });
-            let Some(reason) = difference else { return true };
-            self.failures.insert(process.target.url.clone(), reason);
-            false
+            let program = process.config.process.program;
+            if program != first {
+                let reason =
+                    format!("it runs {program}, but the first process runs {first}; inspect one cluster at a time");
+                self.failures.insert(process.target.url.clone(), reason);
+            }
+            program == first
         });
     }
 
@@ -303,7 +292,7 @@ impl<'a> Fleet<'a> {
         let (options, mut inspection) = (self.context.options, Inspection::new());
         for process in &self.processes {
             let mut described = process.config.process.clone();
-            described.rings.retain(|ring| options.selects(&ring.spec.key));
+            described.other_rings.extend(described.rings.extract_if(.., |ring| !options.selects(&ring.spec.key)));
             inspection.add_process(&process.target.url, Ok(described));
         }
         for (url, reason) in &self.failures {
@@ -341,8 +330,12 @@ impl<'a> Fleet<'a> {
             let Some(wait) = wait.filter(|_| !self.rings.is_empty()) else { break };
             show_progress(&bar, start, fixed.unwrap_or_else(|| inspection.window()), wait).await;
         }
+        loop {
+            self.record_metrics(&mut inspection, process::scrape(&self.processes, Some(&start_times)).await);
+            let Some(wait) = inspection.next_scrape().filter(|_| fixed.is_none()) else { break };
+            show_progress(&bar, start, inspection.window(), wait).await;
+        }
         bar.finish_and_clear();
-        self.record_metrics(&mut inspection, process::scrape(&self.processes, Some(&start_times)).await);
         let window = fixed.unwrap_or_else(|| inspection.window());
         (inspection, window)
     }

@@ -139,7 +139,14 @@ impl Scrape {
                     "the multikv metrics of `{kv_name}` are incomplete or name several primary stores"
                 ));
             };
-            clients.push(MultiClient { ring: ring_of(&kv_name), primary, mirror_enabled, writes, errors });
+            clients.push(MultiClient {
+                ring: ring_of(&kv_name),
+                name: kv_name,
+                primary,
+                mirror_enabled,
+                writes,
+                errors,
+            });
         }
         let runtime_hash = (!self.hashes.is_empty()).then(|| Vec::from_iter(self.hashes).join(","));
         Ok(Metrics { clients, runtime_hash, runtime_reload_ok: self.reload_ok, runtime: None })

@@ -23,6 +23,21 @@ struct Candidate<'a> {
     addr: &'a str,
 }
 
+/// The gossip members that belong to no live instance and to no process that is expected to gossip.
+#[derive(Default)]
+struct Attribution<'a> {
+    /// The queried processes that have such a member, for example because they use a ring that is not known.
+    unexpected: Vec<Node<'a>>,
+    /// The names of the remaining members.
+    unmatched: Vec<&'a str>,
+}
+
+impl<'a> Candidate<'a> {
+    fn of(node: &Node<'a>) -> Self {
+        Self { name: node.url, member: node.process.gossip.node_name.as_str(), addr: authority(node.url) }
+    }
+}
+
 pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     let mut gates = Vec::new();
     for ring in &fleet.rings {
@@ -36,14 +51,11 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     }
     if fleet.has_reached(Stage::Dual) && !fleet.nodes.is_empty() {
         let mut check = Check::of_fleet(OTHERS);
-        check.blame(Unknown, unmatched_members(fleet).unwrap_or_default(), |members, list| {
+        check.blame(Unknown, attribute(fleet).unwrap_or_default().unmatched, |members, list| {
             let subject = counted(members, "gossip member was", "gossip members were");
             format!("{subject} not queried, and may read a ring or belong to another cluster: {list}. {ADD_URLS}")
         });
-        gates.push(check.finish(
-            "every gossip member is accounted for. A process that neither gossips nor registers, such as an unwired \
-             querier, is checked only if its URL is given",
-        ));
+        gates.push(check.finish("every gossip member is accounted for"));
     }
     gates
 }
@@ -52,7 +64,13 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
 pub(in crate::inspect) fn all_queried(fleet: &Fleet<'_>) -> bool {
     fleet.endpoints.values().all(|endpoint| endpoint.error().is_none())
         && fleet.rings.iter().all(|ring| ring.primary_value().is_some() && ring.unchecked().is_empty())
-        && unmatched_members(fleet).is_some_and(|members| members.is_empty())
+        && attribute(fleet).is_some_and(|members| members.unmatched.is_empty())
+}
+
+/// Returns the queried processes that run memberlist, according to their rings or to the list of members.
+pub(in crate::inspect) fn gossiping<'a>(fleet: &Fleet<'a>) -> Vec<Node<'a>> {
+    let expected = fleet.nodes.iter().copied().filter(|node| node.gossips());
+    expected.chain(attribute(fleet).unwrap_or_default().unexpected).collect()
 }
 
 fn instances_are_members<'a>(ring: &RingView<'a>, members: &Members) -> Option<GateReport> {
@@ -113,8 +131,8 @@ fn unchecked_instances<'a>(fleet: &Fleet<'a>, ring: &RingView<'a>) -> GateReport
     check.finish("every instance that this step depends on was queried")
 }
 
-/// Returns the members that belong to no live instance and to no queried process, or `None` if the members are unknown.
-fn unmatched_members<'a>(fleet: &Fleet<'a>) -> Option<Vec<&'a str>> {
+/// Matches the members to instances and processes. Returns `None` if the members are unknown.
+fn attribute<'a>(fleet: &Fleet<'a>) -> Option<Attribution<'a>> {
     let peers = fleet.members?.latest.as_ref().ok()?;
     let mut names: BTreeSet<_> = peers.iter().map(|peer| peer.name.as_str()).collect();
     for candidates in fleet.rings.iter().map(instances).chain([readers(fleet)]) {
@@ -124,7 +142,18 @@ fn unmatched_members<'a>(fleet: &Fleet<'a>) -> Option<Vec<&'a str>> {
             }
         }
     }
-    Some(names.into_iter().collect())
+    let rest: Vec<_> = peers.iter().filter(|peer| names.contains(peer.name.as_str())).cloned().collect();
+    let is_possible = |node: &Node<'a>| !node.gossips() && node.instance().is_none() && node.process.mentions_gossip();
+    let possible: Vec<_> = fleet.nodes.iter().copied().filter(is_possible).collect();
+    let candidates: Vec<_> = possible.iter().map(Candidate::of).collect();
+    let mut unexpected = Vec::new();
+    for (node, found) in possible.into_iter().zip(matches(&candidates, &rest)) {
+        if let Match::Member(peer) = found {
+            names.remove(peer.name.as_str());
+            unexpected.push(node);
+        }
+    }
+    Some(Attribution { unexpected, unmatched: names.into_iter().collect() })
 }
 
 /// Returns a ring's live instances. The member of a queried instance is expected under its configured name.
@@ -143,13 +172,8 @@ fn instances<'a>(ring: &RingView<'a>) -> Vec<Candidate<'a>> {
 /// Returns the processes that gossip but register in no ring. A process given under two URLs appears once.
 fn readers<'a>(fleet: &Fleet<'a>) -> Vec<Candidate<'a>> {
     let mut seen = BTreeSet::new();
-    let candidate = |node: &Node<'a>| Candidate {
-        name: node.url,
-        member: node.process.gossip.node_name.as_str(),
-        addr: authority(node.url),
-    };
-    let readers = fleet.nodes.iter().filter(|node| node.process.gossips() && node.instance().is_none());
-    readers.map(candidate).filter(|one| one.member.is_empty() || seen.insert(one.member)).collect()
+    let readers = fleet.nodes.iter().filter(|node| node.gossips() && node.instance().is_none());
+    readers.map(Candidate::of).filter(|one| one.member.is_empty() || seen.insert(one.member)).collect()
 }
 
 fn matches<'p>(candidates: &[Candidate<'_>], peers: &'p [Peer]) -> Vec<Match<'p>> {

@@ -1,11 +1,10 @@
-//! The gates on the processes' own settings and metrics: `sources`, `stage`, `agreement`, `runtime` and `mirroring`.
+//! The gates on the processes' own settings and metrics: `sources`, `stage`, `agreement`, `runtime` and `readers`.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use super::{AGREEMENT, Check, MIRRORING, RUNTIME, SOURCES, STAGE, group, minority};
+use super::{AGREEMENT, Check, READERS, RUNTIME, SOURCES, STAGE, group, minority};
+use crate::inspect::convergence::Convergence;
 use crate::inspect::fleet::{Fleet, RingView, User};
-use crate::inspect::input::Metrics;
 use crate::inspect::observation::Store;
 use crate::inspect::report::GateReport;
 use crate::inspect::stage::Stage;
@@ -24,13 +23,60 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     if !fleet.nodes.is_empty() {
         gates.extend([agreement(fleet), runtime(fleet)]);
     }
-    for ring in &fleet.rings {
-        gates.push(stage(fleet, ring));
-        if ring.users.iter().any(|user| user.stage.is_ok_and(Stage::mirrors)) {
-            gates.push(mirroring(ring));
-        }
+    if !fleet.nodes.is_empty() && fleet.has_reached(Stage::Dual) {
+        gates.push(readers(fleet));
     }
     gates
+}
+
+/// Evaluates the gate `stage` for each ring, and for the store clients that belong to none.
+pub(in crate::inspect) fn stages(fleet: &Fleet<'_>, convergence: &Convergence<'_>) -> Vec<GateReport> {
+    let rings = fleet.rings.iter().map(|ring| stage(fleet, ring, convergence));
+    rings.chain(convergence.goal.and_then(|goal| unmatched_clients(fleet, goal))).collect()
+}
+
+/// Reports the limit of the evidence: an unwired process that only reads a ring appears in no store.
+fn readers(fleet: &Fleet<'_>) -> GateReport {
+    let (mut check, old) = (Check::of_fleet(READERS), fleet.old_store_name());
+    let queriers = fleet.nodes.iter().filter(|node| node.process.is_querier).count();
+    let risk =
+        format!("An unwired querier or ruler cannot be discovered, and loses its rings when writes to {old} stop");
+    if queriers == 0 && fleet.has_reached(Stage::Flipped) {
+        let remedy = "Add the URLs of the queriers, or use --override readers=REASON";
+        check.fail(Unknown, format!("no querier was queried. {risk}. {remedy}"));
+    } else {
+        let queried = counted(queriers, "querier was", "queriers were");
+        check.note(format!("{queried} queried. {risk}. Check that none is missing"));
+    }
+    check.finish("the readers whose URLs are known were queried")
+}
+
+/// Returns an unknown gate if a multi store client of no observed ring is behind `goal`.
+fn unmatched_clients(fleet: &Fleet<'_>, goal: Stage) -> Option<GateReport> {
+    let mut behind = Vec::new();
+    for node in &fleet.nodes {
+        let Some(metrics) = node.endpoint.metrics() else { continue };
+        let rings = node.rings().filter(|ring| ring.store == StoreKind::Multi);
+        let keys = rings.map(|ring| ring.spec.key.as_str()).filter(|key| fleet.rings.iter().any(|one| one.key == *key));
+        let matched: Vec<_> = keys.flat_map(|key| metrics.clients_of(key)).collect();
+        for client in metrics.clients.iter().filter(|client| !matched.contains(client)) {
+            let stage = Stage::of_multi(client.primary, client.mirror_enabled);
+            behind.extend((stage < goal).then(|| ((client.name.as_str(), stage), node.name())));
+        }
+    }
+    if behind.is_empty() {
+        return None;
+    }
+    let mut check = Check::of_fleet(STAGE);
+    for ((client, stage), names) in group(behind.into_iter()) {
+        check.blame(Unknown, names, |_, list| {
+            format!(
+                "the store client {client:?} of {list} is at stage {stage}, and its ring is not known. Migrate its \
+                 kvstore block to stage {goal} too"
+            )
+        });
+    }
+    Some(check.finish(""))
 }
 
 fn sources(fleet: &Fleet<'_>) -> GateReport {
@@ -47,7 +93,7 @@ fn sources(fleet: &Fleet<'_>) -> GateReport {
     check.finish(format!("{} read", counted(fleet.endpoints.len(), "process was", "processes were")))
 }
 
-fn stage<'a>(fleet: &Fleet<'a>, ring: &RingView<'a>) -> GateReport {
+fn stage<'a>(fleet: &Fleet<'a>, ring: &RingView<'a>, convergence: &Convergence<'_>) -> GateReport {
     let mut check = Check::of_ring(STAGE, ring);
     if ring.users.is_empty() {
         if ring.stage.is_none() {
@@ -59,18 +105,21 @@ fn stage<'a>(fleet: &Fleet<'a>, ring: &RingView<'a>) -> GateReport {
             _ => format!("heartbeats advance only in {}", ring.store_name(ring.primary)),
         });
     }
-    let highest = fleet.stages.filter(|_| ring.counts).map(|stages| stages.high);
-    let ahead = fleet.rings.iter().find(|other| other.counts && other.stages.map(|stages| stages.high) == highest);
-    let is_ahead = ring.stages.map(|stages| stages.high) == highest;
+    let (highest, ceiling) = (convergence.goal.filter(|_| ring.counts), convergence.ceiling(ring));
+    let ahead = fleet.rings.iter().find(|other| other.counts && convergence.ceiling(other) == highest);
+    let (is_ahead, old) = (ceiling == highest, ring.store_name(Store::Old));
     for (stage, names) in group(ring.users.iter().map(|user| (user.stage, user.name()))) {
         match (stage, highest.zip(ahead)) {
             (Err(reason), _) => {
                 check.blame(Unknown, names, |_, list| format!("the stage of {list} is not known: {reason}"))
             }
+            (Ok(stage), _) if Some(stage) > ceiling => check.blame(Closed, names, |count, list| {
+                let subject = counted(count, "process is", "processes are");
+                format!("{subject} at stage {stage} ({}), ahead of most others: {list}", meaning(stage, old))
+            }),
             (Ok(stage), Some((highest, ahead))) if stage < highest => check.blame(Closed, names, |count, list| {
                 let others = if is_ahead { "others have".to_owned() } else { format!("ring {} has", ahead.name) };
                 let subject = counted(count, "process is", "processes are");
-                let old = ring.store_name(Store::Old);
                 format!(
                     "{subject} at stage {stage} ({}), while {others} reached {highest}: {list}",
                     meaning(stage, old)
@@ -166,48 +215,4 @@ fn runtime(fleet: &Fleet<'_>) -> GateReport {
         )
     });
     check.finish("no process reports a runtime file that it has not applied")
-}
-
-/// Checks the counters of mirror writes.
-///
-/// A healthy process also counts errors: dskit tries each mirror write only once, and a write to memberlist fails if a
-/// gossip message arrives meanwhile or if the write changes nothing. The next heartbeat repairs that, so only the share
-/// of failed writes is significant.
-fn mirroring(ring: &RingView<'_>) -> GateReport {
-    let mut check = Check::of_ring(MIRRORING, ring);
-    let (mut unreported, mut all, mut most, mut some) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-    for user in ring.users.iter().filter(|user| user.stage.is_ok_and(Stage::mirrors)) {
-        let Some((first, last)) = user.node.endpoint.scrapes() else { continue };
-        let clients = last.clients_of(ring.key);
-        if !clients.iter().any(|client| client.mirror_enabled) {
-            // A reader writes nothing, so its static configuration is evidence enough.
-            unreported.extend(user.ring.instance_id.as_deref());
-            continue;
-        }
-        let (before, after) = (counters(first, ring.key), counters(last, ring.key));
-        // Counters that decreased were reset by a restart.
-        let (writes, errors) = after.0.checked_sub(before.0).zip(after.1.checked_sub(before.1)).unwrap_or(after);
-        // Timestamps are whole seconds, so most heartbeats of a shorter period change nothing.
-        let is_rapid = user.ring.spec.heartbeat_period.is_some_and(|period| period < Duration::from_secs(1));
-        match errors {
-            0 => {}
-            2.. if errors >= writes => all.push(user.name()),
-            _ if errors > writes / 2 && !is_rapid => most.push(user.name()),
-            _ => some.push(user.name()),
-        }
-    }
-    let store = ring.store_name(ring.primary.other());
-    check
-        .blame(Closed, all, |_, list| format!("every mirror write of {list} to {store} failed. See the process's log"));
-    check.blame(Unknown, most, |_, list| format!("most mirror writes of {list} to {store} failed. Inspect again"));
-    check.blame(Unknown, unreported, |_, list| format!("the multikv metrics of {list} do not confirm mirroring"));
-    check.warn(some, |_, list| format!("some mirror writes of {list} to {store} failed, and others succeeded"));
-    check.finish(format!("mirror writes to {store} succeed"))
-}
-
-/// Returns the number of mirror writes and of their errors for one ring.
-fn counters(metrics: &Metrics, key: &str) -> (u64, u64) {
-    metrics.clients_of(key).into_iter().fold((0_u64, 0_u64), |(writes, errors), client| {
-        (writes.saturating_add(client.writes), errors.saturating_add(client.errors))
-    })
 }

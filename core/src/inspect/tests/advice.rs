@@ -1,7 +1,8 @@
 //! The YAML for each step.
 
 use super::model::World;
-use crate::inspect::{ConfigFile, Program, Stage};
+use crate::inspect::{ConfigFile, Process, Program, Stage};
+use crate::kv::StoreKind;
 
 fn changes(program: Program, stage: Stage) -> Vec<(ConfigFile, String)> {
     let mut world = World::at(stage);
@@ -38,6 +39,43 @@ memberlist:
   join_members: ["dns+GOSSIP_HOST:7946"]
 "#;
     assert_eq!(changes(Program::Cortex, Stage::Solo), [(ConfigFile::Static, expected.to_owned())]);
+}
+
+/// Adds a ring that another target runs.
+fn add_compactor(process: &mut Process, store: StoreKind) {
+    let mut ring = process.rings[0].clone();
+    (ring.spec.key, ring.path) = ("collectors/compactor".to_owned(), "compactor.ring.kvstore".to_owned());
+    (ring.store, ring.instance_id) = (store, None);
+    process.other_rings.push(ring);
+}
+
+#[test]
+fn wiring_adds_no_label_if_other_processes_may_gossip() {
+    let hints: [fn(&mut Process); 2] =
+        [|process| process.gossip.has_join_members = true, |process| add_compactor(process, StoreKind::Memberlist)];
+    for hint in hints {
+        let mut world = World::at(Stage::Solo);
+        world.configure = hint;
+        world.members.iter_mut().for_each(|member| member.label = "");
+        let change = world.inspect().changes.remove(0);
+        assert!(!change.yaml.contains("cluster_label"), "{}", change.yaml);
+        assert!(change.notes.concat().contains("No cluster_label is included"));
+    }
+}
+
+#[test]
+fn wiring_loki_keeps_the_store_settings_that_rings_inherited() {
+    let mut world = World::at(Stage::Solo);
+    world.program = Program::Loki;
+    world.configure = |process| add_compactor(process, StoreKind::Consul);
+    let yaml = world.inspect().changes.remove(0).yaml;
+    let kept = "      prefix: \"collectors/\"\n      consul:\n        host: \"consul:8500\"\n";
+    assert!(yaml.starts_with(&format!("compactor:\n  ring:\n    kvstore:\n      store: consul\n{kept}")), "{yaml}");
+    assert!(yaml.contains(&format!("mirror_enabled: false\n{kept}ingester:")), "{yaml}");
+
+    world.configure = |process| process.rings[1].addresses = vec![format!("{}:8500", process.gossip.node_name)];
+    let yaml = world.inspect().changes.remove(0).yaml;
+    assert!(yaml.contains("prefix:") && !yaml.contains("host:"), "{yaml}");
 }
 
 #[test]

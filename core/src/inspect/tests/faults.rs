@@ -74,7 +74,7 @@ fn ring_that_was_left_behind_blocks_and_gets_its_own_step() {
 }
 
 #[test]
-fn mirror_errors_block_by_their_share() {
+fn mirror_errors_block_only_if_they_continue() {
     let mut world = World::at(Stage::Dual);
     world.members[0].failure_rate = 1.0;
     assert_unsafe(&world.inspect(), &["mirroring"], &["i0"]);
@@ -90,10 +90,32 @@ fn mirror_errors_block_by_their_share() {
         inspection.record_metrics(&world.members[0].url(), Ok(metrics));
         inspection.report(&[])
     };
-    assert_unknown(&with_errors(3, 2), "mirroring", "most mirror writes of i0");
+    assert_unknown(&with_errors(3, 2), "mirroring", "recent mirror writes of i0");
     let report = with_errors(3, 1);
     assert_eq!(report.verdict, Verdict::Safe);
     assert!(report.gates.iter().any(|gate| gate.name == "mirroring" && gate.warning.is_some()));
+}
+
+#[test]
+fn mirror_writes_that_fail_by_chance_do_not_block_a_large_fleet() {
+    let mut world = World::new(0, 60, secs(5)).migrated_to(Stage::Dual);
+    world.members.iter_mut().for_each(|member| member.failure_rate = 0.2);
+    let mut inspection = world.begin();
+    world.observe(&mut inspection, |_, _| {});
+    world.scrape(&mut inspection);
+    assert_unknown(&inspection.report(&[]), "mirroring", "recent mirror writes");
+    let report = world.inspect();
+    assert_eq!(report.verdict, Verdict::Safe, "{}", reasons(&report));
+    world.members[7].failure_rate = 1.0;
+    assert_unsafe(&world.inspect(), &["mirroring"], &["i7"]);
+}
+
+#[test]
+fn scrapes_end_if_a_process_with_failed_mirror_writes_stops_writing() {
+    let mut world = World::at(Stage::Dual);
+    world.members[0].failure_rate = 1.0;
+    let inspection = world.inspect_during(|world, round| world.members[0].is_frozen = round >= 4);
+    assert!(gates(&inspection.report(&[]), Unknown).contains(&"mirroring"));
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub(super) struct Member {
     /// The stage of each ring.
     pub(super) stages: [Stage; 2],
     pub(super) registers: bool,
+    /// Whether the process's rings follow from its target.
+    pub(super) has_known_rings: bool,
     pub(super) is_frozen: bool,
     pub(super) is_isolated: bool,
     /// Whether the inspector is given the process's URL.
@@ -68,6 +70,9 @@ pub(super) struct World {
     pub(super) now: Now,
     pub(super) rng: SmallRng,
     pub(super) program: Program,
+    pub(super) has_queriers: bool,
+    /// Changes each process's configuration before the inspector reads it.
+    pub(super) configure: fn(&mut Process),
     pub(super) members: Vec<Member>,
     pub(super) stores: [Stores; 2],
     pub(super) period: Duration,
@@ -93,6 +98,8 @@ impl World {
             now: Now { unix, ..Now::read() },
             rng,
             program: Program::Mimir,
+            has_queriers: true,
+            configure: |_| {},
             members: Vec::new(),
             stores: Default::default(),
             period,
@@ -132,6 +139,7 @@ impl World {
             tokens: tokens.into(),
             stages: [stage; 2],
             registers: true,
+            has_known_rings: true,
             is_frozen: false,
             is_isolated: false,
             is_given: true,
@@ -204,11 +212,14 @@ impl World {
         let mut process = Process {
             program: self.program,
             rings: Vec::new(),
+            other_rings: Vec::new(),
+            is_querier: self.has_queriers,
             gossip: GossipSettings {
                 node_name: member.id.clone(),
                 label: Some(member.label.to_owned()),
                 verification_disabled: !member.verifies,
                 has_join_members: member.stages != [Stage::Solo; 2],
+                is_needed: member.has_known_rings && member.stages != [Stage::Solo; 2],
             },
             has_runtime_file: true,
         };
@@ -228,6 +239,8 @@ impl World {
                     Stage::Finished => Memberlist,
                     _ => Multi,
                 },
+                prefix: "collectors/".to_owned(),
+                addresses: vec!["consul:8500".to_owned()],
                 primary: Some(Consul),
                 secondary: Some(Memberlist),
                 mirror_enabled: false,
@@ -238,8 +251,10 @@ impl World {
                     (ring.primary, ring.secondary) = (ring.secondary, ring.primary);
                 }
             }
-            process.rings.push(ring);
+            let rings = if member.has_known_rings { &mut process.rings } else { &mut process.other_rings };
+            rings.push(ring);
         }
+        (self.configure)(&mut process);
         process
     }
 
@@ -299,6 +314,10 @@ impl World {
         let mut inspection = self.begin();
         self.observe(&mut inspection, event);
         self.scrape(&mut inspection);
+        while let Some(delay) = inspection.next_scrape() {
+            self.run(delay);
+            self.scrape(&mut inspection);
+        }
         inspection
     }
 
@@ -320,6 +339,7 @@ impl Member {
         let primary = |stage| if stage >= Stage::Flipped { Memberlist } else { Consul };
         let rings = (0..RINGS.len()).filter(|ring| !matches!(self.stages[*ring], Stage::Solo | Stage::Finished));
         let client = |ring: usize| MultiClient {
+            name: RINGS[ring].0.to_owned(),
             ring: Some(RINGS[ring].1.to_owned()),
             primary: primary(self.stages[ring]),
             mirror_enabled: self.stages[ring].mirrors(),

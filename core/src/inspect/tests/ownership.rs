@@ -94,6 +94,13 @@ fn rings_on_one_side_and_unread_rings_have_no_figures() {
 }
 
 #[test]
+fn ring_that_is_absent_both_times_is_not_compared() {
+    let absent = saved(None, &[("ring", Ok(RingValue::Absent))]);
+    let moved = absent.movement_since(&absent).rings.remove(0);
+    assert_eq!((moved.status, moved.owner_changed), (MovementStatus::NotCompared, None));
+}
+
+#[test]
 fn inactive_partition_loses_its_keys() {
     let state = |second: PartitionState| {
         let mut ring = PartitionRingDesc::default();

@@ -147,7 +147,7 @@ fn partition_ring_must_have_been_copied() {
         let scrape = |world: &World, inspection: &mut Inspection| {
             for member in &world.members {
                 let mut metrics = member.metrics();
-                metrics.clients[0].ring = None;
+                (metrics.clients[0].name, metrics.clients[0].ring) = (String::new(), None);
                 inspection.record_metrics(&member.url(), Ok(metrics));
             }
         };

@@ -39,7 +39,7 @@ pub(super) const LOKI: Dialect = Dialect {
             .defaults(&[ONE_TOKEN, (REPLICAS, "2"), (FORGET, "10")]),
         Ring::new("index-gateway", "index_gateway.ring")
             .flags("index-gateway.ring.")
-            .read_by(&["querier", "ruler"])
+            .read_by(&["querier", "ruler", "ingester", "bloom-builder", "bloom-gateway", "bloom-planner"])
             .only_if(|settings| settings.is("index_gateway.mode", "ring"))
             .defaults(&[(FORGET, "10")]),
         Ring::new("ruler", "ruler.ring")
@@ -85,7 +85,7 @@ pub(super) const LOKI: Dialect = Dialect {
         ("read", &["querier", "query-frontend"]),
         ("backend", &["query-scheduler", "ruler", "compactor", "index-gateway"]),
     ],
-    other_targets: &["bloom-builder", "bloom-gateway", "bloom-planner", "overrides-exporter", "table-manager", "ui"],
+    other_targets: &["overrides-exporter", "table-manager", "ui"],
     switches: &[
         ("ingester.autoforget-unhealthy", "ingester.autoforget_unhealthy"),
         ("ingester.kafka-ingestion-enabled", "ingester.kafka_ingestion.enabled"),

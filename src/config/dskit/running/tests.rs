@@ -42,3 +42,20 @@ fn each_program_is_recognised_and_its_metrics_are_matched_to_rings() {
     let expected = [Some("p/ring"), Some("p/ingester-partitions"), Some("p/store-gateway"), None];
     assert_eq!(rings.map(|name| mimir.ring_of_client(name)), expected);
 }
+
+#[test]
+fn rings_of_other_targets_are_kept_for_the_clients_in_the_metrics() {
+    let store = "kvstore: { store: consul, prefix: p/, consul: { host: 'consul:8500' } }";
+    let mimir = RunningConfig::parse(&format!("target: query-frontend\ningester:\n  ring:\n    {store}\n")).unwrap();
+    assert!(keys(&mimir).is_empty() && !mimir.process.is_querier);
+    assert_eq!(mimir.ring_of_client("ingester-ring"), Some("p/ring"));
+    let ring = &mimir.process.other_rings[0];
+    assert_eq!((&*ring.prefix, &*ring.addresses.concat(), &ring.instance_id), ("p/", "consul:8500", &None));
+
+    let limits = "limits_config:\n  ingestion_rate_strategy: local\n";
+    for target in ["ingester", "bloom-gateway", "read"] {
+        let body = format!("target: {target}\n{limits}index_gateway:\n  mode: ring\n  ring:\n    {store}\n");
+        let loki = RunningConfig::parse(&body).unwrap();
+        assert_eq!((keys(&loki), loki.process.is_querier), (vec!["p/index-gateway"], target == "read"));
+    }
+}
