@@ -149,7 +149,7 @@ fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User
             notes.push("An HA tracker has its own kvstore setting, which this migration does not change.".to_owned());
         }
         _ if stage.is_multi() && !users.iter().any(follows) => {
-            notes.push("These rings do not follow a runtime file.".to_owned())
+            notes.push("These rings do not follow a runtime file.".to_owned());
         }
         _ => {}
     }

@@ -83,7 +83,7 @@ impl Labels {
             let gossip = &node.process.gossip;
             match gossip.label.as_deref() {
                 Some(label) => {
-                    processes.push((LabelRound::of(label, gossip.verification_disabled), label, node.name()))
+                    processes.push((LabelRound::of(label, gossip.verification_disabled), label, node.name()));
                 }
                 None => unsupported.push(node.name()),
             }

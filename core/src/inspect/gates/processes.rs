@@ -111,7 +111,7 @@ fn stage<'a>(fleet: &Fleet<'a>, ring: &RingView<'a>, convergence: &Convergence<'
     for (stage, names) in group(ring.users.iter().map(|user| (user.stage, user.name()))) {
         match (stage, highest.zip(ahead)) {
             (Err(reason), _) => {
-                check.blame(Unknown, names, |_, list| format!("the stage of {list} is not known: {reason}"))
+                check.blame(Unknown, names, |_, list| format!("the stage of {list} is not known: {reason}"));
             }
             (Ok(stage), _) if Some(stage) > ceiling => check.blame(Closed, names, |count, list| {
                 let subject = counted(count, "process is", "processes are");
