@@ -47,11 +47,11 @@ enum RingCommand {
         /// The ring's name.
         name: String,
         /// The key. It is hashed with the library's `key_hash`.
-        #[arg(required_unless_present = "hash", conflicts_with = "hash")]
+        #[arg(required_unless_present = "hash")]
         key: Option<String>,
         /// A 32-bit hash to look up in place of a key, in decimal or as 0x and hexadecimal digits. Use it for programs
         /// that hash keys in their own way, such as Cortex, Mimir, Loki and Tempo.
-        #[arg(long, value_name = "N", value_parser = parse_hash, allow_negative_numbers = true)]
+        #[arg(long, value_name = "N", value_parser = parse_hash, allow_negative_numbers = true, conflicts_with = "key")]
         hash: Option<u32>,
         /// The operation, which determines the instance states that can serve the key.
         #[arg(long, default_value_t = Operation::Write, value_parser = operation())]
