@@ -178,6 +178,21 @@ fn recorded_cortex_responses_give_the_stage_of_each_step() {
 }
 
 #[test]
+fn metric_lines_that_span_several_reads_are_parsed() {
+    let (consul, member) = (consul(), node("cx1", "transport: tcp"));
+    let config = cortex_config(&consul, Some(&member));
+    let padded = format!("{{padding=\"{}\",kv_name=", "x".repeat(600_000));
+    let metrics = recorded("3-flipped.metrics.txt").replace("{kv_name=", &padded);
+    let process = Mock::start(move |path| match path {
+        "/config" => response("200 OK", config.clone()),
+        "/metrics" => response("200 OK", metrics.clone()),
+        _ => response("404 Not Found", ""),
+    });
+    let report = inspect(&[&process.host]).json();
+    assert_eq!(report["stage"], "flipped", "{report}");
+}
+
+#[test]
 fn faulty_endpoints_give_unknown_with_the_reason() {
     let elsewhere = Mock::start(|_| response("200 OK", ""));
     let redirect = format!("302 Found\r\nLocation: http://{}/config", elsewhere.host);

@@ -8,6 +8,7 @@ use std::time::Duration;
 use annulus::config::format_duration;
 use anyhow::Context as _;
 use futures_util::{StreamExt as _, stream};
+use memchr::{memchr, memrchr};
 use reqwest::header::{AUTHORIZATION, HeaderValue};
 use reqwest::{Method, Response, StatusCode};
 
@@ -123,12 +124,16 @@ impl Target {
             let (mut pending, mut total) = (Vec::new(), 0);
             while let Some(chunk) = response.chunk().await.map_err(RequestError::from)? {
                 total += chunk.len();
-                let complete = chunk.iter().rposition(|byte| *byte == b'\n').map(|end| pending.len() + end + 1);
-                pending.extend_from_slice(&chunk);
-                if let Some(end) = complete {
-                    visit_lines(&pending[..end], &mut visit)?;
-                    pending.drain(..end);
+                let mut rest = &chunk[..];
+                // Only the lines that span chunks are copied.
+                if let Some((first, last)) = memchr(b'\n', rest).zip(memrchr(b'\n', rest)) {
+                    pending.extend_from_slice(&rest[..=first]);
+                    visit_lines(&pending, &mut visit)?;
+                    pending.clear();
+                    visit_lines(&rest[first + 1..=last], &mut visit)?;
+                    rest = &rest[last + 1..];
                 }
+                pending.extend_from_slice(rest);
                 if total > MAX_STREAMED_BYTES {
                     return Err(too_large(MAX_STREAMED_BYTES));
                 }

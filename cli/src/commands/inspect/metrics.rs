@@ -4,9 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulus::config::StoreKind;
 use annulus_core::inspect::{Metrics, MultiClient};
+use memchr::memmem;
 
 /// Maximum number of clients, and of runtime file hashes, of one process.
 const MAX_SERIES: usize = 64;
+
+/// Parts of the names of the relevant metrics.
+const NAME_PARTS: [&str; 3] = ["multikv_", "runtime_config_", "process_start_time"];
 
 const NOT_METRICS: &str = "the response is not in Prometheus's text format";
 
@@ -64,30 +68,33 @@ impl<'a> Sample<'a> {
     }
 }
 
-fn is_relevant(text: &str) -> bool {
-    ["multikv_", "runtime_config_", "process_start_time"].into_iter().any(|part| text.contains(part))
-}
-
 impl Scrape {
     /// Reads the next complete lines of the response.
     pub(super) fn read(&mut self, lines: &str) -> Result<(), String> {
-        // Searching a whole block is much faster than splitting it, and most blocks have no relevant line.
-        if self.has_lines && !is_relevant(lines) {
-            return Ok(());
+        // The first sample is parsed in any case, to recognise a page that is not metrics.
+        if !self.has_lines
+            && let Some(first) = lines.lines().find(|line| !line.is_empty() && !line.starts_with('#'))
+        {
+            Sample::parse(first).ok_or(NOT_METRICS)?;
+            self.has_lines = true;
         }
-        lines.lines().try_for_each(|line| self.line(line))
+        // Few lines are relevant, and searching for them is much faster than visiting every line.
+        for part in NAME_PARTS {
+            let mut rest = lines;
+            while let Some(at) = memmem::find(rest.as_bytes(), part.as_bytes()) {
+                let start = rest[..at].rfind('\n').map_or(0, |end| end + 1);
+                let (line, after) = rest[start..].split_once('\n').unwrap_or((&rest[start..], ""));
+                // The match may be in a comment or a label.
+                if !rest[start..at].contains(['#', '{']) {
+                    self.line(line)?;
+                }
+                rest = after;
+            }
+        }
+        Ok(())
     }
 
     fn line(&mut self, line: &str) -> Result<(), String> {
-        if line.is_empty() || line.starts_with('#') {
-            return Ok(());
-        }
-        let name = line.split_once('{').map_or(line, |(name, _)| name);
-
-        // The first sample is parsed in any case, to recognise a page that is not metrics.
-        if std::mem::replace(&mut self.has_lines, true) && !is_relevant(name) {
-            return Ok(());
-        }
         let sample = Sample::parse(line).ok_or(NOT_METRICS)?;
         if let Some((_, metric)) = sample.name.split_once("multikv_") {
             self.client_sample(metric, &sample)?;
@@ -167,7 +174,8 @@ mod tests {
     #[test]
     fn any_prefix_and_any_other_labels_are_accepted() {
         let metrics = parse(
-            r#"up{path="/multikv_x"} 1
+            r#"# HELP loki_multikv_primary_store Selected primary store
+up{path="/multikv_x"} 1
 loki_multikv_primary_store{a="} \"\\",kv_name="ruler",store="etcd"} 1 1700000000
 loki_multikv_primary_store{kv_name="ruler",store="memberlist"} 0
 loki_multikv_mirror_enabled{kv_name="ruler"} 1
