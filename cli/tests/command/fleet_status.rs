@@ -115,6 +115,8 @@ async fn status_lists_a_dead_instance_first_and_exits_with_1() {
 
     fleet.take(&id(3)).stop().await;
     until("the death is a problem", async || run("problems").await.1.contains("ring_degraded")).await;
+    // Gossip's declaration raises the problem, and the ring may count the instance as dead only later.
+    until("the ring counts the death", async || run("status").await.1.contains("node-3 has been dead")).await;
     let [status, problems] = [run("status").await, run("problems").await];
     for (code, text) in [&status, &problems] {
         assert!(*code == 1 && text.starts_with("degraded: node-3 has been dead for "), "{text}");
