@@ -1,11 +1,12 @@
 #![allow(clippy::unwrap_used)]
 
+use annulus_core::backoff::Backoff;
 use annulus_core::rate::TokenBucket;
 use tokio::time::Instant;
 
 use super::client::parse_pairs;
 use super::http::escape;
-use super::watch::{IndexChange, WatchPosition};
+use super::watch::{Delays, IndexChange, WatchPosition};
 use super::*;
 use crate::stores::arbitrary;
 use crate::stores::remote::Pair;
@@ -13,6 +14,23 @@ use crate::stores::target::Target;
 
 fn pair(key: &str, value: &str, version: u64) -> Pair {
     Pair { key: key.to_owned(), value: value.as_bytes().to_vec(), version }
+}
+
+#[test]
+fn an_outage_does_not_delay_the_queries_after_it() {
+    let ms = Duration::from_millis;
+    let mut delays = Delays::new(ms(5000));
+    let longest = (0..20).map(|_| delays.failed().next_delay()).max();
+    assert_eq!(longest, Some(ms(10_000)));
+
+    // Nothing was written during the outage, so the first response has the old index.
+    let mut pause = |progress, blocked| delays.responded(progress, blocked).map(Backoff::next_delay);
+    assert_eq!(pause(IndexChange::Same, None), None);
+    assert_eq!(pause(IndexChange::Same, Some(ms(1))), Some(ms(100)));
+    assert_eq!(pause(IndexChange::Behind, None), Some(ms(200)));
+    assert_eq!(pause(IndexChange::Same, Some(ms(5000))), None);
+    assert_eq!(pause(IndexChange::Same, Some(ms(1))), Some(ms(100)));
+    assert_eq!(delays.failed().next_delay(), ms(100));
 }
 
 #[test]

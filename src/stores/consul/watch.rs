@@ -15,8 +15,7 @@ use crate::stores::remote::pause;
 
 /// Maximum wait of a blocking query.
 const MAX_WAIT: Duration = Duration::from_secs(10);
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 
 /// How a response's index compares with the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,13 +75,52 @@ impl WatchPosition {
     }
 }
 
+/// The delays between a watch's queries.
+///
+/// While a watch pauses after a response, its values count as current although it sees no changes. The long delays of
+/// an outage must therefore not carry over to those pauses.
+#[derive(Debug)]
+pub(super) struct Delays {
+    after_failure: Backoff,
+    after_response: Backoff,
+    /// The wait of a blocking query.
+    wait: Duration,
+}
+
+impl Delays {
+    pub(super) const fn new(wait: Duration) -> Self {
+        Self { after_failure: BACKOFF, after_response: BACKOFF, wait }
+    }
+
+    /// Returns the backoff for the pause after a failed query.
+    pub(super) const fn failed(&mut self) -> &mut Backoff {
+        &mut self.after_failure
+    }
+
+    /// Returns the backoff for the pause after a response, if any. `blocked` is how long a blocking query took.
+    pub(super) fn responded(&mut self, progress: IndexChange, blocked: Option<Duration>) -> Option<&mut Backoff> {
+        match (progress, blocked) {
+            (IndexChange::Behind, _) => Some(&mut self.after_response),
+            (IndexChange::Same | IndexChange::Back, None) => None,
+            // Avoid a busy loop if the server returns early without a change.
+            (IndexChange::Same | IndexChange::Back, Some(time)) if time < self.wait / 2 => {
+                Some(&mut self.after_response)
+            }
+            _ => {
+                *self = Self::new(self.wait);
+                None
+            }
+        }
+    }
+}
+
 pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Duration) {
     let (client, config, env, target) = (&backend.client, &backend.options, feed.env.clone(), feed.target.clone());
     // Let each query block for at most half of `patience`, so that a lost leader is detected within `patience`.
     // Detection can take two queries, because Consul sets the leader headers before a query blocks.
     let wait = (config.http_client_timeout.min(patience) / 2).min(MAX_WAIT);
     let (rate, mut requests) = (config.watch_rate(), TokenBucket::default());
-    let mut backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
+    let mut delays = Delays::new(wait);
     let mut position = WatchPosition::default();
     loop {
         if let Some(rate) = rate {
@@ -93,7 +131,7 @@ pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Durat
             configured => configured,
         };
         let block = position.wait_for().map(|index| Block { index, wait });
-        let asked = Instant::now();
+        let blocked_since = block.is_some().then(Instant::now);
         // Consul adds up to 1/16 of the wait as jitter.
         let patience = if block.is_some() { patience + wait + wait / 16 } else { patience };
         let late = || StoreError::Timeout { store: StoreKind::Consul, after: patience };
@@ -103,26 +141,21 @@ pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Durat
             Err(error) => {
                 feed.failed(&error);
                 position.failed();
-                pause(&env, &mut backoff).await;
+                pause(&env, delays.failed()).await;
                 continue;
             }
         };
         let progress = position.on_response(index);
-        if progress == IndexChange::Behind {
-            pause(&env, &mut backoff).await;
-            continue;
-        }
         // A lower index alone does not prove a restore. A prefix's index includes the tombstones of deleted keys, and
         // decreases when Consul collects them. In that case the keys and their versions stay the same.
         if progress == IndexChange::Back && !feed.view.is_unchanged(&pairs) {
             feed.restored();
         }
-        feed.snapshot(pairs);
-        if progress == IndexChange::Forward {
-            backoff.reset();
-        } else if asked.elapsed() < wait / 2 {
-            // Avoid a busy loop if the server returns early without a change.
-            pause(&env, &mut backoff).await;
+        if progress != IndexChange::Behind {
+            feed.snapshot(pairs);
+        }
+        if let Some(backoff) = delays.responded(progress, blocked_since.map(|since| since.elapsed())) {
+            pause(&env, backoff).await;
         }
     }
 }
