@@ -108,6 +108,11 @@ impl Store for NodeBoundStore {
         self.run(|store| async move { store.delete(&key).await })
     }
 
+    fn replace(&self, key: &str, version: u64, value: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
+        let key = key.to_owned();
+        self.run(|store| async move { store.replace(&key, version, value).await })
+    }
+
     fn watch_key(&self, key: &str) -> Watch {
         let _inside = self.handle.enter();
         self.ending(self.inner.watch_key(key))

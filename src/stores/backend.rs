@@ -157,6 +157,21 @@ pub trait Backend: Send + Sync + 'static {
     /// Deletes `key`. Deleting a key that does not exist succeeds.
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()>;
 
+    /// Deletes `key` if it exists at `version`, and returns whether it did. Of concurrent calls that delete the same
+    /// version, more than one may return `true`.
+    ///
+    /// **The default is not atomic.** It reads, compares and deletes, so it loses a write that arrives in between.
+    /// Override it with one atomic step on the server.
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        Box::pin(async move {
+            let matches = self.get(key, Consistency::Linearizable).await?.is_some_and(|found| found.version == version);
+            if matches {
+                self.delete(key).await?;
+            }
+            Ok(matches)
+        })
+    }
+
     /// Subscribes to writes and deletions under `prefix`. The default returns `None`, which leaves only polling.
     ///
     /// A notification makes Annulus read at once. Polling continues, so a lost notification only delays a change. The
@@ -186,6 +201,10 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
 
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         (**self).delete(key)
+    }
+
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        (**self).delete_if(key, version)
     }
 
     fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {

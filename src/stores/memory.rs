@@ -219,10 +219,7 @@ impl Client {
         now: Now,
     ) -> Result<Option<CasOutcome>, StoreError> {
         let Some((value, delta)) = change else { return Ok(Some(CasOutcome::Unchanged)) };
-        let expired = now.unix.saturating_sub(TOMBSTONE_LIFETIME).as_secs();
-        let kept = value.try_without_tombstones(i64::try_from(expired).ok());
-        let (value, _) = kept.map_err(|source| StoreError::Panicked { key: key.to_owned(), source })?;
-        let bytes = codec.encode(&value).map_err(|error| StoreError::of_encoding(key, &error))?;
+        let bytes = encode(codec, key, &value, now)?;
         let written = self.shared.put(key, bytes, read.map_or(0, |entry| entry.version))?;
         Ok(written.map(|version| CasOutcome::Written { delta, version }))
     }
@@ -268,18 +265,29 @@ impl Client {
         Err(StoreError::Conflict { key: key.to_owned(), attempts: MAX_ASYNC_ATTEMPTS })
     }
 
-    fn delete_now(&self, key: &str) -> Result<(), StoreError> {
+    /// Deletes the key if it has the `expected` index, or any index for `None`. Returns whether it did.
+    fn delete_now(&self, key: &str, expected: Option<u64>) -> Result<bool, StoreError> {
         let mut data = self.shared.lock_if_reachable()?;
-        if data.keys.remove(key).is_some() {
+        let matches = data.keys.get(key).is_some_and(|cell| expected.is_none_or(|index| index == cell.index));
+        if matches {
+            data.keys.remove(key);
             data.index += 1;
             drop(data);
             self.shared.changes.send_modify(|count| *count += 1);
         }
-        Ok(())
+        Ok(matches)
     }
 }
 
 type CasResult = Result<CasOutcome, StoreError>;
+
+/// Encodes a value without its expired tombstones.
+fn encode(codec: &dyn Codec, key: &str, value: &Value, now: Now) -> Result<Vec<u8>, StoreError> {
+    let expired = now.unix.saturating_sub(TOMBSTONE_LIFETIME).as_secs();
+    let kept = value.try_without_tombstones(i64::try_from(expired).ok());
+    let (value, _) = kept.map_err(|source| StoreError::Panicked { key: key.to_owned(), source })?;
+    codec.encode(&value).map_err(|error| StoreError::of_encoding(key, &error))
+}
 
 /// Applies the action that a compare-and-swap callback returned to `current`, and returns the change to store.
 fn decided(codec: &dyn Codec, key: &str, current: Option<&Value>, action: CasAction, now: Now) -> Change {
@@ -353,7 +361,16 @@ impl Store for Client {
 
     fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
         let key = key.to_owned();
-        Box::pin(async move { self.delete_now(&key) })
+        Box::pin(async move { self.delete_now(&key, None).map(drop) })
+    }
+
+    fn replace(&self, key: &str, version: u64, value: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
+        let key = key.to_owned();
+        Box::pin(async move {
+            let Some(value) = value else { return self.delete_now(&key, Some(version)) };
+            let bytes = encode(&*self.codec(&key)?, &key, &value, self.env.now())?;
+            Ok(version != 0 && self.shared.put(&key, bytes, version)?.is_some())
+        })
     }
 
     fn watch_key(&self, key: &str) -> Watch {

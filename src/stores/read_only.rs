@@ -67,6 +67,10 @@ impl Store for ReadOnlyStore {
         reject(key)
     }
 
+    fn replace(&self, key: &str, _: u64, _: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
+        reject(key)
+    }
+
     fn watch_key(&self, key: &str) -> Watch {
         self.0.watch_key(key)
     }

@@ -242,6 +242,11 @@ impl Store for TimedStore {
         self.timed(Operation::Delete, self.store.delete(key))
     }
 
+    fn replace(&self, key: &str, version: u64, value: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
+        let operation = if value.is_some() { Operation::Cas } else { Operation::Delete };
+        self.timed(operation, self.store.replace(key, version, value))
+    }
+
     fn watch_key(&self, key: &str) -> Watch {
         self.watched(Operation::WatchKey, self.store.watch_key(key))
     }

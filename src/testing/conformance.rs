@@ -129,6 +129,12 @@ const RULES: &[Rule] = &[
         check: |a, b, key| delete_and_recreate(a, b, key).boxed(),
     },
     Rule {
+        name: "conditional_deletes",
+        requirement: "`delete_if` deletes a key that has the given version and returns `true`. In every other case it \
+                      changes nothing and returns `false`. Otherwise a migration deletes a write that it has not seen.",
+        check: |a, b, key| conditional_deletes(a, b, key).boxed(),
+    },
+    Rule {
         name: "listing",
         requirement: "`list` returns exactly the existing keys that begin with the prefix, each with its current \
                       version or none. The prefix is literal, case-sensitive text. A migration copies only listed keys.",
@@ -242,6 +248,31 @@ async fn delete_and_recreate(a: Client<'_>, b: Client<'_>, key: &str) -> Checked
         a.expect_conflict(key, Some(old.version), "was deleted and created again").await?;
         a.expect(key, Some(&new)).await?;
         old = new;
+    }
+    Ok(())
+}
+
+/// Does not check atomicity, which the default implementation lacks.
+async fn conditional_deletes(a: Client<'_>, b: Client<'_>, key: &str) -> Checked {
+    let old = a.put(key, b"old", None).await?;
+    let new = a.put(key, b"new", Some(old.version)).await?;
+    b.expect(key, Some(&new)).await?;
+    for (version, expected, remaining) in [
+        (old.version, false, Some(&new)),
+        (new.version.saturating_add(1000), false, Some(&new)),
+        (new.version, true, None),
+        (new.version, false, None),
+    ] {
+        let before = b.get(key).await?;
+        let deleted = call("delete_if", || b.backend.delete_if(key, version)).await?;
+        if deleted != expected {
+            return Err(format!(
+                "`delete_if` of version {version} returned {deleted} for {}",
+                summary(before.as_ref())
+            ));
+        }
+        a.expect(key, remaining).await?;
+        b.expect(key, remaining).await?;
     }
     Ok(())
 }

@@ -85,6 +85,17 @@ impl Backend for MemoryBackend {
         })
     }
 
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        self.run(move |state| {
+            let matches = state.values.get(key).is_some_and(|stored| stored.version == version);
+            if matches {
+                state.values.remove(key);
+                state.notify(key);
+            }
+            matches
+        })
+    }
+
     fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {
         self.run(move |state| {
             let (sender, mut receiver) = mpsc::unbounded_channel();

@@ -6,7 +6,8 @@
 //!
 //! Values change only by [`join`](crate::kv::Mergeable::join). A compare-and-swap is converted to the delta between the
 //! callback's input and output, with removed entries as tombstones, and that delta is joined. Replicas that have seen
-//! the same changes therefore hold the same value, regardless of order.
+//! the same changes therefore hold the same value, regardless of order. The exception is a key that is deleted and
+//! created again, or [replaced](GossipStore::replace): its old content is discarded.
 //!
 //! ```
 //! use annulus_core::clock::Now;
@@ -37,6 +38,7 @@ mod merge;
 mod message;
 mod push_pull;
 mod receive;
+mod recreation;
 mod sketch;
 mod state;
 mod sweep;
@@ -57,6 +59,7 @@ pub use self::history::{MessageWay, RecordedMessage, RecordedMessages};
 use self::merge::Merged;
 pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
 pub use self::push_pull::IncomingState;
+pub use self::recreation::MergingPeers;
 pub use self::state::Contents;
 use self::state::{OWN_CHANGE_LIFETIME, Stored};
 pub use self::tombstone_counts::TombstoneCount;
@@ -81,6 +84,7 @@ pub struct GossipStore {
     duplicates: DuplicateFilter,
     /// Whether some member does not understand compact heartbeats, and so needs them in the full encoding.
     full_encoding_needed: bool,
+    merging_peers: MergingPeers,
 }
 
 impl GossipStore {
@@ -106,6 +110,7 @@ impl GossipStore {
             comparison,
             duplicates: DuplicateFilter::default(),
             full_encoding_needed: true,
+            merging_peers: MergingPeers::None,
         };
         let known: Vec<_> =
             store.contents.lock().entries.iter().map(|(key, stored)| (key.clone(), stored.clone())).collect();

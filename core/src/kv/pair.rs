@@ -15,8 +15,12 @@
 //! assert_eq!(back, [pair]);
 //! ```
 
+mod extended;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
+
+pub(crate) use self::extended::ExtendedPair;
 
 /// Maximum key length, in bytes.
 pub const MAX_KEY_LEN: usize = 512;
@@ -156,6 +160,15 @@ pub struct StatePairs {
 }
 
 impl StatePairs {
+    /// Iterates over the remaining pairs, including the field that Annulus adds.
+    pub(crate) fn extended(&mut self) -> impl Iterator<Item = Result<ExtendedPair, PairError>> {
+        std::iter::from_fn(|| Some(self.next_frame()?.and_then(ExtendedPair::from_bytes)))
+    }
+
+    fn next_frame(&mut self) -> Option<Result<Bytes, PairError>> {
+        (!self.rest.is_empty()).then(|| self.frame().inspect_err(|_| self.rest = Bytes::new()))
+    }
+
     fn frame(&mut self) -> Result<Bytes, PairError> {
         if self.left == 0 {
             return Err(PairError::TooMany { limit: self.limit });
@@ -181,16 +194,7 @@ impl Iterator for StatePairs {
     type Item = Result<KeyValuePair, PairError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.rest.is_empty() {
-            return None;
-        }
-        match self.frame() {
-            Ok(bytes) => Some(KeyValuePair::from_bytes(bytes)),
-            Err(error) => {
-                self.rest = Bytes::new();
-                Some(Err(error))
-            }
-        }
+        Some(self.next_frame()?.and_then(KeyValuePair::from_bytes))
     }
 }
 

@@ -163,6 +163,19 @@ pub trait Store: Send + Sync + 'static {
     /// Deletes the key. Deleting a key that does not exist succeeds.
     fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>>;
 
+    /// Makes the key hold exactly `value`, without merging, or deletes it for `None`. Returns `false` and changes
+    /// nothing unless the key exists at `version`, the [`Entry::version`] from [`Store::get_latest`].
+    ///
+    /// Gossip compares against the local copy only. It discards concurrent writes on other nodes, and merges concurrent
+    /// replacements. For a ring, or beside members that can only merge, it refuses a value that no write can produce.
+    ///
+    /// The default fails with [`StoreError::Refused`], as does the store of a node that has two stores.
+    fn replace(&self, key: &str, version: u64, value: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
+        let _ = (version, value);
+        let error = StoreError::refused(self.name(), "a replacement", key, "this store can only merge values");
+        Box::pin(std::future::ready(Err(error)))
+    }
+
     /// Watches one key.
     fn watch_key(&self, key: &str) -> Watch;
 

@@ -46,6 +46,8 @@ const UPDATE: &str = "
     UPDATE annulus_kv SET value = $2, version = version + 1 WHERE key = $1 AND version = $3 AND value IS NOT NULL
     RETURNING version";
 const DELETE: &str = "UPDATE annulus_kv SET value = NULL WHERE key = $1 AND value IS NOT NULL";
+const DELETE_IF: &str =
+    "UPDATE annulus_kv SET value = NULL WHERE key = $1 AND version = $2 AND value IS NOT NULL RETURNING version";
 
 /// How long a connection attempt may take, and how long sent data may stay unacknowledged.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -127,6 +129,13 @@ impl Backend for PostgresBackend {
 
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         Box::pin(async move { self.query(DELETE, &[&key]).await.map(drop) })
+    }
+
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        Box::pin(async move {
+            let version = i64::try_from(version)?;
+            Ok(!self.query(DELETE_IF, &[&key, &version]).await?.is_empty())
+        })
     }
 }
 

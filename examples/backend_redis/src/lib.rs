@@ -46,11 +46,16 @@ const WRITE: &str = r"
     return version
 ";
 
-/// The Lua script that deletes a key. Its arguments are the channel and the key.
+/// The Lua script that deletes a key. Its arguments are the channel, the key and optionally the expected version.
+/// Returns 0 on a conflict, and 1 otherwise.
 const DELETE: &str = r"
+    if ARGV[3] and redis.call('HGET', KEYS[2], ARGV[2]) ~= ARGV[3] then
+        return 0
+    end
     redis.call('HDEL', KEYS[1], ARGV[2])
     redis.call('HDEL', KEYS[2], ARGV[2])
     redis.pcall('PUBLISH', ARGV[1], ARGV[2])
+    return 1
 ";
 
 /// A backend for one Redis server.
@@ -84,6 +89,13 @@ impl RedisBackend {
             .set_response_timeout(Some(TIMEOUT));
         let connect = || ConnectionManager::new_with_config(self.client.clone(), config);
         self.connection.get_or_try_init(connect).await.cloned()
+    }
+
+    async fn remove(&self, key: &str, expected: Option<u64>) -> Result<bool, BackendError> {
+        let mut connection = self.connection().await?;
+        let mut script = self.delete.key(VALUES);
+        script.key(VERSIONS).arg(CHANNEL).arg(key).arg(expected);
+        script.invoke_async(&mut connection).await.map_err(classify)
     }
 }
 
@@ -125,12 +137,11 @@ impl Backend for RedisBackend {
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
-        Box::pin(async move {
-            let mut connection = self.connection().await?;
-            let mut script = self.delete.key(VALUES);
-            script.key(VERSIONS).arg(CHANNEL).arg(key);
-            script.invoke_async::<()>(&mut connection).await.map_err(classify)
-        })
+        Box::pin(async move { self.remove(key, None).await.map(drop) })
+    }
+
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        Box::pin(self.remove(key, Some(version)))
     }
 
     fn watch<'a>(&'a self, _: &'a str) -> BackendFuture<'a, Option<Notifications>> {

@@ -226,6 +226,11 @@ impl Store for GossipClient {
         Box::pin(async move { self.write(|store, now| store.delete(now, &key)).await })
     }
 
+    fn replace(&self, key: &str, version: u64, value: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
+        let key: Arc<str> = key.into();
+        Box::pin(async move { self.write(|store, now| store.replace(now, &key, version, value.as_ref())).await })
+    }
+
     fn watch_key(&self, key: &str) -> Watch {
         self.shared.hub.watch_key(key)
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use actix::Recipient;
 use annulus_core::clock::Now;
-use annulus_core::kv::gossip::{Contents, GossipConfig, GossipStore, Output};
+use annulus_core::kv::gossip::{Contents, GossipConfig, GossipStore, MergingPeers, Output};
 use annulus_core::kv::{CasOutcome, Codecs, StoreError, Value};
 use annulus_core::swim::UserBroadcast;
 use annulus_core::wire::compact::Outbound;
@@ -43,6 +43,8 @@ pub(crate) struct GossipShared {
     pub(crate) confirmations: Confirmations,
     /// Whether some members do not support the compact encoding.
     pub(crate) needs_full_encoding: Arc<AtomicBool>,
+    /// The members that merge the old content of a recreated key.
+    pub(crate) merging_peers: Arc<Mutex<MergingPeers>>,
     /// Keys that did not fit in the last push/pull.
     pub(crate) left_out: LeftOutKeys,
     /// Counts whether updates arrive by broadcast or by push/pull.
@@ -76,6 +78,7 @@ impl GossipShared {
             compact_sender,
             confirmations: Confirmations::default(),
             needs_full_encoding: Arc::new(AtomicBool::new(true)),
+            merging_peers: Arc::new(Mutex::new(MergingPeers::Annulus)),
             left_out: LeftOutKeys::default(),
             news: Arc::new(UpdateSources::new(node)),
             cas: CasCounts::default(),
@@ -92,6 +95,7 @@ impl GossipShared {
     pub(super) fn store(&self) -> MutexGuard<'_, GossipStore> {
         let mut store = self.store.lock();
         store.set_full_encoding_needed(self.needs_full_encoding.load(Ordering::Relaxed));
+        store.set_merging_peers(*self.merging_peers.lock());
         store
     }
 

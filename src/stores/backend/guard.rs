@@ -159,6 +159,13 @@ impl Backend for Guarded {
         })
     }
 
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        Box::pin(async move {
+            self.check_key(key)?;
+            self.call("delete_if", key, move |backend, key| async move { backend.delete_if(&key, version).await }).await
+        })
+    }
+
     fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {
         Box::pin(self.call("watch", prefix, |backend, prefix| async move {
             backend.watch(&prefix).await.map(|notifications| notifications.map(forward))

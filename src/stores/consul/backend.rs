@@ -107,6 +107,14 @@ impl Backend for ConsulBackend {
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         Box::pin(async move { Ok(self.timed(Operation::Delete, self.client.delete(key)).await?) })
     }
+
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        Box::pin(async move {
+            // Consul also reports success for a key that does not exist, so rule that out first.
+            let exists = self.get(key, Consistency::Leader).await?.is_some();
+            Ok(exists && self.timed(Operation::Delete, self.client.delete_if(key, version)).await?)
+        })
+    }
 }
 
 impl Remote for ConsulBackend {

@@ -245,6 +245,14 @@ impl Client {
         }
     }
 
+    /// Deletes a key if its `ModifyIndex` is still `index`. Returns whether the key is now absent.
+    pub(super) async fn delete_if(&self, key: &str, index: u64) -> Result<bool, StoreError> {
+        let url = format!("{}?cas={index}", self.key_url("delete", key)?);
+        let response = self.send(Method::DELETE, &url).await?;
+        let response = self.check("delete", key, response).await?;
+        self.parse_bool(response).await
+    }
+
     /// Returns the URL of one key. Rejects the empty name, which would address all keys.
     fn key_url(&self, operation: &'static str, key: &str) -> Result<String, StoreError> {
         if key.is_empty() { Err(bad_key(operation, key)) } else { self.url(operation, key) }

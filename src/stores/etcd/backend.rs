@@ -66,6 +66,11 @@ impl Backend for EtcdBackend {
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         Box::pin(async move { Ok(self.client.delete(key).await?) })
     }
+
+    fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
+        // Revision 0 would match a key that does not exist.
+        Box::pin(async move { Ok(version != 0 && self.client.delete_if(key, version).await?) })
+    }
 }
 
 impl Remote for EtcdBackend {

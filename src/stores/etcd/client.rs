@@ -141,6 +141,16 @@ impl Client {
         position_of(answer.header).map(drop)
     }
 
+    /// Deletes a key if its `mod_revision` is still `revision`. Returns whether the condition held.
+    pub(super) async fn delete_if(&self, key: &str, revision: u64) -> Result<bool, StoreError> {
+        let (bytes, _) = range_of("delete", &Target::Key(key.into()))?;
+        let delete =
+            RequestOp { request_delete_range: Some(DeleteRangeRequest { key: bytes.clone() }), ..RequestOp::default() };
+        let call = Rpc { operation: "delete", key, path: path::TXN, idempotent: false };
+        let answer: TxnResponse = self.rpc.unary(&call, conditional(bytes, revision, delete)?).await?;
+        position_of(answer.header).map(|_| answer.succeeded)
+    }
+
     /// Watches a key or prefix from revision `start`.
     pub(super) async fn watch(&self, target: &Target, start: u64) -> Result<WatchStream, StoreError> {
         let (key, range_end) = range_of("watch", target)?;
@@ -180,14 +190,19 @@ impl WatchStream {
 /// Builds a write that is conditional on the key's `mod_revision`.
 fn write_request(key: &str, value: Vec<u8>, revision: u64) -> Result<TxnRequest, StoreError> {
     let (bytes, _) = range_of("write", &Target::Key(key.into()))?;
+    let put = RequestOp { request_put: Some(PutRequest { key: bytes.clone(), value }), ..RequestOp::default() };
+    conditional(bytes, revision, put)
+}
+
+/// Builds a transaction that runs `operation` if the key's `mod_revision` is `revision`.
+fn conditional(key: Vec<u8>, revision: u64, operation: RequestOp) -> Result<TxnRequest, StoreError> {
     let compare = Compare {
         result: 0,
         target: COMPARE_MOD,
-        key: bytes.clone(),
+        key,
         mod_revision: Some(i64::try_from(revision).map_err(|_| malformed("a revision is out of range"))?),
     };
-    let put = RequestOp { request_put: Some(PutRequest { key: bytes, value }) };
-    Ok(TxnRequest { compare: vec![compare], success: vec![put] })
+    Ok(TxnRequest { compare: vec![compare], success: vec![operation] })
 }
 
 /// Validates the response to a read of `target`, rejecting keys outside the target.

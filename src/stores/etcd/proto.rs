@@ -103,6 +103,8 @@ pub(super) struct Compare {
 pub(super) struct RequestOp {
     #[prost(message, optional, tag = "2")]
     pub(super) request_put: Option<PutRequest>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) request_delete_range: Option<DeleteRangeRequest>,
 }
 
 /// Applies `success` atomically, at one revision, if all comparisons hold.

@@ -31,7 +31,10 @@ fn pair(key: &str, value: &str, version: u64) -> Pair {
 fn a_write_compares_the_mod_revision_also_when_it_is_zero() {
     let put = PutRequest { key: b"k".to_vec(), value: b"v".to_vec() };
     let compare = Compare { result: 0, target: COMPARE_MOD, key: b"k".to_vec(), mod_revision: Some(0) };
-    let request = TxnRequest { compare: vec![compare], success: vec![RequestOp { request_put: Some(put) }] };
+    let request = TxnRequest {
+        compare: vec![compare],
+        success: vec![RequestOp { request_put: Some(put), ..RequestOp::default() }],
+    };
     // compare { target: MOD(2), key: "k", mod_revision(6): 0 }, success { request_put(2) { key: "k", value: "v" } }
     assert_eq!(hex::encode(request.encode_to_vec()), "0a0710021a016b3000120812060a016b120176");
 }

@@ -28,6 +28,8 @@ macro_rules! delegate_store {
                     fn cas_with(key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
                     fn join(key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
                     fn delete(key: &str) -> BoxFuture<'_, Result<(), StoreError>>;
+                    fn replace(key: &str, version: u64, value: Option<Value>)
+                        -> BoxFuture<'_, Result<bool, StoreError>>;
                     fn watch_key(key: &str) -> Watch;
                     fn watch_prefix(prefix: &str) -> Watch;
                     fn refuses_key(key: &str) -> Option<String>;

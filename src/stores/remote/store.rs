@@ -214,6 +214,25 @@ impl Store for RemoteStore {
         Box::pin(async move { self.backend.delete(&key).await.map_err(|error| self.error("delete", &key, &error)) })
     }
 
+    fn replace(&self, key: &str, version: u64, value: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
+        let key = key.to_owned();
+        Box::pin(async move {
+            // No key has version 0, and Consul and etcd would take it to mean that the key must not exist.
+            if version == 0 {
+                return Ok(false);
+            }
+            let Some(value) = value else {
+                return self.backend.delete_if(&key, version).await.map_err(|error| self.error("delete", &key, &error));
+            };
+            let codec = codec_for(&self.codecs, &key)?;
+            let value = self.settings.tombstones.stored_form(&value, self.env.now());
+            let value = value.map_err(|source| StoreError::Panicked { key: key.clone(), source })?;
+            let bytes = codec.encode(&value).map_err(|error| StoreError::of_encoding(&key, &error))?;
+            let written = self.backend.write_lower_bound(&key, bytes, Some(version)).await;
+            Ok(written.map_err(|error| self.error("write", &key, &error))?.is_some())
+        })
+    }
+
     fn watch_key(&self, key: &str) -> Watch {
         self.watch(Target::Key(key.into()))
     }

@@ -15,10 +15,10 @@ use super::receive::Update;
 use super::sketch::{FIRST_SYMBOLS, MAX_SYMBOLS};
 use super::state::pair;
 use super::write::Origin;
-use super::{GossipStore, MessageWay, Output};
+use super::{GossipStore, MergingPeers, MessageWay, Output};
 use crate::clock::Now;
 use crate::kv::codec::Codec;
-use crate::kv::pair::{KeyValuePair, append_state, read_state};
+use crate::kv::pair::{ExtendedPair, KeyValuePair, append_state, read_state};
 use crate::kv::types::digest_map::digest_of;
 use crate::kv::value::Value;
 use crate::wire::NodeName;
@@ -142,7 +142,7 @@ impl GossipStore {
                 self.send_sketch(&from, symbols);
             }
             CompactMessage::Store { id, pairs } => {
-                if read_state(pairs, self.config.max_keys).all(|pair| self.merge_acked_pair(now, pair)) {
+                if read_state(pairs, self.config.max_keys).extended().all(|pair| self.merge_acked_pair(now, pair)) {
                     self.send_compact(&from, CompactMessage::Stored { id, unix_millis: now.unix_millis() });
                 }
             }
@@ -189,7 +189,10 @@ impl GossipStore {
             };
             let size = bytes.as_ref().map_or(0, Bytes::len);
             let print = bytes.map(|bytes| digest_of([key.as_bytes(), stored.codec.id().as_bytes(), &bytes]) as u64);
-            self.prints.whole(&key, print);
+            // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
+            // Earlier versions do not know the cutoff, so their fingerprints would never match one that includes it.
+            let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { stored.liveness.cutoff };
+            self.prints.whole(&key, print.map(|print| print.wrapping_add_signed(cutoff)));
             match room.checked_sub(size) {
                 Some(left) => room = left,
                 None => return false,
@@ -356,7 +359,7 @@ impl GossipStore {
     /// not reply if `is_answer` shows that the message is itself a reply.
     fn handle_entries(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
         let mut newer = Vec::new();
-        for pair in read_state(pairs, self.config.max_keys) {
+        for pair in read_state(pairs, self.config.max_keys).extended() {
             if !is_answer && let Ok(pair) = &pair {
                 newer.extend(self.newer_than(pair));
             }
@@ -365,11 +368,11 @@ impl GossipStore {
         self.send_pairs(now, from, newer, true);
     }
 
-    fn newer_than(&self, theirs: &KeyValuePair) -> Option<Bytes> {
+    fn newer_than(&self, theirs: &ExtendedPair) -> Option<Bytes> {
         let stored = self.lookup(&theirs.key)?;
         let Some(roll) = self.prints.roll(&theirs.key).filter(|_| !stored.liveness.deleted) else {
             let ours = self.encoded(&theirs.key.as_str().into(), &stored)?;
-            return (KeyValuePair::from_bytes(ours.clone()).ok()? != *theirs).then_some(ours);
+            return (ExtendedPair::from_bytes(ours.clone()).ok()? != *theirs).then_some(ours);
         };
         let names = roll.newer(&stored.value, &stored.codec.decode_sharing(&theirs.value, &stored.value).ok()?);
         if names.is_empty() { None } else { self.part(&theirs.key, &names) }
@@ -386,7 +389,10 @@ impl GossipStore {
     pub fn store_request(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
         let (stored, from) = (self.lookup(key)?, self.config.node.clone()?);
         let mut pairs = BytesMut::new();
-        append_state(&mut pairs, &pair(key, &*stored.codec, change, stored.liveness).ok()?.to_bytes());
+        append_state(
+            &mut pairs,
+            &pair(key, &*stored.codec, stored.repeatable(change), stored.liveness).ok()?.to_bytes(),
+        );
         Some(Compact { from, body: CompactMessage::Store { id, pairs: pairs.freeze() } }.encode())
     }
 }

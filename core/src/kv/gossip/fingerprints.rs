@@ -104,6 +104,13 @@ impl Fingerprints {
         self.rolls.remove(key);
     }
 
+    /// Marks the fingerprint of a whole value as out of date.
+    pub(super) fn invalidate(&mut self, key: &Arc<str>) {
+        if self.wholes.contains_key(key) {
+            self.changed.insert(key.clone());
+        }
+    }
+
     /// Removes and returns the next key whose fingerprint is out of date.
     pub(super) fn next_changed(&mut self) -> Option<Arc<str>> {
         self.changed.pop_first()

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::clock::Now;
-use crate::kv::pair::KeyValuePair;
+use crate::kv::codec::Codec;
+use crate::kv::pair::ExtendedPair;
 
 /// The latest creation or deletion of a key, and its time.
 ///
@@ -19,6 +20,9 @@ pub(super) struct Liveness {
     pub(super) millis: i64,
     /// Whether the key's latest event was a delete rather than a creation.
     pub(super) deleted: bool,
+    /// The time of the last known delete before a live key's creation, or 0. Always 0 for rings and deleted keys. See
+    /// [`recreation`](super::recreation).
+    pub(super) cutoff: i64,
 }
 
 /// An invalid timestamp on a delete: missing, or beyond [`MAX_TIMESTAMP_MILLIS`].
@@ -32,9 +36,11 @@ const MAX_TIMESTAMP_MILLIS: i64 = 16_725_225_600_000;
 impl Liveness {
     /// Reads the liveness from a key-value pair. If a live key's timestamp is invalid, the timestamp is treated as
     /// missing, so that the value is still accepted.
-    pub(super) fn of(pair: &KeyValuePair) -> Result<Self, InvalidTimestamp> {
+    pub(super) fn of(pair: &ExtendedPair, codec: &dyn Codec) -> Result<Self, InvalidTimestamp> {
         match (pair.update_time_millis, pair.deleted) {
-            (millis @ 1..MAX_TIMESTAMP_MILLIS, deleted) => Ok(Self { millis, deleted }),
+            (millis @ 1..MAX_TIMESTAMP_MILLIS, deleted) => {
+                Ok(Self { millis, deleted, cutoff: 0 }.with_cutoff(pair.cutoff_millis, codec))
+            }
             // No valid sender omits the time of a delete, and no peer would honour such a delete.
             (_, true) => Err(InvalidTimestamp),
             (_, false) => Ok(Self::default()),
@@ -49,18 +55,48 @@ impl Liveness {
 
     /// Returns a delete at `now`, ordered after `self` regardless of the clocks.
     pub(super) fn deleted(self, now: Now) -> Self {
-        Self { millis: self.after(now), deleted: true }
+        Self { millis: self.after(now), deleted: true, cutoff: 0 }
     }
 
     /// Returns a creation at `now`, ordered after `self`.
     pub(super) fn created(self, now: Now) -> Self {
-        Self { millis: self.after(now), deleted: false }
+        Self { millis: self.after(now), deleted: false, cutoff: 0 }
+    }
+
+    /// Returns a creation that discards the content of `self`. It directly follows `self` instead of using the clock,
+    /// so that concurrent replacements are the same event, and lose to a concurrent delete.
+    pub(super) fn replaced(self, now: Now) -> Self {
+        let cutoff = if self.millis > 0 { self.millis } else { self.after(now) };
+        Self { millis: cutoff.saturating_add(1), deleted: false, cutoff }
+    }
+
+    /// Returns the later event, with the last delete that either side knows as its cutoff.
+    pub(super) fn join(self, other: Self, codec: &dyn Codec) -> Self {
+        let last_delete = |side: Self| if side.deleted { side.millis } else { side.cutoff };
+        self.max(other).with_cutoff(last_delete(self).max(last_delete(other)), codec)
+    }
+
+    /// Returns `true` if the content of `copy` is from before the cutoff.
+    pub(super) const fn discards(self, copy: Self) -> bool {
+        self.cutoff > 0 && copy.millis <= self.cutoff
+    }
+
+    /// Like [`Liveness::discards`], for a peer's pair. A pair without a time is kept, because dskit sends all its
+    /// writes that way.
+    pub(super) const fn ignores(self, sent: Self) -> bool {
+        sent.millis > 0 && self.discards(sent)
+    }
+
+    /// Sets the cutoff, if it is valid and the key can have one.
+    fn with_cutoff(self, cutoff: i64, codec: &dyn Codec) -> Self {
+        let applies = !self.deleted && (1..self.millis).contains(&cutoff) && !codec.goes_first();
+        Self { cutoff: if applies { cutoff } else { 0 }, ..self }
     }
 
     /// Returns a delete at `millis` that stands in for deletes already purged from the store, so that new keys are
     /// timestamped after them.
     pub(super) const fn purged(millis: i64) -> Self {
-        Self { millis, deleted: true }
+        Self { millis, deleted: true, cutoff: 0 }
     }
 
     /// Returns `true` for a delete older than `timeout`. A zero timeout never expires.

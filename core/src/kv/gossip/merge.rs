@@ -44,7 +44,7 @@ pub(super) fn replaced(codec: &dyn Codec, stored: &Value, new: &Value, now: Now)
 
 /// Recreates a deleted key with the value `new`. `retained` is its value before the delete.
 ///
-/// Peers still hold the old entries, and a plain join would restore them, so each gets a tombstone. The change is the
+/// For use where peers [do not discard](super::recreation) the old entries, so each gets a tombstone. The change is the
 /// whole result, because a peer may have purged the old value.
 pub(super) fn recreated(
     codec: &dyn Codec,
@@ -60,7 +60,7 @@ pub(super) fn recreated(
 }
 
 impl Merged {
-    /// Returns a merge that changes only whether the key exists. The whole value counts as the change.
+    /// Returns a merge in which the whole value counts as the change.
     pub(super) fn whole(value: Value) -> Self {
         Self { change: value.clone(), value }
     }

@@ -38,7 +38,7 @@ impl GossipStore {
 
     /// Merges the next pair, or returns `false` if none is left. The store may be used freely between calls.
     pub fn merge_next(&mut self, now: Now, state: &mut IncomingState) -> bool {
-        let pair = state.pairs.next();
+        let pair = state.pairs.extended().next();
         let some = pair.is_some();
         if let Some(pair) = pair {
             self.merge_pair(now, pair, state.origin, MessageWay::PushPull);

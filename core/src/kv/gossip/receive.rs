@@ -16,7 +16,7 @@ use super::{GossipStore, MessageWay, Output};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
 use crate::kv::codec::{Codec, KeyCodec};
-use crate::kv::pair::{KeyValuePair, MAX_VALUE_LEN, PairError};
+use crate::kv::pair::{ExtendedPair, MAX_VALUE_LEN, PairError};
 use crate::kv::value::{Value, ValueError};
 use crate::wire::message::UserBroadcast;
 
@@ -55,7 +55,7 @@ impl GossipStore {
             return;
         }
         let (version, refused) = (self.contents.lock().last_version, self.stats.entries_refused);
-        self.merge_pair(now, KeyValuePair::from_bytes(message), Origin::Remote, MessageWay::Broadcast);
+        self.merge_pair(now, ExtendedPair::from_bytes(message), Origin::Remote, MessageWay::Broadcast);
         // Do not mark a refused update as a duplicate, because it may be accepted next time.
         if self.contents.lock().last_version != version && self.stats.entries_refused == refused {
             self.duplicates.record(mark, self.prints.len());
@@ -66,7 +66,7 @@ impl GossipStore {
     pub(super) fn merge_pair(
         &mut self,
         now: Now,
-        pair: Result<KeyValuePair, PairError>,
+        pair: Result<ExtendedPair, PairError>,
         origin: Origin,
         way: MessageWay,
     ) {
@@ -95,7 +95,7 @@ impl GossipStore {
     }
 
     /// Merges a pair whose writer awaits an acknowledgement. Returns `true` if all of it is now stored.
-    pub(super) fn merge_acked_pair(&mut self, now: Now, pair: Result<KeyValuePair, PairError>) -> bool {
+    pub(super) fn merge_acked_pair(&mut self, now: Now, pair: Result<ExtendedPair, PairError>) -> bool {
         let (sent, refused) = (pair.as_ref().ok().cloned(), self.stats.entries_refused);
         self.merge_pair(now, pair, Origin::Remote, MessageWay::Broadcast);
         self.stats.entries_refused == refused && sent.is_some_and(|sent| self.covers(now, &sent))
@@ -103,16 +103,18 @@ impl GossipStore {
 
     /// Returns `true` if the stored value already contains everything in the pair. Checking this after a merge is
     /// simpler than tracking the many reasons why a pair can be dropped.
-    fn covers(&self, now: Now, pair: &KeyValuePair) -> bool {
+    fn covers(&self, now: Now, pair: &ExtendedPair) -> bool {
         let Some(stored) = self.lookup(&pair.key) else { return false };
+        let Ok(sent) = Liveness::of(pair, &*stored.codec) else { return false };
         let adds_nothing = |sent: Value| matches!(merge::joined(&*stored.codec, &stored.value, &sent, now), Ok(None));
         stored.codec.id() == pair.codec
             && !self.codecs.faults().in_quarantine(&pair.key, now.mono)
-            && Liveness::of(pair).is_ok_and(|sent| sent <= stored.liveness)
-            && decode(&*stored.codec, &pair.value, Some(&stored.value)).is_ok_and(adds_nothing)
+            && stored.liveness.join(sent, &*stored.codec) == stored.liveness
+            && (stored.liveness.ignores(sent)
+                || decode(&*stored.codec, &pair.value, Some(&stored.value)).is_ok_and(adds_nothing))
     }
 
-    fn merge_valid_pair(&mut self, now: Now, pair: &KeyValuePair, origin: Origin) -> Result<(), Rejection> {
+    fn merge_valid_pair(&mut self, now: Now, pair: &ExtendedPair, origin: Origin) -> Result<(), Rejection> {
         let Some(codec) = self.codecs.key_codec_with_id(&pair.key, &pair.codec) else {
             self.stats.invalid_key += 1;
             if !pair.deleted && self.codecs.has_codec_id(&pair.codec) {
@@ -120,7 +122,7 @@ impl GossipStore {
             }
             return Ok(());
         };
-        let Ok(liveness) = Liveness::of(pair) else {
+        let Ok(liveness) = Liveness::of(pair, &*codec) else {
             self.stats.invalid_time += 1;
             return Ok(());
         };
@@ -132,7 +134,8 @@ impl GossipStore {
             return Ok(());
         }
         let value = decode(&*codec, &pair.value, stored.as_ref().map(|stored| &stored.value))?;
-        let admitted = self.admitted(now, &pair.key, &codec, value.clone(), liveness, stored.as_ref())?;
+        let kept = stored.as_ref().filter(|stored| !stored.liveness.join(liveness, &*codec).discards(stored.liveness));
+        let admitted = self.admitted(now, &pair.key, &codec, value.clone(), liveness, kept)?;
         let Some(admitted) = admitted else { return Ok(()) };
         let bytes = Some(&pair.value).filter(|_| admitted.is_same(&value));
         self.merge_remote(now, &pair.key, codec, Update { value: &admitted, bytes, liveness }, stored, origin)
@@ -225,24 +228,14 @@ impl GossipStore {
     ) -> Result<(), Rejection> {
         let Update { value: incoming, bytes, liveness } = update;
         let left_timeout = self.config.left_timeout;
+        let latest = stored.as_ref().map_or(liveness, |stored| stored.liveness.join(liveness, &*codec));
         let (next, merged, origin) = match stored {
-            None => {
-                let first = merge::first(&*codec, incoming, now)?
-                    .and_then(|first| first.without_expired(None, now, left_timeout));
-                let merged = match first {
-                    Some(merged) => merged,
-                    // Store the delete even though it has no entries, because the deleted value may still arrive from
-                    // another peer.
-                    None if liveness.deleted => Merged::whole(incoming.without_tombstones(None).0),
-                    None => return Ok(()),
-                };
-                (new_key(codec, merged.value.clone(), liveness), merged, origin)
-            }
-            Some(mut stored) => {
-                let joined = merge::joined(&*codec, &stored.value, incoming, now)?;
+            Some(mut stored) if !latest.discards(stored.liveness) => {
+                let joined =
+                    if latest.ignores(liveness) { None } else { merge::joined(&*codec, &stored.value, incoming, now)? };
                 let joined = joined.and_then(|joined| joined.without_expired(Some(&stored.value), now, left_timeout));
-                let turned = liveness > stored.liveness;
-                stored.liveness = stored.liveness.max(liveness);
+                let turned = latest != stored.liveness;
+                stored.liveness = latest;
                 stored.codec = codec;
                 let merged = match joined {
                     Some(merged) => merged,
@@ -250,6 +243,21 @@ impl GossipStore {
                     None => return Ok(()),
                 };
                 (stored, merged, Origin::Remote)
+            }
+            discarded => {
+                let first = merge::first(&*codec, incoming, now)?
+                    .and_then(|first| first.without_expired(None, now, left_timeout));
+                let merged = match first {
+                    Some(merged) => merged,
+                    // Store a delete or a cutoff even without entries, because the deleted value may still arrive from
+                    // another peer.
+                    None if latest.deleted || latest.cutoff > 0 => Merged::whole(incoming.without_tombstones(None).0),
+                    None => return Ok(()),
+                };
+                match discarded {
+                    Some(old) => (Stored { codec, ..old.restarted(latest, now) }, merged, Origin::Remote),
+                    None => (new_key(codec, merged.value.clone(), latest), merged, origin),
+                }
             }
         };
         let bytes = bytes.filter(|_| next.codec.is_all_of(&merged.change, incoming)).cloned();

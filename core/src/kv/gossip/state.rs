@@ -13,9 +13,10 @@ use super::liveness::Liveness;
 use super::tombstone_counts::{TombstoneCount, TombstoneCounts};
 use super::unknown_keys::UnknownKeys;
 use super::{GossipStats, Output};
+use crate::clock::Now;
 use crate::kv::admission::Refused;
 use crate::kv::codec::{Codec, CodecError, KeyCodec};
-use crate::kv::pair::KeyValuePair;
+use crate::kv::pair::{ExtendedPair, KeyValuePair};
 use crate::kv::value::Value;
 
 /// A live handle to all data of a gossip store. Cheap to clone.
@@ -172,6 +173,8 @@ pub(super) struct Stored {
     pub(super) liveness: Liveness,
     /// When this node deleted the key or learned of the delete. `None` for a live key.
     pub(super) deleted_since: Option<Instant>,
+    /// When this node last discarded the key's content.
+    pub(super) discarded_at: Option<Now>,
     pub(super) version: u64,
     /// An approximate upper bound on the encoded size. Avoids encoding the whole value to check the limits.
     pub(super) size_bound: usize,
@@ -206,7 +209,7 @@ pub(super) const FUTURE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Stored {
     /// Returns a pair that carries `value`, which is all or part of the stored value.
-    pub(super) fn pair(&self, key: &str, value: &Value) -> Result<KeyValuePair, CodecError> {
+    pub(super) fn pair(&self, key: &str, value: &Value) -> Result<ExtendedPair, CodecError> {
         pair(key, &*self.codec, value, self.liveness)
     }
 
@@ -225,17 +228,18 @@ pub(super) fn pair(
     codec: &dyn Codec,
     value: &Value,
     liveness: Liveness,
-) -> Result<KeyValuePair, CodecError> {
+) -> Result<ExtendedPair, CodecError> {
     Ok(pair_of(key, codec, codec.encode(value)?.into(), liveness))
 }
 
 /// Builds a pair from an encoded value.
-pub(super) fn pair_of(key: &str, codec: &dyn Codec, value: Bytes, liveness: Liveness) -> KeyValuePair {
-    KeyValuePair {
+pub(super) fn pair_of(key: &str, codec: &dyn Codec, value: Bytes, liveness: Liveness) -> ExtendedPair {
+    let pair = KeyValuePair {
         key: key.to_owned(),
         value,
         codec: codec.id().to_owned(),
         deleted: liveness.deleted,
         update_time_millis: liveness.millis,
-    }
+    };
+    ExtendedPair { pair, cutoff_millis: liveness.cutoff }
 }

@@ -65,8 +65,13 @@ impl GossipStore {
                 merge::first(&*rules, incoming, now)
             }
             Some(stored) if stored.liveness.deleted => {
-                next.liveness = next.liveness.created(now);
-                merge::recreated(&*rules, &stored.value, incoming, now)
+                next.liveness = stored.liveness.created(now).join(stored.liveness, &*rules);
+                if self.all_discard(&rules) {
+                    next = next.restarted(next.liveness, now);
+                    merge::first(&*rules, incoming, now)
+                } else {
+                    merge::recreated(&*rules, &stored.value, incoming, now)
+                }
             }
             Some(stored) => combine(&*rules, &stored.value, incoming, now),
         };
@@ -224,6 +229,7 @@ pub(super) fn new_key(codec: Arc<KeyCodec>, value: Value, liveness: Liveness) ->
         forgotten: None,
         liveness,
         deleted_since: None,
+        discarded_at: None,
         version: 0,
         size_bound: 0,
         encoded: None,
