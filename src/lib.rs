@@ -211,6 +211,8 @@ pub mod embedding {}
 ///
 #[cfg(doc)]
 #[doc = include_str!("../docs/operations.md")]
+#[doc = include_str!("../docs/reference/problems.md")]
+#[doc = include_str!("../docs/reference/log.md")]
 pub mod operations {}
 
 /// A runbook for each alert. This module contains only documentation.

@@ -1,4 +1,4 @@
-//! The generated tables of `docs/performance.md`, the README's headline figures, and the script that writes both.
+//! The benchmark tables of the manual, the README's headline figures, and the script that writes both.
 
 #![cfg(unix)]
 
@@ -11,10 +11,21 @@ use std::process::{Command, Output};
 use annulus_testkit::measure::samples::{Samples, digits};
 use annulus_testkit::root;
 
-const PAGE: &str = "docs/performance.md";
+const PAGES: [&str; 2] = ["docs/performance.md", "docs/reference/benchmarks.md"];
 
 fn read(top: &Path, path: &str) -> String {
     fs::read_to_string(top.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
+}
+
+fn pages() -> String {
+    PAGES.map(|path| read(root(), path)).concat()
+}
+
+/// Rounds the number at the start of a figure to one significant digit.
+fn rounded(figure: &str) -> String {
+    let (number, unit) = figure.split_at(figure.find(' ').unwrap_or(figure.len()));
+    let Ok(number) = number.replace(',', "").parse::<f64>() else { return figure.to_owned() };
+    format!("{}{unit}", format!("{number:.0e}").parse::<f64>().unwrap())
 }
 
 /// Returns the name and the content of each `<!-- KIND: NAME -->CONTENT<!-- /KIND -->`.
@@ -42,7 +53,7 @@ fn benchmark_source(name: &str) -> String {
 
 #[test]
 fn every_table_is_printed_by_the_benchmark_of_its_section() {
-    let (page, list) = (read(root(), PAGE), String::from_utf8(script(root(), &["--list"]).stdout).unwrap());
+    let (page, list) = (pages(), String::from_utf8(script(root(), &["--list"]).stdout).unwrap());
     let tables = marked(&page, "table");
     assert!(tables.len() > 10, "only {} tables were found", tables.len());
     for (name, _) in &tables {
@@ -57,27 +68,27 @@ fn every_table_is_printed_by_the_benchmark_of_its_section() {
 
 #[test]
 fn every_table_has_been_measured() {
-    let page = read(root(), PAGE);
+    let page = pages();
     let empty: Vec<_> = marked(&page, "table").into_iter().filter(|(_, table)| !table.contains("\n|")).collect();
     assert!(empty.is_empty(), "run scripts/performance for {empty:?}");
 }
 
 #[test]
 fn the_readme_has_the_headline_figures_of_the_page() {
-    let (page, readme) = (read(root(), PAGE), read(root(), "README.md"));
+    let (page, readme) = (pages(), read(root(), "README.md"));
     let mut headlines = BTreeMap::new();
     for (_, table) in marked(&page, "table") {
         for line in table.lines().filter_map(|line| line.strip_prefix("<!-- headline: ")?.strip_suffix(" -->")) {
             let (name, figure) = line.split_once(" = ").unwrap();
             let is_shown = table.contains(&format!("| {figure} |")) || table.contains(&format!("| {figure} ("));
             assert!(is_shown, "the headline {name} is not in its table");
-            headlines.insert(name, figure);
+            headlines.insert(name, rounded(figure));
         }
     }
     let figures = marked(&readme, "figure");
     assert!(!figures.is_empty());
     for (name, figure) in figures {
-        assert_eq!(headlines.get(name), Some(&figure), "{name}: run scripts/performance");
+        assert_eq!(headlines.get(name).map(String::as_str), Some(figure), "{name}: run scripts/performance");
     }
 }
 
@@ -86,29 +97,32 @@ fn the_script_applies_a_section_completely_or_not_at_all() {
     let table = |name: &str, figure: &str| {
         format!("<!-- table: {name} -->\n<!-- headline: {name} = {figure} -->\n| {figure} |\n<!-- /table -->\n")
     };
-    let page = |figure: &str| format!("A\n{}B\n{}{}", table("a", figure), table("a-b", figure), table("ab", "0"));
+    let page = |figure: &str| format!("A\n{}B\n{}", table("a", figure), table("ab", "0"));
     let readme = |figure: &str| {
         format!("| <!-- figure: a -->{figure}<!-- /figure --> | <!-- figure: ab -->0<!-- /figure --> s |\n")
     };
     let top = tempfile::tempdir().unwrap();
     let top = top.path();
-    for folder in ["scripts", "docs", "bin"] {
+    for folder in ["scripts", "docs", "docs/reference", "bin"] {
         fs::create_dir(top.join(folder)).unwrap();
     }
     fs::copy(root().join("scripts/performance"), top.join("scripts/performance")).unwrap();
-    fs::write(top.join(PAGE), page("1 ns")).unwrap();
+    fs::write(top.join(PAGES[0]), page("1 ns")).unwrap();
+    fs::write(top.join(PAGES[1]), table("a-b", "1 ns")).unwrap();
     fs::write(top.join("README.md"), readme("1 ns")).unwrap();
     let apply = |output: &str| {
         fs::write(top.join("a.md"), output).unwrap();
         script(top, &["--apply", "--results", "."])
     };
-    let assert_figure =
-        |figure: &str| assert_eq!([PAGE, "README.md"].map(|path| read(top, path)), [page(figure), readme(figure)]);
+    let assert_figure = |figure: &str| {
+        assert_eq!(PAGES.map(|path| read(top, path)), [page(figure), table("a-b", figure)]);
+        assert_eq!(read(top, "README.md"), readme(&rounded(figure)));
+    };
 
-    let complete = format!("progress\n{}{}", table("a", "2 µs"), table("a-b", "2 µs"));
+    let complete = format!("progress\n{}{}", table("a", "2,610 µs"), table("a-b", "2,610 µs"));
     for (output, cause) in [
         (String::new(), "did not print the table a"),
-        (table("a", "2 µs"), "did not print the table a-b"),
+        (table("a", "2,610 µs"), "did not print the table a-b"),
         (complete.trim_end_matches("<!-- /table -->\n").to_owned(), "did not print the table a-b"),
         (complete.replace("table: a-b", "incomplete table: a-b: Go is missing"), "Go is missing"),
         (format!("{complete}{}", table("a-c", "3")), "no markers for the table a-c"),
@@ -127,7 +141,7 @@ fn the_script_applies_a_section_completely_or_not_at_all() {
 
     let done = apply(&complete);
     assert!(done.status.success(), "{done:?}");
-    assert_figure("2 µs");
+    assert_figure("2,610 µs");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Prints the tables of `docs/performance.md`.
+//! Prints the tables for the manual.
 
 use std::collections::BTreeMap;
 

@@ -77,7 +77,7 @@ fn source(path: &Path) -> String {
 #[test]
 fn released_problem_codes_are_in_the_source_and_the_manual() {
     let source = ["src", "core/src", "cli/src"].map(|folder| source(&root().join(folder))).concat();
-    let page = read("docs/operations.md");
+    let page = read("docs/reference/problems.md");
     let anchors = page.split("<a id=\"").skip(1).map(|rest| rest.split('"').next().unwrap());
     let codes = anchors.filter(|code| source.contains(&format!("\"{code}\"")));
     assert_compatible("problems", &codes.map(str::to_owned).collect());

@@ -718,9 +718,9 @@ async fn migration_steps_are_streamed_as_events_with_documented_names() {
     for (step, what) in [("mirror_enabled", "mirroring is on"), ("phase", "from stage wired to dual")] {
         assert!(steps.contains(&(step.to_owned(), what.to_owned())), "{step} is not in {steps:?}");
     }
-    let page = std::fs::read_to_string(annulus_testkit::root().join("docs/operations.md")).unwrap();
+    let page = std::fs::read_to_string(annulus_testkit::root().join("docs/reference/log.md")).unwrap();
     for (step, _) in &steps {
-        assert!(page.contains(&format!("`{step}`")), "{step} is not explained in docs/operations.md");
+        assert!(page.contains(&format!("`{step}`")), "{step} is not explained in docs/reference/log.md");
     }
     served.end().await;
 }

@@ -1,4 +1,4 @@
-//! Checks that `docs/interop.md` matches the interop tests.
+//! Checks that `docs/reference/interop-tests.md` matches the interop tests.
 
 use annulus_testkit::peers::matrix::{self, Peer, Scenario};
 

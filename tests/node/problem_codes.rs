@@ -13,12 +13,14 @@ fn row(code: &ProblemCode) -> String {
         Some("always") => " (`not_ready`)".to_owned(),
         Some(condition) => format!(" (`not_ready` {condition})"),
     };
-    format!("| <a id=\"{code}\"></a>`{code}`{readiness} | {} | {} |\n", code.explanation(), code.remedy())
+    // The texts' links are relative to `docs/`.
+    let texts = format!("{} | {}", code.explanation(), code.remedy()).replace("](", "](../");
+    format!("| <a id=\"{code}\"></a>`{code}`{readiness} | {texts} |\n")
 }
 
 #[test]
 fn the_manual_lists_every_code() {
-    let path = root().join("docs/operations.md");
+    let path = root().join("docs/reference/problems.md");
     let page = fs::read_to_string(&path).unwrap();
     let (before, rest) = page.split_once(TABLE_HEAD).unwrap();
     let (_, after) = rest.split_once("\n\n").unwrap();

@@ -3,7 +3,7 @@
 //!
 //! `cli/tests/command/alerts.rs` is the short version.
 //!
-//! `ANNULUS_WRITE_DOCS=1 scripts/soak alerts` updates the example outputs in the runbooks.
+//! `ANNULUS_WRITE_DOCS=1 scripts/soak alerts` replaces the runbooks' empty or outdated example outputs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -75,7 +75,9 @@ impl OnCall {
             };
             let agrees = annulus_testkit::wait_until(Duration::from_secs(30), says).await;
             assert!(agrees, "{alert}, {command}: {missing:?}, it printed\n{printed}");
-            self.record_output(alert, &command, &self.watched.fleet.with_example_addresses(&printed));
+            if shown.is_empty() || missing.is_err() {
+                self.record_output(alert, &command, &self.watched.fleet.with_example_addresses(&printed));
+            }
         }
         self.fired.insert(alert.to_owned());
     }

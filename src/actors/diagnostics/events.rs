@@ -114,7 +114,7 @@ pub enum NodeEvent {
     /// A step of a migration.
     Migration {
         /// The step's name, such as `mirror_enabled`, `phase` or `gate_closed`. It matches the log field `step`; the
-        /// names are listed in `docs/operations.md`. Details are available only as text, in `what`.
+        /// names are listed in `docs/reference/log.md`. Details are available only as text, in `what`.
         step: &'static str,
         /// A human-readable description.
         what: String,

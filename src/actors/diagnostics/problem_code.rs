@@ -1,6 +1,6 @@
 //! The problem codes, each with its explanation, remedy and alert.
 //!
-//! This list is the source of `annulus explain`, the node's `/explain` pages and the table in `docs/operations.md`.
+//! This list is the source of `annulus explain`, the node's `/explain` pages and `docs/reference/problems.md`.
 
 use std::fmt;
 

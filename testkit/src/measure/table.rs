@@ -1,8 +1,8 @@
-//! The Markdown tables that benchmarks print, and that `scripts/performance` copies into `docs/performance.md`.
+//! The Markdown tables that benchmarks print, and that `scripts/performance` copies into the manual.
 //!
 //! A table lies between the lines `<!-- table: NAME -->` and `<!-- /table -->`, both in a benchmark's output and in the
 //! page. It carries its headline figures as lines `<!-- headline: NAME = TEXT -->`. The README shows such a figure as
-//! `<!-- figure: NAME -->TEXT<!-- /figure -->`.
+//! `<!-- figure: NAME -->TEXT<!-- /figure -->`, rounded to one significant digit.
 
 use std::process::Command;
 
