@@ -3,6 +3,7 @@
 //! Commands and flags are checked in `cli/src/compatibility.rs`, and JSON in `cli/tests/command/json_fields.rs`.
 
 mod api;
+mod backends;
 mod data;
 mod names;
 mod rustdoc;

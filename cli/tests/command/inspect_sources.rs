@@ -12,7 +12,9 @@ use std::time::SystemTime;
 
 use annulus::kv::{Codec as _, Value as StoredValue};
 use annulus::ring::{Desc, Instance, RingCodec};
+use annulus_core::inspect::Ownership;
 use annulus_testkit::certificates::{Authority, MemberFiles};
+use annulus_testkit::checks::releases::{Facts, assert_compatible, recording, released};
 use annulus_testkit::cluster::agent::{Agent, annulus_command};
 use annulus_testkit::servers::etcd::Etcd;
 use base64::Engine as _;
@@ -76,10 +78,14 @@ fn ring(instances: &[(&str, u32)]) -> Vec<u8> {
 
 /// Starts a Consul that holds a ring with the instance `cx1`.
 fn consul() -> Mock {
-    Mock::start(|path| match path {
+    consul_with(&[("cx1", 1)])
+}
+
+fn consul_with(instances: &'static [(&str, u32)]) -> Mock {
+    Mock::start(move |path| match path {
         // The client repeats a raw read if the response is JSON.
         "/v1/kv/collectors/ring" | "/v1/kv/collectors/ring?raw" => {
-            let value = BASE64_STANDARD.encode(ring(&[("cx1", 1)]));
+            let value = BASE64_STANDARD.encode(ring(instances));
             response("200 OK", json!([{ "Key": "collectors/ring", "Value": value, "ModifyIndex": 7 }]).to_string())
         }
         "/v1/kv/collectors/?keys" => response("200 OK", r#"["collectors/ring"]"#),
@@ -175,6 +181,32 @@ fn recorded_cortex_responses_give_the_stage_of_each_step() {
     }
     assert!(consul.requests().iter().all(|head| head.starts_with("GET ")));
     assert_eq!(member.json(&["members"])["members"].as_array().unwrap().len(), 1);
+}
+
+#[test]
+fn released_saved_files_are_read_without_loss_and_reports_keep_their_fields() {
+    const INSTANCES: &[(&str, u32)] = &[("cx1", 0), ("cx2", 1 << 31), ("cx3", 3 << 30), ("cx4", 1 << 30)];
+    if let Some(file) = recording("inspect-save.json") {
+        let process = cortex(cortex_config(&consul_with(&INSTANCES[..3]), None), "1-wired");
+        inspect(&[&process.host, "--save", file.to_str().unwrap()]);
+    }
+    let (consul, member) = (consul_with(INSTANCES), node("cx1", "transport: tcp"));
+    let mut facts = Facts::new();
+    for file in released("inspect-save.json") {
+        let saved = std::fs::read(&file).unwrap();
+        assert_eq!(Ownership::decode(&saved).unwrap().encode(), saved, "{file:?}");
+        let process = cortex(cortex_config(&consul, None), "1-wired");
+        let report = inspect(&[&process.host, "--against", file.to_str().unwrap()]).json();
+        let moved = &report["movement"]["rings"][0];
+        assert_eq!((&moved["owner_changed"], &moved["added"]), (&json!(0.25), &json!(["cx4"])), "{report}");
+        assert!(moved["replicas_changed"].is_number(), "{report}");
+        crate::json_fields::note(&mut facts, "$", &report);
+    }
+    for step in ["1-wired", "2-mirrored", "3-flipped"] {
+        let process = cortex(cortex_config(&consul, Some(&member)), step);
+        crate::json_fields::note(&mut facts, "$", &inspect(&[&process.host]).json());
+    }
+    assert_compatible("inspect", &facts);
 }
 
 #[test]

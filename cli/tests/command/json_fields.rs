@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use annulus::config::{PartitionRingConfig, Secret};
 use annulus::kv::StoreKind;
+use annulus::sharding::{OwnedShard, Sharding};
 use annulus_testkit::checks::releases::{Facts, assert_compatible, promised};
 use annulus_testkit::child_process::clean_command;
 use annulus_testkit::cluster::fleet::{Fleet, MIRROR, RING, RuntimeFile, restarts, two_stores, until};
@@ -22,6 +23,28 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Fields whose presence and content depend on which gate happens to be closed.
 const TRANSIENT: [&str; 3] = ["closed", "objection", "warning"];
 
+/// Adds the path and type of every field of `value` to `facts`.
+pub(super) fn note(facts: &mut Facts, path: &str, value: &Value) {
+    let kind = match value {
+        Value::Null => None,
+        Value::Bool(_) => Some("boolean"),
+        Value::Number(_) => Some("number"),
+        Value::String(_) => Some("string"),
+        Value::Array(items) => {
+            items.iter().for_each(|item| note(facts, &format!("{path}[]"), item));
+            Some("array")
+        }
+        Value::Object(fields) => {
+            let stable = fields.iter().filter(|(name, _)| !TRANSIENT.contains(&name.as_str()));
+            stable.for_each(|(name, field)| note(facts, &format!("{path}.{name}"), field));
+            Some("object")
+        }
+    };
+    // Record the path without its type too, because a field that is null in the released baseline only has to exist.
+    facts.insert(path.to_owned());
+    facts.extend(kind.map(|kind| format!("{path} is {kind}")));
+}
+
 struct Client {
     url: String,
     http: reqwest::Client,
@@ -30,28 +53,6 @@ struct Client {
 }
 
 impl Client {
-    fn note(&mut self, path: &str, value: &Value) {
-        let kind = match value {
-            Value::Null => None,
-            Value::Bool(_) => Some("boolean"),
-            Value::Number(_) => Some("number"),
-            Value::String(_) => Some("string"),
-            Value::Array(items) => {
-                items.iter().for_each(|item| self.note(&format!("{path}[]"), item));
-                Some("array")
-            }
-            Value::Object(fields) => {
-                let stable = fields.iter().filter(|(name, _)| !TRANSIENT.contains(&name.as_str()));
-                stable.for_each(|(name, field)| self.note(&format!("{path}.{name}"), field));
-                Some("object")
-            }
-        };
-        // Record the path without its type too, because a field that is null in the released baseline only has to
-        // exist.
-        self.seen.insert(path.to_owned());
-        self.seen.extend(kind.map(|kind| format!("{path} is {kind}")));
-    }
-
     /// Sends `METHOD PATH`, or runs `annulus ARGUMENTS`. Each `{}` stands for `variable`, which differs between runs.
     async fn call(&mut self, call: &str, variable: &str, body: Option<Value>) -> Value {
         let (method, rest) = call.split_once(' ').unwrap();
@@ -69,7 +70,7 @@ impl Client {
         };
         self.seen.insert(format!("{call} -> {status}"));
         let value = serde_json::from_slice(&output).unwrap_or_default();
-        self.note(&format!("{call} -> $"), &value);
+        note(&mut self.seen, &format!("{call} -> $"), &value);
         value
     }
 
@@ -131,6 +132,11 @@ async fn rings_and_members(client: &mut Client) {
             "GET /",
             "GET /live",
             "GET /ready",
+            "GET /api/v1/verdict",
+            "GET /api/v1/explain",
+            "GET /api/v1/explain/actor_panicked",
+            "annulus explain",
+            "annulus explain actor_panicked",
             "GET /no-such-route",
             "GET /memberlist",
             "GET /api/v1/members",
@@ -241,6 +247,25 @@ async fn guided_migration(client: &mut Client) {
     client.once(&["annulus migrate abort"]).await;
 }
 
+async fn shard_tables(client: &mut Client, fleet: &Fleet) {
+    for node in &fleet.nodes {
+        let run = |shard: OwnedShard| async move { drop(shard.stopping().await) };
+        Sharding::builder(&node.ring(RING).unwrap(), "jobs", 8).start(run).await.unwrap();
+    }
+    fleet.nodes[0].shard_tables()[0].settled().await.unwrap();
+    client
+        .read(&[
+            "GET /shards",
+            "GET /api/v1/shards?table=jobs&ring=ingester",
+            "annulus shards",
+            "annulus shards drain",
+            "PUT /api/v1/shards/drain",
+            "DELETE /api/v1/shards/drain",
+            "annulus shards resume",
+        ])
+        .await;
+}
+
 async fn without_a_node(client: &mut Client, runtime: &RuntimeFile) {
     let file = runtime.directory().join("input");
     let name = file.to_str().unwrap();
@@ -267,6 +292,7 @@ async fn released_json_fields_are_returned() {
     values_and_keys(&mut client).await;
     differing_stores(&mut client, &fleet, &runtime).await;
     guided_migration(&mut client).await;
+    shard_tables(&mut client, &fleet).await;
     without_a_node(&mut client, &runtime).await;
 
     client.once(&["POST /api/v1/drills/ring-watcher/ingester?fault=panic"]).await;
