@@ -168,6 +168,8 @@ pub mod migration {
         ParitySummary, PendingFlip, Phase, RestoreStatus, Rollback, ValueParity,
     };
     pub use annulus_core::ring::parity::{Fields, Heartbeats, Ids, RingParity, Sides};
+
+    pub use crate::node::resolve::{Keep, Resolution, ResolveError, StoreChange};
 }
 
 /// The ring as it is stored, the snapshots that lookups read, and lookup results.

@@ -37,6 +37,7 @@ mod metrics;
 mod migration;
 mod partition_ring;
 mod readiness;
+pub(crate) mod resolve;
 mod ring;
 mod shutdown;
 mod status;

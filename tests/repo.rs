@@ -40,7 +40,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("kv", &["wire", "clock"]),
             ("ring", &["kv", "wire", "clock"]),
             ("sharding", &["ring", "kv", "clock"]),
-            ("migration", &["swim", "kv", "ring", "wire", "clock"]),
+            ("migration", &["swim", "sharding", "kv", "ring", "wire", "clock", "hash"]),
             ("guide", &["migration", "swim", "ring", "wire", "kv", "clock"]),
             ("inspect", &["migration", "ring", "kv", "clock"]),
         ],

@@ -31,10 +31,10 @@ mod coordinator;
 mod epoch;
 mod follower;
 mod gates;
+mod last_check;
 mod leader;
 mod participants;
 mod ring_gates;
-mod seal;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -50,5 +50,5 @@ pub use self::follower::{Follower, FollowerState};
 pub use self::gates::{READY, gates, reached};
 pub use self::leader::{Countdown, Leader, Patience};
 pub use self::ring_gates::{RingGates, RingObservation};
-pub use self::seal::{begins_seal, seal_or_stay};
+
 pub use self::summary::summarize;

@@ -37,3 +37,8 @@ impl BuildHasher for HashKeys {
         SipHasher13::new_with_keys(self.0, self.1)
     }
 }
+
+/// Returns a hash for noticing changes within one process. It must not be stored or sent.
+pub(crate) fn fingerprint(value: &impl std::hash::Hash) -> u64 {
+    HashKeys(0, 0).hash_one(value)
+}

@@ -285,6 +285,10 @@ pub(crate) type ParityResult = Result<Arc<ParityReport>, String>;
 pub(crate) struct RestoreNow;
 message!(RestoreNow => ());
 
+/// Reports that an operator has resolved a difference between the stores, so that all nodes compare them again.
+pub(crate) struct Resolved;
+message!(Resolved => ());
+
 /// Waits at most this long for the queued writes (the outbox) to be mirrored to the other store.
 /// `MirrorShared::drained` signals completion.
 pub(crate) struct Drain(pub(crate) Duration);

@@ -69,7 +69,7 @@ const GATES: &[(&str, &[Transition])] = {
         (VERSIONS, &[Mirror, Shadow, Flip, Seal]),
         // This gate is a summary of the gates that block a rollback, so it lists no transitions of its own.
         (ROLLBACK, &[]),
-        // Evaluated for the whole fleet: see `advance`, `Fleet::minority` and `seal`.
+        // Evaluated for the whole fleet: see `advance`, `Fleet::minority` and `last_check`.
         (OTHERS, &[]),
         (MAJORITY, &[]),
         (LEFTOVERS, &[]),

@@ -8,6 +8,8 @@
 //! keys, and unreadable ones, are retried with backoff. They do not delay other keys, but the run stays unfinished and
 //! lists them as blockers.
 //!
+//! An application value is copied only while `repair` permits it. Otherwise the run leaves it out.
+//!
 //! Later writes are mirrored separately. The missing data is computed by *merging* into a copy of the secondary's
 //! value. A diff of the two values would turn secondary-only entries into tombstones.
 
@@ -22,12 +24,14 @@ use self::size_check::Sizes;
 use super::gates::objection::Objection;
 use super::message::{TaskId, TaskResult};
 use super::parity::missing::Missing;
+use super::repair::Permit;
 use super::requests::Requests;
 use super::requests::backoff::RetryDelays as _;
 use super::requests::job::{BackfillJob, Requester};
 use super::shared::{Shared, Signal};
 use super::status::event::MigrationEvent;
 use super::status::{BackfillStatus, Gate, LargeValue, MAX_LISTED_KEYS, format_large_values};
+use super::values::{Difference, is_membership, union};
 use super::write_path::outbox::{Reason, is_outage};
 use crate::clock::Now;
 use crate::kv::{StoreError, Value};
@@ -250,7 +254,14 @@ impl Backfill {
         let Some(Missing { delta, seen }) = shared.policy.missing(found.as_ref(), &wanted, now) else {
             return run.done(&mut shared.requests, key);
         };
-        if let (None, Some(settle), false) = (&found, run.settle, settled) {
+        let is_ring = is_membership(&wanted);
+        let is_visible = match is_ring {
+            true => !seen.is_empty(),
+            false => {
+                !Difference::between(union(found.as_ref(), Some(&delta), now).as_ref(), found.as_ref(), now).is_empty()
+            }
+        };
+        if let (None, Some(settle), false) = (&found, run.settle.filter(|_| is_ring), settled) {
             // Wait and read again before creating the key, because a deletion may be in flight.
             run.read_at(&mut shared.requests, key, now.mono + settle);
             if let Some(progress) = run.key_mut(key) {
@@ -258,7 +269,7 @@ impl Backfill {
             }
             return;
         }
-        if sent && !seen.is_empty() {
+        if sent && is_visible {
             if self.read_later(shared, now, key) > 1 {
                 let entries = seen.into_iter().take(MAX_LISTED_KEYS).collect::<Vec<_>>();
                 let reason = format!(
@@ -272,10 +283,10 @@ impl Backfill {
         let all = found.and_then(|found| crate::ring::merge::future_timestamps::join(&found, &wanted, now).ok());
         let all = all.map_or_else(|| wanted.clone(), |all| all.value);
         let too_large = sizes.too_large(shared, key, &all);
-        if seen.is_empty() {
-            // The secondary lacks only tombstones, for entries that it does not have. Send them anyway: a store that
+        if !is_visible {
+            // The secondary lacks only tombstones, for entries that it does not have. Send those of a ring: a store that
             // keeps tombstones uses them to block older writes of those entries.
-            if too_large.is_none() {
+            if too_large.is_none() && is_ring {
                 shared.enqueue(other, key, &delta, Reason::Owed, now);
             }
             run.done(&mut shared.requests, key);
@@ -283,9 +294,26 @@ impl Backfill {
             sizes.record_too_large(shared, other, key, size, false);
             let value = LargeValue { key: key.to_string(), size: size.size, limit: size.limit };
             run.skip_too_large(&mut shared.requests, key, value);
-        } else {
+        } else if is_ring {
             run.sending(key, wanted);
             shared.enqueue(other, key, &delta, Reason::Owed, now);
+        } else if let Some(progress) = run.key_mut(key) {
+            progress.state = KeyState::Waiting { value: wanted, delta };
+            shared.signal(Signal::CopyWanted(key.clone()));
+        }
+    }
+
+    /// Sends or drops the missing part of an application value.
+    pub(super) fn decided(&mut self, shared: &mut Shared, key: &Arc<str>, permit: Permit, now: Now) {
+        let Some(run) = self.run.as_mut() else { return };
+        let Some(KeyState::Waiting { value, delta }) = run.key(key).map(|progress| &progress.state) else { return };
+        match permit {
+            Permit::Unknown => _ = self.read_later(shared, now, key),
+            Permit::Nothing => run.found -= usize::from(run.skip_key(&mut shared.requests, key)),
+            Permit::Copy | Permit::All => {
+                shared.enqueue(shared.other(), key, delta, Reason::Owed, now);
+                run.sending(key, value.clone());
+            }
         }
     }
 

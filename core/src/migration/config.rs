@@ -4,6 +4,7 @@ pub(super) mod limits;
 pub(super) mod side;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use self::limits::{KeyCheck, Sizer};
@@ -34,6 +35,9 @@ pub struct MultiConfig {
     /// The prefix of all the fleet's keys, including those without a codec on this node. If set, the `prefix` gate
     /// cannot open until an [`Input::Unmirrored`](super::Input::Unmirrored) arrives. Default: `None`.
     pub shared_prefix: Option<String>,
+    /// The key of the [migration record](super::Record) in both stores. A node without one, such as an observer, never
+    /// removes a value by itself. Default: `None`.
+    pub record_key: Option<Arc<str>>,
     /// Whether to hold operations until the first runtime configuration arrives, so that a node that starts during a
     /// migration does not write to the wrong primary. Default: false, because a node without a runtime file would wait
     /// forever.
@@ -44,7 +48,7 @@ pub struct MultiConfig {
     pub retry_max: Duration,
     /// Whether a flip waits until the [`Gate`](super::Gate)s are open. Default: false.
     pub require_parity: bool,
-    /// The interval between comparisons of the secondary with the values that this node has seen. Multiplied by six if
+    /// The interval between comparisons of the secondary with the rings that this node has seen. Multiplied by six if
     /// the secondary is a remote server. Default: 5 s.
     pub parity_period: Duration,
     /// How old a change must be before it counts as a difference between the stores. Default: 10 s.
@@ -92,6 +96,7 @@ impl Default for MultiConfig {
             mirror_timeout: DEFAULT_MIRROR_TIMEOUT,
             prefixes: vec![String::new()],
             shared_prefix: None,
+            record_key: None,
             wait_for_runtime: false,
             retry_min: Duration::from_millis(250),
             retry_max: Duration::from_secs(30),

@@ -8,13 +8,14 @@ use super::backfill::size_check::Sizes;
 use super::config::MultiConfig;
 use super::config::side::Side;
 use super::flip::Flip;
-use super::gates::evidence::EvidenceCache;
+use super::gates::evidence::{EvidenceCache, all_report};
 use super::gates::heartbeats::Heartbeats;
 use super::gates::peers::Peer;
 use super::message::{Input, Output, TaskId, TaskResult};
 use super::parity::Parity;
 use super::removals::Removals;
-use super::requests::job::{BackfillJob, Job, ParityJob, Reading, Requester};
+use super::repair::{Repair, Request};
+use super::requests::job::{BackfillJob, Job, Reading, Requester};
 use super::requests::schedule::Sample;
 use super::restore::Restore;
 use super::restore::after_crash::AfterCrash;
@@ -26,9 +27,10 @@ use super::status::LargeValue;
 use super::status::event::MigrationEvent;
 use super::status::reporter::Reporter;
 use super::status::store_mismatch::StoreMismatch;
-use super::write_path::deletions;
+use super::sweep::Sweep;
 use super::write_path::delivery::{Deliveries, Delivery, Outcome};
 use super::write_path::ops::{self, Ops};
+use super::write_path::unconfirmed;
 use crate::clock::Now;
 use crate::kv::beacons::Arrival;
 use crate::kv::{StoreError, StoreKind, Value, ValueSize};
@@ -47,6 +49,8 @@ pub struct MultiCore {
     pub(super) store_mismatch: StoreMismatch,
     pub(super) heartbeats: Heartbeats,
     pub(super) parity: Parity,
+    pub(super) sweep: Sweep,
+    pub(super) repair: Repair,
     pub(super) sizes: Sizes,
     pub(super) reporter: Reporter,
     /// The gossip delay, if it is measured.
@@ -77,9 +81,8 @@ impl MultiCore {
 
     /// Recreates a multi store from its durable state after the actor died.
     ///
-    /// Changes of interrupted operations go to the outbox, because their outcome is unknown and merging twice is
-    /// harmless. Tasks are resent, the backfill restarts and a pending flip continues. The operations themselves are
-    /// lost, and the actor returns an error to their callers.
+    /// Interrupted operations count as having an unknown outcome. Tasks are resent, the backfill restarts and a pending
+    /// flip continues. The operations themselves are lost, and the actor returns an error to their callers.
     #[must_use]
     pub fn resume(config: MultiConfig, durable: Durable, now: Now) -> Self {
         let shared = Shared::new(config, durable, now);
@@ -95,6 +98,8 @@ impl MultiCore {
             store_mismatch: StoreMismatch::default(),
             heartbeats: Heartbeats::default(),
             parity: Parity::default(),
+            sweep: Sweep::default(),
+            repair: Repair::default(),
             sizes: Sizes::default(),
             reporter: Reporter::default(),
             arrival: None,
@@ -110,12 +115,13 @@ impl MultiCore {
         for outbox in &mut shared.durable.outbox {
             outbox.restart(now);
         }
-        deletions::restart(shared);
-        for key in shared.durable.known.clone().keys() {
-            for side in [Side::A, Side::B] {
-                shared.check_unstorable(side, key);
-            }
+        unconfirmed::restart(shared);
+        let Durable { known, unstorable_in_use, .. } = shared.durable.clone();
+        for key in known.keys().chain(unstorable_in_use.keys()) {
+            shared.check_in_use(key);
         }
+        core.repair.restart(shared, now);
+        core.sweep.restart(shared, false, now);
         for intent in std::mem::take(&mut shared.durable.intents).values() {
             ops::outcome_unknown(shared, intent, now);
         }
@@ -159,16 +165,20 @@ impl MultiCore {
 
     /// Sets whether a ring's watch retains entries that the primary lost. See
     /// [`Store::retains_lost_data`](crate::kv::Store::retains_lost_data).
-    pub fn set_retains_lost(&mut self, retains: bool) {
+    pub fn set_retains_lost(&mut self, retains: bool, now: Now) {
         if std::mem::replace(&mut self.retains_lost, retains) != retains {
             self.evidence.clear();
+            if retains && self.shared.durable.mirror {
+                self.repair.stop(&mut self.shared, now);
+                self.sweep.confirm(&self.shared, now);
+            }
         }
     }
 
-    /// Processes the result of a read from `side`, and returns the value to give the caller. That value is never older
+    /// Processes the result of a read from `side`, and returns the value to give the caller. A ring is never older
     /// than one that this node has already delivered or acknowledged.
     ///
-    /// A key that the store lacks is returned as absent, unless this node has a write of it queued for the primary.
+    /// A ring that the store lacks is returned as absent, unless this node has a write of it queued for the primary.
     /// That happens for changes seen just before a flip.
     pub fn read(&mut self, now: Now, key: &Arc<str>, side: Side, found: Option<Value>) -> Option<Value> {
         let found = found.or_else(|| self.shared.queued_for_primary(key, side, now));
@@ -209,7 +219,11 @@ impl MultiCore {
                 self.removals.delivered(shared, &key, side, value.as_ref());
                 shared.delivered(&key, side, value, now);
             }
-            Input::ParityRequested { id } => self.parity.request_thorough(id),
+            Input::ParityRequested { id } => self.sweep.request(shared, id),
+            Input::Resolved => {
+                self.repair.stores_changed(now);
+                self.sweep.hurry(shared, now);
+            }
             Input::Prefixes(prefixes) => self.prefixes(now, prefixes),
             Input::RestoreRequested => self.restore.start_on_request(shared, now),
             Input::Members(alive) => {
@@ -240,6 +254,8 @@ impl MultiCore {
         let machines = [
             shared.requests.next_deadline(last),
             self.parity.next_deadline(last),
+            self.sweep.next_deadline(last),
+            self.repair.next_deadline(last),
             self.sizes.next_deadline(last),
             self.restore.next_deadline(shared, last),
             self.after_crash.next_deadline(last),
@@ -285,8 +301,10 @@ impl MultiCore {
             self.store_mismatch.step(&mut self.shared, now);
             self.heartbeats.step(&mut self.shared, now);
         }
+        self.step_repair(now);
         self.shared.send_requests(now, |requester| {
-            may_inspect || matches!(requester, Requester::Restore | Requester::Flip | Requester::Removals)
+            may_inspect
+                || matches!(requester, Requester::Record | Requester::Restore | Requester::Flip | Requester::Removals)
         });
         self.deliveries.step(&mut self.shared, now);
         self.record_rollback_safe(now);
@@ -300,11 +318,25 @@ impl MultiCore {
         self.drain_until.is_none() && !self.shared.restoring
     }
 
-    /// Runs the backfill, the parity check and the size check, dispatching signals after each.
+    fn step_repair(&mut self, now: Now) {
+        let all_report = |shared: &Shared| all_report(shared, &self.heartbeats, self.members.as_deref(), now);
+        self.repair.step(&mut self.shared, all_report, now);
+        self.dispatch_signals(now);
+    }
+
+    /// Runs the backfill, the comparisons and the size check, dispatching signals after each.
     fn inspect_stores(&mut self, now: Now) {
         self.backfill.step(&mut self.shared);
         self.dispatch_signals(now);
-        self.parity.step(&mut self.shared, now);
+        if self.sweep.wants_circumstances(&self.shared, now) {
+            let circumstances = self.circumstances(now);
+            self.sweep.begin(&mut self.shared, circumstances, now);
+        }
+        self.sweep.step(&mut self.shared, &mut self.repair, now);
+        self.step_repair(now);
+        if let Some(findings) = self.sweep.findings() {
+            self.parity.step(&mut self.shared, findings, now);
+        }
         self.dispatch_signals(now);
         self.sizes.step(&mut self.shared, now);
         self.dispatch_signals(now);
@@ -325,7 +357,11 @@ impl MultiCore {
                 }
                 Signal::Recheck(key) => self.backfill.recheck(shared, &key, now),
                 Signal::RetrySkipped => self.backfill.retry_skipped(shared, now),
+                Signal::CopyWanted(key) => self.repair.request(Request::Copy(key), now),
+                Signal::CopyDecided(key, permit) => self.backfill.decided(shared, &key, permit, now),
+                Signal::SweepEnded(number) => self.parity.swept(self.sweep.end(shared, number, now), now),
                 Signal::CompareNow => {
+                    self.sweep.hurry(shared, now);
                     self.parity.compare_now(now);
                     self.after_crash.check_now(now);
                 }
@@ -339,6 +375,15 @@ impl MultiCore {
     fn task_done(&mut self, now: Now, id: TaskId, result: Result<TaskResult, StoreError>) {
         let shared = &mut self.shared;
         if let Some(delivery) = self.deliveries.on_result(shared, id, &result, now) {
+            if delivery.is_value
+                && delivery.side == shared.other()
+                && let Ok(result) = &result
+            {
+                self.repair.value_written(now);
+                if matches!(result, TaskResult::Created) {
+                    self.repair.mark_copied(&delivery.key);
+                }
+            }
             if let Ok(TaskResult::Value(found)) = &result
                 && delivery.side == shared.other()
             {
@@ -348,9 +393,7 @@ impl MultiCore {
         }
         let job = shared.requests.on_result(id, &result, now, &mut shared.backoff);
         if let (Some(job), Ok(TaskResult::Value(found))) = (&job, &result)
-            && let Job::Heartbeats(key)
-            | Job::StoreMismatch(key)
-            | Job::Parity(ParityJob::Read(Reading::Secondary, key)) = job
+            && let Job::Heartbeats(key) | Job::StoreMismatch(key) | Job::Parity(Reading::Secondary, key) = job
         {
             self.share_sample(now, &Sample { task: id, reader: Some(job.requester()), key, found: found.as_ref() });
         }
@@ -362,14 +405,17 @@ impl MultiCore {
             Some(Job::Restore(job)) => self.restore.on_result(shared, now, job, result),
             Some(Job::Flip(_)) => self.flip.on_result(result),
             Some(Job::Removals(job)) => self.removals.on_result(shared, now, job, result),
-            Some(Job::Deletions(key)) => deletions::on_result(shared, &key, &result, now),
+            Some(Job::Unconfirmed(key)) => unconfirmed::on_result(shared, &key, &result, now),
             Some(Job::Backfill(job)) => {
                 if let (BackfillJob::Read(key), Ok(TaskResult::Value(Some(value)))) = (&job, &result) {
                     self.heartbeats.may_copy(key, value);
                 }
                 self.backfill.on_result(shared, &mut self.sizes, now, (id, job), result);
             }
-            Some(Job::Parity(job)) => self.parity.on_result(shared, now, job, result),
+            Some(Job::Parity(reading, key)) => self.parity.on_result(shared, now, (reading, key), result),
+            Some(Job::Sweep(job)) => self.sweep.on_result(shared, &mut self.repair, now, job, result),
+            Some(Job::Record(side)) => self.repair.on_record(shared, side, result),
+            Some(Job::Repair(key)) => self.repair.on_overwrite(shared, &key, result, now),
             Some(Job::Sizes(job)) => self.sizes.on_result(shared, now, job, result),
             Some(Job::AfterCrash(job)) => self.after_crash.on_result(shared, job, result),
         }

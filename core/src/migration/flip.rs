@@ -1,6 +1,6 @@
 //! Changes the primary store without interrupting reads and writes.
 //!
-//! The node first merges its known values (those delivered to readers or acknowledged to writers) into the new primary.
+//! The node first merges its outbox and its known values (the rings and shard claims that it has seen) into the new primary.
 //! This is the carry-over. Then it switches. Operations continue on the old primary meanwhile and may add new values,
 //! so the carry-over repeats for a few rounds. Values from the last round are sent right after the switch. Readers
 //! cannot regress in that gap, because reads are merged with the known values.
@@ -244,6 +244,8 @@ impl Pending {
                 shared.enqueue(self.to, key, value, Reason::CarryOver, now);
             }
         }
+        // Old writes may be waiting for the old primary, which the flip does not wait for.
+        shared.durable.outbox[self.to.index()].retry_values_now();
         self.reason = None;
         self.stage = FlipStage::CarryingOver { round: 1, up_to: shared.durable.seq };
         shared.carry_over_to = Some(self.to);

@@ -45,8 +45,7 @@ pub(crate) const PARITY: &str = "parity";
 /// The gate that closes when a live instance is not a gossip member.
 pub(crate) const MEMBERS: &str = "members";
 
-/// The gate that closes when a member runs an old Annulus version whose flip can bring back instances that have left
-/// the ring.
+/// The gate that closes when a member runs an old Annulus version whose flip can bring back removed data.
 pub(crate) const VERSIONS: &str = "versions";
 
 /// The gate that closes when a live instance's heartbeats do not reach the secondary.
@@ -97,7 +96,8 @@ impl MultiCore {
     /// Returns the gates that show whether the secondary has all of the primary's data.
     fn store_gates(&self, now: Now) -> Vec<Gate> {
         let shared = &self.shared;
-        let mut parity = self.parity.gate(shared, now);
+        let mut parity =
+            self.parity.gate(shared, &self.sweep, self.sweep.objection(shared, || self.circumstances(now), now), now);
         if let Some(objection) =
             self.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared))
         {
@@ -124,6 +124,10 @@ impl MultiCore {
             // without waiting, so waiting for `versions` would split the fleet.
             (PRIMARY | VERSIONS | PREFIX, _) | (_, Some(Objection::PrimaryLostEntries { .. })) => false,
             (_, Some(Objection::MirroringUnknown { .. } | Objection::MembersAmbiguous { .. })) => false,
+            // A rollback is the remedy for a failed flip, so it does not wait for the operator.
+            (_, Some(Objection::ValuesDiffer { .. } | Objection::ExtraKeys { .. })) => {
+                self.shared.durable.primary == Side::A
+            }
             _ => !gate.open,
         };
         self.gates(now).into_iter().filter(waits_for).collect()

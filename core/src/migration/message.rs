@@ -8,8 +8,10 @@ use super::config::side::Side;
 use super::gates::peers::Peer;
 use super::parity::comparison::ParityReport;
 use super::removals::Corrections;
+use super::repair::record::RecordUpdate;
 use super::shared::view::View;
 use super::status::event::MigrationEvent;
+use super::values::Overwrite;
 use crate::kv::beacons::Arrival;
 use crate::kv::{StoreError, StoreKind, Value};
 
@@ -44,8 +46,10 @@ pub enum OpEffect {
     Written(Value),
     /// The operation succeeded without changing the store.
     Unchanged,
-    /// The store acknowledged the delete.
+    /// The store acknowledged the delete of a ring, or of a value that could not be read.
     Deleted,
+    /// The store acknowledged the delete of an application value, which held these entries.
+    Removed(Value),
     /// The operation was a read. Its value is reported separately, as [`Input::Delivered`].
     Read,
 }
@@ -55,6 +59,8 @@ pub enum OpEffect {
 pub enum TaskResult {
     /// A join or a delete was acknowledged.
     Done,
+    /// A join created the key.
+    Created,
     /// The key's value, or `None` if the key does not exist.
     Value(Option<Value>),
     /// The keys under the prefix.
@@ -93,7 +99,7 @@ pub enum Input {
     Intent {
         /// The operation's ID.
         id: OpId,
-        /// The change, relative to the value passed to the callback.
+        /// The change, relative to the value passed to the callback. For a delete, the value to delete.
         delta: Value,
     },
     /// An attempt requested by [`Output::RunOp`] finished.
@@ -138,6 +144,8 @@ pub enum Input {
     Prefixes(Vec<String>),
     /// An operator requested a restore, which merges the secondary's data into the primary.
     RestoreRequested,
+    /// An operator resolved a difference between the stores.
+    Resolved,
     /// The live gossip members, including this node.
     Members(Vec<Peer>),
     /// The actor listed [`MultiConfig::shared_prefix`](super::MultiConfig::shared_prefix).
@@ -174,12 +182,37 @@ pub enum Task {
     /// written and the task fails with [`StoreError::Absent`]. If the check fails and this store remembers deleting the
     /// key, nothing is written and the task fails with the check's error.
     ///
-    /// The result is [`TaskResult::Value`] with the value before the merge if that is known, or [`TaskResult::Done`].
+    /// The result is [`TaskResult::Value`] with the value before the merge, or [`TaskResult::Created`].
     Join {
         /// The key.
         key: Arc<str>,
         /// The change to merge.
         delta: Value,
+    },
+    /// Like [`Task::Join`], for a delayed write of an application value. Only the part that is
+    /// [still valid](super::values::still_valid) according to the other store is merged.
+    Resend {
+        /// The key.
+        key: Arc<str>,
+        /// The change to merge.
+        delta: Value,
+        /// Whether to fail with [`StoreError::Aborted`], rather than merge everything, if the other store cannot be read.
+        must_check: bool,
+    },
+    /// Replace or remove the entries that were seen.
+    Overwrite {
+        /// The key.
+        key: Arc<str>,
+        /// The change.
+        overwrite: Overwrite,
+    },
+    /// Update the migration record. The result is [`TaskResult::Value`] with the record that the update was applied to.
+    /// If the record was read but not written, the task fails with [`StoreError::Aborted`].
+    Record {
+        /// The record's key.
+        key: Arc<str>,
+        /// The update.
+        update: Arc<RecordUpdate>,
     },
     /// Merge `value` into the key, creating the key if necessary. Fails with [`StoreError::Absent`] if the store
     /// remembers deleting the key.

@@ -1,4 +1,6 @@
-//! Keeps watches monotonic across a flip: a reader never sees an older value than before.
+//! Keeps the watches of rings monotonic across a flip: a reader never sees an older ring than before.
+
+pub(super) mod catch_up;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,6 +10,7 @@ use super::config::side::Side;
 use super::removals::Corrections;
 use super::shared::merge::{PRUNE_INTERVAL, joined, without_expired_tombstones};
 use super::shared::view::View;
+use super::values::is_membership;
 use crate::clock::Now;
 use crate::kv::Value;
 
@@ -17,7 +20,7 @@ use crate::kv::Value;
 pub struct WatchJoin {
     view: View,
     tombstone_ttl: Duration,
-    /// The delivered values, by key.
+    /// The delivered rings and shard claims, by key.
     seen: BTreeMap<Arc<str>, ReadJoin>,
     corrections: Corrections,
 }
@@ -58,6 +61,9 @@ impl WatchJoin {
     /// Takes an update from the watched store and returns the value for the user. The caller must also send the update
     /// to the core as [`Input::Delivered`](super::Input::Delivered).
     pub fn deliver(&mut self, key: &Arc<str>, incoming: Option<Value>, now: Now) -> Option<Value> {
+        if incoming.as_ref().is_some_and(|value| !is_membership(value)) {
+            return incoming;
+        }
         let seen = self.seen.entry(key.clone()).or_insert_with(|| ReadJoin::new(self.tombstone_ttl));
         let shown = seen.deliver(self.view.generation, incoming, now).into_value();
         let shown = seen.correct(key, &self.corrections).or(shown);

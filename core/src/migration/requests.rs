@@ -210,7 +210,7 @@ mod tests {
     }
 
     fn deletion(key: &str) -> (Job, Side, Task) {
-        (Job::Deletions(key.into()), Side::A, Task::Exists { key: key.into() })
+        (Job::Unconfirmed(key.into()), Side::A, Task::Exists { key: key.into() })
     }
 
     fn copy(key: &str) -> (Job, Side, Task) {
@@ -281,6 +281,6 @@ mod tests {
         assert_eq!((sent(&mut requests, &mut last, now).len(), requests.next_deadline(now.mono)), (0, Some(at)));
         assert_eq!(sent(&mut requests, &mut last, now + Duration::from_secs(3)).len(), 1);
         requests.cancel(&job);
-        assert!(requests.is_idle(Requester::Deletions));
+        assert!(requests.is_idle(Requester::Unconfirmed));
     }
 }

@@ -20,12 +20,14 @@ use super::config::MultiConfig;
 use super::config::side::Side;
 use super::gates::objection::Objection;
 use super::message::{Output, TaskId};
+use super::repair::Permit;
 use super::requests::Requests;
 use super::requests::backoff::JitteredBackoff;
 use super::requests::job::Requester;
 use super::status::Gate;
 use super::status::event::MigrationEvent;
 use super::write_path::outbox::{Reason, Stamp};
+use super::write_path::queued::Deletion;
 use crate::clock::Now;
 use crate::kv::{StoreKind, StoreName, Value};
 
@@ -47,6 +49,8 @@ pub(super) struct Shared {
     pub(super) carry_over_to: Option<Side>,
     /// Whether operations are held while an empty primary is restored.
     pub(super) restoring: bool,
+    /// Whether writes of application values wait for the first attempt to record a flip in the new primary.
+    pub(super) flip_unrecorded: bool,
     pub(super) signals: VecDeque<Signal>,
     /// Whether a guided migration checked the fleet's gates already, so that a flip skips the local check.
     pub(super) guided: bool,
@@ -74,6 +78,12 @@ pub(super) enum Signal {
     CompareNow,
     /// Values were skipped as too large. Check their sizes again soon.
     CheckSizesSoon,
+    /// The backfill needs permission to copy entries of an application value.
+    CopyWanted(Arc<str>),
+    /// The response to `CopyWanted`.
+    CopyDecided(Arc<str>, Permit),
+    /// The visit that ends the sweep with this number is over.
+    SweepEnded(u64),
     /// Held operations can run.
     Release,
 }
@@ -89,6 +99,7 @@ impl Shared {
             effects: VecDeque::new(),
             carry_over_to: None,
             restoring: false,
+            flip_unrecorded: false,
             signals: VecDeque::new(),
             guided: false,
             retired: false,
@@ -190,11 +201,11 @@ impl Shared {
     }
 
     /// Queues a delete for `side`. Returns its outbox position.
-    pub(super) fn enqueue_delete(&mut self, side: Side, key: &Arc<str>, now: Now) -> u64 {
+    pub(super) fn enqueue_delete(&mut self, side: Side, key: &Arc<str>, deletion: Deletion, now: Now) -> u64 {
         let stamp = self.stamp(now);
         // A key that the store can never hold does not exist there, so it needs no delete.
         if self.config.keys.refusal(side, key).is_none() {
-            self.durable.outbox[side.index()].push_delete(key, stamp);
+            self.durable.outbox[side.index()].push_delete(key, deletion, stamp, now);
         }
         stamp.seq
     }

@@ -12,6 +12,7 @@ mod mixed;
 mod monotonic_reads;
 mod parity;
 mod problems;
+mod repair;
 mod restore;
 mod rollback;
 mod rules;
@@ -21,4 +22,10 @@ mod sizes;
 mod store_mismatch;
 pub(crate) mod stores;
 mod unstorable;
+mod values;
 pub(crate) mod world;
+
+/// Returns whether the value is a `Map`, which the simulations use in place of a ring.
+pub(super) fn stands_for_a_ring(value: &crate::kv::Value) -> bool {
+    value.is::<map::Map>()
+}

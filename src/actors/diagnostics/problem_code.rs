@@ -115,6 +115,7 @@ pub(crate) const fn migration_code(fault: MigrationFault) -> ProblemCode {
         MigrationFault::MirrorBehind => ProblemCode::MirrorBehind,
         MigrationFault::OnlyInOtherStore => ProblemCode::OnlyInOtherStore,
         MigrationFault::RestoreWaits => ProblemCode::RestoreWaits,
+        MigrationFault::ValuesDiffer => ProblemCode::ValuesDiffer,
     }
 }
 
@@ -331,8 +332,8 @@ problem_codes! {
         explanation: "The secondary store has keys that the primary lacks, for example after the primary was wiped or \
             restored from a snapshot, or after all nodes crashed. If mirroring is off, a node looks for such keys only \
             if its gossip store was empty at startup.",
-        remedy: "If the keys belong to this fleet, copy them to the primary with `annulus migrate restore`. Otherwise \
-            delete them.",
+        remedy: "If the keys belong to this fleet, copy them to the primary with `annulus migrate restore`. To keep or \
+            discard single keys, use `annulus migrate resolve`.",
     }
     OwnsNothing = "owns_nothing" {
         explanation: "Live instances own no keys, because other instances have the same tokens.",
@@ -545,6 +546,11 @@ problem_codes! {
         explanation: "The application's code for a stored value (a codec or a value type) panicked on the key in the \
             subject. The node skips that value, and further updates of the key for up to a minute.",
         remedy: "Fix the code, or delete the key.",
+    }
+    ValuesDiffer = "values_differ" {
+        explanation: "Application values differ between the two stores of a migration, and the stores do not show \
+            which is right. A node has flipped, a store was restored, or the data is of unknown origin.",
+        remedy: "List the keys with `annulus migrate resolve --all`, then keep one version of each or discard it.",
     }
     ZoneWithoutBridge = "zone_without_bridge" {
         explanation: "The zone has had no live [bridge](maintenance.md#reducing-traffic-between-zones) for ten \

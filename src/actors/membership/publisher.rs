@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use annulus_core::swim::{Member, Swim};
+use annulus_core::kv::gossip::MergingPeers;
+use annulus_core::swim::{Member, Swim, Trailer};
 
 use super::shared::MembershipShared;
 use crate::actors::membership::members::Members;
@@ -110,6 +111,12 @@ impl Publisher {
             let own = &self.shared.local.name;
             let mut others = self.list.iter().filter(|member| member.is_live() && member.name != *own);
             let peers_read_own_types = others.clone().any(|member| member.reads_own_types());
+            let merging = others.clone().map(|member| match Trailer::of(&member.announced) {
+                Some(trailer) if trailer.mirroring.is_some() => MergingPeers::None,
+                Some(_) => MergingPeers::Annulus,
+                None => MergingPeers::Foreign,
+            });
+            *self.shared.merging_peers.lock() = merging.max().unwrap_or_default();
             self.shared.needs_full_encoding.store(others.any(|member| !member.reads_compact()), Ordering::Relaxed);
             let previously_read = std::mem::replace(&mut self.peers_read_own_types, peers_read_own_types);
             let is_news = peers_read_own_types && !previously_read;

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::backoff::Backoff;
+use annulus_core::kv::gossip::MergingPeers;
 use annulus_core::swim::{LocalNode, SwimConfig, Trailer};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
@@ -39,6 +40,8 @@ pub(crate) struct MembershipShared {
     pub(crate) members: Arc<ArcSwap<Members>>,
     /// Whether some members do not support the compact encoding. Read by the store.
     pub(crate) needs_full_encoding: Arc<AtomicBool>,
+    /// The members that merge the old content of a recreated key. Read by the store.
+    pub(crate) merging_peers: Arc<Mutex<MergingPeers>>,
     pub(crate) events: EventHub,
     /// Opens outbound streams.
     pub(crate) streams: Recipient<OpenStream>,

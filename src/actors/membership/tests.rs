@@ -94,6 +94,7 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         config,
         local_meta: Mutex::default(),
         needs_full_encoding: Arc::default(),
+        merging_peers: Arc::default(),
         local: LocalNode { name: "me".into(), addr: addr(1), meta: Bytes::new() },
         queue: Arc::default(),
         network: Arc::new(network),

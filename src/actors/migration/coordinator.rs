@@ -61,6 +61,8 @@ impl Guide {
             }
             this.apply();
             this.tick(ctx);
+            let shared = this.shared.clone();
+            ctx.spawn(async move { shared.store_decisions().await }.into_actor(this));
         }));
     }
 
@@ -142,10 +144,10 @@ impl Actor for Guide {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        for side in &self.shared.sides {
-            ctx.add_stream(side.watch_key(&self.shared.key));
+        for store in self.shared.stores() {
+            ctx.add_stream(store.watch_key(&self.shared.key));
         }
-        ctx.add_stream(self.shared.sides[1].watch_key(&self.shared.own_ack_key()));
+        ctx.add_stream(self.shared.gossip_store.watch_key(&self.shared.own_ack_key()));
         let shared = self.shared.clone();
         let look = async move { shared.read_decisions(INITIAL_READ_TIMEOUT).await };
         ctx.spawn(look.into_actor(self).map(|found, this, ctx| {
@@ -160,7 +162,13 @@ impl Actor for Guide {
         ctx.run_interval(CHECK_INTERVAL, Self::tick);
         ctx.run_interval(CLEANUP_INTERVAL, |this, ctx| {
             let shared = this.shared.clone();
-            ctx.spawn(async move { shared.remove_stale_acks().await }.into_actor(this));
+            ctx.spawn(
+                async move {
+                    shared.remove_stale_acks().await;
+                    shared.store_decisions().await;
+                }
+                .into_actor(this),
+            );
         });
     }
 }

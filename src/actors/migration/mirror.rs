@@ -9,6 +9,7 @@ pub(crate) mod history;
 mod join;
 mod log;
 mod operation;
+pub(crate) mod overwrite;
 pub(crate) mod shared;
 mod task;
 
@@ -32,8 +33,8 @@ use crate::actors::diagnostics::problem_code::{ProblemCode, migration_code};
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{
-    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, RestoreNow, Runtime, SharedDecide,
-    UserWrite, WriteIntent, WriteRequest, drillable,
+    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, Resolved, RestoreNow, Runtime,
+    SharedDecide, UserWrite, WriteIntent, WriteRequest, drillable,
 };
 use crate::actors::supervision::ask::{Deferred, PendingReplies, deferred};
 use crate::actors::supervision::timer::CoreTimer;
@@ -128,6 +129,8 @@ impl Mirror {
                     self.status_at = None;
                 }
                 Output::Parity { ids, result } => {
+                    // The caller may read the gates next.
+                    self.publish_status();
                     for id in ids {
                         self.parity.complete(id, result.clone());
                     }
@@ -163,7 +166,7 @@ impl Mirror {
         let now = self.shared.env.now();
         self.status_at = Some(now.mono);
         let primary = self.shared.side(self.core.view().primary);
-        self.core.set_retains_lost(self.shared.config.rings.keys().any(|key| primary.retains_lost_data(key)));
+        self.core.set_retains_lost(self.shared.config.rings.keys().any(|key| primary.retains_lost_data(key)), now);
         let status = Arc::new(self.core.status(now));
         self.shared.history.record_status(now, &status);
         self.shared.status.store(status);
@@ -201,8 +204,8 @@ impl Mirror {
         };
         let (key, request) = (pending.key.clone(), pending.request.clone());
         let Some(side) = side else { return self.run_on_last(id, request, base, ctx) };
-        let (store, env, intents) = (self.shared.side(side), self.shared.env.clone(), ctx.address().recipient());
-        let work = async move { operation::run((id, request), &*store, &key, env, intents).await };
+        let (shared, intents) = (self.shared.clone(), ctx.address().recipient());
+        let work = async move { operation::run((id, request), &shared, side, &key, intents).await };
         let run = ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
             let effect = result.as_ref().map_err(Clone::clone).map(Effect::for_core);
             if let Some(pending) = this.pending.get_mut(&id) {
@@ -254,9 +257,8 @@ impl Mirror {
     }
 
     fn task(&mut self, id: TaskId, side: Side, task: Task, ctx: &mut Context<Self>) {
-        let (store, source) = (self.shared.side(side), self.shared.side(side.other()));
-        let (codecs, patience) = (self.shared.codecs.clone(), self.shared.config.request_timeout());
-        let work = async move { task::run(task, &*store, &*source, &codecs, patience).await };
+        let shared = self.shared.clone();
+        let work = async move { task::run(task, &shared, side).await };
         ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
             this.input(Input::TaskDone { id, result }, ctx);
         }));
@@ -393,6 +395,14 @@ impl Handler<RestoreNow> for Mirror {
 
     fn handle(&mut self, _: RestoreNow, ctx: &mut Self::Context) {
         self.input(Input::RestoreRequested, ctx);
+    }
+}
+
+impl Handler<Resolved> for Mirror {
+    type Result = ();
+
+    fn handle(&mut self, _: Resolved, ctx: &mut Self::Context) {
+        self.input(Input::Resolved, ctx);
     }
 }
 

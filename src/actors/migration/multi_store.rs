@@ -7,10 +7,11 @@ use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Decide, Entry, KeyChange, Store, StoreError, StoreKind, Value, ValueSize, Watch,
 };
-use annulus_core::migration::{Corrections, Side, View, WatchJoin};
+use annulus_core::migration::{CatchUp, Corrections, Side, View, WatchJoin};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use super::mirror::shared::MirrorShared;
 use crate::actors::protocol::{CompleteRead, Delivered, UserWrite, WriteRequest};
@@ -43,8 +44,8 @@ impl MultiStore {
         answer.unwrap_or(Err(StoreError::Closed(StoreKind::Multi)))
     }
 
-    /// Merges `found`, the value read from the store `side`, with the values of this key that readers have already
-    /// seen.
+    /// Merges `found`, the value read from the store `side`, with the version that readers have already seen if it is
+    /// a ring.
     async fn joined_with_known(
         &self,
         key: &Arc<str>,
@@ -82,6 +83,8 @@ impl MultiStore {
             rings: BTreeMap::new(),
             corrected: Vec::new(),
             join: WatchJoin::new(view, self.shared.config.tombstone_ttl),
+            catch_up: CatchUp::default(),
+            release_at: None,
             inner: None,
         }
     }
@@ -102,8 +105,11 @@ pub(crate) struct PrimaryWatch {
     rings: BTreeMap<Arc<str>, (u64, bool)>,
     /// Corrected values that the reader has not received yet.
     corrected: Vec<(Arc<str>, Value)>,
-    /// Tracks the watched store and the delivered values, so that a reader never sees older data after a flip.
+    /// Tracks the watched store and the delivered rings, so that a reader never sees an older ring after a flip.
     join: WatchJoin,
+    catch_up: CatchUp,
+    /// When to stop waiting for the new primary to catch up.
+    release_at: Option<Instant>,
     /// Opened on the first poll after the primary is known.
     inner: Option<Watch>,
 }
@@ -124,6 +130,7 @@ impl PrimaryWatch {
             if self.inner.is_none() && !self.join.is_held() {
                 self.inner = Some((self.open)(&*self.shared.side(self.join.side())));
             }
+            let release_at = self.release_at;
             tokio::select! {
                 biased;
                 changed = self.views.changed() => {
@@ -136,9 +143,41 @@ impl PrimaryWatch {
                     changed.ok()?;
                     self.corrected = self.join.correct(self.corrections.borrow_and_update().clone());
                 }
-                change = next_of(&mut self.inner) => return self.deliver(change?),
+                () = async { sleep_until(release_at.unwrap_or_else(Instant::now)).await }, if release_at.is_some() => {
+                    if let Some(change) = self.release().await {
+                        return Some(change);
+                    }
+                }
+                change = next_of(&mut self.inner) => {
+                    if let Some(change) = self.deliver(change?) {
+                        return Some(change);
+                    }
+                }
             }
         }
+    }
+
+    /// Returns the new primary's state of one key that has not caught up in time.
+    async fn release(&mut self) -> Option<KeyChange> {
+        let Some((key, withheld)) = self.catch_up.next_awaited() else {
+            self.release_at = None;
+            return None;
+        };
+        let change = match withheld {
+            Some(change) => change,
+            None => {
+                let Ok(entry) = self.shared.side(self.join.side()).get_latest(&key).await else {
+                    self.wait_for_catch_up();
+                    return None;
+                };
+                KeyChange { key, entry, fresh: true }
+            }
+        };
+        Some(self.catch_up.release(change))
+    }
+
+    fn wait_for_catch_up(&mut self) {
+        self.release_at = Some(Instant::from_std(self.shared.env.instant() + self.shared.config.request_timeout()));
     }
 
     /// Closes the watch after a flip. It is reopened on the new primary, which immediately delivers its current value.
@@ -146,6 +185,8 @@ impl PrimaryWatch {
         let view = *self.views.borrow_and_update();
         if self.join.follow(view) {
             self.inner = None;
+            self.catch_up.flipped();
+            self.wait_for_catch_up();
             if self.shared.config.observer {
                 // An observer carries nothing over, so it shows only what the new primary has.
                 self.join = WatchJoin::new(view, self.shared.config.tombstone_ttl);
@@ -170,7 +211,7 @@ impl PrimaryWatch {
             self.rings.remove(&change.key);
         }
         change.entry = shown.map(|value| Entry { value, version });
-        Some(change)
+        self.catch_up.filter(change, self.shared.env.now())
     }
 }
 
@@ -192,6 +233,8 @@ impl Store for MultiStore {
         Box::pin(async move {
             loop {
                 let (side, generation) = self.current().await?;
+                let queued =
+                    self.shared.durable.lock().as_ref().map(|durable| durable.queued(side, &key)).unwrap_or_default();
                 let result = self.shared.side(side).get(&key).await;
                 // If the read failed during a flip, retry it on the new primary.
                 if result.is_err() && self.current().await?.1 != generation {
@@ -199,9 +242,8 @@ impl Store for MultiStore {
                 }
                 let found = result?;
                 let version = found.as_ref().map_or(0, |entry| entry.version);
-                let value = found.map(|entry| entry.value);
-                // Right after a flip, the new primary may be older than values that earlier reads returned. Merge those
-                // values in, so that reads never go back in time.
+                // Right after a flip, the new primary may lack this node's latest writes, and the ring that it has seen.
+                let value = queued.applied_to(found.map(|entry| entry.value), self.shared.env.now());
                 let value = self.joined_with_known(&key, side, value).await?;
                 return Ok(value.map(|value| Entry { value, version }));
             }

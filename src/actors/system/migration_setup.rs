@@ -6,7 +6,7 @@ use std::time::Duration;
 use actix::Addr;
 use annulus_core::guide::{Ack, Chain, Coordinator, CoordinatorConfig, Patience, RingGates};
 use annulus_core::kv::{CborCodec, Codecs, LwwRegister, SharedStore, StoreKind};
-use annulus_core::migration::{KeyCheck, MultiConfig, Sizer};
+use annulus_core::migration::{KeyCheck, MultiConfig, Record, Sizer};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use rand::RngExt as _;
@@ -49,7 +49,11 @@ pub(super) fn start_mirror(
     let timeouts = config.rings.iter().map(|ring| ring.heartbeat_timeout);
     let heartbeat_timeout = timeouts.min().unwrap_or(defaults.heartbeat_timeout);
     let (primary, secondary) = config.kv.reported_pair();
+    let [one, other] = multi.names();
+    let record_key = config.kv.full_key(&format!("annulus-migration/{}.{}/record", one.min(other), one.max(other)));
+    codecs.register_apart(&record_key, Arc::new(CborCodec::<Record>::new("annulus.migration.record")));
     let settings = MultiConfig {
+        record_key: (!config.node.observer).then(|| record_key.into()),
         primary,
         secondary,
         names: config.kv.store_names(),
@@ -98,10 +102,10 @@ pub(super) fn start_guide(
     codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::new("annulus.migration.decisions")));
     codecs.register_prefix_apart(&ack_prefix, Arc::new(CborCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
     let mirror = &two_stores.shared;
-    // Pick the non-gossip store that holds the decisions. Choosing by name makes all nodes pick the same store,
-    // whichever of the two they list first.
-    let servers = mirror.sides.iter().filter(|side| side.name() != StoreKind::Memberlist);
-    let server = servers.min_by_key(|side| side.name()).unwrap_or(&mirror.sides[0]);
+    // Sort by name, so that all nodes have the same first server, whichever of the two they list first.
+    let mut servers: Vec<_> =
+        mirror.sides.iter().filter(|side| side.name() != StoreKind::Memberlist).cloned().collect();
+    servers.sort_by_key(|server| server.name());
     let state_file = GuideShared::state_file(config);
     let follower = GuideShared::load_follower(state_file.as_deref(), &mirror.events);
     let settings = CoordinatorConfig {
@@ -115,7 +119,8 @@ pub(super) fn start_guide(
     let shared = Arc::new(GuideShared {
         env: mirror.env.clone(),
         own: config.node.id.clone(),
-        sides: [server.clone(), gossip.client.clone()],
+        servers,
+        gossip_store: gossip.client.clone(),
         gossip: gossip.store.clone(),
         rings: OnceLock::new(),
         beacon_interval: config

@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use super::Coordinator;
 use crate::clock::Now;
-use crate::guide::{Chain, Countdown, Epoch, EpochId, Fleet, Leader, Next, Step, begins_seal, seal_or_stay};
+use crate::guide::last_check::LastCheck;
+use crate::guide::{Chain, Countdown, Epoch, EpochId, Fleet, Leader, Next, Step};
 use crate::kv::Mergeable as _;
 use crate::kv::StoreNames;
-use crate::migration::ParityReport;
+use crate::migration::{Gate, ParityReport};
 
 /// Interval at which clocks are measured again during the prepare and canary steps, in case they have been adjusted.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -26,22 +27,23 @@ pub struct Proposal {
     pub(in crate::guide) epoch: Epoch,
     /// Whether this is the first decision of a migration.
     pub(super) starts: bool,
-    /// Whether this is the first commit that enters `Sealed`, and the stores have not yet been compared.
-    pub(super) seals: bool,
+    /// The comparison of the stores that must still precede the decision.
+    pub(super) check: Option<LastCheck>,
 }
 
 impl Proposal {
     /// Returns whether the caller must compare both stores and call [`Self::compared`] before it issues the decision.
     #[must_use]
     pub const fn needs_comparison(&self) -> bool {
-        self.seals
+        self.check.is_some()
     }
 
-    /// Returns this proposal if the comparison shows that sealing loses no data. Otherwise returns a proposal to stay
-    /// in the current stage.
+    /// Returns this proposal if the comparison, and this node's `gates` after it, show that no data is lost. Otherwise
+    /// returns a proposal to stay in the current stage, or `None` to keep waiting.
     #[must_use]
-    pub fn compared(self, result: Result<&ParityReport, &str>, names: StoreNames) -> Self {
-        Self { epoch: seal_or_stay(self.epoch, result, names), seals: false, ..self }
+    pub fn compared(self, result: Result<&ParityReport, &str>, gates: &[Gate], names: StoreNames) -> Option<Self> {
+        let Some(check) = self.check else { return Some(self) };
+        Some(Self { epoch: check.decide(self.epoch, result, gates, names)?, check: None, ..self })
     }
 }
 
@@ -128,11 +130,11 @@ impl Coordinator {
                 self.waits = vec![format!("the canary nodes to stay healthy for {}", soak.replace(' ', ""))];
             }
             Next::Issue(epoch) => {
-                let seals = begins_seal(latest, &epoch);
-                if seals {
+                let check = LastCheck::before(&self.chain, latest, &epoch);
+                if check.is_some() {
                     self.waits = vec!["a final comparison of both stores".to_owned()];
                 }
-                return Some(Proposal { follows: id.clone(), epoch: *epoch, starts: false, seals });
+                return Some(Proposal { follows: id.clone(), epoch: *epoch, starts: false, check });
             }
         }
         None

@@ -90,7 +90,7 @@ impl Coordinator {
         }
         let canary = Some(canary).filter(|canary| !canary.is_empty());
         let epoch = Epoch { reason, canary, soak_ms, overrides, releases, ..epoch };
-        Ok(Proposal { follows, epoch, starts: running.is_none(), seals: false })
+        Ok(Proposal { follows, epoch, starts: running.is_none(), check: None })
     }
 
     /// Returns the latest decision of the migration that an order for `goal` continues, or `None` if the order starts a

@@ -62,6 +62,8 @@ pub(super) enum KeyState {
     Reading,
     /// Reading the secondary, to compare it with this value from the primary.
     Checking(Value),
+    /// Waiting for permission to send `delta`, the missing part of the primary's application value.
+    Waiting { value: Value, delta: Value },
     /// The missing data is in the outbox.
     Sending(Value),
 }

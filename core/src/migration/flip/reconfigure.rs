@@ -4,10 +4,10 @@ use super::Swap;
 use crate::clock::Now;
 use crate::migration::config::RuntimeMulti;
 use crate::migration::core::MultiCore;
-use crate::migration::gates::heartbeats::IdsByRing;
+
 use crate::migration::requests::job::Requester;
 use crate::migration::status::event::MigrationEvent;
-use crate::migration::write_path::deletions;
+use crate::migration::write_path::unconfirmed;
 use crate::shared_map::SharedMap;
 
 impl MultiCore {
@@ -28,13 +28,17 @@ impl MultiCore {
         }
         let first = std::mem::take(&mut self.shared.durable.waiting);
         if let Some(side) = wanted {
+            let was_pending = self.shared.durable.pending.is_some();
             self.flip.request(&mut self.shared, side, now);
+            if !was_pending && self.flip.waits_for_gates(&self.shared) {
+                self.sweep.confirm(&self.shared, now);
+            }
             // A node that has not read or written yet has nothing to compare or carry over, so it flips at once.
             if first
                 && self.shared.durable.known.is_empty()
                 && let Some(swap) = self.flip.swap(&mut self.shared, now)
             {
-                self.swap(now, swap);
+                self.swap(now, swap, false);
             }
         }
         if first {
@@ -51,9 +55,12 @@ impl MultiCore {
     fn switch_mirror(&mut self, on: bool, now: Now) {
         let shared = &mut self.shared;
         shared.durable.mirror = on;
+        self.repair.restart(shared, now);
+        self.restart_comparisons(false, now);
+        let shared = &mut self.shared;
         self.store_mismatch.restart(shared);
         self.heartbeats.restart(shared);
-        self.parity.set_foreign(IdsByRing::new(), now);
+
         self.unmirrored = None;
         self.evidence.clear();
         if on {
@@ -79,7 +86,15 @@ impl MultiCore {
         self.sizes.restart(shared);
         if shared.durable.mirror {
             self.backfill.start(shared, now);
-            self.parity.compare_now(now);
+            self.sweep.confirm(shared, now);
+        }
+    }
+
+    /// Discards the results of all comparisons. Requests for a thorough one start again.
+    fn restart_comparisons(&mut self, has_flipped: bool, now: Now) {
+        self.sweep.restart(&mut self.shared, has_flipped, now);
+        for id in self.parity.restart(&mut self.shared) {
+            self.sweep.request(&mut self.shared, id);
         }
     }
 
@@ -92,13 +107,13 @@ impl MultiCore {
         }
         let closed = if self.flip.waits_for_gates(&self.shared) { self.closed_gates(now) } else { Vec::new() };
         if let Some(swap) = self.flip.step(&mut self.shared, closed, now) {
-            self.swap(now, swap);
+            self.swap(now, swap, true);
         }
     }
 
     /// Makes the secondary the primary. Publishes the new view first, because all later operations and tasks must run
-    /// under that view.
-    fn swap(&mut self, now: Now, swap: Swap) {
+    /// under that view. `has_served` is `false` if the node only learns at startup which store is primary.
+    fn swap(&mut self, now: Now, swap: Swap, has_served: bool) {
         let shared = &mut self.shared;
         let from = shared.primary_name();
         let durable = &mut shared.durable;
@@ -126,12 +141,16 @@ impl MultiCore {
         self.after_crash.cancel(shared);
         shared.publish();
         shared.event(MigrationEvent::Flipped { from, to: shared.primary_name(), took: swap.took, generation });
-        deletions::flipped(shared, now);
+        unconfirmed::flipped(shared, now);
         self.ops.flipped(shared, now);
         self.removals.flipped(shared);
+        if has_served {
+            self.repair.stop(shared, now);
+        }
+        shared.flip_unrecorded = true;
+        self.repair.restart(shared, now);
         // Earlier results are for the old primary and secondary, so discard them.
         self.sizes.restart(shared);
-        self.parity.restart(shared);
         self.store_mismatch.restart(shared);
         self.heartbeats.restart(shared);
         self.unmirrored = None;
@@ -141,6 +160,7 @@ impl MultiCore {
         } else {
             self.backfill.cancel(shared);
         }
+        self.restart_comparisons(has_served, now);
         self.dispatch_signals(now);
     }
 }

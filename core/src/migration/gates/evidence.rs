@@ -5,13 +5,15 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::heartbeats::Evidence;
+use super::heartbeats::{Evidence, Heartbeats};
 use super::objection::Objection;
-use super::peers::{Match, PeerKind, match_instances};
+use super::peers::{Match, Peer, PeerKind, match_instances};
 use super::{HEARTBEATS, MEMBERS, MIRRORING, PREFIX, VERSIONS};
 use crate::clock::Now;
+use crate::hash::fingerprint;
 use crate::kv::StoreKind;
 use crate::migration::core::MultiCore;
+use crate::migration::shared::Shared;
 use crate::migration::status::Gate;
 use crate::plural::count;
 use crate::ring::Desc;
@@ -32,6 +34,26 @@ impl EvidenceCache {
     }
 }
 
+/// The state of the fleet under which the stores were compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Circumstances {
+    /// Covers the migration record, the live nodes, and the evidence that they mirror.
+    fingerprint: u64,
+    /// The number of live nodes.
+    pub(crate) nodes: usize,
+    /// See [`all_report`].
+    pub(crate) all_report: bool,
+}
+
+/// Returns whether every node that may write a value would have recorded its flip. Earlier versions and other programs
+/// do not, and neither does a node that has only the secondary store.
+pub(crate) fn all_report(shared: &Shared, heartbeats: &Heartbeats, members: Option<&[Peer]>, now: Now) -> bool {
+    let has_report = |(id, _): &(&str, &str)| shared.durable.record.has_report(id);
+    members.unwrap_or_default().iter().all(|peer| peer.kind == PeerKind::Reports(Mirroring::On))
+        && heartbeats.live(shared, now).iter().flat_map(|(_, instances)| instances).all(has_report)
+        && heartbeats.foreign(shared, shared.grace(), now).is_empty()
+}
+
 /// A live instance and the member that runs it.
 struct Live<'a> {
     key: &'a str,
@@ -50,13 +72,26 @@ impl Live<'_> {
 
 impl MultiCore {
     /// Evaluates the gates of this module. `heartbeats`, `mirroring` and `prefix` exist only while this node mirrors.
-    /// `members`, `versions` and `mirroring` exist only if one store is gossip.
+    /// `members` and `mirroring` exist only if one store is gossip.
     pub(crate) fn evidence_gates(&self, now: Now) -> Vec<Gate> {
         let rings = self.shared.durable.known.values().filter_map(|value| value.downcast_ref::<Desc>());
         let (second, digest) = (now.unix_secs(), rings.map(Desc::digest).fold(0, u128::wrapping_add));
         let mut cached = self.evidence.0.borrow_mut();
         cached.take_if(|(at, of, _)| (*at, *of) != (second, digest));
         cached.get_or_insert_with(|| (second, digest, self.evaluate_evidence(now))).2.clone()
+    }
+
+    /// Returns the current circumstances.
+    pub(crate) fn circumstances(&self, now: Now) -> Circumstances {
+        let (shared, members) = (&self.shared, self.members.as_deref());
+        let live = self.heartbeats.live(shared, now);
+        let names: Vec<_> = members.unwrap_or_default().iter().map(|peer| &peer.name).collect();
+        let all_mirror = self.evidence_gates(now).iter().all(|gate| gate.open || gate.name != HEARTBEATS);
+        Circumstances {
+            fingerprint: fingerprint(&(shared.durable.record.fingerprint(), &live, &names, all_mirror)),
+            nodes: live.iter().map(|(_, instances)| instances.len()).fold(names.len().max(1), usize::max),
+            all_report: all_report(shared, &self.heartbeats, members, now),
+        }
     }
 
     fn evaluate_evidence(&self, now: Now) -> Vec<Gate> {
@@ -67,12 +102,8 @@ impl MultiCore {
             live.extend(matched.map(|((id, _), member)| Live { key, id, member }));
         }
         let (mut gates, gossips) = (Vec::new(), self.uses_gossip());
-        if gossips {
-            gates.extend([
-                self.shared.gate(MEMBERS, self.members_gate(&live)),
-                self.shared.gate(VERSIONS, self.versions_gate()),
-            ]);
-        }
+        gates.extend(gossips.then(|| self.shared.gate(MEMBERS, self.members_gate(&live))));
+        gates.push(self.shared.gate(VERSIONS, self.versions_gate()));
         if self.shared.durable.mirror {
             gates.push(self.shared.gate(HEARTBEATS, self.heartbeats_gate(&live, now)));
             gates.extend(gossips.then(|| self.shared.gate(MIRRORING, self.mirroring_gate(&live))));
@@ -93,6 +124,9 @@ impl MultiCore {
     }
 
     fn versions_gate(&self) -> Result<String, Objection> {
+        if self.members.is_none() && !self.uses_gossip() {
+            return Ok("this node is up to date; without gossip, each node must be checked".to_owned());
+        }
         let peers = self.members.as_ref().ok_or(Objection::MembersUnknown)?;
         let outdated = peers.iter().filter(|peer| peer.kind == PeerKind::Outdated);
         match summarize_names(outdated.map(|peer| &*peer.name)) {
@@ -137,7 +171,13 @@ impl MultiCore {
             Some(PeerKind::Reports(Mirroring::GossipOnly)) => self.shared.other_name() != StoreKind::Memberlist,
             _ => false,
         };
-        if let Some((instances, such_as)) = select(live, is_off) {
+        // A member without an instance can write values too.
+        let has_values = self.sweep.findings().is_some_and(|findings| findings.has_values);
+        let writers =
+            self.members.iter().flatten().filter(|peer| has_values && peer.kind == PeerKind::Reports(Mirroring::Off));
+        if let Some((instances, such_as)) =
+            select(live, is_off).or_else(|| summarize_names(writers.map(|peer| &*peer.name)))
+        {
             return Err(Objection::NotMirroring { store, instances, such_as });
         }
         // Leave out members with an outdated Annulus version. They close the `versions` gate instead, because that is a

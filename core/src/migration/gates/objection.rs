@@ -60,7 +60,7 @@ pub enum Objection {
     NotMembers { instances: usize, such_as: String },
     /// Gate `members`, unknown: some live instances cannot be matched to a member.
     MembersAmbiguous { instances: usize, such_as: String },
-    /// Gate `versions`: some members run a version whose flip can restore departed instances.
+    /// Gate `versions`: some members run a version whose flip can bring back removed data.
     OutdatedMembers { members: usize, such_as: String },
     /// Gate `heartbeats`: the secondary store has tombstones for instances that the primary store still has.
     RemovedInSecondary { store: StoreKind, instances: usize, such_as: String },
@@ -111,6 +111,8 @@ pub enum Objection {
     ClockOff { ahead_ms: i64, limit_ms: u64 },
     /// Gate `versions`: the node runs a different major or minor version.
     OtherVersion { version: String, expected: String },
+    /// Gate `parity`: application values differ. If `repairing` is set, the migration makes them equal by itself.
+    ValuesDiffer { store: StoreKind, primary: StoreKind, keys: usize, such_as: String, repairing: bool },
     /// A code that only a newer version of Annulus knows.
     #[serde(other)]
     Unknown,
@@ -187,10 +189,21 @@ impl Objection {
                 store = names.of(*store)
             ),
             Self::ExtraKeys { store, primary, keys, such_as, moved_ppm } => format!(
-                "{store} has {} that {primary} lacks ({such_as}): {}. If they belong to this cluster, copy them with \
-                 `annulus migrate restore`; if they are unused, delete them",
+                "{store} has {} that {primary} lacks ({such_as}): {}. If they belong to this cluster, keep or discard each \
+                 with `annulus migrate resolve`, or copy all with `annulus migrate restore`",
                 count(keys, "key"),
                 would_move(*moved_ppm),
+                store = names.of(*store),
+                primary = names.of(*primary)
+            ),
+            Self::ValuesDiffer { store, primary, keys, such_as, repairing } => format!(
+                "{} between {primary} and {store} ({such_as}). {}",
+                counted(keys, "value differs", "values differ"),
+                if *repairing {
+                    "The migration is repairing its copies"
+                } else {
+                    "The stores do not show which is right: decide with `annulus migrate resolve`"
+                },
                 store = names.of(*store),
                 primary = names.of(*primary)
             ),
@@ -245,8 +258,8 @@ impl Objection {
                 counted(instances, "live instance matches", "live instances match")
             ),
             Self::OutdatedMembers { members, such_as } => format!(
-                "{} an earlier version of Annulus, whose flip can restore departed instances: {such_as}. \
-                 Upgrade them first. A current member is listed too if its metadata is within 3 bytes of the limit",
+                "{} an earlier version of Annulus, whose flip can bring back removed data: {such_as}. \
+                 Upgrade them first. A current member is listed too if its metadata is within 4 bytes of the limit",
                 counted(members, "member runs", "members run")
             ),
             Self::RemovedInSecondary { store, instances, such_as } => format!(

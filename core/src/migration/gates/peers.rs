@@ -19,7 +19,7 @@ pub struct Peer {
 /// The program that a member runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerKind {
-    /// An Annulus version that reports its use of the stores, and whose flip never restores departed instances.
+    /// An Annulus version that reports its use of the stores, and whose flip never brings back removed data.
     Reports(Mirroring),
     /// An earlier Annulus version.
     Outdated,

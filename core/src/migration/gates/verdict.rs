@@ -44,9 +44,10 @@ impl FlipVerdict {
         let mut found = Vec::new();
         for (node, gates) in nodes {
             let gate = |name: &str| gates.iter().find(|gate| gate.name == name);
-            // Detect a node with an outdated version: it mirrors but has no `heartbeats` gate. Without gossip, nothing
-            // else reveals its version.
-            let is_outdated = gate(MIRROR).is_some_and(|gate| gate.open) && gate(HEARTBEATS).is_none();
+            // Detect a node with an outdated version: it mirrors but lacks one of these gates. Without gossip,
+            // nothing else reveals its version.
+            let is_outdated =
+                gate(MIRROR).is_some_and(|gate| gate.open) && gate(HEARTBEATS).and(gate(VERSIONS)).is_none();
             let outdated = is_outdated.then(|| {
                 Gate::new(
                     VERSIONS,

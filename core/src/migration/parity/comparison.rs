@@ -17,8 +17,8 @@ pub struct ParityReport {
     pub primary: StoreKind,
     /// The store that receives mirrored writes.
     pub secondary: StoreKind,
-    /// Whether both stores were listed and read in full. If `false`, the secondary was compared with the values that
-    /// this node has seen.
+    /// Whether both stores were listed and read in full. If `false`, the secondary was compared with the rings that
+    /// this node has seen, and the results for all other keys are from the last full comparison.
     pub thorough: bool,
     /// Whether both stores hold the same data. Ignores heartbeats, in-flight writes that change no owner, and
     /// tombstones of entries that the other store also lacks.
@@ -29,8 +29,7 @@ pub struct ParityReport {
     pub keys: Sides<usize>,
     /// Keys that only the primary has.
     pub only_primary: Ids,
-    /// Keys that only the secondary has. A comparison that is not thorough checks for these only occasionally, and
-    /// examines at most 64 keys that this node has never seen.
+    /// Keys that only the secondary has.
     pub only_secondary: Ids,
     /// Keys that could not be decoded, or whose read was rejected, in a reachable store. The other keys are still
     /// compared.

@@ -9,29 +9,48 @@ use super::comparison::ParityReport;
 use crate::clock::Now;
 use crate::migration::gates::PARITY;
 use crate::migration::gates::objection::{Objection, ppm, would_move};
+use crate::migration::sweep::Sweep;
+use crate::migration::sweep::findings::{Finding, Findings};
 
 /// A comparison older than this many periods is stale.
 const STALE_PERIODS: u32 = 4;
 
 impl Parity {
-    /// Evaluates the gate from the latest comparison.
-    pub(in super::super) fn gate(&self, shared: &Shared, now: Now) -> Gate {
-        Gate { warning: self.ownership_warning(shared, now), ..shared.gate(PARITY, self.state(shared, now)) }
+    /// Evaluates the gate from the latest comparison. `of_values` is the objection about application values, which
+    /// counts if the rings have none.
+    pub(in super::super) fn gate(
+        &self,
+        shared: &Shared,
+        sweep: &Sweep,
+        of_values: Option<Objection>,
+        now: Now,
+    ) -> Gate {
+        let state = self.state(shared, sweep, now).and_then(|reason| of_values.map_or(Ok(reason), Err));
+        let error = sweep.error().filter(|_| state.is_ok() && sweep.findings().is_some_and(|last| last.has_values));
+        let warning =
+            error.map(|error| format!("the values were equal when last compared, but cannot be read now: {error}"));
+        Gate { warning: self.ownership_warning(shared, now).or(warning), ..shared.gate(PARITY, state) }
     }
 
-    fn state(&self, shared: &Shared, now: Now) -> Result<String, Objection> {
-        let not_compared = |age_ms| Err(Objection::NotCompared { age_ms, error: self.error.clone() });
-        let Some((at, report)) = &self.last else { return not_compared(None) };
+    fn state(&self, shared: &Shared, sweep: &Sweep, now: Now) -> Result<String, Objection> {
+        let not_compared =
+            |age_ms| Err(Objection::NotCompared { age_ms, error: self.error.clone().or_else(|| sweep.error()) });
+        let Some(((at, report), findings)) = self.last.as_ref().zip(sweep.findings()) else {
+            return not_compared(None);
+        };
         let age = now.mono.saturating_duration_since(*at);
         if age > shared.parity_period() * STALE_PERIODS {
             return not_compared(Some(millis(age)));
         }
-        if report.secondary_has_all {
-            return self.would_move(shared, report, now);
-        }
+
         if report.unreadable.count > 0 {
             let such_as = report.unreadable.ids.first().cloned().unwrap_or_default();
             return Err(Objection::Unreadable { keys: report.unreadable.count, such_as });
+        }
+        let lacks_rings =
+            report.rings.iter().any(|(key, ring)| !ring.secondary_has_all() || report.only_primary.ids.contains(key));
+        if !lacks_rings && findings.select(|one| one.is_membership && one.mismatch.has_missing()).next().is_none() {
+            return self.would_move(shared, report, findings, now);
         }
         Err(Objection::Missing {
             store: shared.other_kind(),
@@ -48,11 +67,19 @@ impl Parity {
     /// A brief difference is normal: an instance that just joined through the secondary will soon reach the primary.
     /// Lasting extras belong to another cluster or were lost from the primary in a crash. A flip would expose those
     /// keys and make those instances owners.
-    fn would_move(&self, shared: &Shared, report: &ParityReport, now: Now) -> Result<String, Objection> {
+    fn would_move(
+        &self,
+        shared: &Shared,
+        report: &ParityReport,
+        findings: &Findings,
+        now: Now,
+    ) -> Result<String, Objection> {
         let (store, primary) = (report.secondary, report.primary);
         let moved_ppm = ppm(report.ownership_delta);
-        let keys = self.settled_secondary_only(now, shared.grace());
-        if !keys.is_empty() {
+        let keys: Vec<_> = findings.select(Finding::is_extra_key).collect();
+        // If other application values differ too, their objection names all of these keys.
+        let are_all_extra = findings.select(|one| !one.is_membership && !one.is_extra_key()).next().is_none();
+        if !keys.is_empty() && are_all_extra {
             let such_as =
                 keys.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
             return Err(Objection::ExtraKeys { store, primary, keys: keys.len(), such_as, moved_ppm });

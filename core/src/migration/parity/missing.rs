@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use crate::clock::Now;
 use crate::kv::Value;
+use crate::migration::values::live;
 
 /// The data that a store lacks for one key.
 #[derive(Clone, Debug)]
@@ -24,7 +25,7 @@ pub(crate) fn missing(found: Option<&Value>, wanted: &Value, now: Now) -> Option
     // Entries with future timestamps are never copied. The ring comparison reports them.
     let wanted = &crate::ring::merge::future_timestamps::without(wanted, now);
     let all = || Missing { delta: wanted.clone(), seen: live_names(wanted) };
-    let Some(found) = found else { return Some(all()).filter(|missing| !missing.seen.is_empty()) };
+    let Some(found) = found else { return live(Some(wanted), now).map(|_| all()) };
     let delta = match crate::ring::merge::future_timestamps::join(found, wanted, now) {
         Ok(joined) => joined.change?,
         // The values have different types, which a codec should prevent. Prefer the primary's value, because readers

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::super::config::MultiConfig;
 use super::comparison::ParityReport;
-use super::readings::{Difference, Readings};
-use super::run::Run;
+use super::run::{Readings, Run};
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::migration::gates::heartbeats::IdsByRing;
+use crate::migration::sweep::findings::Findings;
 use crate::ring::parity::{Ids, Sides};
 use crate::ring::{Desc, Differences, RingOptions, RingParity};
 
@@ -18,6 +18,7 @@ use crate::ring::{Desc, Differences, RingOptions, RingParity};
 pub(super) fn report(
     config: &MultiConfig,
     run: &Run,
+    findings: &Findings,
     grace: Duration,
     now: Now,
     differing_since: &mut BTreeMap<Arc<str>, Differences>,
@@ -42,19 +43,19 @@ pub(super) fn report(
         ownership_delta: 0.0,
         replica_set_delta: 0.0,
     };
-    for key in &run.unreadable {
+    findings.add_to(&mut report);
+    for key in run.unreadable.difference(&findings.unreadable) {
         report.unreadable.add(key);
     }
     for (key, readings) in &run.keys {
-        report.keys.primary += usize::from(readings.last_now.is_some());
-        report.keys.secondary += usize::from(readings.secondary_now.is_some());
-        match readings.compare(now) {
-            Difference::OnlyPrimary => report.only_primary.add(key),
-            Difference::OnlySecondary => report.only_secondary.add(key),
-            Difference::Entries(entries) => _ = report.values.insert(key.to_string(), entries),
-            Difference::None => {}
+        report.keys.primary += usize::from(readings.last.is_some());
+        report.keys.secondary += usize::from(readings.secondary.is_some());
+        if readings.is_only_in_primary() {
+            report.only_primary.add(key);
+        } else if readings.is_only_in_secondary() {
+            report.only_secondary.add(key);
         }
-        if readings.ring() {
+        if readings.last.is_some() || readings.secondary.is_some() {
             let differing_since = differing_since.entry(key.clone()).or_default();
             let mut ring = compare_rings(config, key, readings, grace, now, differing_since);
             // Add the instances that keep writing only to the secondary (`foreign`), but only if the id list is
@@ -75,6 +76,9 @@ pub(super) fn report(
 
 /// Computes the report's summary fields from the per-key results.
 fn summarize(report: &mut ParityReport) {
+    for keys in [&mut report.only_primary, &mut report.only_secondary, &mut report.unreadable] {
+        keys.ids.sort_unstable();
+    }
     let rings = report.rings.values();
     report.equal = report.only_primary.count == 0
         && report.unreadable.count == 0

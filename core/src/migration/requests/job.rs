@@ -8,12 +8,15 @@ use crate::migration::config::side::Side;
 /// come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Requester {
+    Record,
     Restore,
     Flip,
     Removals,
-    Deletions,
+    Unconfirmed,
+    Repair,
     Backfill,
     Parity,
+    Sweep,
     Sizes,
     StoreMismatch,
     Heartbeats,
@@ -25,10 +28,10 @@ impl Requester {
     pub(crate) const fn limit(self) -> usize {
         match self {
             Self::Restore | Self::Backfill => 16,
-            Self::Parity => 8,
-            Self::Deletions | Self::Sizes | Self::AfterCrash => 4,
-            // These need no limit. `Flip` makes at most one request per prefix, and the others at most one per ring.
-            Self::Flip | Self::Removals | Self::StoreMismatch | Self::Heartbeats => usize::MAX,
+            Self::Parity | Self::Sweep | Self::Repair => 8,
+            Self::Unconfirmed | Self::Sizes | Self::AfterCrash => 4,
+            // These need no limit. `Flip` makes at most one request per prefix, the others one per ring or store.
+            Self::Record | Self::Flip | Self::Removals | Self::StoreMismatch | Self::Heartbeats => usize::MAX,
         }
     }
 
@@ -42,14 +45,20 @@ impl Requester {
 /// The purpose of a request. Ready requests are sent in this type's sort order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Job {
+    /// Updates the migration record in one store.
+    Record(Side),
     Restore(RestoreJob),
     /// Lists the old primary's keys under a prefix.
     Flip(String),
     Removals(RemovalsJob),
-    /// Checks whether a key still exists after an unconfirmed delete.
-    Deletions(Arc<str>),
+    /// Checks the outcome of a change that got no response.
+    Unconfirmed(Arc<str>),
+    /// Overwrites a value in the secondary.
+    Repair(Arc<str>),
     Backfill(BackfillJob),
-    Parity(ParityJob),
+    /// Reads a ring for a comparison.
+    Parity(Reading, Arc<str>),
+    Sweep(SweepJob),
     Sizes(SizesJob),
     /// Reads a ring from the secondary.
     StoreMismatch(Arc<str>),
@@ -64,9 +73,12 @@ impl Job {
             Self::Restore(_) => Requester::Restore,
             Self::Flip(_) => Requester::Flip,
             Self::Removals(_) => Requester::Removals,
-            Self::Deletions(_) => Requester::Deletions,
+            Self::Unconfirmed(_) => Requester::Unconfirmed,
             Self::Backfill(_) => Requester::Backfill,
-            Self::Parity(_) => Requester::Parity,
+            Self::Parity(..) => Requester::Parity,
+            Self::Sweep(_) => Requester::Sweep,
+            Self::Record(_) => Requester::Record,
+            Self::Repair(_) => Requester::Repair,
             Self::Sizes(_) => Requester::Sizes,
             Self::StoreMismatch(_) => Requester::StoreMismatch,
             Self::Heartbeats(_) => Requester::Heartbeats,
@@ -116,20 +128,17 @@ pub(crate) enum BackfillJob {
     List(String),
 }
 
-/// A store request made by a comparison of the two stores.
+/// A store request made by a sweep. Later steps sort first, so that values are not all held in memory at once.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ParityJob {
-    /// Lists a store's keys.
+pub(crate) enum SweepJob {
+    Primary(Arc<str>),
+    Secondary(Arc<str>),
     List(Side, String),
-    /// Reads a key from a store.
-    Read(Reading, Arc<str>),
 }
 
 /// One of a comparison's reads of a key. Later reads sort first, so that started keys are finished first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reading {
-    LastAgain,
-    SecondaryAgain,
     Last,
     Secondary,
     First,

@@ -9,11 +9,13 @@ use crate::migration::config::MultiConfig;
 use crate::migration::config::side::Side;
 use crate::migration::message::OpId;
 use crate::migration::removals::{Absences, Corrections};
+use crate::migration::repair::RecordState;
 use crate::migration::write_path::outbox::Outbox;
+use crate::migration::write_path::queued::{Deletion, Queued};
 use crate::shared_map::SharedMap;
 
 /// The state of a [`crate::migration::MultiCore`] that survives an actor restart. It includes the migration phase, the
-/// queued writes, the changes that running operations are about to make, and the last known value of each key.
+/// queued writes, the changes that running operations are about to make, and the last known rings.
 ///
 /// Cloning only increments a few reference counts. The maps are shared, and a later change copies only a small part of
 /// them.
@@ -25,7 +27,7 @@ pub struct Durable {
     pub(crate) waiting: bool,
     /// The target of a pending flip.
     pub(crate) pending: Option<Side>,
-    /// For each key, the merge of all values delivered to readers or acknowledged to writers.
+    /// For each ring and shard table, the merge of all values delivered to readers or acknowledged to writers.
     pub(crate) known: SharedMap<Arc<str>, Value>,
     /// The ring entries for which the primary's state overrides the merged value in `known`.
     pub(crate) corrections: Corrections,
@@ -35,8 +37,12 @@ pub struct Durable {
     pub(crate) outbox: [Outbox; 2],
     /// The changes that running operations are about to make.
     pub(crate) intents: SharedMap<OpId, Intent>,
-    /// Deletes whose outcome is unknown.
-    pub(crate) unconfirmed: SharedMap<Arc<str>, UnconfirmedDelete>,
+    /// This node's knowledge of the migration record.
+    pub(crate) record: RecordState,
+    /// The keys in use on this node that one of the stores cannot hold.
+    pub(crate) unstorable_in_use: SharedMap<Arc<str>, ()>,
+    /// Changes whose outcome is unknown.
+    pub(crate) unconfirmed: SharedMap<Arc<str>, Unconfirmed>,
     /// The last outbox position assigned.
     pub(crate) seq: u64,
     pub(crate) last_task: u64,
@@ -61,6 +67,8 @@ pub(crate) struct Intent {
     pub(crate) key: Arc<str>,
     pub(crate) side: Side,
     pub(crate) delta: Value,
+    /// Whether the operation deletes the key. `delta` is then the value that it deletes.
+    pub(crate) deletes: bool,
 }
 
 /// Counters for the status.
@@ -90,6 +98,8 @@ impl Durable {
             absences: Absences::default(),
             outbox: [Outbox::default(), Outbox::default()],
             intents: SharedMap::default(),
+            record: RecordState::default(),
+            unstorable_in_use: SharedMap::default(),
             unconfirmed: SharedMap::default(),
             seq: 0,
             last_task: 0,
@@ -100,6 +110,13 @@ impl Durable {
             after_crash: None,
             refused: None,
         }
+    }
+
+    /// Returns the queued changes of an application value that a read of `side` may not show yet. Call this before the
+    /// read, and apply the result to the value that it returns.
+    #[must_use]
+    pub fn queued(&self, side: Side, key: &str) -> Queued {
+        self.outbox[side.index()].queued(key)
     }
 
     /// Returns the number of queued keys in both outboxes.
@@ -114,16 +131,19 @@ impl Durable {
     }
 }
 
-/// A delete that may or may not have been applied.
+/// Changes of one key that may or may not have been applied.
 #[derive(Clone, Debug)]
-pub(crate) struct UnconfirmedDelete {
-    /// The side that the delete was sent to.
+pub(crate) struct Unconfirmed {
+    /// The writes of an application value.
+    pub(crate) written: Option<Value>,
+    pub(crate) deleted: Option<Deletion>,
+    /// The side that the changes were sent to.
     pub(crate) side: Side,
     /// The number of checks so far.
     pub(crate) times: u32,
     /// When the next check is due.
     pub(crate) due: Instant,
-    /// When to stop checking. If the store still has the key, checks continue for a while, because the delete may be in
+    /// When to stop checking. If the store lacks a change, checks continue for a while, because the change may be in
     /// flight. If the store is no longer the primary, checks must end too, because other nodes may write the key to the
     /// new primary.
     pub(crate) until: Option<Instant>,

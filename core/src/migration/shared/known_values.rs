@@ -1,4 +1,5 @@
-//! Known values: for each key, the merge of everything this node delivered to readers or acknowledged to writers.
+//! Known values: for each ring and shard table, the merge of everything that this node delivered to readers or
+//! acknowledged to writers. Application values are not kept.
 //!
 //! Reads are merged with the known value, so that no reader regresses after a flip. A flip also copies the known values
 //! to the new primary. `removals` takes out the ring entries that the primary has removed.
@@ -10,10 +11,16 @@ use super::{Shared, Signal};
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::migration::config::side::Side;
+use crate::migration::values::is_membership;
 use crate::migration::write_path::outbox::Reason;
 use crate::ring::merge::future_timestamps;
 
 impl Shared {
+    /// Returns whether the key is known to hold a ring or the claims of a shard table.
+    pub(crate) fn is_membership(&self, key: &str) -> bool {
+        self.config.rings.contains_key(key) || self.durable.known.contains_key(key)
+    }
+
     /// Records a value that was read from `side` and delivered to a reader.
     pub(crate) fn delivered(&mut self, key: &Arc<str>, side: Side, value: Option<Value>, now: Now) {
         let primary = self.durable.primary;
@@ -36,10 +43,14 @@ impl Shared {
         }
     }
 
-    /// Returns the key's writes that are still queued for the primary, which a read there would miss.
+    /// Returns the ring's writes that are still queued for the primary, which a read there would miss.
     pub(crate) fn queued_for_primary(&self, key: &str, side: Side, now: Now) -> Option<Value> {
         let outbox = &self.durable.outbox[side.index()];
-        if side == self.durable.primary && !outbox.deletes(key) { outbox.pending(key, now) } else { None }
+        if side == self.durable.primary && !outbox.deletes(key) {
+            outbox.pending(key, now).filter(is_membership)
+        } else {
+            None
+        }
     }
 
     /// Merges `value` into the key's known value. Returns the part that was new.
@@ -47,10 +58,10 @@ impl Shared {
         // Signal even if nothing is new, because the key is now known to exist.
         self.signal(Signal::KeySeen(key.clone()));
         if !self.durable.known.contains_key(key) {
-            // Record unstorable keys now, so that they block a later flip.
-            for side in [Side::A, Side::B] {
-                self.check_unstorable(side, key);
-            }
+            self.check_in_use(key);
+        }
+        if !is_membership(value) {
+            return None;
         }
         let corrections = &self.durable.corrections;
         let visible = corrections.without_hidden(key, value);

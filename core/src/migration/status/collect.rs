@@ -50,7 +50,7 @@ impl MultiCore {
                 ownership_delta: report.ownership_delta,
                 replica_set_delta: report.replica_set_delta,
             }),
-            parity_error: self.parity.error.clone(),
+            parity_error: self.parity.error.clone().or_else(|| self.sweep.error()),
         }
     }
 

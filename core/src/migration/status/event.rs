@@ -82,6 +82,26 @@ pub enum MigrationEvent {
         /// The key.
         key: String,
     },
+    /// A value in the secondary held data that the primary had removed, and was made equal to the primary's.
+    KeyRepaired {
+        /// The secondary store.
+        store: StoreName,
+        /// The key.
+        key: String,
+    },
+    /// A flip needs a write that has been queued for longer than tombstones last. It is sent even if the store that
+    /// acknowledged it cannot confirm it.
+    OldWriteSent {
+        /// The new primary.
+        store: StoreName,
+        /// The key.
+        key: String,
+    },
+    /// A store was restored from a snapshot or lost its data.
+    StoreWentBack {
+        /// The store.
+        store: StoreName,
+    },
     /// This node's phase changed.
     Phase {
         /// The previous phase.
@@ -207,6 +227,9 @@ impl MigrationEvent {
             Self::ValueTooLarge { .. } => "value_too_large",
             Self::ValueFits { .. } => "value_fits",
             Self::DeletedKeyLeft { .. } => "deleted_key_left",
+            Self::KeyRepaired { .. } => "key_repaired",
+            Self::OldWriteSent { .. } => "old_write_sent",
+            Self::StoreWentBack { .. } => "store_went_back",
             Self::Phase { .. } => "phase",
             Self::GateOpened { .. } => "gate_opened",
             Self::GateClosed { .. } => "gate_closed",
@@ -256,6 +279,12 @@ impl fmt::Display for MigrationEvent {
             Self::DeletedKeyLeft { store, key } => {
                 write!(f, "dropped a queued write of {key:?} to {store} because the key was deleted")
             }
+            Self::KeyRepaired { store, key } => write!(f, "made {key:?} in {store} equal to the primary's value"),
+            Self::OldWriteSent { store, key } => write!(
+                f,
+                "sending an old write of {key:?} to {store}; if the other store is down, it may undo a removal"
+            ),
+            Self::StoreWentBack { store } => write!(f, "{store} was restored or wiped; comparing the stores"),
             Self::Phase { from, to } => write!(f, "from stage {} to {}", from.as_str(), to.as_str()),
             Self::GateOpened { gate, reason } => write!(f, "gate {gate} is open: {reason}"),
             Self::GateClosed { gate, reason } => write!(f, "gate {gate} is closed: {reason}"),

@@ -5,6 +5,7 @@ use crate::clock::Now;
 use crate::migration::config::side::Side;
 use crate::migration::core::MultiCore;
 use crate::migration::gates::evidence::summarize_names;
+use crate::migration::sweep::findings::Finding;
 use crate::plural::counted;
 
 /// The kinds of problem that a migration can have. Each has a problem code of the same name.
@@ -20,6 +21,8 @@ pub enum MigrationFault {
     OnlyInOtherStore,
     /// The store from which gossip must be restored is unreachable.
     RestoreWaits,
+    /// Application values differ between the stores, and the operator must decide.
+    ValuesDiffer,
 }
 
 /// A current problem with the migration.
@@ -42,7 +45,8 @@ impl MultiCore {
             subject: key.to_string(),
             text,
         });
-        let of_stores = [self.restore_waits(now), self.only_in_other_store(now), self.mirror_behind(now)];
+        let of_stores =
+            [self.restore_waits(now), self.only_in_other_store(), self.mirror_behind(now), self.values_differ()];
         of_stores.into_iter().flatten().chain(of_rings).chain(self.foreign_instances(now)).collect()
     }
 
@@ -62,6 +66,19 @@ impl MultiCore {
         })
     }
 
+    fn values_differ(&self) -> Option<MigrationProblem> {
+        let text = self
+            .sweep
+            .undecided(&self.shared)
+            .filter(|_| !self.restore.is_running())?
+            .describe(self.shared.config.names);
+        Some(MigrationProblem {
+            code: MigrationFault::ValuesDiffer,
+            subject: self.shared.other_name().to_string(),
+            text,
+        })
+    }
+
     fn restore_waits(&self, now: Now) -> Option<MigrationProblem> {
         let (since, error) = self.restore.overdue(&self.shared, now)?;
         let (primary, other) = (self.shared.primary_name(), self.shared.other_name());
@@ -74,10 +91,10 @@ impl MultiCore {
         Some(MigrationProblem { code: MigrationFault::RestoreWaits, subject: other.to_string(), text })
     }
 
-    fn only_in_other_store(&self, now: Now) -> Option<MigrationProblem> {
+    fn only_in_other_store(&self) -> Option<MigrationProblem> {
         let shared = &self.shared;
         let keys = if shared.durable.mirror {
-            self.parity.settled_secondary_only(now, shared.grace())
+            self.sweep.findings().into_iter().flat_map(|findings| findings.select(Finding::is_extra_key)).collect()
         } else {
             self.after_crash.found(shared)
         };
@@ -89,7 +106,8 @@ impl MultiCore {
         let text = format!(
             "{other} has {} missing from the primary store {primary} ({named}). If they belong to this \
              cluster (the whole fleet crashed, or a store was rolled back or came back empty), copy them with \
-             `annulus migrate restore`. If they are unused, delete them, or a flip will make them visible",
+             `annulus migrate restore`. To keep or discard single keys, use `annulus migrate resolve`. A flip would \
+             make them visible",
             counted(keys.len(), "key that is", "keys that are")
         );
         Some(MigrationProblem { code: MigrationFault::OnlyInOtherStore, subject: other.to_string(), text })

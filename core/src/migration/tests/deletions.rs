@@ -218,6 +218,7 @@ impl Simulation {
                 store.entry(key).or_default().merge(Map::of(&delta));
                 TaskResult::Done
             }
+            other => panic!("rings need no {other:?}"),
         })
     }
 
@@ -361,6 +362,7 @@ fn answer(bench: &mut Harness) -> bool {
                 created |= side == Side::A;
                 continue;
             }
+            other => panic!("rings need no {other:?}"),
         };
         bench.task_done(id, Ok(answer));
         tasks.extend(bench.tasks());

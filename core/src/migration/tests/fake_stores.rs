@@ -9,6 +9,7 @@ use super::rules::Harness;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::Value;
+use crate::migration::values::Edit;
 use crate::ring::{Desc, Instance, InstanceState};
 
 /// The contents of the two stores.
@@ -36,7 +37,7 @@ impl Stores {
             }
             Task::Get { key } => TaskResult::Value(store.get(&**key).cloned()),
             Task::Exists { key } => TaskResult::Exists(store.contains_key(&**key)),
-            Task::Join { key, delta } => {
+            Task::Join { key, delta } | Task::Resend { key, delta, .. } => {
                 let before = store.get(&**key).cloned();
                 let joined = match &before {
                     Some(value) => value.join(delta, now).unwrap().value,
@@ -46,7 +47,7 @@ impl Stores {
                 if !(forgets && joined.is_empty()) {
                     store.insert(key.to_string(), joined);
                 }
-                before.map_or(TaskResult::Done, |before| TaskResult::Value(Some(before)))
+                before.map_or(TaskResult::Created, |before| TaskResult::Value(Some(before)))
             }
             Task::Restore { key, value } => {
                 let there = store.get(&**key).map(|there| there.join(value, now).unwrap().value);
@@ -56,6 +57,19 @@ impl Stores {
             Task::Delete { key } => {
                 store.remove(&**key);
                 TaskResult::Done
+            }
+            Task::Overwrite { key, overwrite } => {
+                match overwrite.edit(store.get(&**key), now) {
+                    Edit::Join(value) | Edit::Replace(Some(value)) => _ = store.insert(key.to_string(), value),
+                    Edit::Replace(None) => _ = store.remove(&**key),
+                    Edit::Done | Edit::Outdated => {}
+                }
+                TaskResult::Done
+            }
+            Task::Record { key, update } => {
+                let record =
+                    update.apply(store.get(&**key).and_then(Value::downcast_ref).unwrap_or(&Record::default()));
+                TaskResult::Value(store.insert(key.to_string(), Value::new(record)))
             }
         }
     }

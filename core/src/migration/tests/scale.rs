@@ -44,6 +44,7 @@ fn copied(size: usize) {
             }
             Task::Exists { key } => TaskResult::Exists(held.contains_key(&key)),
             Task::Delete { .. } | Task::Restore { .. } => TaskResult::Done,
+            other => panic!("rings need no {other:?}"),
         };
         let _kept = bench.core.durable();
         bench.task_done(id, Ok(result));

@@ -52,6 +52,7 @@ fn serve(bench: &mut Harness, primary: &[(&str, u64)], secondary: &[(&str, u64)]
             }
             Task::Exists { key } => TaskResult::Exists(held.iter().any(|(held, _)| *held == &*key)),
             Task::Delete { .. } | Task::Restore { .. } => TaskResult::Done,
+            other => panic!("rings need no {other:?}"),
         };
         bench.task_done(id, Ok(result));
         tasks.extend(bench.tasks());

@@ -57,6 +57,7 @@ fn serve(bench: &mut Harness) -> Vec<Arc<str>> {
                 joined.push(key);
                 TaskResult::Done
             }
+            other => panic!("rings need no {other:?}"),
         };
         bench.task_done(id, Ok(result));
         tasks.extend(bench.tasks());

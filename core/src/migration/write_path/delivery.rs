@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use super::queued::Work;
 use crate::clock::Now;
 use crate::kv::StoreError;
 use crate::migration::config::side::Side;
-use crate::migration::message::{Output, TaskId, TaskResult};
+use crate::migration::message::{Output, Task, TaskId, TaskResult};
 use crate::migration::shared::Shared;
 use crate::migration::status::event::MigrationEvent;
+use crate::migration::values::is_membership;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
-pub(crate) struct Deliveries(BTreeMap<TaskId, (Side, Arc<str>)>);
+pub(crate) struct Deliveries(BTreeMap<TaskId, (Side, Arc<str>, bool)>);
 
 /// A finished attempt to deliver one key's queued writes.
 #[derive(Debug)]
@@ -22,6 +25,8 @@ pub(crate) struct Delivery {
     /// This attempt or an earlier one included all of the key's writes up to this position.
     pub(crate) up_to: u64,
     pub(crate) outcome: Outcome,
+    /// Whether the key holds an application value.
+    pub(crate) is_value: bool,
 }
 
 /// The outcome of a delivery attempt.
@@ -41,9 +46,14 @@ impl Deliveries {
         for side in [Side::A, Side::B] {
             loop {
                 let id = TaskId(shared.durable.last_task + 1);
-                let Some((key, task)) = shared.durable.outbox[side.index()].start(id, now.mono) else { break };
+                let Some((key, work, since)) = shared.durable.outbox[side.index()].start(id, now.mono) else { break };
                 shared.durable.last_task = id.0;
-                self.0.insert(id, (side, key));
+                let task = task_for(shared, side, key.clone(), work, now.mono.saturating_duration_since(since));
+                let is_value = match &task {
+                    Task::Join { delta, .. } => !is_membership(delta),
+                    task => !matches!(task, Task::Delete { .. }),
+                };
+                self.0.insert(id, (side, key, is_value));
                 shared.effects.push_back(Output::Task { id, side, task });
             }
         }
@@ -57,7 +67,7 @@ impl Deliveries {
         result: &Result<TaskResult, StoreError>,
         now: Now,
     ) -> Option<Delivery> {
-        let (side, key) = self.0.remove(&id)?;
+        let (side, key, is_value) = self.0.remove(&id)?;
         let outcome = match result {
             Ok(_) => Outcome::Acknowledged,
             Err(StoreError::Absent { .. }) => Outcome::Gone,
@@ -84,6 +94,25 @@ impl Deliveries {
                 totals.last_error = Some(error.to_string());
             }
         }
-        Some(Delivery { side, key, up_to: flushed.up_to, outcome })
+        Some(Delivery { side, key, up_to: flushed.up_to, outcome, is_value })
+    }
+}
+
+/// Returns the task that delivers a change that has been queued for `waited`.
+///
+/// Another node may have removed the entries of a delayed write. Once that removal's tombstone may have expired, only
+/// the store that acknowledged the write can tell, so the write waits for that store. A flip ends the wait.
+fn task_for(shared: &mut Shared, side: Side, key: Arc<str>, work: Work, waited: Duration) -> Task {
+    match work {
+        Work::Delete(deletion) => deletion.task(key),
+        Work::Join(delta) if is_membership(&delta) || waited < shared.config.retry_min / 2 => Task::Join { key, delta },
+        Work::Join(delta) => {
+            let is_old = !shared.config.tombstone_ttl.is_zero() && waited >= shared.config.tombstone_ttl;
+            let is_needed = side == shared.durable.primary || shared.carry_over_to == Some(side);
+            if is_old && is_needed {
+                shared.event(MigrationEvent::OldWriteSent { store: shared.config.name(side), key: key.to_string() });
+            }
+            Task::Resend { key, delta, must_check: is_old && !is_needed }
+        }
     }
 }

@@ -4,14 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::deletions;
 use super::outbox::{Reason, is_outage};
+use super::queued::{Deletion, Work};
+use super::unconfirmed;
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::config::side::Side;
 use crate::migration::message::{OpEffect, OpId, OpKind, Output, Verdict};
 use crate::migration::shared::durable::Intent;
 use crate::migration::shared::{Shared, Signal};
+use crate::migration::values::is_membership;
+
+/// How many request timeouts an operation waits behind earlier changes of its key. One of those may take a timeout on
+/// the old primary, and another on the new one.
+const BEHIND_TIMEOUTS: u32 = 3;
 
 /// An unfinished operation.
 #[derive(Debug)]
@@ -25,6 +31,8 @@ pub(crate) struct Op {
 enum State {
     /// Held until the first runtime configuration arrives or a restore releases it.
     Held,
+    /// Waiting after a flip, until the new primary has this node's earlier changes of the key. Fails at `until`.
+    Behind { until: Instant },
     Running {
         side: Side,
         /// When to mirror the operation's delta anyway if the store has not responded.
@@ -82,13 +90,31 @@ impl Ops {
     /// make) stays recorded. If the caller is gone, the operation never runs again, and the intent is the only record
     /// of the change.
     fn run(&mut self, shared: &mut Shared, id: OpId, now: Now) {
-        let side = shared.durable.primary;
+        let (side, is_behind) = (shared.durable.primary, self.is_behind(shared, id));
         let Some(op) = self.0.get_mut(&id) else { return };
-        let before = std::mem::replace(&mut op.state, State::Running { side, mirror_at: None, rerun_at: None });
-        shared.effects.push_back(Output::RunOp { id, side });
-        if let (OpKind::Delete, State::Running { side: left, .. }) = (&op.kind, before) {
-            deletions::unanswered(shared, &op.key, left, now);
+        let next = if is_behind {
+            State::Behind { until: now.mono + shared.config.request_timeout() * BEHIND_TIMEOUTS }
+        } else {
+            shared.effects.push_back(Output::RunOp { id, side });
+            State::Running { side, mirror_at: None, rerun_at: None }
+        };
+        if let (OpKind::Delete, State::Running { side: left, .. }) = (&op.kind, std::mem::replace(&mut op.state, next))
+            && shared.is_membership(&op.key)
+        {
+            unconfirmed::unanswered(shared, &op.key, left, Work::Delete(Deletion::Key), now);
         }
+    }
+
+    /// Returns whether an operation on an application value would overtake this node's flip or its earlier changes. A
+    /// counter, for example, loses an increment if its writer does not see the previous one.
+    fn is_behind(&self, shared: &Shared, id: OpId) -> bool {
+        let primary = shared.durable.primary;
+        let Some(Op { key, .. }) = self.0.get(&id).filter(|op| !shared.is_membership(&op.key)) else { return false };
+        let is_left_behind =
+            |op: &Op| matches!(op.state, State::Running { side, .. } if side != primary) && op.key == *key;
+        shared.flip_unrecorded
+            || !shared.durable.queued(primary, key).0.is_empty()
+            || self.0.iter().any(|(other, op)| *other != id && is_left_behind(op))
     }
 
     /// Runs the operations that were held for the first runtime configuration or for a restore.
@@ -128,9 +154,9 @@ impl Ops {
     /// Records the change that a running operation is about to make.
     pub(crate) fn intent(&mut self, shared: &mut Shared, id: OpId, delta: Value, now: Now) {
         let patience = shared.config.request_timeout();
-        let Some(Op { key, state: State::Running { side, mirror_at, .. }, .. }) = self.0.get_mut(&id) else { return };
-        *mirror_at = Some(now.mono + patience);
-        let intent = Intent { key: key.clone(), side: *side, delta };
+        let Some(Op { key, kind, state: State::Running { side, mirror_at, .. } }) = self.0.get_mut(&id) else { return };
+        *mirror_at = is_membership(&delta).then(|| now.mono + patience);
+        let intent = Intent { key: key.clone(), side: *side, delta, deletes: matches!(kind, OpKind::Delete) };
         shared.durable.intents.insert(id, intent);
     }
 
@@ -175,21 +201,27 @@ impl Ops {
         let intent = take_intent(shared, id).filter(|intent| intent.side == side);
         match result {
             Ok(OpEffect::Written(delta)) => {
-                deletions::settled(shared, &key);
+                unconfirmed::settled(shared, &key);
                 shared.remember(&key, &delta, now);
-                self.acknowledged(shared, id, side, &key, Some(&delta), now);
+                self.acknowledged(shared, id, side, &key, Work::Join(delta), now);
             }
             Ok(OpEffect::Deleted) => {
-                deletions::settled(shared, &key);
+                unconfirmed::settled(shared, &key);
                 shared.forget_deleted(&key);
-                self.acknowledged(shared, id, side, &key, None, now);
+                self.acknowledged(shared, id, side, &key, Work::Delete(Deletion::Key), now);
+            }
+            Ok(OpEffect::Removed(seen)) => {
+                shared.forget_deleted(&key);
+                self.acknowledged(shared, id, side, &key, Work::Delete(Deletion::Entries(seen)), now);
             }
             // The operation changed nothing on the old primary. The new primary may hold another value, so rerun it
             // there.
             Ok(OpEffect::Unchanged) if !at_primary => self.run(shared, id, now),
             Ok(OpEffect::Unchanged) => {
-                if intent.is_some() {
-                    shared.signal(Signal::Recheck(key));
+                match intent {
+                    Some(intent) if !is_membership(&intent.delta) => outcome_unknown(shared, &intent, now),
+                    Some(_) => shared.signal(Signal::Recheck(key)),
+                    None => {}
                 }
                 self.reply(shared, id, Verdict::Done);
             }
@@ -201,38 +233,30 @@ impl Ops {
         }
     }
 
-    /// Handles a write that `side` acknowledged, or a delete if `delta` is `None`. Queues the change for the other side
-    /// if needed. If `side` is the primary, replies at once. Otherwise replies after the new primary also has the
-    /// change.
-    fn acknowledged(
-        &mut self,
-        shared: &mut Shared,
-        id: OpId,
-        side: Side,
-        key: &Arc<str>,
-        delta: Option<&Value>,
-        now: Now,
-    ) {
+    /// Handles a change that `side` acknowledged, and queues it for the other side if needed. If `side` is the primary,
+    /// replies at once. Otherwise replies after the new primary also has the change.
+    fn acknowledged(&mut self, shared: &mut Shared, id: OpId, side: Side, key: &Arc<str>, change: Work, now: Now) {
         let other = side.other();
         let left_behind = side != shared.durable.primary && shared.policy.carries_over();
         if !left_behind && !shared.mirrors_to(other) {
             return self.reply(shared, id, Verdict::Done);
         }
-        let position = match delta {
-            Some(delta) => shared.enqueue(other, key, delta, Reason::Owed, now),
-            None => shared.enqueue_delete(other, key, now),
+        let deletes = matches!(change, Work::Delete(_));
+        let position = match change {
+            Work::Join(delta) => shared.enqueue(other, key, &delta, Reason::Owed, now),
+            Work::Delete(deletion) => shared.enqueue_delete(other, key, deletion, now),
         };
         // If the other store cannot hold the key, no delete is sent to it, so do not wait for one. Such a key was
         // written before it was known to be unstorable.
-        let unstorable = delta.is_none() && shared.config.keys.refusal(other, key).is_some();
+        let unstorable = deletes && shared.config.keys.refusal(other, key).is_some();
         match self.0.get_mut(&id) {
             Some(op) if left_behind && !unstorable => op.state = State::Joining { wrote: side, into: other, position },
             _ => self.reply(shared, id, Verdict::Done),
         }
     }
 
-    /// Mirrors a write that failed on the primary, so that the secondary stays current. The caller still gets the
-    /// error.
+    /// Mirrors a ring write that failed on the primary, so that heartbeats stay current in the secondary. Any other
+    /// change is mirrored if the primary turns out to have it. The caller still gets the error.
     fn failed_at_primary(
         &mut self,
         shared: &mut Shared,
@@ -253,8 +277,16 @@ impl Ops {
         });
         let owed = should_mirror_after(&error) && !is_permanent_rejection(shared, &key, &error);
         match delta {
+            Some(delta) if !is_membership(&delta) => {
+                outcome_unknown(
+                    shared,
+                    &Intent { key, side: primary, delta, deletes: matches!(kind, OpKind::Delete) },
+                    now,
+                );
+            }
+            None if !shared.is_membership(&key) => {}
             Some(delta) if owed => {
-                deletions::settled(shared, &key);
+                unconfirmed::settled(shared, &key);
                 shared.enqueue(other, &key, &delta, Reason::Owed, now);
             }
             None if owed && matches!(kind, OpKind::Cas) => {
@@ -267,7 +299,7 @@ impl Ops {
             }
             _ if had_intent => shared.signal(Signal::Recheck(key)),
             _ if matches!(kind, OpKind::Delete) && is_outage(&error) => {
-                deletions::unanswered(shared, &key, primary, now);
+                unconfirmed::unanswered(shared, &key, primary, Work::Delete(Deletion::Key), now);
             }
             _ => {}
         }
@@ -283,7 +315,7 @@ impl Ops {
         if let Some(delta) = delta
             && shared.durable.mirror
         {
-            deletions::settled(shared, &key);
+            unconfirmed::settled(shared, &key);
             // Send it to the side that did not fail, even if a flip has made that side primary.
             shared.enqueue(failed.other(), &key, &delta, Reason::Owed, now);
         }
@@ -327,7 +359,7 @@ impl Ops {
         }
     }
 
-    /// Handles expired mirror and rerun deadlines.
+    /// Handles expired deadlines, and runs the operations that no longer have to wait.
     pub(crate) fn step(&mut self, shared: &mut Shared, now: Now) {
         let due = |at: &Option<Instant>| at.is_some_and(|at| at <= now.mono);
         let mut rerun = Vec::new();
@@ -354,11 +386,24 @@ impl Ops {
         for id in rerun {
             self.run(shared, id, now);
         }
+        let until =
+            |(id, op): (&OpId, &Op)| if let State::Behind { until } = op.state { Some((*id, until)) } else { None };
+        for (id, until) in self.0.iter().filter_map(until).collect::<Vec<_>>() {
+            if !self.is_behind(shared, id) {
+                self.run(shared, id, now);
+            } else if until <= now.mono {
+                let error =
+                    StoreError::timeout(shared.primary_name(), shared.config.request_timeout() * BEHIND_TIMEOUTS);
+                self.dropped(shared, id, now);
+                self.reply(shared, id, Verdict::Failed(error));
+            }
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let times = |op: &Op| match &op.state {
             State::Running { mirror_at, rerun_at, .. } => [*mirror_at, *rerun_at],
+            State::Behind { until } => [Some(*until), None],
             _ => [None, None],
         };
         self.0.values().flat_map(times).flatten().min()
@@ -371,11 +416,17 @@ fn take_intent(shared: &mut Shared, id: OpId) -> Option<Intent> {
     Some(intent)
 }
 
-/// Handles a write whose outcome will never be known, by queueing it for the other side if that side needs it.
+/// Handles a change whose response will never arrive, if the other side needs it. A ring write is queued at once.
 pub(crate) fn outcome_unknown(shared: &mut Shared, intent: &Intent, now: Now) {
-    let other = intent.side.other();
-    if shared.mirrors_to(other) || intent.side != shared.durable.primary {
-        shared.enqueue(other, &intent.key, &intent.delta, Reason::Owed, now);
+    let Intent { key, side, delta, deletes } = intent.clone();
+    if !shared.mirrors_to(side.other()) && side == shared.durable.primary {
+        return;
+    }
+    if is_membership(&delta) {
+        shared.enqueue(side.other(), &key, &delta, Reason::Owed, now);
+    } else {
+        let change = if deletes { Work::Delete(Deletion::Entries(delta)) } else { Work::Join(delta) };
+        unconfirmed::unanswered(shared, &key, side, change, now);
     }
 }
 

@@ -13,11 +13,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::queued::{Deletion, Queued, Work};
 use crate::clock::Now;
 use crate::kv::{StoreError, Value};
-use crate::migration::message::{Task, TaskId};
+use crate::migration::message::TaskId;
 use crate::migration::requests::backoff::RetryDelays;
 use crate::migration::shared::merge::joined;
+use crate::migration::values::{is_membership, union};
 use crate::shared_map::SharedMap;
 
 /// Maximum concurrent tasks while the store is reachable.
@@ -57,16 +59,10 @@ struct InFlight {
     newest: u64,
 }
 
-#[derive(Clone, Debug)]
-enum Work {
-    Delete,
-    Join(Value),
-}
-
 #[derive(Clone, Debug, Default)]
 struct Entry {
-    /// The position of a queued delete, which is sent before the delta.
-    delete: Option<u64>,
+    /// A queued delete, which is sent before the delta, and its position.
+    delete: Option<(u64, Deletion)>,
     /// The queued δ.
     delta: Option<Value>,
     /// The stamp of the oldest queued write.
@@ -172,17 +168,26 @@ impl Outbox {
         let entry = self.entries.get(key)?;
         let flying = entry.flight.as_ref().and_then(|flight| match &flight.work {
             Work::Join(value) => Some(value.clone()),
-            Work::Delete => None,
+            Work::Delete(_) => None,
         });
-        match (flying, entry.delta.clone()) {
-            (Some(a), Some(b)) => Some(joined(&a, &b, now)),
-            (a, b) => a.or(b),
-        }
+        union(flying.as_ref(), entry.delta.as_ref(), now)
+    }
+
+    /// Returns the key's queued and in-flight changes, if it holds an application value.
+    pub(crate) fn queued(&self, key: &str) -> Queued {
+        let Some(entry) = self.entries.get(key) else { return Queued::default() };
+        let all = [
+            entry.flight.as_ref().map(|flight| flight.work.clone()),
+            entry.delete.clone().map(|(_, deletion)| Work::Delete(deletion)),
+            entry.delta.clone().map(Work::Join),
+        ];
+        let is_value = |work: &Work| matches!(work, Work::Join(value) | Work::Delete(Deletion::Entries(value)) if !is_membership(value));
+        Queued(all.into_iter().flatten().filter(is_value).collect())
     }
 
     /// Returns whether a delete of the key is queued or in flight.
     pub(crate) fn deletes(&self, key: &str) -> bool {
-        let flies = |entry: &Entry| matches!(entry.flight, Some(InFlight { work: Work::Delete, .. }));
+        let flies = |entry: &Entry| matches!(entry.flight, Some(InFlight { work: Work::Delete(_), .. }));
         self.entries.get(key).is_some_and(|entry| entry.delete.is_some() || flies(entry))
     }
 
@@ -204,11 +209,11 @@ impl Outbox {
         }
     }
 
-    /// Queues a delete, which supersedes the key's queued delta.
-    pub(crate) fn push_delete(&mut self, key: &Arc<str>, stamp: Stamp) {
+    /// Queues a delete, which supersedes the queued writes that it saw.
+    pub(crate) fn push_delete(&mut self, key: &Arc<str>, deletion: Deletion, stamp: Stamp, now: Now) {
         self.change(key, |entry| {
-            entry.delta = None;
-            entry.delete = Some(stamp.seq);
+            entry.delta = deletion.spares(entry.delta.as_ref(), now);
+            entry.add_delete(stamp.seq, deletion, now);
             entry.put(stamp, Reason::Owed);
         });
     }
@@ -256,8 +261,8 @@ impl Outbox {
         }
     }
 
-    /// Starts the next delivery under the ID `task`, if one can be sent now.
-    pub(crate) fn start(&mut self, task: TaskId, now: Instant) -> Option<(Arc<str>, Task)> {
+    /// Starts the next delivery under the ID `task`, if one can be sent now. Also returns when it was queued.
+    pub(crate) fn start(&mut self, task: TaskId, now: Instant) -> Option<(Arc<str>, Work, Instant)> {
         let limit = if self.failures > 0 { 1 } else { MAX_IN_FLIGHT };
         if self.in_flight >= limit || self.retry_at.is_some_and(|at| at > now) {
             return None;
@@ -269,27 +274,23 @@ impl Outbox {
         // Oldest first, so that a busy key does not starve others. Failed probes move a key back, because the key
         // itself may cause the timeouts, for example a large value on a slow link.
         let key = self.ready.first().map(|((_, key), ())| key.clone())?;
-        let (job, flying) = self.change(&key, |entry| {
-            let Some(oldest) = entry.waiting.take() else { return (None, false) };
+        let (work, since) = self.change(&key, |entry| {
+            let oldest = entry.waiting.take()?;
             let (work, newest) = match (entry.delete.take(), entry.delta.take()) {
-                (Some(seq), delta) => {
+                (Some((seq, deletion)), delta) => {
                     // A delta that was queued after the delete stays queued.
                     entry.waiting = delta.is_some().then_some(oldest);
                     entry.delta = delta;
-                    (Work::Delete, seq)
+                    (Work::Delete(deletion), seq)
                 }
                 (None, Some(delta)) => (Work::Join(delta), entry.newest),
-                (None, None) => return (None, false),
+                (None, None) => return None,
             };
-            let job = match &work {
-                Work::Delete => Task::Delete { key: key.clone() },
-                Work::Join(delta) => Task::Join { key: key.clone(), delta: delta.clone() },
-            };
-            entry.flight = Some(InFlight { task, work, oldest, newest });
-            (Some(job), true)
-        });
-        self.in_flight += usize::from(flying);
-        Some((key, job?))
+            entry.flight = Some(InFlight { task, work: work.clone(), oldest, newest });
+            Some((work, oldest.at))
+        })?;
+        self.in_flight += 1;
+        Some((key, work, since))
     }
 
     /// Handles the result of a task. Returns `None` if it is not the key's in-flight task.
@@ -394,6 +395,13 @@ impl Outbox {
         self.change_all(|entry| entry.retry_at = None);
     }
 
+    /// Clears the retry delays of the application values.
+    pub(crate) fn retry_values_now(&mut self) {
+        self.change_all(|entry| {
+            entry.retry_at.take_if(|_| entry.delta.as_ref().is_some_and(|delta| !is_membership(delta)));
+        });
+    }
+
     /// Clears one key's retry delay.
     pub(crate) fn retry_key_now(&mut self, key: &Arc<str>) {
         if self.entries.contains_key(key) {
@@ -437,17 +445,21 @@ impl Entry {
         self.owed |= reason == Reason::Owed;
     }
 
+    fn add_delete(&mut self, seq: u64, deletion: Deletion, now: Now) {
+        let (other_seq, other) = self.delete.take().unzip();
+        self.delete = Some((seq.max(other_seq.unwrap_or_default()), deletion.and(other, now)));
+    }
+
     /// Requeues the writes of a failed attempt ahead of later ones.
     fn requeue(&mut self, flight: InFlight, now: Now) {
         match flight.work {
-            Work::Delete => self.delete = self.delete.max(Some(flight.newest)),
-            // A later delete supersedes the delta.
-            Work::Join(_) if self.delete.is_some() => {}
+            Work::Delete(deletion) => self.add_delete(flight.newest, deletion, now),
             Work::Join(value) => {
-                self.delta = Some(match self.delta.take() {
-                    Some(later) => joined(&value, &later, now),
-                    None => value,
-                });
+                let left = match &self.delete {
+                    Some((_, later)) => later.spares(Some(&value), now),
+                    None => Some(value),
+                };
+                self.delta = union(left.as_ref(), self.delta.as_ref(), now);
             }
         }
         self.waiting = Some(flight.oldest);

@@ -1,8 +1,8 @@
 //! Unstorable keys: names that one of the two stores can never hold, such as `a//b` in Consul.
 //!
 //! Retrying such a key would never succeed, so local writes to it are rejected while two stores are configured. An
-//! existing one is kept out of the outbox and listed in the `keys` gate until it is deleted. Like an oversized value,
-//! it blocks a flip if this node has returned it to a caller.
+//! existing one is kept out of the outbox and listed in the `keys` gate until it is deleted. It also blocks any flip
+//! if this node has returned it to a caller.
 
 use std::sync::Arc;
 
@@ -31,6 +31,15 @@ impl Shared {
         true
     }
 
+    /// Records that a caller uses the key, so that it blocks a flip to a store that cannot hold it.
+    pub(crate) fn check_in_use(&mut self, key: &Arc<str>) {
+        for side in [Side::A, Side::B] {
+            if self.check_unstorable(side, key) && self.durable.unstorable_in_use.len() < MAX_UNSTORABLE_KEYS {
+                self.durable.unstorable_in_use.insert(key.clone(), ());
+            }
+        }
+    }
+
     /// Returns the error for a write to `key` if either store cannot hold it.
     pub(crate) fn unstorable_error(&self, key: &str) -> Option<StoreError> {
         [Side::A, Side::B].into_iter().find_map(|side| {
@@ -43,6 +52,7 @@ impl Shared {
 
     /// Stops tracking a key that no longer exists.
     pub(crate) fn forget_unstorable(&mut self, key: &str) {
+        self.durable.unstorable_in_use.remove(key);
         for found in &mut self.unstorable {
             found.remove(key);
         }
@@ -67,7 +77,8 @@ impl Shared {
 
     /// Describes the keys that this node has returned to callers and that `side` cannot hold.
     pub(crate) fn describe_unstorable(&self, side: Side) -> Option<String> {
-        let found = self.unstorable[side.index()].iter().filter(|(key, _)| self.durable.known.contains_key(*key));
+        let is_used = |key: &str| self.is_membership(key) || self.durable.unstorable_in_use.contains_key(key);
+        let found = self.unstorable[side.index()].iter().filter(|(key, _)| is_used(key));
         self.unstorable_objection(side, found.collect()).map(|objection| objection.describe(self.config.names))
     }
 

@@ -35,8 +35,10 @@ const OWN_TYPES: u8 = 4;
 /// The entry type for the length of the prefix before the application's metadata.
 const PREFIX_LEN: u8 = 5;
 
-/// The entry type for [`Mirroring`]. Its value is one byte.
+/// The entry type for [`Mirroring`]. Its value is one byte for the setting and one for [`MIGRATION_RULES`].
 const MIRRORING: u8 = 6;
+/// The version of the rules by which a node migrates values. Nodes that omit it carry their memory over at a flip.
+const MIGRATION_RULES: u8 = 1;
 
 /// The entry type for an observer. It has no value, and replaces [`OWN_TYPES`]: versions that do not know observers
 /// would wait forever for a member with that entry to acknowledge the steps of a guided migration.
@@ -44,7 +46,7 @@ const OBSERVER: u8 = 7;
 
 /// A node's report of the stores that it writes to.
 ///
-/// A node that sends this report also runs a version whose flip never brings back instances that have left the ring.
+/// A node that sends this report also runs a version whose flip never brings back removed data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mirroring {
     /// The node has two stores and writes only to its primary.
@@ -57,12 +59,13 @@ pub enum Mirroring {
 
 impl Mirroring {
     /// Decodes an entry's value. An unknown value is no evidence of mirroring.
-    const fn read(value: &[u8]) -> Self {
-        match value {
-            [1, ..] => Self::On,
-            [2, ..] => Self::GossipOnly,
+    const fn read(value: &[u8]) -> Option<Self> {
+        let [setting, MIGRATION_RULES..=u8::MAX, ..] = value else { return None };
+        Some(match setting {
+            1 => Self::On,
+            2 => Self::GossipOnly,
             _ => Self::Off,
-        }
+        })
     }
 }
 
@@ -97,7 +100,7 @@ impl Trailer {
                 COMPACT => trailer.compact = true,
                 OWN_TYPES => trailer.own_types = true,
                 OBSERVER => (trailer.observer, trailer.own_types) = (true, true),
-                MIRRORING => trailer.mirroring = Some(Mirroring::read(value)),
+                MIRRORING => trailer.mirroring = Mirroring::read(value),
                 PREFIX_LEN => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
                 _ => {}
             }
@@ -114,7 +117,7 @@ impl Trailer {
         let front = if has_front { &self.front[..] } else { &[] };
         let room = room.saturating_sub(front.len()).min(255);
         let (front_len, api) = ([front.len() as u8], self.api.as_deref().unwrap_or_default().as_bytes());
-        let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8)];
+        let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
         let all: [(u8, &[u8], bool); 6] = [
             (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types && !self.observer),
@@ -262,6 +265,11 @@ mod tests {
             let trailer = Trailer { mirroring, ..api(":1") };
             assert_eq!(Trailer::of(&trailer.around(&Bytes::from_static(b"app"))), Some(trailer));
         }
+    }
+
+    #[test]
+    fn a_report_without_the_migration_rules_is_from_an_earlier_version() {
+        assert_eq!(Trailer::of(b"\x06\x01\x01\x03ann\xb5").unwrap().mirroring, None);
     }
 
     #[test]

@@ -54,7 +54,8 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
     let mut proposal = shared.state.lock().step((&id, &latest), &fleet, shared.env.instant())?;
     if proposal.needs_comparison() {
         let compared = ask_once(shared.compare.clone(), CompareStores).await.ok()?;
-        proposal = proposal.compared(compared.as_deref().map_err(String::as_str), shared.mirror.config.names);
+        let (compared, status) = (compared.as_deref().map_err(String::as_str), shared.mirror.status.load_full());
+        proposal = proposal.compared(compared, &status.gates, shared.mirror.config.names)?;
     }
     match issue(&shared, proposal).await {
         Ok(chain) => Some(chain),
@@ -69,7 +70,7 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
     }
 }
 
-/// Writes a decision to both stores, or only to gossip while Consul or etcd is unreachable.
+/// Writes a decision to the first server and to gossip, or only to gossip while that server is unreachable.
 async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String> {
     let now = shared.env.now();
     let decision = shared.state.lock().sign(proposal, now);
@@ -81,7 +82,7 @@ async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String
             Err(reason) => CasAction::Abort(reason),
         }
     };
-    let server = &shared.sides[0];
+    let server = &shared.servers[0];
     let late = StoreError::timeout(server.name(), STORE_TIMEOUT);
     match tokio::time::timeout(STORE_TIMEOUT, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
         Ok(_) => {}
@@ -93,7 +94,7 @@ async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String
         Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.name())),
     }
     shared.state.lock().recorded(&decision, now);
-    if let Err(error) = shared.sides[1].join(&shared.key, Value::new(decision.chain().clone())).await {
+    if let Err(error) = shared.gossip_store.join(&shared.key, Value::new(decision.chain().clone())).await {
         tracing::warn!(target: "annulus::migration", %error,
             "the migration decision is recorded on this node but has not been gossiped yet");
     }

@@ -28,9 +28,10 @@ pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct GuideShared {
     pub(crate) env: Env,
     pub(crate) own: String,
-    /// The two stores that hold the decisions. Index 1 is gossip. Index 0 is the other store, whose compare-and-swap
-    /// prevents conflicting decisions.
-    pub(crate) sides: [SharedStore; 2],
+    /// The one or two stores other than gossip. The first one's compare-and-swap prevents conflicting decisions.
+    pub(crate) servers: Vec<SharedStore>,
+    /// Holds the decisions too, and the acknowledgements.
+    pub(crate) gossip_store: SharedStore,
     pub(crate) gossip: Arc<GossipShared>,
     /// The node's rings, which start after the guide.
     pub(crate) rings: OnceLock<Vec<GatedRing>>,
@@ -114,12 +115,30 @@ impl GuideShared {
 
     /// Returns the decision chains of the stores that respond within `limit`.
     pub(super) async fn read_decisions(&self, limit: Duration) -> Vec<Chain> {
-        let read = async |side: &SharedStore| {
-            let found = tokio::time::timeout(limit, side.get_latest(&self.key)).await.ok()?.ok().flatten()?;
-            found.value.downcast_ref::<Chain>().cloned()
+        let read = |store: &SharedStore| {
+            let store = store.clone();
+            async move {
+                let found = tokio::time::timeout(limit, store.get_latest(&self.key)).await.ok()?.ok().flatten()?;
+                found.value.downcast_ref::<Chain>().cloned()
+            }
         };
-        let (one, other) = futures_util::join!(read(&self.sides[0]), read(&self.sides[1]));
-        one.into_iter().chain(other).collect()
+        futures_util::future::join_all(self.stores().map(read)).await.into_iter().flatten().collect()
+    }
+
+    /// Returns every store that holds the decisions.
+    pub(super) fn stores(&self) -> impl Iterator<Item = &SharedStore> {
+        self.servers.iter().chain([&self.gossip_store])
+    }
+
+    /// Merges the locally known decisions into the new store, which must have them when the old one is switched off.
+    /// Every node does this with each decision, and periodically in case that store was unreachable.
+    pub(super) async fn store_decisions(&self) {
+        let chain = self.state.lock().chain().clone();
+        let new =
+            chain.latest().filter(|_| !self.is_observer()).map(|(_, latest)| self.mirror.config.names.of(latest.to));
+        if let Some(store) = self.servers.iter().find(|store| Some(store.name()) == new) {
+            let _ = tokio::time::timeout(STORE_TIMEOUT, store.join(&self.key, Value::new(chain))).await;
+        }
     }
 
     /// Merges the decisions from both stores into the local chain.
@@ -139,7 +158,7 @@ impl GuideShared {
         let chain = self.state.lock().chain().clone();
         if chain.latest().is_some() && !self.is_observer() {
             // A failure is harmless, because the leader also writes the decisions to gossip.
-            let _ = self.sides[1].join(&self.key, Value::new(chain)).await;
+            let _ = self.gossip_store.join(&self.key, Value::new(chain)).await;
         }
     }
 
@@ -150,7 +169,7 @@ impl GuideShared {
 
     /// Returns a node's latest acknowledgement from gossip.
     async fn ack_of(&self, node: &str) -> Option<Ack> {
-        let found = self.sides[1].get(&format!("{}{node}", self.ack_prefix)).await.ok().flatten()?;
+        let found = self.gossip_store.get(&format!("{}{node}", self.ack_prefix)).await.ok().flatten()?;
         found.value.downcast_ref::<LwwRegister<Ack>>()?.get().cloned()
     }
 
@@ -165,7 +184,7 @@ impl GuideShared {
             register.set(now, written.clone());
             CasAction::Write(Value::new(register))
         };
-        let is_written = self.sides[1].cas(&key, Box::new(write)).await.is_ok();
+        let is_written = self.gossip_store.cas(&key, Box::new(write)).await.is_ok();
         // Read the acknowledgement back to check that the write took effect. If an earlier acknowledgement was written
         // while the local clock was ahead and was then deleted, that deletion has a later timestamp and overrides this
         // write.
@@ -183,8 +202,8 @@ impl GuideShared {
     pub(crate) async fn leave(&self, limit: Duration) {
         self.state.lock().leave();
         let key = self.own_ack_key();
-        if !self.is_observer() && matches!(self.sides[1].get(&key).await, Ok(Some(_))) {
-            let _ = tokio::time::timeout(limit, self.sides[1].delete(&key)).await;
+        if !self.is_observer() && matches!(self.gossip_store.get(&key).await, Ok(Some(_))) {
+            let _ = tokio::time::timeout(limit, self.gossip_store.delete(&key)).await;
         }
     }
 
@@ -195,12 +214,12 @@ impl GuideShared {
         if !tidies {
             return;
         }
-        for key in self.sides[1].list(&self.ack_prefix).await.unwrap_or_default() {
+        for key in self.gossip_store.list(&self.ack_prefix).await.unwrap_or_default() {
             let node = key.strip_prefix(&self.ack_prefix).unwrap_or_default();
             let is_known = self.state.lock().is_participant(node);
             if !is_known {
                 // The next cleanup retries a failed deletion.
-                let _ = self.sides[1].delete(&key).await;
+                let _ = self.gossip_store.delete(&key).await;
             }
         }
     }

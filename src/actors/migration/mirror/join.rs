@@ -5,49 +5,77 @@
 //! still has it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use annulus_core::kv::{CasAction, CasOutcome, Store, StoreError, Value};
+use annulus_core::kv::{CasAction, Store, StoreError, Value};
+use annulus_core::migration::values::{Overwrite, is_membership, still_valid};
+use annulus_core::migration::{Side, TaskResult};
 use parking_lot::Mutex;
 
-/// Merges `delta` into `key` in `store`. If the key is missing there, creates it only if `source` has the key, or if
-/// `source` cannot be queried within `patience`. Returns the value that the key had before, if it existed.
+use super::overwrite;
+use super::shared::MirrorShared;
+
+/// Merges the part of a delayed write that the source store still holds. If that store cannot be read, merges all of
+/// it, unless `must_check` is set.
+pub(super) async fn resend(
+    shared: &MirrorShared,
+    side: Side,
+    key: &str,
+    delta: Value,
+    must_check: bool,
+) -> Result<TaskResult, StoreError> {
+    let valid = match shared.peek(side.other(), key).await {
+        Ok(source) => still_valid(&delta, source.as_ref(), shared.env.now()),
+        // This is no outage of the target, which would pause the other keys too.
+        Err(error) if must_check => {
+            return Err(StoreError::Aborted(format!("an old write of {key:?} cannot be confirmed: {error}")));
+        }
+        Err(_) => Some(delta),
+    };
+    send(shared, side, key, valid.ok_or_else(|| StoreError::Absent { key: key.to_owned() })?, !must_check).await
+}
+
+/// Merges `delta` into `key` in the store `side`. If the key is missing there, creates it only if the source store has
+/// the key or cannot be read. `is_recent` means that the write is newer than any expired tombstone.
 ///
 /// # Errors
 /// Returns [`StoreError::Absent`] if neither store has the key, and otherwise the store's error.
-pub(super) async fn join(
-    store: &dyn Store,
-    source: &dyn Store,
+pub(super) async fn send(
+    shared: &MirrorShared,
+    side: Side,
     key: &str,
     delta: Value,
-    patience: Duration,
-) -> Result<Option<Value>, StoreError> {
+    is_recent: bool,
+) -> Result<TaskResult, StoreError> {
+    let (store, env, is_value) = (&*shared.side(side), &shared.env, !is_membership(&delta));
     if let Some(found) = join_if_exists(store, key, &delta).await? {
-        return Ok(Some(found));
-    }
-    let ask = async || {
-        let asked = tokio::time::timeout(patience, key_exists(source, key)).await;
-        asked.unwrap_or(Err(StoreError::timeout(source.name(), patience)))
-    };
-    match ask().await {
-        Ok(true) => {
-            store.join(key, delta).await?;
-            // Another node may have deleted the key from both stores between the first check and the write above, so
-            // check again. Any deletion after this second check reaches `store` after the write, and so removes the key
-            // itself.
-            if matches!(ask().await, Ok(false)) {
-                store.delete(key).await?;
-                return Err(StoreError::Absent { key: key.to_owned() });
-            }
-            Ok(None)
+        if is_value
+            && is_recent
+            && let Some(overwrite) = Overwrite::past_expired(&found, &delta, shared.config.tombstone_ttl, env.now())
+        {
+            overwrite::run(store, key, &overwrite, env).await?;
         }
-        Ok(false) => Err(StoreError::Absent { key: key.to_owned() }),
-        // `source` is unavailable and `store` remembers that the key was deleted. Fail rather than risk recreating it.
-        Err(error) if store.remembers_deletion(key) => Err(error),
-        // An unavailable primary must not block writes to the other store.
-        Err(_) => store.join(key, delta).await.map(|_| None),
+        return Ok(TaskResult::Value(Some(found)));
     }
+    let absent = || Err(StoreError::Absent { key: key.to_owned() });
+    let delta = match shared.peek(side.other(), key).await {
+        // The key may have been deleted and created again since this write.
+        Ok(Some(source)) if is_value => still_valid(&delta, Some(&source), env.now()),
+        Ok(source) => source.map(|_| delta),
+        // The source is unavailable and `store` remembers that the ring was deleted. Fail rather than recreate it.
+        Err(error) if store.remembers_deletion(key) && !is_value => return Err(error),
+        // An unavailable primary must not block writes to the other store.
+        Err(_) => return store.join(key, delta).await.map(|_| TaskResult::Created),
+    };
+    let Some(delta) = delta else { return absent() };
+    store.join(key, delta.clone()).await?;
+    // Another node may have deleted the key from both stores between the first check and the write above, so check
+    // again. Any deletion after this second check reaches `store` after the write, and so removes the key itself.
+    match shared.peek(side.other(), key).await {
+        Ok(None) if is_value => overwrite::run(store, key, &Overwrite { seen: delta, with: None }, env).await?,
+        Ok(None) => store.delete(key).await?,
+        _ => return Ok(TaskResult::Created),
+    }
+    absent()
 }
 
 /// Merges `delta` into the key if it exists. Returns the value that it had before.
@@ -60,20 +88,4 @@ async fn join_if_exists(store: &dyn Store, key: &str, delta: &Value) -> Result<O
     };
     store.cas(key, Box::new(join)).await?;
     Ok(before.lock().take())
-}
-
-/// Returns whether a key exists. Uses a CAS rather than a read, so that a lagging server cannot give a stale result.
-pub(super) async fn key_exists(store: &dyn Store, key: &str) -> Result<bool, StoreError> {
-    if store.refuses_key(key).is_some() {
-        return Ok(false);
-    }
-    let there = Arc::new(AtomicBool::new(false));
-    let seen = there.clone();
-    let look = move |found: Option<&Value>| {
-        seen.store(found.is_some(), Ordering::Relaxed);
-        CasAction::Keep
-    };
-    let outcome = store.cas(key, Box::new(look)).await?;
-    assert!(matches!(outcome, CasOutcome::Unchanged));
-    Ok(there.load(Ordering::Relaxed))
 }

@@ -75,7 +75,9 @@ fn log(event: &MigrationEvent) {
             step!(warn, event, store = %store, key = ?key, size = size, limit = limit);
         }
         MigrationEvent::ValueFits { store, key } => step!(info, event, store = %store, key = ?key),
-        MigrationEvent::DeletedKeyLeft { store, key } => {
+        MigrationEvent::OldWriteSent { store, key } => step!(warn, event, store = %store, key = ?key),
+        MigrationEvent::StoreWentBack { store } => step!(warn, event, store = %store),
+        MigrationEvent::KeyRepaired { store, key } | MigrationEvent::DeletedKeyLeft { store, key } => {
             step!(info, event, store = %store, key = ?key);
         }
         MigrationEvent::Phase { from, to } => {

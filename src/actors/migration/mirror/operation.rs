@@ -2,21 +2,25 @@
 
 use actix::Recipient;
 use annulus_core::clock::Now;
-use annulus_core::kv::{CasAction, CasFn, CasOutcome, Decide, Store, StoreError, Value};
-use annulus_core::migration::{OpEffect, OpId};
+use annulus_core::kv::{CasAction, CasFn, CasOutcome, Decide, Entry, StoreError, Value};
+use annulus_core::migration::values::is_membership;
+use annulus_core::migration::{OpEffect, OpId, Side};
 use annulus_core::ring::merge::future_timestamps;
 
+use super::overwrite::ATTEMPTS;
+use super::shared::MirrorShared;
 use crate::actors::protocol::{SharedCas, SharedDecide, UserWrite, WriteIntent};
 use crate::env::Env;
 
 /// Runs an operation. The intended delta is sent to `intents` before the store can acknowledge the write.
 pub(super) async fn run(
     (id, request): (OpId, UserWrite),
-    store: &dyn Store,
+    shared: &MirrorShared,
+    side: Side,
     key: &str,
-    env: Env,
     intents: Recipient<WriteIntent>,
 ) -> Result<Effect, StoreError> {
+    let (store, env) = (shared.side(side), shared.env.clone());
     match request {
         UserWrite::Cas(f) => store.cas(key, record_intents(id, f, env, intents)).await.map(Effect::Cas),
         UserWrite::Decide(decide) => {
@@ -25,7 +29,50 @@ pub(super) async fn run(
         UserWrite::Join(delta) => store.join(key, delta).await.map(Effect::Cas),
         // This store cannot hold such a key, so there is nothing to delete. The other store may still have it.
         UserWrite::Delete if store.refuses_key(key).is_some() => Ok(Effect::Deleted),
-        UserWrite::Delete => store.delete(key).await.map(|()| Effect::Deleted),
+        UserWrite::Delete if shared.config.rings.contains_key(key) => store.delete(key).await.map(|()| Effect::Deleted),
+        UserWrite::Delete => delete(id, shared, side, key, intents).await,
+    }
+}
+
+/// Deletes a key, and returns the entries that it held, so that the other store loses no others.
+async fn delete(
+    id: OpId,
+    shared: &MirrorShared,
+    side: Side,
+    key: &str,
+    intents: Recipient<WriteIntent>,
+) -> Result<Effect, StoreError> {
+    let store = shared.side(side);
+    let mut effect = Effect::Deleted;
+    for _ in 0..ATTEMPTS {
+        match store.get_latest(key).await {
+            Ok(Some(Entry { value, version })) if !is_membership(&value) => {
+                intents.do_send(WriteIntent { id, delta: value.clone() });
+                effect = Effect::Removed(value);
+                if store.replace(key, version, None).await? {
+                    return Ok(effect);
+                }
+            }
+            Ok(None) => return Ok(delete_absent(shared, side.other(), key).await),
+            Ok(Some(_)) | Err(StoreError::Decode { .. } | StoreError::NoCodec { .. } | StoreError::Panicked { .. }) => {
+                break;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    // Like a single store's, this delete succeeds even if the key is unreadable or keeps changing.
+    store.delete(key).await.map(|()| effect)
+}
+
+/// Returns the effect of deleting a key that only the store `other` may have.
+async fn delete_absent(shared: &MirrorShared, other: Side, key: &str) -> Effect {
+    if !shared.views.borrow().mirror_enabled {
+        return Effect::Cas(CasOutcome::Unchanged);
+    }
+    match shared.peek(other, key).await {
+        Ok(Some(value)) if !is_membership(&value) => Effect::Removed(value),
+        Ok(Some(_)) | Err(StoreError::Decode { .. } | StoreError::Panicked { .. }) => Effect::Deleted,
+        Ok(None) | Err(_) => Effect::Cas(CasOutcome::Unchanged),
     }
 }
 
@@ -33,6 +80,7 @@ pub(super) async fn run(
 pub(super) enum Effect {
     Cas(CasOutcome),
     Deleted,
+    Removed(Value),
 }
 
 impl Effect {
@@ -41,13 +89,14 @@ impl Effect {
             Self::Cas(CasOutcome::Written { delta, .. }) => OpEffect::Written(delta.clone()),
             Self::Cas(CasOutcome::Unchanged) => OpEffect::Unchanged,
             Self::Deleted => OpEffect::Deleted,
+            Self::Removed(seen) => OpEffect::Removed(seen.clone()),
         }
     }
 
     pub(super) fn outcome(self) -> CasOutcome {
         match self {
             Self::Cas(outcome) => outcome,
-            Self::Deleted => CasOutcome::Unchanged,
+            Self::Deleted | Self::Removed(_) => CasOutcome::Unchanged,
         }
     }
 }

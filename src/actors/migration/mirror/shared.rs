@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use actix::Recipient;
-use annulus_core::kv::{Codecs, SharedStore};
+use annulus_core::kv::{Codecs, SharedStore, StoreError, Value};
 use annulus_core::migration::{Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Side, View};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -82,6 +82,23 @@ impl MirrorShared {
             next_op: AtomicU64::new(0),
             drained: watch::Sender::new(false),
         })
+    }
+
+    /// Reads a key as a write would see it. A key that the store cannot hold is absent.
+    pub(crate) async fn read(&self, side: Side, key: &str) -> Result<Option<Value>, StoreError> {
+        let store = self.side(side);
+        if store.refuses_key(key).is_some() {
+            return Ok(None);
+        }
+        Ok(store.get_latest(key).await?.map(|entry| entry.value))
+    }
+
+    /// Like [`Self::read`], within a third of the mirror timeout, which leaves time for the write that depends on it.
+    pub(super) async fn peek(&self, side: Side, key: &str) -> Result<Option<Value>, StoreError> {
+        let limit = self.config.request_timeout() / 3;
+        tokio::time::timeout(limit, self.read(side, key))
+            .await
+            .unwrap_or_else(|_| Err(StoreError::timeout(self.config.name(side), limit)))
     }
 
     pub(crate) fn side(&self, side: Side) -> SharedStore {

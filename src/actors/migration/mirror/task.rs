@@ -1,39 +1,31 @@
 //! Executes the migration core's tasks on one store.
 
-use std::time::Duration;
+use std::sync::Arc;
 
-use annulus_core::kv::{Codecs, Store, StoreError};
-use annulus_core::migration::{Task, TaskResult};
+use annulus_core::kv::{CasAction, Store, StoreError, Value};
+use annulus_core::migration::{Record, RecordUpdate, Side, Task, TaskResult};
+use parking_lot::Mutex;
 
-use super::join;
+use super::shared::MirrorShared;
+use super::{join, overwrite};
 
-/// Runs `task` on `store` with the timeout `patience`. `source` is the other store.
-pub(super) async fn run(
-    task: Task,
-    store: &dyn Store,
-    source: &dyn Store,
-    codecs: &Codecs,
-    patience: Duration,
-) -> Result<TaskResult, StoreError> {
-    let late = StoreError::timeout(store.name(), patience);
-    // A `join` checks twice whether the key exists. Give each check a third of the timeout, to leave time for the
-    // write.
-    let work = execute(task, store, source, codecs, patience / 3);
-    tokio::time::timeout(patience, work).await.unwrap_or(Err(late))
+/// Runs `task` on the store `side`, within the mirror timeout.
+pub(super) async fn run(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskResult, StoreError> {
+    let limit = shared.config.request_timeout();
+    let late = StoreError::timeout(shared.config.name(side), limit);
+    tokio::time::timeout(limit, execute(task, shared, side)).await.unwrap_or(Err(late))
 }
 
-async fn execute(
-    task: Task,
-    store: &dyn Store,
-    source: &dyn Store,
-    codecs: &Codecs,
-    patience: Duration,
-) -> Result<TaskResult, StoreError> {
+async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskResult, StoreError> {
+    let store = &*shared.side(side);
     Ok(match task {
-        Task::Join { key, delta } => match join::join(store, source, &key, delta, patience).await? {
-            Some(found) => TaskResult::Value(Some(found)),
-            None => TaskResult::Done,
-        },
+        Task::Join { key, delta } => join::send(shared, side, &key, delta, true).await?,
+        Task::Resend { key, delta, must_check } => join::resend(shared, side, &key, delta, must_check).await?,
+        Task::Overwrite { key, overwrite } => {
+            overwrite::run(store, &key, &overwrite, &shared.env).await?;
+            TaskResult::Done
+        }
+        Task::Record { key, update } => TaskResult::Value(update_record(store, &key, update).await?),
         Task::Restore { key, .. } if store.remembers_deletion(&key) => {
             return Err(StoreError::Absent { key: key.to_string() });
         }
@@ -45,15 +37,30 @@ async fn execute(
             store.delete(&key).await?;
             TaskResult::Done
         }
-        Task::Get { key } if store.refuses_key(&key).is_some() => TaskResult::Value(None),
-        Task::Get { key } => TaskResult::Value(store.get_latest(&key).await?.map(|entry| entry.value)),
-        Task::Exists { key } => TaskResult::Exists(join::key_exists(store, &key).await?),
+        Task::Get { key } => TaskResult::Value(shared.read(side, &key).await?),
+        Task::Exists { key } => TaskResult::Exists(shared.read(side, &key).await?.is_some()),
         Task::List { prefix } => {
             let mut keys = store.list_latest(&prefix).await?;
             // Keep only keys that have a codec, because only those are mirrored. For example, listing the ring key
             // `ring` as a prefix also returns an unrelated `ring.bak`.
-            keys.retain(|key| codecs.for_key(key).is_some());
+            keys.retain(|key| shared.codecs.is_mirrored(key));
             TaskResult::Keys(keys)
         }
     })
+}
+
+/// Applies `update` to the migration record, and returns the record that it was applied to.
+async fn update_record(store: &dyn Store, key: &str, update: Arc<RecordUpdate>) -> Result<Option<Value>, StoreError> {
+    let read = Arc::new(Mutex::new(None));
+    let seen = read.clone();
+    let apply = move |stored: Option<&Value>| {
+        *seen.lock() = Some(stored.cloned());
+        CasAction::Join(Value::new(update.apply(stored.and_then(Value::downcast_ref).unwrap_or(&Record::default()))))
+    };
+    let outcome = store.cas(key, Box::new(apply)).await;
+    match (outcome, read.lock().take()) {
+        (Ok(_), stored) => Ok(stored.flatten()),
+        (Err(error), Some(_)) => Err(StoreError::Aborted(error.to_string())),
+        (Err(error), None) => Err(error),
+    }
 }

@@ -172,6 +172,7 @@ impl Fleet {
                 before.map_or(TaskResult::Done, |before| TaskResult::Value(Some(before)))
             }
             Task::Delete { .. } => panic!("no caller deletes the ring"),
+            other => panic!("rings need no {other:?}"),
         })
     }
 
@@ -217,7 +218,7 @@ impl Fleet {
         }
         let floor = watch.floor.take().filter(|(_, until)| at < *until);
         watch.floor = floor.and_then(|(floor, until)| Some((found.get_or_insert_default().join(&floor, now)?, until)));
-        wired.core.set_retains_lost(watch.floor.is_some());
+        wired.core.set_retains_lost(watch.floor.is_some(), now);
         if watch.last.replace(found.clone()).as_ref() == Some(&found) {
             return;
         }

@@ -69,6 +69,7 @@ impl World {
                 self.mirror_write(node, side, &key, Map::of(&delta));
                 TaskResult::Done
             }
+            other => panic!("rings need no {other:?}"),
         }
     }
 

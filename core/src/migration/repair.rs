@@ -1,0 +1,317 @@
+//! Decides whether application values in the secondary may be made equal to the primary's.
+//!
+//! Until a node flips, every write is in the primary, so the primary is right. After a flip, or a restore of the
+//! primary, a difference may be a lost write or a lost removal, and only the operator can know which. The
+//! [record](record) in both stores shows whether either has happened.
+//!
+//! A *visit* reads and updates the record in both stores. A repair is computed from reads of the key, and is carried
+//! out only if a visit that began after those reads permits it. A node records its flip before it writes a value to the
+//! new store, so a permitted repair has seen no such write.
+//!
+//! A repair that removes data also needs a report from every node, and a key that this migration has copied. Any other
+//! key may belong to another cluster.
+
+pub(super) mod record;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use self::record::{MAX_COPIED, Notes, Record, RecordUpdate, Report, key_id};
+use super::config::side::Side;
+use super::message::{Task, TaskResult};
+use super::requests::job::{Job, Requester};
+use super::shared::{Shared, Signal};
+use super::status::event::MigrationEvent;
+use super::values::Overwrite;
+use super::write_path::outbox::is_outage;
+use crate::clock::Now;
+use crate::kv::{Mergeable as _, StoreError};
+
+/// Minimum interval between ticks. It is also the delay of a visit after a write or a failed visit.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Work that waits for the next visit.
+#[derive(Debug)]
+pub(super) enum Request {
+    /// The backfill wants to copy entries of this key.
+    Copy(Arc<str>),
+    /// The secondary's value of this key needs more than a copy.
+    Overwrite(Arc<str>, Overwrite),
+    /// The sweep with this number has read all keys.
+    SweepEnd(u64),
+}
+
+/// The repairs that a visit permits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Permit {
+    /// A store is unreachable.
+    #[default]
+    Unknown,
+    /// The primary may be wrong.
+    Nothing,
+    /// Missing entries may be copied. The secondary is being refilled, or a store does not keep the record.
+    Copy,
+    /// The primary is right.
+    All,
+}
+
+/// This node's knowledge of the record. Part of the durable state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RecordState {
+    known: Arc<Record>,
+    /// Whether this node has a reason to stop repair that no store has recorded yet.
+    must_stop: bool,
+    /// Whether the secondary lost all its data, and has not been found equal to the primary since.
+    refills: bool,
+}
+
+impl RecordState {
+    /// Returns the number of flips and restores recorded so far.
+    pub(super) fn stops(&self) -> u64 {
+        self.known.stops
+    }
+
+    /// See [`Record::fingerprint`].
+    pub(super) fn fingerprint(&self) -> u64 {
+        self.known.fingerprint()
+    }
+
+    /// Returns whether the node `id` has a report in the record.
+    pub(super) fn has_report(&self, id: &str) -> bool {
+        self.known.nodes.contains_key(id)
+    }
+}
+
+/// See the [module documentation](self).
+#[derive(Debug, Default)]
+pub(super) struct Repair {
+    visit: Option<Visit>,
+    due: Option<Instant>,
+    waiting: Vec<Request>,
+    notes: Notes,
+    /// The result of the last visit.
+    permit: Permit,
+    /// See [`Report::since`].
+    since: i64,
+    /// The earliest time of the next tick. `None` unless the last visit read both stores: a tick by a node that does
+    /// not know the highest count could hide a restore.
+    tick_at: Option<Instant>,
+    /// Whether this node has seen an application value. Without any, a restore needs no detection.
+    has_values: bool,
+    /// The ids of the keys that this migration has copied, including those that do not fit in the record.
+    copied: BTreeSet<u64>,
+}
+
+#[derive(Debug)]
+struct Visit {
+    requests: Vec<Request>,
+    /// The update of each side, and its result.
+    sides: [(Arc<RecordUpdate>, Result<Record, Permit>); 2],
+    /// Whether this is the second round, which passes each store's record on to the other.
+    is_second: bool,
+}
+
+impl Repair {
+    /// Discards all work, and reports anew. Called at startup, after a flip and when the mirror setting changes.
+    pub(super) fn restart(&mut self, shared: &mut Shared, now: Now) {
+        shared.requests.cancel_all(Requester::Record);
+        shared.requests.cancel_all(Requester::Repair);
+        let reports = shared.config.record_key.is_some() && (shared.durable.mirror || shared.durable.record.must_stop);
+        let since = now.unix_millis().max(self.since.saturating_add(1));
+        *self = Self { due: reports.then_some(now.mono), since, has_values: self.has_values, ..Self::default() };
+        shared.durable.record.refills = false;
+        shared.flip_unrecorded &= reports;
+    }
+
+    /// Stops repair on all nodes.
+    pub(super) fn stop(&mut self, shared: &mut Shared, now: Now) {
+        shared.requests.cancel_all(Requester::Repair);
+        shared.durable.record.must_stop = true;
+        self.due = Some(now.mono);
+    }
+
+    /// Records that the stores were found equal by reads that began after `stops` flips and restores. If all nodes
+    /// read the old store, it is right again.
+    pub(super) fn found_equal(&mut self, shared: &mut Shared, stops: u64) {
+        shared.durable.record.refills = false;
+        self.notes.resume = (shared.durable.primary == Side::A).then_some(stops);
+    }
+
+    /// Makes all nodes compare the stores again.
+    pub(super) fn stores_changed(&mut self, now: Now) {
+        (self.notes.change, self.due) = (true, Some(now.mono));
+    }
+
+    /// Queues work for the next visit.
+    pub(super) fn request(&mut self, request: Request, now: Now) {
+        self.notes.change |= matches!(request, Request::Overwrite(..));
+        self.waiting.push(request);
+        self.due = Some(now.mono);
+    }
+
+    /// Schedules a tick after a mirrored write, so that a restore to the time before that write is noticed.
+    pub(super) fn value_written(&mut self, now: Now) {
+        self.has_values = true;
+        self.visit_by(now.mono + TICK_INTERVAL);
+    }
+
+    /// Records that the secondary holds nothing under this key that did not come from the primary.
+    pub(super) fn mark_copied(&mut self, key: &str) {
+        self.has_values = true;
+        self.copied.insert(key_id(key));
+    }
+
+    /// Forgets the copied keys that are not among `keys`. The next visit adds those in the record again.
+    pub(super) fn keep_copied<'a>(&mut self, keys: impl Iterator<Item = &'a str>) {
+        if self.copied.len() > MAX_COPIED {
+            self.copied = keys.map(key_id).filter(|id| self.copied.contains(id)).collect();
+        }
+    }
+
+    /// Returns whether the last visit permitted copies.
+    pub(super) fn may_copy(&self) -> bool {
+        self.permit >= Permit::Copy
+    }
+
+    /// Returns whether the last visit permitted removals from this key.
+    pub(super) fn may_overwrite(&self, key: &str) -> bool {
+        self.permit == Permit::All && self.copied.contains(&key_id(key))
+    }
+
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        self.due.filter(|due| self.visit.is_none() && *due > now)
+    }
+
+    fn visit_by(&mut self, at: Instant) {
+        self.due = Some(self.due.map_or(at, |due| due.min(at)));
+    }
+
+    /// Advances the visit, or starts one that is due. `all_report` tells whether every live node has a report.
+    pub(super) fn step(&mut self, shared: &mut Shared, all_report: impl Fn(&Shared) -> bool, now: Now) {
+        if let Some(visit) = self.visit.take_if(|_| shared.requests.is_idle(Requester::Record)) {
+            self.end_round(shared, visit, &all_report, now);
+        }
+        if self.visit.is_some() || shared.durable.waiting || self.due.take_if(|due| *due <= now.mono).is_none() {
+            return;
+        }
+        let (requests, must_stop) = (std::mem::take(&mut self.waiting), shared.durable.record.must_stop);
+        if shared.config.record_key.is_some() && (shared.durable.mirror || must_stop) {
+            return self.begin_round(shared, requests, false, now);
+        }
+        self.permit = if must_stop || shared.config.observer { Permit::Nothing } else { Permit::Copy };
+        self.release(shared, requests, false);
+    }
+
+    fn begin_round(&mut self, shared: &mut Shared, requests: Vec<Request>, is_second: bool, now: Now) {
+        let Some(key) = shared.config.record_key.clone() else { return };
+        let notes = if is_second { Notes::default() } else { std::mem::take(&mut self.notes) };
+        let ticks = !is_second && self.has_values && self.tick_at.is_some_and(|at| at <= now.mono);
+        if ticks {
+            self.tick_at = Some(now.mono + TICK_INTERVAL);
+        }
+        let sides = [Side::A, Side::B].map(|side| {
+            let mut known = Record::clone(&shared.durable.record.known);
+            if side == shared.durable.primary && self.permit == Permit::All {
+                known.copied = self.copied.iter().copied().take(MAX_COPIED).collect();
+            }
+            let update = Arc::new(RecordUpdate {
+                store: shared.config.name(side),
+                known,
+                node: shared.config.own.clone(),
+                report: Report { at: now.unix_secs(), since: self.since, primary: shared.primary_name() },
+                notes: Notes { stop: shared.durable.record.must_stop, ..notes },
+                ticks,
+                now,
+            });
+            shared.requests.submit(Job::Record(side), side, Task::Record { key: key.clone(), update: update.clone() });
+            (update, Err(Permit::Unknown))
+        });
+        self.visit = Some(Visit { requests, sides, is_second });
+    }
+
+    /// Handles the result of updating the record in one store.
+    pub(super) fn on_record(&mut self, shared: &mut Shared, side: Side, result: Result<TaskResult, StoreError>) {
+        let Some((update, outcome)) = self.visit.as_mut().map(|visit| &mut visit.sides[side.index()]) else { return };
+        let is_primary = side == shared.durable.primary;
+        shared.flip_unrecorded &= !is_primary;
+        let stored = match result {
+            Ok(TaskResult::Value(stored)) => stored,
+            Err(error) if !is_outage(&error) => return *outcome = Err(Permit::Copy),
+            _ => return,
+        };
+        let stored = stored.as_ref().and_then(|value| value.downcast_ref::<Record>()).cloned().unwrap_or_default();
+        if update.went_back(&stored) {
+            shared.durable.record.refills |= !is_primary && stored.ticks(update.store) == 0;
+            shared.event(MigrationEvent::StoreWentBack { store: update.store });
+        }
+        let mut written = update.apply(&stored);
+        self.copied.extend(std::mem::take(&mut written.copied).into_iter().filter(|_| is_primary));
+        let state = &mut shared.durable.record;
+        state.must_stop &= !update.notes.stop;
+        Arc::make_mut(&mut state.known).join(&written, update.now);
+        *outcome = Ok(written);
+    }
+
+    fn end_round(&mut self, shared: &mut Shared, visit: Visit, all_report: &dyn Fn(&Shared) -> bool, now: Now) {
+        let RecordState { known, must_stop, refills } = &shared.durable.record;
+        let results = || visit.sides.iter().map(|(_, result)| result.as_ref());
+        let limit = results().filter_map(Result::err).min().copied();
+        if limit.is_none() && !visit.is_second && results().flatten().any(|written| written != &**known) {
+            return self.begin_round(shared, visit.requests, true, now);
+        }
+        let permit = match known.is_stopped() {
+            _ if *must_stop || !known.all_read(shared.primary_name()) => Permit::Nothing,
+            false => Permit::All,
+            true if *refills => Permit::Copy,
+            true => Permit::Nothing,
+        };
+        self.permit = limit.map_or(permit, |limit| limit.min(permit));
+        self.tick_at = limit.is_none().then(|| self.tick_at.unwrap_or(now.mono));
+        if limit == Some(Permit::Unknown) && *must_stop {
+            self.visit_by(now.mono + TICK_INTERVAL);
+        } else if self.has_values || limit == Some(Permit::Unknown) {
+            self.visit_by(now.mono + shared.config.parity_period);
+        }
+        if permit < Permit::All {
+            shared.requests.cancel_all(Requester::Repair);
+        }
+        let has_overwrites = visit.requests.iter().any(|request| matches!(request, Request::Overwrite(..)));
+        self.release(shared, visit.requests, has_overwrites && all_report(shared));
+    }
+
+    fn release(&self, shared: &mut Shared, requests: Vec<Request>, all_report: bool) {
+        for request in requests {
+            match request {
+                Request::Copy(key) => shared.signal(Signal::CopyDecided(key, self.permit)),
+                Request::SweepEnd(number) => shared.signal(Signal::SweepEnded(number)),
+                Request::Overwrite(key, overwrite) if all_report && self.may_overwrite(&key) => {
+                    shared.requests.submit(
+                        Job::Repair(key.clone()),
+                        shared.other(),
+                        Task::Overwrite { key, overwrite },
+                    );
+                }
+                Request::Overwrite(..) => {}
+            }
+        }
+    }
+
+    /// Handles the result of an overwrite. The next sweep finds the key again if it failed.
+    pub(super) fn on_overwrite(
+        &mut self,
+        shared: &mut Shared,
+        key: &str,
+        result: Result<TaskResult, StoreError>,
+        now: Now,
+    ) {
+        match result {
+            Ok(_) => shared.event(MigrationEvent::KeyRepaired { store: shared.other_name(), key: key.to_owned() }),
+            Err(error) => shared.durable.totals.last_error = Some(error.to_string()),
+        }
+        // In gossip, an overwrite can displace a concurrent mirrored write, so earlier comparisons no longer count.
+        if shared.requests.is_idle(Requester::Repair) {
+            self.stores_changed(now);
+        }
+    }
+}

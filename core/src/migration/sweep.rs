@@ -1,0 +1,267 @@
+//! Compares every key in both stores, except for the instances of rings, and requests repairs.
+//!
+//! A sweep keeps only the values that differ, and only while it reads them again. A difference counts if it lasts as
+//! long as a mirrored write may take.
+//!
+//! Equal stores stay equal while every node mirrors. A result therefore holds until the *circumstances* change: a node
+//! starts, stops, flips or begins to mirror, or a store is restored or repaired. The `parity` gate is then unknown
+//! until the next sweep ends. Sweeps also repeat, for changes that leave no such sign.
+
+pub(super) mod findings;
+mod run;
+
+use std::time::{Duration, Instant};
+
+use self::findings::{Finding, Findings};
+use self::run::Run;
+use super::config::side::Side;
+use super::gates::evidence::{Circumstances, summarize_names};
+use super::gates::objection::Objection;
+use super::message::{Output, TaskResult};
+use super::repair::{Repair, Request};
+use super::requests::job::{Requester, SweepJob};
+use super::shared::{REMOTE_FACTOR, Shared};
+use super::status::millis;
+use super::write_path::outbox::is_outage;
+use crate::clock::Now;
+use crate::kv::StoreError;
+
+/// The pause between repeated sweeps for each key and node, which limits a fleet to 100 reads a second in each store.
+const PAUSE_PER_READ: Duration = Duration::from_millis(10);
+/// The interval at which the circumstances are checked, and the delay of a sweep after they changed. The delay lets
+/// gossip deliver the change.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
+
+/// See the [module documentation](self).
+#[derive(Debug, Default)]
+pub(super) struct Sweep {
+    current: Option<Current>,
+    last: Option<Last>,
+    /// The number of sweeps started.
+    started: u64,
+    due: Option<Instant>,
+    /// When the circumstances were last checked.
+    checked_at: Option<Instant>,
+    /// The IDs of the requests for a thorough comparison that wait for the next sweep.
+    requested: Vec<u64>,
+    /// The number of the sweep that the gate waits for, until that sweep has ended or failed.
+    awaited: Option<u64>,
+    /// The store at which the last sweep failed, and its error.
+    error: Option<(Side, String)>,
+    /// Whether the node flipped with mirroring off, and the old store may hold values that the new one lacks.
+    follows_flip: bool,
+}
+
+#[derive(Debug)]
+struct Current {
+    run: Run,
+    circumstances: Circumstances,
+    stops: u64,
+    requested: Vec<u64>,
+    /// Whether all keys have been read. A visit to the record then shows whether the circumstances have changed.
+    is_read: bool,
+}
+
+#[derive(Debug)]
+struct Last {
+    findings: Findings,
+    circumstances: Circumstances,
+    ended: Instant,
+}
+
+impl Sweep {
+    /// Discards all results after a flip, or a change of the mirror setting. Requests stay queued.
+    pub(super) fn restart(&mut self, shared: &mut Shared, has_flipped: bool, now: Now) {
+        shared.requests.cancel_all(Requester::Sweep);
+        let mut requested = std::mem::take(&mut self.requested);
+        requested.extend(self.current.take().into_iter().flat_map(|current| current.requested));
+        let due = (shared.durable.mirror || has_flipped).then(|| now.mono + shared.config.parity_period);
+        let follows_flip = has_flipped && !shared.durable.mirror;
+        *self = Self { started: self.started, requested, due, follows_flip, ..Self::default() };
+    }
+
+    /// Queues a request for a thorough comparison. It replaces a sweep that no request waits for.
+    pub(super) fn request(&mut self, shared: &mut Shared, id: u64) {
+        self.requested.push(id);
+        if self.current.take_if(|current| current.requested.is_empty()).is_some() {
+            shared.requests.cancel_all(Requester::Sweep);
+        }
+    }
+
+    /// Starts the next sweep as soon as possible.
+    pub(super) fn hurry(&mut self, shared: &Shared, now: Now) {
+        self.sweep_by(shared, now.mono);
+    }
+
+    /// Like [`Self::hurry`], and keeps the gate unknown until that sweep is over.
+    pub(super) fn confirm(&mut self, shared: &Shared, now: Now) {
+        self.awaited = Some(self.started + 1);
+        self.hurry(shared, now);
+    }
+
+    fn sweep_by(&mut self, shared: &Shared, at: Instant) {
+        if shared.durable.mirror || self.follows_flip {
+            self.due = Some(self.due.map_or(at, |due| due.min(at)));
+        }
+    }
+
+    /// Returns the result of the last complete sweep.
+    pub(super) fn findings(&self) -> Option<&Findings> {
+        self.last.as_ref().map(|last| &last.findings)
+    }
+
+    /// Returns the error of the last sweep, if it failed.
+    pub(super) fn error(&self) -> Option<String> {
+        self.error.as_ref().map(|(_, error)| error.clone())
+    }
+
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        self.due.filter(|due| self.current.is_none() && *due > now)
+    }
+
+    fn is_due(&self, now: Now) -> bool {
+        !self.requested.is_empty() || self.due.is_some_and(|due| due <= now.mono)
+    }
+
+    /// Returns whether [`Self::begin`] should be called. Evaluating the circumstances is too slow for every input.
+    pub(super) fn wants_circumstances(&self, shared: &Shared, now: Now) -> bool {
+        let has_waited = self.checked_at.is_none_or(|at| at + SETTLE_TIME <= now.mono);
+        self.current.is_none() && (self.is_due(now) || (shared.durable.mirror && self.error.is_none() && has_waited))
+    }
+
+    /// Starts a sweep that is due, or schedules one if the circumstances have changed.
+    pub(super) fn begin(&mut self, shared: &mut Shared, circumstances: Circumstances, now: Now) {
+        self.checked_at = Some(now.mono);
+        if self.is_due(now) {
+            (self.started, self.due) = (self.started + 1, None);
+            self.current = Some(Current {
+                run: Run::start(shared, circumstances.all_report),
+                circumstances,
+                stops: shared.durable.record.stops(),
+                requested: std::mem::take(&mut self.requested),
+                is_read: false,
+            });
+        } else if self.last.as_ref().is_some_and(|last| last.circumstances != circumstances) {
+            self.sweep_by(shared, now.mono + SETTLE_TIME + pause(circumstances.nodes));
+        }
+    }
+
+    /// Requests the final visit once all keys have been read.
+    pub(super) fn step(&mut self, shared: &mut Shared, repair: &mut Repair, now: Now) {
+        let Some(current) = self.current.as_mut().filter(|_| shared.requests.is_idle(Requester::Sweep)) else { return };
+        if !std::mem::replace(&mut current.is_read, true) {
+            let findings = &current.run.findings;
+            if findings.unreadable.is_empty() && findings.differing.values().all(|finding| finding.is_membership) {
+                repair.found_equal(shared, current.stops);
+            }
+            repair.request(Request::SweepEnd(self.started), now);
+        }
+    }
+
+    /// Ends the sweep with this number. Returns the requests that it answers.
+    pub(super) fn end(&mut self, shared: &Shared, number: u64, now: Now) -> Vec<u64> {
+        let Some(current) = self.current.take_if(|_| number == self.started) else { return Vec::new() };
+        let (findings, circumstances) = (current.run.findings, current.circumstances);
+        self.follows_flip &= findings.differing.values().any(is_left_behind);
+        let is_equal = findings.differing.is_empty() && findings.unreadable.is_empty();
+        let period = shared.config.parity_period * if is_equal { REMOTE_FACTOR } else { 1 };
+        let reads = findings.keys[0].max(findings.keys[1]).saturating_mul(circumstances.nodes);
+        let is_repairing = findings.differing.values().any(|finding| finding.is_repaired);
+        self.sweep_by(shared, now.mono + if is_repairing { period } else { period.max(pause(reads)) });
+        self.awaited.take_if(|awaited| *awaited <= number);
+        (self.last, self.error) = (Some(Last { findings, circumstances, ended: now.mono }), None);
+        current.requested
+    }
+
+    pub(super) fn on_result(
+        &mut self,
+        shared: &mut Shared,
+        repair: &mut Repair,
+        now: Now,
+        job: SweepJob,
+        result: Result<TaskResult, StoreError>,
+    ) {
+        let Some(Current { run, .. }) = &mut self.current else { return };
+        let side = match job {
+            SweepJob::Primary(_) => shared.durable.primary,
+            SweepJob::Secondary(_) => shared.other(),
+            SweepJob::List(side, _) => side,
+        };
+        match (job, result) {
+            (SweepJob::List(..), Ok(TaskResult::Keys(keys))) => run.listed(shared, repair, side, keys, now),
+            (SweepJob::Secondary(key), Ok(TaskResult::Value(value))) => run.read_secondary(shared, key, value),
+            (SweepJob::Primary(key), Ok(TaskResult::Value(value))) => {
+                run.read_primary(shared, repair, key, value.as_ref(), now);
+            }
+            (SweepJob::Primary(key) | SweepJob::Secondary(key), Err(error)) if !is_outage(&error) => {
+                run.findings.unreadable.insert(key);
+            }
+            (_, Err(error)) => self.fail(shared, side, error.to_string(), now),
+            (_, Ok(_)) => self.fail(shared, side, "a store's response did not match the request".to_owned(), now),
+        }
+    }
+
+    fn fail(&mut self, shared: &mut Shared, side: Side, error: String, now: Now) {
+        shared.requests.cancel_all(Requester::Sweep);
+        if let Some(Current { requested: ids, .. }) = self.current.take().filter(|one| !one.requested.is_empty()) {
+            shared.effects.push_back(Output::Parity { ids, result: Err(error.clone()) });
+        }
+        self.awaited.take_if(|awaited| *awaited <= self.started);
+        self.error = Some((side, error));
+        self.sweep_by(shared, now.mono + shared.config.parity_period);
+    }
+
+    /// Returns the `parity` gate's objection if application values differ, or may differ by now.
+    ///
+    /// An outage of the primary leaves the last result in force, because the flip is its remedy.
+    pub(super) fn objection(
+        &self,
+        shared: &Shared,
+        circumstances: impl FnOnce() -> Circumstances,
+        now: Now,
+    ) -> Option<Objection> {
+        let not_compared = |age_ms| Objection::NotCompared { age_ms, error: self.error() };
+        let Some(Last { findings, circumstances: then, ended }) = &self.last else { return Some(not_compared(None)) };
+        if let Some(objection) = self.differing(shared, |finding| !finding.is_repaired, false) {
+            return Some(objection);
+        }
+        let is_outdated = findings.has_values
+            && match self.error {
+                Some((side, _)) if side != shared.durable.primary => true,
+                // A rollback must not wait for the new store.
+                Some((Side::B, _)) => false,
+                _ => *then != circumstances(),
+            };
+        let age_ms = millis(now.mono.saturating_duration_since(*ended));
+        self.differing(shared, |_| true, true)
+            .or_else(|| (is_outdated || self.awaited.is_some()).then(|| not_compared(Some(age_ms))))
+    }
+
+    /// Returns the difference that waits for the operator, apart from keys that `only_in_other_store` reports.
+    pub(super) fn undecided(&self, shared: &Shared) -> Option<Objection> {
+        let needs_operator = |finding: &Finding| match shared.durable.mirror {
+            true => !finding.is_repaired && !finding.is_extra_key(),
+            false => self.follows_flip && is_left_behind(finding),
+        };
+        self.differing(shared, needs_operator, false)
+    }
+
+    fn differing(&self, shared: &Shared, wanted: impl Fn(&Finding) -> bool, repairing: bool) -> Option<Objection> {
+        let (keys, such_as) = summarize_names(self.findings()?.select(|one| !one.is_membership && wanted(one)))?;
+        Some(Objection::ValuesDiffer {
+            store: shared.other_kind(),
+            primary: shared.primary_kind(),
+            keys,
+            such_as,
+            repairing,
+        })
+    }
+}
+
+const fn is_left_behind(finding: &Finding) -> bool {
+    !finding.is_membership && finding.mismatch.has_extra()
+}
+
+fn pause(reads: usize) -> Duration {
+    PAUSE_PER_READ.saturating_mul(u32::try_from(reads).unwrap_or(u32::MAX))
+}

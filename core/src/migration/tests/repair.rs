@@ -1,0 +1,163 @@
+//! Tests when application values are repaired, with two cores on the same fake stores.
+
+use super::super::*;
+use super::fake_stores::Stores;
+use super::rules::Harness;
+use super::world::{millis, mirror, to};
+use crate::clock::Now;
+use crate::kv::StoreKind::{Consul, Etcd};
+use crate::kv::{LwwSet, Value};
+
+struct Pair {
+    nodes: [Harness; 2],
+    stores: Stores,
+    start: Now,
+}
+
+fn node(own: &str, now: Now) -> Harness {
+    let (own, prefixes, record_key) = (own.to_owned(), vec!["k".to_owned()], Some("record".into()));
+    let config = MultiConfig { secondary: Etcd, own, prefixes, record_key, ..MultiConfig::default() };
+    let mut node = Harness::comparing(config, now);
+    node.runtime(mirror(true));
+    node
+}
+
+impl Pair {
+    /// Starts two mirroring nodes, which copy the key `k` with the entries `x` and `y`.
+    fn new() -> Self {
+        let start = Now::read();
+        let mut pair = Self { nodes: ["a", "b"].map(|own| node(own, start)), stores: Stores::default(), start };
+        pair.put(Side::A, "k", "xy");
+        pair.run(60);
+        assert_eq!((pair.entries("k"), pair.objection()), ("xy/xy".to_owned(), None));
+        pair
+    }
+
+    /// Changes one store without mirroring or tombstones. Each letter is an entry.
+    fn put(&mut self, side: Side, key: &str, entries: &str) {
+        let mut set = LwwSet::new();
+        entries.chars().for_each(|name| set.insert(self.start, name.to_string()));
+        self.stores.put(side, key, &Value::new(set));
+    }
+
+    fn entries(&self, key: &str) -> String {
+        self.stores.0.each_ref().map(|store| store.get(key).map(Value::content).unwrap_or_default().concat()).join("/")
+    }
+
+    fn run(&mut self, seconds: u32) {
+        for _ in 0..4 * seconds {
+            for node in &mut self.nodes {
+                self.stores.work(node);
+                node.wait(millis(250));
+                self.stores.work(node);
+            }
+        }
+    }
+
+    fn restart(&mut self) {
+        let now = self.nodes[0].now;
+        self.nodes = ["c", "d"].map(|own| node(own, now));
+    }
+
+    fn objection(&self) -> Option<Objection> {
+        let Harness { core, now, .. } = &self.nodes[0];
+        core.gates(*now).into_iter().find(|gate| gate.name == "parity").unwrap().objection
+    }
+
+    #[track_caller]
+    fn assert_undecided(&mut self, entries: &str) {
+        self.run(120);
+        assert_eq!(self.entries("k"), entries);
+        let objection = self.objection();
+        assert!(
+            matches!(&objection, Some(Objection::ValuesDiffer { such_as, repairing: false, .. }) if such_as == "k"),
+            "{objection:?}"
+        );
+    }
+}
+
+#[test]
+fn before_a_flip_the_copy_is_made_equal_even_after_all_nodes_restart() {
+    let mut pair = Pair::new();
+    pair.put(Side::A, "k", "yz");
+    pair.restart();
+    pair.run(60);
+    assert_eq!((pair.entries("k"), pair.objection()), ("yz/yz".to_owned(), None));
+}
+
+#[test]
+fn a_key_that_the_migration_did_not_copy_is_left_alone() {
+    let mut pair = Pair::new();
+    pair.put(Side::B, "k2", "f");
+    pair.run(120);
+    assert_eq!(pair.entries("k2"), "/f");
+    assert!(matches!(pair.objection(), Some(Objection::ExtraKeys { keys: 1, .. })));
+}
+
+#[test]
+fn nothing_is_removed_beside_a_member_that_cannot_report() {
+    let mut pair = Pair::new();
+    for node in &mut pair.nodes {
+        node.input(Input::Members(vec![Peer { name: "old".into(), ip: None, kind: PeerKind::Outdated }]));
+    }
+    pair.put(Side::A, "k", "y");
+    pair.assert_undecided("y/xy");
+}
+
+#[test]
+fn a_flip_stops_repair_until_all_nodes_are_back_and_the_stores_are_equal() {
+    let mut pair = Pair::new();
+    pair.nodes[1].runtime(to(Etcd));
+    pair.put(Side::B, "k", "yz");
+    pair.assert_undecided("xy/yz");
+    pair.nodes[1].runtime(to(Consul));
+    pair.assert_undecided("xy/yz");
+    pair.restart();
+    pair.assert_undecided("xy/yz");
+    pair.put(Side::A, "k", "yz");
+    pair.run(60);
+    pair.put(Side::A, "k", "z");
+    pair.run(60);
+    assert_eq!(pair.entries("k"), "z/z");
+}
+
+#[test]
+fn a_restore_of_the_primary_stops_repair_even_if_no_node_saw_it() {
+    for restarts in [false, true] {
+        let mut pair = Pair::new();
+        let snapshot = pair.stores.0[0].clone();
+        pair.put(Side::A, "k", "yz");
+        pair.put(Side::B, "k", "yz");
+        pair.run(10);
+        pair.stores.0[0] = snapshot;
+        if restarts {
+            pair.restart();
+        }
+        pair.run(5);
+        assert!(pair.objection().is_some(), "the gate is still open");
+        pair.assert_undecided("xy/yz");
+    }
+}
+
+#[test]
+fn an_old_store_that_is_wiped_after_the_flip_is_refilled() {
+    let mut pair = Pair::new();
+    pair.nodes.iter_mut().for_each(|node| node.runtime(to(Etcd)));
+    pair.run(30);
+    pair.stores.0[0].clear();
+    pair.run(60);
+    assert_eq!((pair.entries("k"), pair.objection()), ("xy/xy".to_owned(), None));
+}
+
+#[test]
+fn records_obey_the_merge_laws_and_reports_of_departed_nodes_expire() {
+    let record = |pair: &Pair| pair.stores.0[0]["record"].downcast_ref::<Record>().unwrap().clone();
+    let (mut pair, mut other) = (Pair::new(), Pair::new());
+    let first = record(&pair);
+    pair.restart();
+    pair.run(5000);
+    other.nodes[0].runtime(to(Etcd));
+    other.run(10);
+    crate::kv::laws::check(&[first, record(&pair), record(&other)], pair.start).unwrap();
+    assert!(pair.entries("record").contains("nodes/c") && !pair.entries("record").contains("nodes/a"));
+}

@@ -1,0 +1,128 @@
+//! Tests the operations on application values, and the outbox's rules for them.
+
+use proptest::prelude::*;
+
+use super::super::values::{Difference, Edit, Overwrite, still_valid};
+use super::super::*;
+use super::fake_stores::Stores;
+use super::rules::Harness;
+use super::world::{millis, secs, to};
+use crate::clock::Now;
+use crate::kv::{Counter, LwwSet, MergeMap, StoreError, StoreKind, Value, Writer};
+
+/// A value with tombstones, generations, and parts that cannot be removed.
+type Mixed = (LwwSet, (Counter, MergeMap<Counter>));
+
+fn mixed(steps: &[(u8, u8)], start: Now) -> Value {
+    let (mut set, (mut counter, mut map)) = Mixed::default();
+    for (at, (verb, name)) in (0..).zip(steps) {
+        let (now, name) = (start + millis(at), name.to_string());
+        match verb {
+            0 => set.insert(now, name),
+            1 => _ = set.remove(now, &name),
+            2 => counter.increment(&Writer::new(name), 1),
+            3 => map.update(&name, |counter| counter.increment(&Writer::new("w"), 1)),
+            _ => _ = map.remove(now, &name),
+        }
+    }
+    Value::new((set, (counter, map)))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn an_overwrite_gives_its_value_and_keeps_later_writes(
+        seen in prop::collection::vec((0..5_u8, 0..3_u8), 0..12),
+        with in prop::option::of(prop::collection::vec((0..5_u8, 0..3_u8), 0..12)),
+        later in prop::collection::vec((0..5_u8, 3..5_u8), 0..3),
+    ) {
+        let now = Now::read();
+        let (seen, with, later) = (mixed(&seen, now), with.map(|with| mixed(&with, now)), mixed(&later, now));
+        let wanted = with.as_ref().unwrap_or(&later).join(&later, now).unwrap().value;
+        let current = seen.join(&later, now).unwrap().value;
+        let overwrite = Overwrite { seen, with };
+        for overwrite in [overwrite.clone().by_tombstones(now), overwrite] {
+            let result = match overwrite.edit(Some(&current), now) {
+                Edit::Done | Edit::Outdated => Some(current.clone()),
+                Edit::Join(delta) => Some(current.join(&delta, now).unwrap().value),
+                Edit::Replace(value) => value,
+            };
+            prop_assert!(Difference::between(Some(&wanted), result.as_ref(), now).is_empty(), "{wanted:?} {result:?}");
+        }
+    }
+}
+
+#[test]
+fn a_delayed_write_keeps_its_removals_and_only_the_entries_that_its_source_holds() {
+    let now = Now::read();
+    let (delta, source) = (mixed(&[(0, 0), (0, 1), (0, 2), (1, 2)], now), mixed(&[(0, 0)], now));
+    assert_eq!(still_valid(&delta, Some(&source), now).unwrap().content(), ["0/0", "0/2"]);
+}
+
+#[test]
+fn a_copy_that_only_lags_has_no_lasting_difference() {
+    let now = Now::read();
+    let count = |times| Some(mixed(&vec![(2, 0); times], now));
+    let difference = Difference::between(count(2).as_ref(), count(1).as_ref(), now);
+    assert!(difference.lasting(count(9).as_ref(), count(8).as_ref(), now).is_empty());
+    assert!(!difference.lasting(count(9).as_ref(), count(1).as_ref(), now).is_empty());
+}
+
+fn begin(node: &mut Harness, id: u64) -> bool {
+    node.input(Input::Op { id: OpId(id), key: "k".into(), kind: OpKind::Cas });
+    runs(node)
+}
+
+fn runs(node: &Harness) -> bool {
+    node.out.iter().any(|output| matches!(output, Output::RunOp { .. }))
+}
+
+fn down() -> StoreError {
+    StoreError::unavailable(StoreKind::Consul, "down")
+}
+
+#[test]
+fn a_write_as_old_as_a_tombstone_waits_for_its_source_until_a_flip_needs_it() {
+    let mut node = Harness::dual();
+    begin(&mut node, 1);
+    node.done(Side::A, Ok(OpEffect::Written(mixed(&[(0, 0)], node.now))));
+    node.task_done(node.tasks()[0].0, Err(down()));
+    node.wait(secs(300));
+    let [(id, Side::B, Task::Resend { must_check: true, .. })] = node.tasks()[..] else { panic!("{:?}", node.out) };
+    node.task_done(id, Err(StoreError::Aborted("down".into())));
+    node.runtime(to(StoreKind::Memberlist));
+    assert!(matches!(node.tasks()[..], [(_, Side::B, Task::Resend { must_check: false, .. })]), "{:?}", node.out);
+    assert!(node.emitted(|event| event.name() == "old_write_sent"));
+}
+
+#[test]
+fn a_failed_write_is_mirrored_only_if_the_primary_has_it() {
+    for is_applied in [false, true] {
+        let (mut node, mut stores) = (Harness::dual(), Stores::default());
+        let delta = mixed(&[(0, 0)], node.now);
+        if is_applied {
+            stores.put(Side::A, "k", &delta);
+        }
+        begin(&mut node, 1);
+        node.input(Input::Intent { id: OpId(1), delta });
+        node.done(Side::A, Err(down()));
+        stores.work(&mut node);
+        node.wait(secs(1));
+        stores.work(&mut node);
+        assert_eq!(stores.0[1].contains_key("k"), is_applied);
+    }
+}
+
+#[test]
+fn a_write_after_a_flip_waits_for_the_earlier_writes_of_its_key() {
+    let mut node = Harness::dual();
+    assert!(begin(&mut node, 1));
+    node.runtime(to(StoreKind::Memberlist));
+    assert!(!begin(&mut node, 2));
+    node.done(Side::A, Ok(OpEffect::Written(mixed(&[(2, 0)], node.now))));
+    assert!(!runs(&node));
+    assert!(node.core.durable().queued(Side::B, "k").applied_to(None, node.now).is_some());
+    node.task_done(node.tasks()[0].0, Ok(TaskResult::Created));
+    assert!(runs(&node));
+}

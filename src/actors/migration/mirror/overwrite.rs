@@ -1,0 +1,31 @@
+//! Replaces or removes the entries that were seen in a key, without touching later writes.
+
+use annulus_core::kv::{Store, StoreError};
+use annulus_core::migration::values::{Edit, Overwrite};
+
+use crate::env::Env;
+
+/// Maximum attempts of a conditional write to a key that keeps changing.
+pub(super) const ATTEMPTS: u32 = 10;
+
+/// Carries out `overwrite` in `store`.
+///
+/// # Errors
+/// Returns [`StoreError::Conflict`] if the overwrite is outdated or the key keeps changing, or the store's error.
+pub(crate) async fn run(store: &dyn Store, key: &str, overwrite: &Overwrite, env: &Env) -> Result<(), StoreError> {
+    let conflict = |attempts| Err(StoreError::Conflict { key: key.to_owned(), attempts });
+    for attempt in 1..=ATTEMPTS {
+        let (value, version) = store.get_latest(key).await?.map(|entry| (entry.value, entry.version)).unzip();
+        match overwrite.edit(value.as_ref(), env.now()) {
+            Edit::Done => return Ok(()),
+            Edit::Outdated => return conflict(attempt),
+            Edit::Join(value) => return store.join(key, value).await.map(drop),
+            Edit::Replace(value) => {
+                if store.replace(key, version.unwrap_or_default(), value).await? {
+                    return Ok(());
+                }
+            }
+        }
+    }
+    conflict(ATTEMPTS)
+}

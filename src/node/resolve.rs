@@ -1,0 +1,160 @@
+//! The operator's decision about a value that differs between the two stores of a migration.
+
+use annulus_core::kv::{StoreError, StoreKind, StoreName, Value};
+use annulus_core::migration::Side;
+use annulus_core::migration::values::{Difference, Overwrite, is_membership};
+use serde::{Deserialize, Serialize};
+
+use super::Node;
+use crate::actors::migration::mirror::overwrite;
+use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::protocol::Resolved;
+use crate::task;
+
+/// The version of a value to keep in both stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Keep {
+    /// The version in this store. If this store lacks the key, the key is deleted.
+    Store(StoreName),
+    /// Neither version: the key is deleted.
+    Nothing,
+}
+
+/// The changes that make a key equal in both stores.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Resolution {
+    /// The key.
+    pub key: String,
+    /// The change to each store that needs one. Empty if the stores already agree.
+    pub changes: Vec<StoreChange>,
+}
+
+/// The change to a key in one store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoreChange {
+    /// The store.
+    pub store: StoreName,
+    /// The names of the entries that are added or changed.
+    pub written: Vec<String>,
+    /// The names of the entries that are removed.
+    pub removed: Vec<String>,
+    /// Whether the key is deleted.
+    pub deletes_key: bool,
+}
+
+/// The error returned by [`Node::resolve`].
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ResolveError {
+    /// The request does not apply to this node or key. Nothing was changed.
+    #[error("{0}")]
+    Refused(String),
+    /// A store failed, or the key changed meanwhile. The call can be repeated.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+impl Node {
+    /// Makes an application value equal in both stores of a migration, and returns the changes.
+    ///
+    /// `key` is the full key, as [`Node::parity`] names it. A key on which the stores agree is left alone. Entries that
+    /// are written during the call are kept, except that in gossip the deletion of a key, or a change that the value's
+    /// type cannot merge, also discards the writes that have not reached this node yet.
+    ///
+    /// # Errors
+    /// Returns [`ResolveError`] if the node has one store or is an observer, `keep` names another store, the key does
+    /// not hold an application value, or a store fails.
+    pub async fn resolve(&self, key: &str, keep: Keep) -> Result<Resolution, ResolveError> {
+        if self.is_observer() {
+            return Err(ResolveError::Refused("this node is an observer (node.observer); use another node".to_owned()));
+        }
+        let resolution = self.run_resolution(key, keep, true).await?;
+        if let Some(mirror) = &self.system.mirror_actor {
+            mirror.do_send(Resolved);
+        }
+        Ok(resolution)
+    }
+
+    /// Returns the changes that [`Node::resolve`] would make, without making them.
+    ///
+    /// # Errors
+    /// Fails like [`Node::resolve`], but works on an observer.
+    pub async fn plan_resolution(&self, key: &str, keep: Keep) -> Result<Resolution, ResolveError> {
+        self.run_resolution(key, keep, false).await
+    }
+
+    async fn run_resolution(&self, key: &str, keep: Keep, writes: bool) -> Result<Resolution, ResolveError> {
+        let Some(shared) = self.system.mirror.clone() else {
+            return Err(ResolveError::Refused("this node has only one store (kv.store is not multi)".to_owned()));
+        };
+        let key = key.to_owned();
+        let work = async move { Ok(Resolution { changes: resolve(&shared, &key, keep, writes).await?, key }) };
+        task::spawn_on(&self.system.handle, work).await.unwrap_or(Err(StoreError::Closed(StoreKind::Multi).into()))
+    }
+}
+
+async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> Result<Vec<StoreChange>, ResolveError> {
+    let refuse = |reason| Err(ResolveError::Refused(reason));
+    let (primary, name) = (shared.views.borrow().primary, |side| shared.config.name(side));
+    // The version to keep is read second, so that it has every write that was mirrored into the other.
+    let first = match keep {
+        Keep::Store(store) if store == name(primary) => primary.other(),
+        Keep::Store(store) if store != name(primary.other()) => {
+            return refuse(format!(
+                "cannot keep the version in {store}: the stores are {} and {}",
+                name(Side::A),
+                name(Side::B)
+            ));
+        }
+        _ => primary,
+    };
+    if !shared.codecs.is_mirrored(key) {
+        return refuse(format!("this node does not migrate {key:?}; give the full key, as the comparison names it"));
+    }
+    let (one, other) = (shared.read(first, key).await?, shared.read(first.other(), key).await?);
+    if one.iter().chain(&other).any(is_membership) {
+        return refuse(format!(
+            "{key:?} is a ring or a shard table; use `annulus migrate restore` or `annulus ring forget`"
+        ));
+    }
+    let (mut changes, now) = (Vec::new(), shared.env.now());
+    if Difference::between(one.as_ref(), other.as_ref(), now).is_empty() {
+        return Ok(changes);
+    }
+    let kept = other.clone().filter(|_| keep != Keep::Nothing);
+    for (side, seen) in [(first, one), (first.other(), other)] {
+        let difference = Difference::between(kept.as_ref(), seen.as_ref(), now);
+        if difference.is_empty() {
+            continue;
+        }
+        let (written, removed) = difference.edits(kept.as_ref(), now);
+        changes.push(StoreChange { store: name(side), written, removed, deletes_key: kept.is_none() });
+        if writes {
+            write(shared, side, key, seen, kept.clone()).await?;
+        }
+    }
+    Ok(changes)
+}
+
+async fn write(
+    shared: &MirrorShared,
+    side: Side,
+    key: &str,
+    seen: Option<Value>,
+    with: Option<Value>,
+) -> Result<(), StoreError> {
+    let store = shared.side(side);
+    let mut overwrite = match (seen, with) {
+        (Some(seen), with) => Overwrite { seen, with },
+        (None, Some(with)) => return store.join(key, with).await.map(drop),
+        (None, None) => return Ok(()),
+    };
+    // Gossip cannot replace a value without displacing concurrent writes, which its writers were told had succeeded.
+    if store.name() == StoreKind::Memberlist && side == shared.views.borrow().primary {
+        overwrite = overwrite.by_tombstones(shared.env.now());
+    }
+    overwrite::run(&*store, key, &overwrite, &shared.env).await
+}
