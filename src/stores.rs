@@ -13,6 +13,7 @@ pub mod etcd;
 pub mod memory;
 pub(crate) mod read_only;
 mod remote;
+pub(crate) mod rooted;
 mod target;
 pub(crate) mod timed;
 pub(crate) mod write_locks;

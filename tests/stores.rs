@@ -11,5 +11,6 @@ mod etcd;
 mod json_values;
 mod memory;
 mod quorum_loss;
+mod root;
 mod settings;
 mod write_confirmation;

@@ -25,6 +25,7 @@ impl ConfigReport {
     pub(crate) fn of(config: &Config) -> Self {
         let (oversized, mut warnings) = (lengths::problems(config), config.warnings());
         warnings.retain(|warning| !oversized.contains(warning));
+        warnings.extend(validate::root::advice(config));
         let mut report = Self { problems: validate::problems(config), warnings, unchecked: Vec::new() };
         report.problems.extend(oversized);
         report.runtime_files(config);

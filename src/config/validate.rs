@@ -7,6 +7,7 @@ mod memberlist;
 mod partitions;
 pub(super) mod placeholders;
 mod rings;
+pub(super) mod root;
 mod stores;
 pub(super) mod stray_characters;
 mod tls;
@@ -48,6 +49,7 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     memberlist::problems(&config.memberlist, &mut found);
     memberlist::zone(config, &mut found);
     stores::problems(config, &mut found);
+    root::problems(config, &mut found);
     rings::problems(config, &mut found);
     partitions::problems(config, &mut found);
     runtime_config(&config.runtime_config, &mut found);

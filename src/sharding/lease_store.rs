@@ -10,7 +10,8 @@ use crate::stores::backend::{Backend, Guarded, SharedBackend};
 
 /// The store that holds a table's leases: the node's own store, or any linearizable [`Backend`].
 ///
-/// Every backend converts into it. All instances of a table must use the same store.
+/// Every backend converts into it. All instances of a table must use the same store. The keys of the leases begin
+/// with `kv.root` in any backend.
 #[derive(Clone)]
 pub struct LeaseStore(Option<SharedBackend>);
 

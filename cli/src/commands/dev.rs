@@ -9,13 +9,11 @@
 //! | `dev/settings.rs` | builds the configuration of a node |
 //! | `dev/ports.rs` | reserves the ports of a killed node |
 //! | `dev/old_store.rs` | checks and cleans the store that a rehearsed migration starts from |
-//! | `dev/isolation.rs` | keeps the nodes inside their key prefix on a shared server |
 //! | `dev/control.rs` | carries `annulus dev kill` and `restart` to the running cluster |
 //! | `dev/overview.rs` | describes the cluster once it is ready |
 
 mod cluster;
 mod control;
-mod isolation;
 mod old_store;
 mod overview;
 mod ports;

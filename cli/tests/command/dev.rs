@@ -140,10 +140,15 @@ fn a_migration_is_rehearsed_in_memory() {
 fn rehearse_on_server(store: &str, address: &str, keys: impl Fn() -> Vec<String>) {
     let (cluster, overview) = DevCluster::start(&format!("--{store} {address}"));
     let prefix = overview["prefix"].as_str().unwrap();
-    assert_fails(&cluster.run(r#"kv put annulus/kv/other {"a":1}"#), 1, "outside this cluster's prefix");
-    rehearse(&cluster, store, &format!("{prefix}kv/settings"));
+    cluster.json(&format!("kv delete {FOREIGN_KEY}"));
+    let inspected = cluster.run(&format!("inspect --{store} {address} --root {prefix} --window 0s --output json"));
+    let inspected: Value = serde_json::from_slice(&inspected.stdout).unwrap();
+    assert_eq!(column(&inspected["rings"], "key"), ["collectors/ring"]);
+    rehearse(&cluster, store, FOREIGN_KEY);
     let (own, foreign): (Vec<_>, Vec<_>) = keys().into_iter().partition(|key| key.starts_with(prefix));
-    assert!(own.contains(&format!("{prefix}ring")), "{own:?}");
+    for key in ["collectors/ring", "collectors/annulus-migration/decisions", FOREIGN_KEY] {
+        assert!(own.contains(&format!("{prefix}{key}")), "{own:?}");
+    }
     assert_eq!(foreign, [FOREIGN_KEY]);
     assert_eq!(cluster.stop("TERM"), Some(0));
     assert_eq!(keys(), [FOREIGN_KEY]);

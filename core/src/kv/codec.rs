@@ -160,6 +160,8 @@ pub struct Codecs {
     registered: AtomicU64,
     faults: Arc<Faults>,
     guests: RwLock<Guests>,
+    /// The root and the underlying registry, if this is a view from [`Codecs::under_root`].
+    view: Option<(String, Arc<Self>)>,
 }
 
 /// Maximum number of unregistered keys that are relayed.
@@ -173,6 +175,14 @@ struct Guests {
 }
 
 impl Codecs {
+    /// Returns a view for a store whose keys begin with `root`. The view supports only [`Codecs::for_key`], which
+    /// removes the root and looks up the rest in this registry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn under_root(self: &Arc<Self>, root: &str) -> Self {
+        Self { view: Some((root.to_owned(), self.clone())), ..Self::default() }
+    }
+
     /// Registers `codec` for every key that begins with `prefix`. The longest matching prefix wins; registering the
     /// same prefix again replaces its codec.
     pub fn register(&self, prefix: &str, codec: Arc<dyn Codec>) {
@@ -256,7 +266,10 @@ impl Codecs {
     /// Returns the codec for a key. The returned codec converts panics of the registered codec into errors.
     #[must_use]
     pub fn for_key(&self, key: &str) -> Option<Arc<dyn Codec>> {
-        self.of_key(key).map(|codec| codec as Arc<dyn Codec>)
+        match &self.view {
+            Some((root, codecs)) => codecs.for_key(key.strip_prefix(root)?),
+            None => self.of_key(key).map(|codec| codec as Arc<dyn Codec>),
+        }
     }
 
     /// Returns `true` if a migration copies this key: it has a codec and is not gossip-only.

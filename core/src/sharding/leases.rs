@@ -340,7 +340,8 @@ impl Leases {
         (is_another || is_lower || table.epoch_sum() < floor).then(|| {
             "the lease table is older than one that was already in use, so the store was wiped or restored from a \
              backup. No shard runs here, because epochs would repeat. Put the latest table back, or stop all \
-             instances, reset the epochs stored with your data, and start them again"
+             instances, reset the epochs stored with your data, and start them again. A node with another kv.root \
+             than its peers also reports this"
                 .to_owned()
         })
     }

@@ -46,7 +46,7 @@ fn send_directly(registry: &Registry, key: &str, delta: &Value, recipients: &[St
 
 pub(super) async fn request(table: Arc<Table>, request: Request) {
     let Some(backend) = &table.leases else { return };
-    let (lane, key) = (request.lane, format!("{}-leases/{}/{}", table.ring.key, table.name, request.lane.key()));
+    let (lane, key) = (request.lane, format!("{}{}", table.lease_prefix, request.lane.key()));
     let response = perform(backend, &key, request).await;
     table.send(Input::Store(lane, response.unwrap_or_else(|error| Response::Failed(format!("key {key}: {error}")))));
 }

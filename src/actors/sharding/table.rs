@@ -64,6 +64,8 @@ pub(crate) struct Table {
     /// The subject of the table's problems.
     pub(super) subject: String,
     pub(super) leases: Option<Guarded>,
+    /// The prefix of the keys in `leases`. It includes `kv.root`, because leases bypass the node's store.
+    pub(super) lease_prefix: String,
     pub(super) clock: Arc<LeaseClock>,
     pub(crate) machine: Mutex<ShardMachine>,
     pub(crate) owners: ArcSwap<ShardTable>,
@@ -100,6 +102,7 @@ impl Table {
         let machine = ShardMachine::new(clock.now(), config.clone());
         let table = Self {
             key: format!("{}-shards/{}", ring.key, config.name),
+            lease_prefix: format!("{}{}-leases/{}/", registry.config.kv.root, ring.key, config.name),
             subject: format!("{}/{}", ring.name, config.name),
             shards: config.shards,
             own_id: config.own.id,

@@ -46,6 +46,7 @@ use crate::actors::transport::tls::certificates::Expiries;
 use crate::config::runtime::RuntimeLoader;
 use crate::config::{Config, JSON_PREFIX, StoreKind, StoreName};
 use crate::stores::read_only::ReadOnlyStore;
+use crate::stores::rooted::RootedStore;
 use crate::stores::timed::{BOTH_STORES, NodeStore, PRIMARY, Requests, SECONDARY};
 use crate::task;
 use crate::transport::Transport;
@@ -86,10 +87,10 @@ impl System {
         let (requests, mut others) = (Arc::<Requests>::default(), Vec::new());
         let mut monitors = Vec::new();
         for name in config.kv.names().into_iter().filter(|name| *name != StoreKind::Memberlist) {
-            let store = match extras.backends.get(name) {
-                Some(backend) => open_custom_store(name, backend, &config, &env, &codecs)?,
-                None => open_non_gossip_store(name.kind(), &config, &env, &codecs, &memory, &requests, &mut monitors)?,
-            };
+            let store = RootedStore::open(&config.kv.root, &codecs, |codecs| match extras.backends.get(name) {
+                Some(backend) => open_custom_store(name, backend, &config, &env, codecs),
+                None => open_non_gossip_store(name.kind(), &config, &env, codecs, &memory, &requests, &mut monitors),
+            })?;
             others.push((name, ReadOnlyStore::wrap_if(config.node.observer, store)));
         }
 

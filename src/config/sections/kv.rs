@@ -24,7 +24,10 @@ section! {
     pub struct KvConfig {
         /// Store that holds the rings. multi uses two stores, for a migration. etcd needs the etcd feature.
         pub store: StoreKind = StoreKind::Memberlist,
-        /// Prefix added to every ring key. With Consul, it must not begin with a slash.
+        /// Prefix of all the cluster's keys in every store except gossip, such as prod/. It separates clusters that
+        /// share a store. Must end with a slash and be the same on every node. Changing it does not move stored keys.
+        pub root: String,
+        /// Prefix added to every ring key, but not to the keys of values. With Consul, it must not begin with a slash.
         pub prefix: String = "collectors/".to_owned(),
         /// Consul client settings.
         pub consul: ConsulConfig,
@@ -281,6 +284,7 @@ fn joined(kind: StoreKind, custom: Option<StoreName>) -> StoreName {
 #[serde(default, deny_unknown_fields)]
 struct KvSettings {
     store: StoreName,
+    root: String,
     prefix: String,
     consul: ConsulConfig,
     etcd: EtcdConfig,
@@ -294,15 +298,15 @@ impl Default for KvSettings {
 }
 
 impl From<KvConfig> for KvSettings {
-    fn from(KvConfig { store, prefix, consul, etcd, multi, custom }: KvConfig) -> Self {
-        Self { store: joined(store, custom), prefix, consul, etcd, multi }
+    fn from(KvConfig { store, root, prefix, consul, etcd, multi, custom }: KvConfig) -> Self {
+        Self { store: joined(store, custom), root, prefix, consul, etcd, multi }
     }
 }
 
 impl From<KvSettings> for KvConfig {
-    fn from(KvSettings { store, prefix, consul, etcd, multi }: KvSettings) -> Self {
+    fn from(KvSettings { store, root, prefix, consul, etcd, multi }: KvSettings) -> Self {
         let (store, custom) = split(store);
-        Self { store, prefix, consul, etcd, multi, custom }
+        Self { store, root, prefix, consul, etcd, multi, custom }
     }
 }
 

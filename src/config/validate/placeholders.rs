@@ -156,7 +156,7 @@ pub(crate) fn warnings(config: &Config) -> Vec<ConfigProblem> {
         .collect()
 }
 
-fn texts(config: &Config) -> [(&'static str, &String); 18] {
+fn texts(config: &Config) -> [(&'static str, &String); 19] {
     let (m, kv) = (&config.memberlist, &config.kv);
     [
         ("node.id", &config.node.id),
@@ -167,6 +167,7 @@ fn texts(config: &Config) -> [(&'static str, &String); 18] {
         ("memberlist.cluster_label", &m.cluster_label),
         ("memberlist.zone_aware_routing.instance_availability_zone", &m.zone_aware_routing.instance_availability_zone),
         ("memberlist.tls_server_name", &m.tls_server_name),
+        ("kv.root", &kv.root),
         ("kv.prefix", &kv.prefix),
         ("kv.consul.host", &kv.consul.host),
         ("kv.consul.datacenter", &kv.consul.datacenter),

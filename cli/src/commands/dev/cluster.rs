@@ -9,7 +9,6 @@ use anyhow::{Context, bail};
 use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
-use super::isolation;
 use super::old_store::OldStore;
 use super::ports::Reservation;
 use super::settings::{self, Identity, RING};
@@ -133,9 +132,8 @@ impl Cluster {
         let config = settings::config(&slot.identity, &seeds, size, self.directory.path(), self.old_store.as_ref());
         let builder = Node::builder(config.context(failed.clone())?).http_by_host().revision(env!("ANNULUS_REVISION"));
         let started = match &self.old_store {
-            None => builder.start().await,
+            None | Some(OldStore::Server(_)) => builder.start().await,
             Some(OldStore::InMemory(memory)) => builder.memory_store(memory.clone()).start().await,
-            Some(OldStore::Server(server)) => isolation::start(builder, &server.prefix).await,
         };
         let node = started.context(failed)?;
         slot.identity.gossip = node.gossip_addr().unwrap_or(slot.identity.gossip);

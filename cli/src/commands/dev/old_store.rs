@@ -27,7 +27,7 @@ pub(super) enum OldStore {
     Server(Server),
 }
 
-/// A Consul or etcd server, and the cluster's key prefix on it.
+/// A Consul or etcd server, and the cluster's key prefix (`kv.root`) on it.
 pub(super) struct Server {
     pub(super) address: String,
     pub(super) prefix: String,

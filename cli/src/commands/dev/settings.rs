@@ -76,7 +76,7 @@ pub(super) fn config(
     }
     if let Some(OldStore::Server(server)) = old_store {
         let key = if server.kind() == StoreKind::Consul { "kv.consul.host" } else { "kv.etcd.endpoints" };
-        settings.extend([format!("{key}={}", server.address), format!("kv.prefix={}", server.prefix)]);
+        settings.extend([format!("{key}={}", server.address), format!("kv.root={}", server.prefix)]);
     }
     Ok(settings.into_iter().fold(Config::loader(), |loader, setting| loader.set(setting)).load()?.config)
 }

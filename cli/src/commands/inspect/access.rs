@@ -23,6 +23,10 @@ const GOSSIP: &str = "Gossip";
 /// Options that replace or complete the addresses in the processes' configuration.
 #[derive(Debug, clap::Args)]
 pub(super) struct AccessArgs {
+    /// The kv.root of an Annulus cluster in --consul or --etcd. Keys in other options and in the output omit it.
+    #[arg(long, value_name = "ROOT", value_parser = root)]
+    root: Option<String>,
+
     /// Consul's address, as HOST:PORT or a URL. Replaces the address in the processes' configuration.
     #[arg(long, value_name = "ADDRESS", help_heading = CONSUL)]
     consul: Option<String>,
@@ -99,6 +103,10 @@ enum Transport {
     Memberlist,
 }
 
+fn root(text: &str) -> Result<String, String> {
+    if text.ends_with('/') { Ok(text.to_owned()) } else { Err("must end with a slash, as kv.root does".to_owned()) }
+}
+
 fn label(text: &str) -> Result<Label, String> {
     Label::new(text).map_err(|error| error.to_string())
 }
@@ -125,6 +133,7 @@ impl Access {
         if !args.etcd.is_empty() {
             servers.push(Rc::new(args.etcd_server(timeout).context("--etcd")?));
         }
+        ensure!(args.root.is_none() || !servers.is_empty(), "--root applies only to --consul and --etcd; pass one");
         let mut keyring = Keyring::default();
         if !args.gossip.is_empty() {
             let key = secret(args.gossip_key_file.as_deref(), "ANNULUS_GOSSIP_KEY")?;
@@ -178,7 +187,7 @@ impl AccessArgs {
             ..ConsulOptions::default()
         });
         let reader = reader.map_err(|error| anyhow!(with_option_names(&error.to_string())))?;
-        Ok(Server::given(StoreKind::Consul, vec![host.to_owned()], reader, token))
+        Ok(Server::given(StoreKind::Consul, vec![host.to_owned()], self.root.clone(), reader, token))
     }
 
     fn etcd_server(&self, timeout: Duration) -> anyhow::Result<Server> {
@@ -206,7 +215,7 @@ impl AccessArgs {
             ..EtcdOptions::default()
         });
         let reader = reader.map_err(|error| anyhow!(with_option_names(&error.to_string())))?;
-        Ok(Server::given(StoreKind::Etcd, self.etcd.clone(), reader, password))
+        Ok(Server::given(StoreKind::Etcd, self.etcd.clone(), self.root.clone(), reader, password))
     }
 }
 

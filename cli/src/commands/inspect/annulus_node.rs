@@ -35,6 +35,8 @@ pub(super) struct NodeConfig {
 
 #[derive(Deserialize)]
 struct KvSection {
+    #[serde(default)]
+    root: String,
     prefix: String,
 }
 
@@ -54,9 +56,10 @@ pub(super) async fn inspect(context: &Context<'_>, found: Vec<Found>) -> Outcome
                     sources.entry(format!("{}{}", config.kv.prefix, ring.key)).or_insert((target, ring.name.as_str()));
                 }
                 if !config.partition_rings.is_empty() {
-                    context
-                        .contacts
-                        .note("to include partition rings, pass the store's address instead of a node's URL");
+                    let root = if config.kv.root.is_empty() { "" } else { " (for Consul or etcd, with --root)" };
+                    let note =
+                        format!("to include partition rings, pass the store's address{root} instead of a node's URL");
+                    context.contacts.note(&note);
                 }
             }
             Ok(Discovered::Dskit(_)) => {}

@@ -38,6 +38,8 @@ pub(super) fn with_option_names(error: &str) -> String {
 pub(super) struct Server {
     pub(super) kind: StoreKind,
     addresses: Vec<String>,
+    /// The value of `--root`, or empty. The keys that the methods accept and return omit it.
+    root: String,
     reader: StoreReader,
     /// The credential, which is removed from errors in case the server repeats it. `None` if the address is from a
     /// process's configuration.
@@ -46,8 +48,14 @@ pub(super) struct Server {
 
 impl Server {
     /// Describes a server from the command line.
-    pub(super) fn given(kind: StoreKind, addresses: Vec<String>, reader: StoreReader, secret: Secret) -> Self {
-        Self { kind, addresses, reader, secret: Some(secret) }
+    pub(super) fn given(
+        kind: StoreKind,
+        addresses: Vec<String>,
+        root: Option<String>,
+        reader: StoreReader,
+        secret: Secret,
+    ) -> Self {
+        Self { kind, addresses, root: root.unwrap_or_default(), reader, secret: Some(secret) }
     }
 
     /// Describes a server from a process's configuration. Requests to it carry no credentials.
@@ -82,7 +90,7 @@ impl Server {
         };
         let reader =
             reader.map_err(|error| unusable(&format!("is unusable ({})", with_option_names(&error.to_string()))))?;
-        Ok(Self { kind, addresses: server.addresses.clone(), reader, secret: None })
+        Ok(Self { kind, addresses: server.addresses.clone(), root: String::new(), reader, secret: None })
     }
 
     pub(super) fn addresses(&self) -> &[String] {
@@ -92,13 +100,15 @@ impl Server {
     /// Returns the encoded value of a key.
     pub(super) async fn get(&self, context: &Context<'_>, key: &str) -> Result<Option<Vec<u8>>, String> {
         context.contacts.announce(self.kind.as_str(), self.addresses.iter().cloned());
-        self.reader.get(key).await.map_err(|error| self.explain(&error.to_string()))
+        self.reader.get(&format!("{}{key}", self.root)).await.map_err(|error| self.explain(&error.to_string()))
     }
 
     /// Returns the keys under a prefix.
     pub(super) async fn list(&self, context: &Context<'_>, prefix: &str) -> Result<Vec<String>, String> {
         context.contacts.announce(self.kind.as_str(), self.addresses.iter().cloned());
-        self.reader.list(prefix).await.map_err(|error| self.explain(&error.to_string()))
+        let listed = self.reader.list(&format!("{}{prefix}", self.root)).await;
+        let keys = listed.map_err(|error| self.explain(&error.to_string()))?;
+        Ok(keys.iter().filter_map(|key| key.strip_prefix(&self.root)).map(str::to_owned).collect())
     }
 
     fn explain(&self, error: &str) -> String {
