@@ -13,7 +13,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD as BASE64;
 use hyper::Method;
 
-use crate::peer::{Agent, KEYS, Peer, RING, agent_binary};
+use crate::peer::{Agent, Peer, RING, agent_binary};
 use crate::{Options, http};
 
 /// The store that the ring starts in.
@@ -103,8 +103,6 @@ impl Timings {
 
 /// One position in the fleet. A restart replaces the node in it.
 pub struct Slot {
-    /// A unique name for this run of the demonstration.
-    pub run: String,
     pub id: String,
     pub zone: String,
     /// The node's runtime file. Each node has its own, as it would on a separate host.
@@ -129,7 +127,8 @@ pub struct Fleet {
     processes: bool,
     pub guided: bool,
     binary: tokio::sync::OnceCell<PathBuf>,
-    prefix: String,
+    /// The nodes' `kv.root`. It is unique to this run, because others may use the same Consul or etcd.
+    root: String,
 }
 
 impl Slot {
@@ -142,7 +141,6 @@ impl Slot {
 impl Fleet {
     pub fn prepare(options: &Options) -> anyhow::Result<Self> {
         let directory = tempfile::Builder::new().prefix("annulus-demo-").tempdir()?;
-        let run = format!("annulus-demo-{}-{:x}", std::process::id(), started());
         let (mut slots, mut ports) = (Vec::new(), free_ports());
         let mut free_port = || ports.next().context("no port is free for both UDP and TCP");
         for number in 1..=options.nodes {
@@ -150,7 +148,6 @@ impl Fleet {
             let runtime_file = directory.path().join(format!("{id}.runtime.yaml"));
             std::fs::write(&runtime_file, "multi_kv_config: {}\n")?;
             slots.push(Arc::new(Slot {
-                run: run.clone(),
                 id,
                 runtime_file,
                 zone: format!("zone-{}", ["a", "b", "c"][usize::from(number - 1) % 3]),
@@ -171,7 +168,7 @@ impl Fleet {
             processes: options.processes,
             guided: options.guided,
             binary: tokio::sync::OnceCell::new(),
-            prefix: format!("{run}/"),
+            root: format!("annulus-demo-{}-{:x}/", std::process::id(), started()),
         })
     }
 
@@ -192,22 +189,20 @@ impl Fleet {
 
     /// Deletes this run's keys from Consul or etcd.
     pub async fn clean_up(&self) -> anyhow::Result<()> {
-        for prefix in [self.prefix.clone(), format!("{KEYS}{}", self.prefix)] {
-            match &self.old {
-                OldStore::Memory => return Ok(()),
-                OldStore::Consul(host) => {
-                    http::request(Method::DELETE, &format!("http://{host}/v1/kv/{prefix}?recurse"), None).await?;
+        let root = &self.root;
+        match &self.old {
+            OldStore::Memory => {}
+            OldStore::Consul(host) => {
+                http::request(Method::DELETE, &format!("http://{host}/v1/kv/{root}?recurse"), None).await?;
+            }
+            OldStore::Etcd(host) => {
+                // Delete the root's key range through etcd's JSON gateway. The range ends at the incremented root.
+                let mut end = root.clone().into_bytes();
+                if let Some(last) = end.last_mut() {
+                    *last += 1;
                 }
-                OldStore::Etcd(host) => {
-                    // Delete the prefix's key range through etcd's JSON gateway. The range ends at the incremented
-                    // prefix.
-                    let mut end = prefix.clone().into_bytes();
-                    if let Some(last) = end.last_mut() {
-                        *last += 1;
-                    }
-                    let range = serde_json::json!({ "key": BASE64.encode(&prefix), "range_end": BASE64.encode(&end) });
-                    http::request(Method::POST, &format!("http://{host}/v3/kv/deleterange"), Some(&range)).await?;
-                }
+                let range = serde_json::json!({ "key": BASE64.encode(root), "range_end": BASE64.encode(&end) });
+                http::request(Method::POST, &format!("http://{host}/v3/kv/deleterange"), Some(&range)).await?;
             }
         }
         Ok(())
@@ -258,7 +253,7 @@ impl Fleet {
              memberlist:\n  bind_addr: [127.0.0.1]\n  bind_port: {gossip}\n  join_members: {join:?}\n\
              \x20 cluster_label: demo\n  gossip_interval: 100ms\n  probe_interval: {probe}\n  probe_timeout: {timeout}\n\
              \x20 suspicion_mult: 3\n  leave_timeout: 5s\n\
-             kv:\n  prefix: {prefix}\n{store}{server}\n\
+             kv:\n  root: {root}\n{store}{server}\n\
              rings:\n  - name: {RING}\n    key: ring\n    replication_factor: 3\n    zone_awareness_enabled: true\n\
              \x20   num_tokens: 128\n    heartbeat_period: {beat}\n    heartbeat_timeout: {beat_timeout}\n\
              \x20   min_ready_duration: 0s\n    unregister_on_shutdown: false\n    auto_forget_unhealthy_periods: 1\n\
@@ -271,7 +266,7 @@ impl Fleet {
             http = slot.http_port,
             probe = millis(t.probe_interval),
             timeout = millis(t.probe_interval / 2),
-            prefix = self.prefix,
+            root = self.root,
             beat = millis(t.heartbeat_period),
             beat_timeout = millis(t.heartbeat_timeout),
             runtime = slot.runtime_file.display(),

@@ -23,8 +23,15 @@ pub async fn request(method: Method, url: &str, json: Option<&Value>) -> anyhow:
         .body(Full::new(Bytes::from(body)))?;
     let (status, body) =
         tokio::time::timeout(REQUEST_TIMEOUT, exchange(request)).await.context("the request timed out")??;
-    anyhow::ensure!(status.is_success(), "{status}: {}", String::from_utf8_lossy(&body));
+    if !status.is_success() {
+        return Err(anyhow::anyhow!("{}", String::from_utf8_lossy(&body)).context(status));
+    }
     Ok(body)
+}
+
+/// Returns whether a request failed with status 404.
+pub fn is_not_found(error: &anyhow::Error) -> bool {
+    error.downcast_ref() == Some(&StatusCode::NOT_FOUND)
 }
 
 async fn exchange(request: Request<Full<Bytes>>) -> anyhow::Result<(StatusCode, Bytes)> {

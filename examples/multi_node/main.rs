@@ -1,8 +1,9 @@
 //! A demonstration of a live migration. Five nodes move their ring from an old store to gossip, with a rollback half
 //! way. Then one node is killed and one actor panics.
 //!
-//! Every node runs lookups and compare-and-swaps throughout. At the end, a checker verifies that every acknowledged
-//! write is still there. The exit status is 1 if an operation failed or anything was lost.
+//! Every node runs lookups, compare-and-swaps and removals throughout. At the end, a checker verifies that every
+//! acknowledged write is still there, and that removed data stayed removed. The exit status is 1 if an operation or a
+//! check failed.
 //!
 //! ```text
 //! cargo run --release -p annulus --example multi_node
@@ -32,6 +33,7 @@
 //! | `peer.rs` | one node, in this process or as an `annulus agent` |
 //! | `http.rs` | HTTP requests to agents and to the old store |
 //! | `workload.rs` | lookups, writes, and the checks for lost writes and instances |
+//! | `removals.rs` | removals of entries and keys, and the check that they stay removed |
 //! | `screen.rs` | terminal output |
 
 #![allow(unreachable_pub, reason = "a binary has no public API")]
@@ -43,6 +45,7 @@ mod flip;
 mod guided;
 mod http;
 mod peer;
+mod removals;
 mod scenario;
 mod screen;
 mod workload;
@@ -59,7 +62,8 @@ use crate::screen::Screen;
 /// Demonstrates a live migration of a hash ring from an old store to gossip.
 ///
 /// Five nodes migrate their ring, with a rollback half way. Then one node is killed and one actor panics. Every node
-/// runs lookups and writes throughout. The exit status is 1 if an operation failed or anything was lost.
+/// runs lookups, writes and removals throughout. The exit status is 1 if an operation failed, anything was lost, or
+/// removed data returned.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "multi_node", after_help = "Set RUST_LOG=annulus=debug to see the logs of in-process nodes.")]
 struct Options {

@@ -28,7 +28,7 @@ use crate::http;
 pub const RING: &str = "ingester";
 
 /// The key prefix that the workload writes to.
-pub const KEYS: &str = annulus::JSON_PREFIX;
+const KEYS: &str = annulus::JSON_PREFIX;
 
 pub enum Peer {
     Local(Node),
@@ -66,8 +66,8 @@ impl Peer {
         }
     }
 
-    /// Writes one map entry by compare-and-swap, and waits for the acknowledgement.
-    pub async fn write(&self, key: &str, entry: &str, value: u64) -> anyhow::Result<()> {
+    /// Writes one map entry by compare-and-swap, and waits for the acknowledgement. `None` removes the entry.
+    pub async fn write(&self, key: &str, entry: &str, value: Option<u64>) -> anyhow::Result<()> {
         match self {
             Self::Local(node) => {
                 let entry = entry.to_owned();
@@ -75,7 +75,10 @@ impl Peer {
                 let outcome = kv
                     .cas(key, move |map: Option<LwwMap<Value>>| {
                         let mut map = map.unwrap_or_default();
-                        map.insert(Now::read(), entry.as_str(), json!(value));
+                        match value {
+                            Some(value) => map.insert(Now::read(), entry.as_str(), json!(value)),
+                            None => _ = map.remove(Now::read(), entry.as_str()),
+                        }
                         Ok(Some(map))
                     })
                     .await?;
@@ -86,7 +89,17 @@ impl Peer {
         }
     }
 
-    /// Returns all entries of a map.
+    /// Deletes a key, and waits for the acknowledgement.
+    pub async fn delete(&self, key: &str) -> anyhow::Result<()> {
+        match self {
+            Self::Local(node) => Ok(node.kv::<LwwMap<Value>>(KEYS).delete(key).await?),
+            Self::Agent(agent) => {
+                agent.request(Method::DELETE, &format!("/api/v1/kv/{KEYS}{key}"), None).await.map(drop)
+            }
+        }
+    }
+
+    /// Returns all entries of a map. A missing key has none.
     pub async fn read(&self, key: &str) -> anyhow::Result<BTreeMap<String, u64>> {
         match self {
             Self::Local(node) => {
@@ -94,7 +107,10 @@ impl Peer {
                 Ok(map.iter().filter_map(|(entry, value)| Some((entry.to_owned(), value.as_u64()?))).collect())
             }
             Self::Agent(agent) => {
-                let found: StoreEntry = agent.get(&format!("/api/v1/kv/{KEYS}{key}")).await?;
+                let found: StoreEntry = match agent.get(&format!("/api/v1/kv/{KEYS}{key}")).await {
+                    Err(error) if http::is_not_found(&error) => return Ok(BTreeMap::new()),
+                    found => found?,
+                };
                 let entries = found.value.as_object().context("no entries in the answer")?.iter();
                 Ok(entries.filter_map(|(entry, slot)| Some((entry.clone(), slot["value"].as_u64()?))).collect())
             }

@@ -36,7 +36,7 @@ pub async fn run(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<Su
         slot.settled.store(true, Ordering::Release);
     }
     screen.log(&format!("each node serves live status pages; {} is at {}", fleet.slots[0].id, fleet.slots[0].page()));
-    screen.log("every node sees the whole ring; lookups and writes now run until the end");
+    screen.log("every node sees the whole ring; lookups, writes and removals now run until the end");
     let mut workload = Workload::start(&fleet.slots);
     let ticker = tokio::spawn(show_status(fleet.clone(), workload.counts.clone(), screen.clone()));
     pause(&fleet).await;
@@ -78,10 +78,11 @@ pub async fn run(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<Su
     panic(&fleet, &workload, &screen).await?;
     pause(&fleet).await;
 
-    workload.stop().await;
+    let removals = workload.stop().await?;
     ticker.abort();
-    screen.heading("checking that every acknowledged write is still there");
+    screen.heading("checking that every acknowledged write is still there, and that removed data stayed removed");
     summary.lost_writes = workload.lost_writes(&fleet.live_slots(), Duration::from_secs(20)).await?;
+    removals.finish(&fleet.live_slots(), &mut summary).await?;
     for slot in fleet.live_slots() {
         summary.actor_restarts += peer(&slot)?.restarts().await?;
     }
@@ -101,6 +102,10 @@ pub async fn run(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<Su
     summary.outbox_max = counts.outbox_max.load(Ordering::Relaxed);
     summary.phase = "done".to_owned();
     screen.log(&format!("{} writes were acknowledged, {} are missing", summary.cas, summary.lost_writes));
+    screen.log(&format!(
+        "{} entries were removed and {} keys deleted, {} came back",
+        summary.entries_removed, summary.keys_deleted, summary.removals_undone
+    ));
     if serve {
         screen.log(&format!("the nodes keep running until Ctrl-C; open {}", fleet.slots[0].page()));
         tokio::signal::ctrl_c().await?;

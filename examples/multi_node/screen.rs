@@ -28,16 +28,27 @@ pub struct Summary {
     pub outbox_max: u64,
     pub detect_ms: u64,
     pub actor_restarts: u64,
+    pub entries_removed: u64,
+    pub keys_deleted: u64,
+    /// The number of removed entries and deleted keys that a node read again.
+    pub removals_undone: u64,
     pub lost_writes: u64,
 }
 
 impl Summary {
     /// Returns whether the migration finished with no failures or losses.
     pub fn succeeded(&self) -> bool {
-        let zeros =
-            [self.lookups_failed, self.cas_failed, self.owners_changed_by_flip, self.instances_lost, self.lost_writes];
+        let zeros = [
+            self.lookups_failed,
+            self.cas_failed,
+            self.owners_changed_by_flip,
+            self.instances_lost,
+            self.lost_writes,
+            self.removals_undone,
+        ];
         let same = self.parity_before_flip && self.ownership_delta == 0.0;
-        zeros.iter().all(|count| *count == 0) && same && self.lookups > 0 && self.cas > 0 && self.phase == "done"
+        let worked = [self.lookups, self.cas, self.entries_removed, self.keys_deleted].iter().all(|count| *count > 0);
+        zeros.iter().all(|count| *count == 0) && same && worked && self.phase == "done"
     }
 }
 
@@ -122,6 +133,9 @@ impl Screen {
             ("owners changed by the flip", must_be_zero(summary.owners_changed_by_flip)),
             ("instances lost", must_be_zero(summary.instances_lost)),
             ("acknowledged writes lost", must_be_zero(summary.lost_writes)),
+            ("entries removed", summary.entries_removed.to_string()),
+            ("keys deleted", summary.keys_deleted.to_string()),
+            ("removals undone", must_be_zero(summary.removals_undone)),
             ("stores before the flip", if summary.parity_before_flip { "equal" } else { "NOT EQUAL" }.to_owned()),
             ("ownership difference", format!("{:.2} %", 100.0 * summary.ownership_delta)),
             ("slowest flip", format!("{} ms", summary.flip_ms_max)),

@@ -1,4 +1,4 @@
-//! The workload that runs on every node throughout: lookups, compare-and-swaps and a check for missing instances.
+//! The workload that runs on every node throughout: lookups, writes, removals and a check for missing instances.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,6 +9,7 @@ use annulus::{Operation, key_hash};
 
 use crate::fleet::Slot;
 use crate::peer::{Peer, RING};
+use crate::removals::Removals;
 
 /// Counts of operations and failures.
 #[derive(Default)]
@@ -24,7 +25,7 @@ pub struct Counts {
 }
 
 impl Counts {
-    fn failed(&self, counter: &AtomicU64, what: String) {
+    pub fn failed(&self, counter: &AtomicU64, what: String) {
         counter.fetch_add(1, Ordering::Relaxed);
         if let Ok(mut failures) = self.failures.lock()
             && failures.len() < 20
@@ -46,17 +47,20 @@ pub struct Workload {
     pub lost_instances: Arc<Mutex<BTreeSet<(String, String)>>>,
     stop: Arc<AtomicBool>,
     tasks: Vec<tokio::task::JoinHandle<()>>,
+    removals: tokio::task::JoinHandle<Removals>,
 }
 
 impl Workload {
     /// Starts the workload on all nodes.
     pub fn start(slots: &[Arc<Slot>]) -> Self {
+        let (counts, acknowledged, stop): (Arc<Counts>, Acknowledged, Arc<AtomicBool>) = Default::default();
         let mut workload = Self {
-            counts: Arc::default(),
-            acknowledged: Arc::default(),
+            removals: tokio::spawn(Removals::run(slots.to_vec(), counts.clone(), acknowledged.clone(), stop.clone())),
+            counts,
+            acknowledged,
             expected: Arc::new(Mutex::new(slots.iter().map(|slot| slot.id.clone()).collect())),
             lost_instances: Arc::default(),
-            stop: Arc::default(),
+            stop,
             tasks: Vec::new(),
         };
         for slot in slots {
@@ -81,12 +85,13 @@ impl Workload {
         workload
     }
 
-    /// Stops the workload and waits for operations in flight.
-    pub async fn stop(&mut self) {
+    /// Stops the workload and waits for operations in flight. Returns the removals, for their final check.
+    pub async fn stop(&mut self) -> anyhow::Result<Removals> {
         self.stop.store(true, Ordering::Release);
         for task in self.tasks.drain(..) {
             let _ = task.await;
         }
+        Ok((&mut self.removals).await?)
     }
 
     /// Waits until every node has every acknowledged write, or until the timeout. Returns the highest number of writes
@@ -146,7 +151,7 @@ async fn look_up(slot: Arc<Slot>, counts: Arc<Counts>, stop: Arc<AtomicBool>) {
                     Ok(owners) if !owners.is_empty() => _ = counts.lookups.fetch_add(1, Ordering::Relaxed),
                     _ if slot.killed.load(Ordering::Acquire) => return,
                     Ok(_) => counts.failed(&counts.lookups_failed, format!("{}: no owner", slot.id)),
-                    Err(error) => counts.failed(&counts.lookups_failed, format!("{}: lookup: {error}", slot.id)),
+                    Err(error) => counts.failed(&counts.lookups_failed, format!("{}: lookup: {error:#}", slot.id)),
                 }
             }
         }
@@ -162,10 +167,9 @@ async fn write(slot: Arc<Slot>, counts: Arc<Counts>, acknowledged: Acknowledged,
         let _working = slot.working.read().await;
         let Some(peer) = slot.peer.load_full().filter(|_| slot.settled.load(Ordering::Acquire)) else { continue };
         number += 1;
-        // Each run uses its own keys, because a shared Consul may hold writes from an earlier run.
-        let key = format!("{}/writes-{:04}", slot.run, started.elapsed().as_secs());
+        let key = format!("writes-{:04}", started.elapsed().as_secs());
         let entry = format!("{}-{number}", slot.id);
-        match peer.write(&key, &entry, number).await {
+        match peer.write(&key, &entry, Some(number)).await {
             Ok(()) => {
                 counts.cas.fetch_add(1, Ordering::Relaxed);
                 if let Ok(mut acknowledged) = acknowledged.lock() {

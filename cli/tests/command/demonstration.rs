@@ -37,11 +37,22 @@ fn assert_nothing_was_lost(output: &Output) {
     assert!(output.status.success(), "exit {}: {stdout}\n{stderr}", output.status);
     assert_eq!(stdout.lines().count(), 1, "one object and nothing else: {stdout}");
     let summary: serde_json::Value = serde_json::from_str(&stdout).unwrap();
-    for must_be_zero in ["lookups_failed", "cas_failed", "owners_changed_by_flip", "instances_lost", "lost_writes"] {
+    for must_be_zero in
+        ["lookups_failed", "cas_failed", "owners_changed_by_flip", "instances_lost", "lost_writes", "removals_undone"]
+    {
         assert_eq!(summary[must_be_zero], 0, "{must_be_zero}: {summary}\n{stderr}");
     }
     assert_eq!((&summary["nodes"], &summary["phase"]), (&5.into(), &"done".into()));
-    for must_be_more in ["lookups", "cas", "flip_ms_max", "rollback_ms", "detect_ms", "actor_restarts"] {
+    for must_be_more in [
+        "lookups",
+        "cas",
+        "entries_removed",
+        "keys_deleted",
+        "flip_ms_max",
+        "rollback_ms",
+        "detect_ms",
+        "actor_restarts",
+    ] {
         assert!(summary[must_be_more].as_u64().unwrap() > 0, "{must_be_more}: {summary}");
     }
     assert_eq!(summary["parity_before_flip"], true, "{summary}");
