@@ -44,7 +44,7 @@ pub(crate) struct NodeArgs {
     node: Vec<String>,
 
     /// Also query every live member known to the nodes given with --node. For read-only commands: the admin token is
-    /// sent only to nodes given with --node.
+    /// sent only to nodes given with --node. For `migrate resolve`, select every key that differs instead.
     #[arg(long, global = true)]
     all: bool,
 
@@ -124,8 +124,13 @@ impl NodeArgs {
                 crate::output::log::print_stderr("annulus: --all is ignored: this command queries one node");
             });
         }
+        Ok(self.client_and_all()?.0)
+    }
+
+    /// Like [`Self::client`], for a command that gives `--all` its own meaning. Also returns whether that flag is set.
+    pub(crate) fn client_and_all(&self) -> anyhow::Result<(Client, bool)> {
         match self.node.as_slice() {
-            [node] => self.client_for(node),
+            [node] => Ok((self.client_for(node)?, self.all)),
             _ => bail!("this command queries one node: give --node once"),
         }
     }

@@ -129,6 +129,7 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/migration/parity" "compare the two stores" { GET migration::parity }
     "/api/v1/migration/preflight" "whether a flip is safe, and its blockers" { GET migration::preflight }
     "/api/v1/migration/restore" "copy missing data from the secondary store to the primary" { POST migration::restore }
+    "/api/v1/migration/resolve" "keep one store's version of a key, or discard the key" { POST migration::resolve }
     "/api/v1/migration/guide" "guided migration status, or move the fleet to another stage" {
         GET migration::guide, POST migration::lead
     }

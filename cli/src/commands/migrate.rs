@@ -1,12 +1,14 @@
 //! `annulus migrate`: runs and inspects a migration between stores.
 
 pub(crate) mod canary;
+mod confirm;
 pub(crate) mod guided;
 pub(crate) mod health_check;
 pub(crate) mod log;
 pub(crate) mod plan;
 pub(crate) mod preflight;
 pub(crate) mod promql;
+pub(crate) mod resolve;
 
 use std::fmt::Display;
 use std::process::ExitCode;
@@ -20,10 +22,13 @@ use reqwest::Method;
 
 use self::guided::{CanaryArgs, LeadArgs, with_next_steps};
 use self::health_check::CheckArgs;
+use self::resolve::ResolveArgs;
 use crate::client::{ApiResponse, FleetArgs, NodeArgs};
 use crate::output::table::Table;
 use crate::output::{Format, cell, date, millis, rollback};
 use annulus_core::plural::count;
+
+const PARITY: &str = "/api/v1/migration/parity";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
@@ -32,7 +37,7 @@ pub(crate) enum MigrateCommand {
     /// After `seal` or `finish`, shows when that happened and which steps remain.
     #[command(after_help = "Example:\n  annulus migrate status")]
     Status,
-    /// Read both stores and compare them. Exits with 1 if they differ.
+    /// Read both stores and compare them. Exits with 1 if they differ, or if some keys could not be compared.
     #[command(after_help = "Example:\n  annulus migrate parity")]
     Parity,
     /// Show the steps of a guided migration and anything that blocks it, without changing anything.
@@ -97,6 +102,17 @@ pub(crate) enum MigrateCommand {
     /// First make sure that the data belongs to this cluster: `annulus migrate parity` lists it.
     #[command(after_help = "Example:\n  annulus migrate restore --token-file admin.token")]
     Restore,
+    /// List the keys that differ between the stores, and keep one store's version of them or discard them.
+    ///
+    /// Without --keep or --discard, only lists the keys, and exits with 1 if there are any. To change keys, name them,
+    /// or use --all for every key that differs, except rings and shard tables. A key on which the stores agree is left
+    /// alone. On a terminal, the command asks for confirmation.
+    ///
+    /// First make sure that the keys belong to this cluster: removed entries cannot be recovered.
+    #[command(after_help = "Examples:\n  annulus migrate resolve\n  \
+        annulus migrate resolve --all --keep consul --dry-run --token-file admin.token\n  \
+        annulus migrate resolve annulus/kv/limits --discard --token-file admin.token")]
+    Resolve(ResolveArgs),
     /// Check whether a flip to the other store is safe, and list the blockers. Exits with 1 if it is not safe.
     ///
     /// Use --all or name every node with --node. Members that were not checked, and gates that are unknown, block the
@@ -125,11 +141,11 @@ impl MigrateCommand {
             Self::Plan { goal } => guided::plan(&target.client()?, goal, output).await,
             Self::Parity => {
                 let client = target.client()?;
-                let report: ApiResponse<Parity> = client.get("/api/v1/migration/parity").await?;
+                let report: ApiResponse<Parity> = client.get(PARITY).await?;
                 output.print(&with_next_steps(&client, &report, output).await, || {
                     parity(&report, report.store_names())
                 })?;
-                Ok(if report.compared.equal { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+                Ok(if report.compared.equal && report.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }
             Self::Restore => {
                 let path = "/api/v1/migration/restore";
@@ -138,6 +154,7 @@ impl MigrateCommand {
                     .print(&answer, || "restore started; `annulus migrate status` shows its progress\n".to_owned())?;
                 Ok(ExitCode::SUCCESS)
             }
+            Self::Resolve(resolve) => resolve.run(target, output).await,
             Self::Preflight { scope, overrides } => preflight::run(target, &scope, &overrides, output).await,
             Self::Mirror(lead) => lead.run(target, (Stage::Dual, false), output).await,
             Self::Backfill(lead) => lead.run(target, (Stage::Shadow, false), output).await,
@@ -305,10 +322,21 @@ struct Parity {
     not_compared: Ids,
     /// The error, if the keys for `not_compared` could not be listed.
     not_compared_error: Option<String>,
+    /// The differing keys that hold a ring or a shard table.
+    #[serde(default)]
+    membership_keys: Vec<String>,
 }
 
-fn parity(Parity { compared: report, not_compared, not_compared_error }: &Parity, names: StoreNames) -> String {
-    let verdict = match (report.equal, not_compared.count == 0 && not_compared_error.is_none()) {
+impl Parity {
+    /// Returns whether every key is known to have been compared.
+    const fn is_complete(&self) -> bool {
+        self.not_compared.count == 0 && self.not_compared_error.is_none()
+    }
+}
+
+fn parity(parity: &Parity, names: StoreNames) -> String {
+    let Parity { compared: report, not_compared, not_compared_error, .. } = parity;
+    let verdict = match (report.equal, parity.is_complete()) {
         (true, true) => "equal",
         (true, false) => "equal in the compared keys, UNKNOWN for the others",
         (false, _) => "DIFFERENT",

@@ -225,6 +225,9 @@ async fn differing_stores(client: &mut Client, fleet: &Fleet, runtime: &RuntimeF
         [2, 2, 0, 0],
         "field names of release 47145ca: {parity}"
     );
+    client.read(&["annulus migrate resolve", "annulus migrate resolve --all --keep inmemory --dry-run"]).await;
+    let discard = json!({ "key": "annulus/kv/a", "discard": true, "dry_run": true });
+    client.call("POST /api/v1/migration/resolve", "", Some(discard)).await;
     client.read(&["GET /api/v1/migration/preflight", "annulus migrate preflight", "annulus migrate plan"]).await;
     runtime.write(MIRROR);
     fleet.mirrored().await;

@@ -22,6 +22,7 @@ mod json_fields;
 mod migration_guide;
 mod observer;
 mod readme;
+mod resolve;
 mod reused_address;
 mod shards;
 mod subcommands;

@@ -2,11 +2,16 @@
 
 use ::http::StatusCode;
 use annulus_core::guide::Countdown;
+use annulus_core::ring::codec::RING_CODEC_ID;
+use annulus_core::ring::partition::PARTITION_RING_CODEC_ID;
+use annulus_core::sharding::BOARD_CODEC;
 
+use crate::config::StoreName;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::response::{Response, json, json_with_names};
-use crate::http::types::{GuideOrder, GuideStatus, Migration, Progress, RestoreBegun, Solo, StoreKind};
+use crate::http::types::{GuideOrder, GuideStatus, Migration, ParityReport, Progress, RestoreBegun, Solo, StoreKind};
+use crate::node::resolve::{Keep, ResolveError};
 use crate::node::{GuideError, Node};
 
 /// Maximum number of keys listed as not compared.
@@ -35,7 +40,9 @@ pub(crate) async fn history(call: Call) -> Result<Response, ApiError> {
 pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
     let report = call.node().parity().await.ok_or_else(single_store_error)?;
     let unread = |reason| ApiError::unavailable(format!("the stores cannot be compared: {reason}"));
-    let mut report = serde_json::json!(*report.map_err(unread)?);
+    let compared = report.map_err(unread)?;
+    let mut report = serde_json::json!(*compared);
+    report["membership_keys"] = membership_keys(call.node(), &compared).into();
     match call.node().unmirrored_keys().await.ok_or_else(single_store_error)? {
         Ok(keys) if keys.is_empty() => {}
         Ok(keys) => {
@@ -53,6 +60,13 @@ pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
     Ok(json_with_names(&report, call.node().store_names()))
 }
 
+/// Returns the differing keys that hold a ring, a partition ring or a shard table, which [`resolve`] refuses.
+fn membership_keys(node: &Node, report: &ParityReport) -> Vec<String> {
+    let (codecs, ids) = (node.codecs(), [RING_CODEC_ID, PARTITION_RING_CODEC_ID, BOARD_CODEC]);
+    let keys = report.only_primary.ids.iter().chain(&report.only_secondary.ids).chain(report.values.keys());
+    keys.filter(|key| codecs.for_key(key).is_some_and(|codec| ids.contains(&codec.id()))).cloned().collect()
+}
+
 pub(crate) async fn restore(call: Call) -> Result<Response, ApiError> {
     if call.node().is_observer() {
         return Err(ApiError::forbidden(
@@ -62,6 +76,41 @@ pub(crate) async fn restore(call: Call) -> Result<Response, ApiError> {
     match call.node().restore().await {
         true => Ok(json(&RestoreBegun { begun: true })),
         false => Err(single_store_error()),
+    }
+}
+
+/// The body of `POST /api/v1/migration/resolve`. Unknown fields are rejected, so that a misspelt `dry_run` cannot
+/// remove data.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ResolveRequest {
+    key: String,
+    keep: Option<StoreName>,
+    #[serde(default)]
+    discard: bool,
+    #[serde(default)]
+    dry_run: bool,
+}
+
+pub(crate) async fn resolve(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    let node = call.node();
+    node.migration().ok_or_else(single_store_error)?;
+    let ResolveRequest { key, keep, discard, dry_run } = serde_json::from_slice(&call.body).map_err(|error| {
+        ApiError::bad_request(format!(r#"the body must be JSON such as {{"key": "a/b", "keep": "consul"}}: {error}"#))
+    })?;
+    let keep = match (keep, discard) {
+        _ if key.is_empty() => return Err(ApiError::bad_request("the key is empty")),
+        (Some(store), false) => Keep::Store(store),
+        (None, true) => Keep::Nothing,
+        _ => return Err(ApiError::bad_request(r#"the body must have either "keep": STORE or "discard": true"#)),
+    };
+    let resolved = if dry_run { node.plan_resolution(&key, keep).await } else { node.resolve(&key, keep).await };
+    match resolved {
+        Ok(resolution) => Ok(json(&resolution)),
+        Err(ResolveError::Store(error)) => Err(error.into()),
+        Err(refused) if node.is_observer() && !dry_run => Err(ApiError::forbidden(refused.to_string())),
+        Err(refused) => Err(ApiError::conflict(refused.to_string())),
     }
 }
 

@@ -2,7 +2,7 @@
 //! fleet, and show its progress.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead, IsTerminal as _};
+use std::io;
 use std::ops::Deref;
 use std::process::ExitCode;
 use std::time::{Duration, Instant, SystemTime};
@@ -18,6 +18,7 @@ use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
 use super::canary::{CanarySelector, select};
+use super::confirm::{confirm, is_interactive};
 use super::health_check::Check;
 use super::plan::{MigrationPlan, current_stage, manual_steps};
 use crate::client::{ApiResponse, Client, NodeArgs};
@@ -113,7 +114,7 @@ impl LeadArgs {
 
     /// Seals the migration. On a terminal, asks for confirmation first unless `yes` is set.
     pub(crate) async fn seal(self, target: &NodeArgs, yes: bool, output: Format) -> anyhow::Result<ExitCode> {
-        let confirms = !yes && io::stdin().is_terminal() && io::stderr().is_terminal();
+        let confirms = !yes && is_interactive();
         Self { confirms, ..self }.run(target, (Stage::Sealed, false), output).await
     }
 
@@ -153,7 +154,8 @@ impl LeadArgs {
             check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
             strict = status.accepts_strict;
             if self.confirms && !self.dry_run && stage < Stage::Sealed {
-                confirm_seal(io::stdin().lock())?;
+                let warning = "Sealing stops all writes to the old store and cannot be undone.";
+                confirm("the seal", warning, io::stdin().lock())?;
             }
         }
         let (selectors, soak_ms) = canary.map(|canary| (canary.canary, canary.soak)).unwrap_or_default();
@@ -188,18 +190,6 @@ impl LeadArgs {
         }
         follow(&client, Some(goal), check, output).await
     }
-}
-
-/// Asks the operator to confirm the seal, and reads the response from `input`.
-fn confirm_seal(mut input: impl BufRead) -> anyhow::Result<()> {
-    print_stderr("Sealing stops all writes to the old store and cannot be undone. Type `yes` to continue:");
-    let mut response = String::new();
-    input.read_line(&mut response).context("cannot read the confirmation")?;
-    anyhow::ensure!(
-        response.trim().eq_ignore_ascii_case("yes"),
-        "nothing was changed: the seal was not confirmed. Use --yes to skip the question"
-    );
-    Ok(())
 }
 
 /// Resolves `--canary` to node ids.
@@ -421,13 +411,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn only_yes_confirms_the_seal() {
-        for (response, confirms) in [("yes\n", true), (" YES\r\n", true), ("\n", false), ("no\n", false), ("", false)] {
-            assert_eq!(confirm_seal(response.as_bytes()).is_ok(), confirms, "{response:?}");
-        }
-    }
 
     #[test]
     fn the_status_of_an_earlier_release_has_no_countdown_and_gets_no_strict_orders() {

@@ -1,0 +1,93 @@
+//! Lists the keys, other than rings and shard tables, that differ between the two stores.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulus::migration::{Ids, ValueParity};
+use annulus_core::plural::{count, counted};
+use serde::Serialize;
+
+use crate::client::{ApiResponse, Client};
+use crate::commands::migrate::{PARITY, Parity};
+use crate::output::escape;
+
+/// The result of one comparison.
+#[derive(Clone, Serialize)]
+pub(super) struct Differences {
+    primary: String,
+    secondary: String,
+    keys: BTreeMap<String, Difference>,
+    /// The number of further keys that the node counted but did not name. It can include rings.
+    pub(super) unlisted: usize,
+}
+
+#[derive(Clone, Serialize)]
+#[serde(tag = "difference", rename_all = "snake_case")]
+enum Difference {
+    OnlyPrimary,
+    OnlySecondary,
+    Entries(ValueParity),
+    Unreadable,
+    NotCompared,
+    Membership,
+}
+
+impl Differences {
+    /// Compares the stores. Unless `named` is empty, the result covers only those keys.
+    pub(super) async fn read(client: &Client, named: &BTreeSet<String>) -> anyhow::Result<Self> {
+        let parity: ApiResponse<Parity> = client.get(PARITY).await?;
+        let (report, names) = (&parity.compared, parity.store_names());
+        let entries = report.values.iter().map(|(key, entries)| (key.clone(), Difference::Entries(entries.clone())));
+        let (mut keys, mut unlisted): (BTreeMap<_, _>, usize) = (entries.collect(), 0);
+        let mut add = |Ids { count, ids }: &Ids, difference: Difference| {
+            keys.extend(ids.iter().map(|key| (key.clone(), difference.clone())));
+            unlisted = unlisted.saturating_add(count.saturating_sub(ids.len()));
+        };
+        add(&report.only_primary, Difference::OnlyPrimary);
+        add(&report.only_secondary, Difference::OnlySecondary);
+        add(&report.unreadable, Difference::Unreadable);
+        let rings = report.rings.keys().chain(&parity.membership_keys);
+        if named.is_empty() {
+            rings.for_each(|key| _ = keys.remove(key));
+        } else {
+            // A named key must not appear to be equal only because this command does not handle it.
+            add(&parity.not_compared, Difference::NotCompared);
+            keys.extend(rings.map(|key| (key.clone(), Difference::Membership)));
+            keys.retain(|key, _| named.contains(key));
+            unlisted = unlisted.min(named.len() - keys.len());
+        }
+        let [primary, secondary] = [report.primary, report.secondary].map(|store| names.of(store).to_string());
+        Ok(Self { primary, secondary, keys, unlisted })
+    }
+
+    /// Returns the number of keys, including the unlisted ones.
+    pub(super) fn total(&self) -> usize {
+        self.keys.len().saturating_add(self.unlisted)
+    }
+
+    /// Returns the listed keys that could be read in both stores.
+    pub(super) fn readable(&self) -> impl Iterator<Item = &String> {
+        self.keys.iter().filter(|(_, difference)| !matches!(difference, Difference::Unreadable)).map(|(key, _)| key)
+    }
+
+    /// Formats one line per key. A table would shorten long keys, which the operator needs whole.
+    pub(super) fn text(&self) -> String {
+        let Self { primary, secondary, keys, unlisted } = self;
+        let line = |(key, difference): (&String, &Difference)| {
+            let how = match difference {
+                Difference::OnlyPrimary => format!("only in {primary}"),
+                Difference::OnlySecondary => format!("only in {secondary}"),
+                Difference::Entries(ValueParity { missing_in_secondary, missing_in_primary }) => format!(
+                    "{} missing or older in {primary}, {missing_in_secondary} in {secondary}",
+                    counted(missing_in_primary, "entry", "entries")
+                ),
+                Difference::Unreadable => "cannot be read in one of the stores, so --all skips it".to_owned(),
+                Difference::NotCompared => "not compared, because the node has no codec for it".to_owned(),
+                Difference::Membership => "a ring or shard table; see `annulus migrate parity`".to_owned(),
+            };
+            format!("{}: {how}\n", escape(key))
+        };
+        let more =
+            format!("NOT LISTED: up to {} that the node counted but did not name\n", count(unlisted, "more key"));
+        keys.iter().map(line).chain((*unlisted > 0).then_some(more)).collect()
+    }
+}

@@ -1,0 +1,201 @@
+//! `annulus migrate resolve` and `parity` against a node whose two stores differ.
+
+use annulus::clock::Now;
+use annulus::config::{RingConfig, StoreName};
+use annulus::http::Server;
+use annulus::kv::LwwMap;
+use annulus::sharding::{OwnedShard, Sharding};
+use annulus::stores::backend::{Backend as _, Consistency};
+use annulus::testing::MemoryBackend;
+use annulus::{Config, Node};
+use annulus_testkit::cluster::agent::annulus_command;
+use annulus_testkit::cluster::fleet::until;
+use serde_json::{Value, json};
+use tempfile::NamedTempFile;
+
+const TOKEN: &str = "0123456789abcdef0123456789abcdef";
+const OLD: usize = 0;
+const NEW: usize = 1;
+
+/// A node with the stores `old` and `new`. Mirroring is off, so it repairs nothing by itself.
+struct Stores {
+    node: Node,
+    backends: [MemoryBackend; 2],
+    url: String,
+    token: NamedTempFile,
+}
+
+impl Stores {
+    async fn start(configure: impl FnOnce(&mut Config)) -> Self {
+        let token = NamedTempFile::new().unwrap();
+        std::fs::write(&token, TOKEN).unwrap();
+        let [old, new] = ["old", "new"].map(|name| name.parse::<StoreName>().unwrap());
+        let config = Config::builder("a").address("127.0.0.1:1").multi_named(old, new).http_listen("127.0.0.1:0");
+        let mut config = config.build().unwrap();
+        config.http.admin_token_file = token.path().to_str().unwrap().into();
+        configure(&mut config);
+        let server = Server::from_config(&config.http).await.unwrap().unwrap();
+        let backends = [OLD, NEW].map(|_| MemoryBackend::default());
+        let builder = Node::builder(config).http_by_host().values::<LwwMap<u32>>("map/");
+        let builder = builder.backend("old", backends[OLD].clone()).backend("new", backends[NEW].clone());
+        let node = builder.start().await.unwrap();
+        let url = format!("http://{}", server.local_addr());
+        tokio::spawn(server.run(node.clone(), std::future::pending()));
+        Self { node, backends, url, token }
+    }
+
+    /// Creates a key in one store, without the node.
+    async fn put(&self, store: usize, key: &str, entry: &str) {
+        let mut map = LwwMap::<u32>::default();
+        map.insert(Now::read(), entry, 1);
+        let bytes = self.node.codecs().for_key(key).unwrap().encode(&annulus::kv::Value::new(map)).unwrap();
+        self.backends[store].write(key, bytes, None).await.unwrap().unwrap();
+    }
+
+    /// Returns the names of a key's live entries in each store.
+    async fn entries(&self, key: &str) -> [String; 2] {
+        let read = async |store: usize| {
+            let stored = self.backends[store].get(key, Consistency::Linearizable).await.unwrap()?;
+            let value = self.node.codecs().for_key(key).unwrap().decode(&stored.value).unwrap();
+            Some(value.downcast_ref::<LwwMap<u32>>().unwrap().iter().map(|(name, _)| name).collect::<String>())
+        };
+        [read(OLD).await, read(NEW).await].map(Option::unwrap_or_default)
+    }
+
+    /// Runs `annulus migrate`, checks its exit code, and returns its standard output and error.
+    #[track_caller]
+    fn migrate(&self, arguments: &str, code: i32) -> [String; 2] {
+        let output = annulus_command().arg("migrate").args(arguments.split(' ')).args(["--node", &self.url]).output();
+        let output = output.unwrap();
+        assert_eq!(output.status.code(), Some(code), "{arguments}: {output:?}");
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
+    }
+
+    /// Runs `annulus migrate resolve` with the admin token, and checks that it prints each of `parts`.
+    #[track_caller]
+    fn resolve(&self, arguments: &str, code: i32, parts: &[&str]) -> String {
+        let printed = self.migrate(&format!("resolve {arguments} --token-file {}", self.token.path().display()), code);
+        for part in parts {
+            assert!(printed.concat().contains(part), "{arguments}: {part:?} is not in {printed:?}");
+        }
+        printed[0].clone()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parity_exits_1_while_a_key_is_not_compared() {
+    let stores = Stores::start(|_| {}).await;
+    stores.migrate("parity", 0);
+    stores.backends[OLD].write("collectors/other", b"x".to_vec(), None).await.unwrap();
+    for command in ["parity", "parity --output json", "resolve collectors/other"] {
+        assert!(stores.migrate(command, 1)[0].contains("collectors/other"));
+    }
+    stores.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn named_keys_are_listed_planned_kept_and_discarded() {
+    let stores = Stores::start(|_| {}).await;
+    for (store, key, entry) in
+        [(OLD, "map/a", "x"), (NEW, "map/a", "y"), (OLD, "map/b", "\u{1b}[2J"), (NEW, "map/c", "z")]
+    {
+        stores.put(store, key, entry).await;
+    }
+    let [listed, _] = stores.migrate("resolve", 1);
+    let expected = "map/a: 1 entry missing or older in old, 1 in new\nmap/b: only in old\nmap/c: only in new\n";
+    assert!(listed.starts_with(expected), "{listed}");
+    let listed: Value = serde_json::from_str(&stores.resolve("map/c --output json", 1, &[])).unwrap();
+    assert_eq!(listed["keys"], json!({ "map/c": { "difference": "only_secondary" } }));
+
+    stores.resolve("map/a --keep new --dry-run", 0, &["old: would write \"y\"", "old: would remove \"x\""]);
+    assert_eq!(stores.entries("map/a").await, ["x", "y"]);
+    stores.resolve("map/a --keep new", 0, &["old: wrote \"y\"", "old: removed \"x\"", "changed 1 key\n"]);
+    assert_eq!(stores.entries("map/a").await, ["y", "y"]);
+    stores.resolve("map/a --keep new", 0, &["nothing to change", "changed 0 keys"]);
+
+    assert!(!stores.resolve("map/b --discard", 0, &["old: deleted the key", "[2J"]).contains('\u{1b}'));
+    let report: Value = serde_json::from_str(&stores.resolve("map/c --keep old --output json", 0, &[])).unwrap();
+    let change = json!({ "store": "new", "written": [], "removed": ["z"], "deletes_key": true });
+    assert_eq!(report["resolved"], json!([{ "key": "map/c", "changes": [change] }]));
+    assert_eq!([stores.entries("map/b").await, stores.entries("map/c").await], [["", ""]; 2]);
+    stores.resolve("--all", 0, &["nothing to resolve"]);
+    stores.migrate("parity", 0);
+    stores.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn all_covers_more_keys_than_one_comparison_names_and_skips_membership_and_unreadable_keys() {
+    let stores = Stores::start(|config| config.rings = vec![RingConfig::named("ring")]).await;
+    let has_ring = async || stores.backends[OLD].get("collectors/ring", Consistency::Leader).await.unwrap().is_some();
+    until("the ring is stored", has_ring).await;
+    let run = |shard: OwnedShard| async move { drop(shard.stopping().await) };
+    let table = Sharding::builder(&stores.node.ring("ring").unwrap(), "jobs", 1).start(run).await.unwrap();
+    table.settled().await.unwrap();
+    let keys: Vec<_> = (0..45).map(|number| format!("map/{number}")).collect();
+    for key in &keys {
+        stores.put(NEW, key, "x").await;
+    }
+    stores.resolve("--all", 1, &["NOT LISTED: up to 25 more keys"]);
+    stores.resolve("map/9", 1, &["NOT LISTED: up to 1 more key "]);
+    stores.resolve("--all --keep new --dry-run", 0, &["would change 20 keys", "NOT SHOWN: up to 25 more keys"]);
+    stores.resolve("--all --keep new", 0, &["changed 45 keys"]);
+    for key in &keys {
+        assert_eq!(stores.entries(key).await, ["x", "x"], "{key}");
+    }
+
+    stores.backends[NEW].write("map/broken", vec![0xff], None).await.unwrap();
+    stores.resolve("--all --discard", 1, &["changed 0 keys", "STILL DIFFERENT:\nmap/broken: cannot be read"]);
+    stores.put(OLD, "map/last", "x").await;
+    stores.resolve("collectors/ring map/last --discard", 1, &["collectors/ring: FAILED", "changed 1 key\n"]);
+    assert!(has_ring().await);
+    stores.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn invalid_and_unauthorised_requests_change_nothing() {
+    let stores = Stores::start(|_| {}).await;
+    stores.put(OLD, "map/a", "x").await;
+    for (arguments, code, reason) in [
+        ("map/a --keep new --discard", 2, "cannot be used with"),
+        ("map/a --keep New!", 2, "--keep"),
+        (" --discard", 2, "KEY"),
+        ("--discard", 1, "name the keys"),
+        ("map/a --all --discard", 1, "not both"),
+        ("map/a --keep etcd", 1, "etcd"),
+        ("unknown/a --discard", 1, "unknown/a"),
+    ] {
+        stores.resolve(arguments, code, &[reason]);
+    }
+    let [_, error] = stores.migrate("resolve map/a map/b map/c --discard", 1);
+    assert!(error.contains("stopped at map/b") && error.contains("--token-file"), "{error}");
+
+    let http = annulus_testkit::http_client().build().unwrap();
+    for (query, body) in [
+        ("", json!("map/a")),
+        ("", json!({ "key": "map/a" })),
+        ("", json!({ "key": "", "discard": true })),
+        ("", json!({ "key": "map/a", "keep": "new", "discard": true })),
+        ("", json!({ "key": "map/a", "discard": true, "dryrun": true })),
+        ("?dry_run", json!({ "key": "map/a", "discard": true })),
+    ] {
+        let request = http.post(format!("{}/api/v1/migration/resolve{query}", stores.url)).bearer_auth(TOKEN);
+        assert_eq!(request.json(&body).send().await.unwrap().status(), 400, "{query} {body}");
+    }
+
+    stores.backends[NEW].set_available(false);
+    stores.resolve("map/a --keep new", 1, &["map/a: FAILED"]);
+    stores.resolve("--all --keep new", 1, &["cannot be compared"]);
+    stores.backends[NEW].set_available(true);
+    assert_eq!(stores.entries("map/a").await, ["x", ""]);
+    stores.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_observer_lists_keys_but_does_not_resolve_them() {
+    let stores = Stores::start(|config| config.node.observer = true).await;
+    stores.put(NEW, "map/a", "x").await;
+    stores.resolve("--all", 1, &["map/a: only in new"]);
+    stores.resolve("--all --discard", 1, &["observer"]);
+    assert_eq!(stores.entries("map/a").await, ["", "x"]);
+    stores.node.stop().await;
+}
