@@ -196,6 +196,42 @@ async fn the_suite_names_exactly_the_rules_that_a_fault_breaks() {
     }
 }
 
+/// A backend whose `delete_if` ignores the version. [`Faulty`] has the default implementation.
+struct AlwaysDeletes(MemoryBackend);
+
+impl Backend for AlwaysDeletes {
+    fn capabilities(&self) -> Capabilities {
+        self.0.capabilities()
+    }
+
+    fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        self.0.get(key, consistency)
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
+        self.0.list(prefix, consistency)
+    }
+
+    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        self.0.write(key, value, expected)
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
+        self.0.delete(key)
+    }
+
+    fn delete_if<'a>(&'a self, key: &'a str, _: u64) -> BackendFuture<'a, bool> {
+        Box::pin(async move { self.0.delete(key).await.map(|()| true) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_suite_reports_a_conditional_delete_that_ignores_the_version() {
+    let backend = Arc::new(AlwaysDeletes(MemoryBackend::default()));
+    let error = check_backend(backend.clone(), backend).await.unwrap_err();
+    assert!(error.violations.iter().map(|violation| violation.rule).eq(["conditional_deletes"]), "{error}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_suite_reports_panics_hangs_and_clients_of_different_servers() {
     for (fault, text) in [(Fault::Panics, "`get` panicked: injected panic"), (Fault::Hangs, "`get` did not finish")] {

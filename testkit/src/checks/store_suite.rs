@@ -60,6 +60,7 @@ async fn run_with(store_a: SharedStore, store_b: SharedStore, keeps_tombstones: 
     a_new_watch_is_not_older_than_a_previous_read(&store_a).await;
     a_prefix_watch_delivers_its_keys_and_no_others(&store_a, &store_b).await;
     a_join_neither_removes_nor_ages(&store_a, &store_b).await;
+    a_replacement_is_conditional_and_does_not_merge(&store_a, &store_b).await;
     the_typed_client_hides_tombstones_and_the_prefix(&store_a, &store_b).await;
 }
 
@@ -96,6 +97,32 @@ async fn edit(
 
 async fn set(store: &SharedStore, key: &str, name: &'static str, value: i64) -> CasOutcome {
     edit(store, key, move |map, now| map.insert(now, name, value)).await.expect("cas")
+}
+
+async fn a_replacement_is_conditional_and_does_not_merge(a: &SharedStore, b: &SharedStore) {
+    let key = "suite/replaced";
+    if a.name() == annulus::kv::StoreKind::Multi {
+        assert!(matches!(a.replace(key, 1, None).await, Err(StoreError::Refused { .. })));
+        return;
+    }
+    let latest = async || a.get_latest(key).await.expect("get").expect("an entry");
+    let replace =
+        async |version, value: Option<&Value>| a.replace(key, version, value.cloned()).await.expect("replace");
+    set(a, key, "x", 1).await;
+    let old = latest().await;
+    set(a, key, "x", 2).await;
+    set(a, key, "y", 2).await;
+    assert!(!replace(old.version, Some(&old.value)).await && !replace(old.version, None).await);
+    let mut watch = b.watch_key(key);
+    until("the writes", &mut watch, |change| content(change.entry.as_ref()) == expected(&[("x", 2), ("y", 2)])).await;
+    assert!(replace(latest().await.version, Some(&old.value)).await);
+    until("the replacement", &mut watch, |change| content(change.entry.as_ref()) == expected(&[("x", 1)])).await;
+    let version = latest().await.version;
+    assert!(replace(version, None).await);
+    until("the delete", &mut watch, |change| change.entry.is_none()).await;
+    for version in [0, version] {
+        assert!(!replace(version, Some(&old.value)).await && !replace(version, None).await);
+    }
 }
 
 /// Reads a watch until a report satisfies `enough`, and returns it.

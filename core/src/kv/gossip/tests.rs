@@ -8,6 +8,7 @@ mod deletes;
 mod invalid_input;
 #[cfg(test)]
 pub(super) mod panics;
+mod recreation;
 
 use std::time::Duration;
 

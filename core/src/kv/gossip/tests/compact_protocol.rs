@@ -20,12 +20,12 @@ const FLAGS: &str = "flags";
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Nodes whose messages are either delivered immediately or lost.
-struct Cluster {
-    stores: Vec<GossipStore>,
-    rng: StdRng,
-    now: Now,
+pub(super) struct Cluster {
+    pub(super) stores: Vec<GossipStore>,
+    pub(super) rng: StdRng,
+    pub(super) now: Now,
     /// The percentage of messages that are lost.
-    loss: u32,
+    pub(super) loss: u32,
     /// The number of full state exchanges.
     exchanges: usize,
     /// Bytes of compact messages.
@@ -37,7 +37,7 @@ fn name(number: usize) -> NodeName {
 }
 
 impl Cluster {
-    fn new(nodes: usize, codec: impl Fn(&Codecs), seed: u64) -> Self {
+    pub(super) fn new(nodes: usize, codec: impl Fn(&Codecs), seed: u64) -> Self {
         let store = |number| {
             let codecs = Arc::new(Codecs::default());
             codec(&codecs);
@@ -55,7 +55,7 @@ impl Cluster {
     }
 
     /// Executes the stores' outputs until none remain.
-    fn settle(&mut self) {
+    pub(super) fn settle(&mut self) {
         loop {
             let mut quiet = true;
             for number in 0..self.stores.len() {
@@ -110,7 +110,7 @@ impl Cluster {
         }
     }
 
-    fn pass(&mut self, time: Duration) {
+    pub(super) fn pass(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now.mono < end.mono {
             self.now = self.now + Duration::from_millis(100);
