@@ -10,6 +10,7 @@ pub(super) mod delegate;
 pub(super) mod feed;
 mod mailbox;
 mod polling;
+mod reverted;
 #[cfg(any(feature = "consul", feature = "etcd"))]
 pub(super) mod secret_file;
 pub(super) mod store;

@@ -155,6 +155,8 @@ pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Durat
             feed.snapshot(pairs);
         }
         if let Some(backoff) = delays.responded(progress, blocked_since.map(|since| since.elapsed())) {
+            // A restore ends a blocking query early, with its old result. Blocking again would hide the lower index.
+            position.block = false;
             pause(&env, backoff).await;
         }
     }

@@ -54,8 +54,12 @@ impl Feed {
         self.view.index_went_back(self.env.now());
     }
 
-    /// Applies a response that contains all keys of the target.
+    /// Applies a response that contains all keys of the target. The caller must have ruled out a lagging server.
     pub(in crate::stores) fn snapshot(&mut self, pairs: Vec<Pair>) {
+        // A restore need not lower the index of the whole store.
+        if pairs.iter().any(|pair| pair.version < self.view.index_of(&pair.key)) {
+            self.restored();
+        }
         self.responded();
         let was_unreachable = std::mem::take(&mut self.unreachable);
         if was_unreachable {

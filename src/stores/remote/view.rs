@@ -3,6 +3,7 @@
 //! Readers must never see a value go back in time, although a response may come from a lagging server, and restoring a
 //! snapshot reverts the whole store. After the store's index decreases, the last delivered value is therefore merged
 //! into each response. This ends when the store catches up, or when the entries are old enough to have expired anyway.
+//! The same applies if a key's version decreases, or a ring's heartbeats [go back](super::reverted).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use annulus_core::clock::Now;
 use annulus_core::kv::{Codecs, Entry, Joined, KeyChange, StoreName, Value};
 
 use super::Pair;
+use super::reverted::is_reverted;
 use crate::stores::target::Target;
 
 /// The state of all keys of one watch.
@@ -57,7 +59,6 @@ impl WatchView {
     }
 
     /// Returns the store's version of `key` in the last response, or 0 if the key was absent.
-    #[cfg(feature = "etcd")]
     pub(in crate::stores) fn index_of(&self, key: &str) -> u64 {
         self.keys.get(key).map_or(0, |shown| shown.index)
     }
@@ -130,8 +131,20 @@ impl WatchView {
 
     fn take(&mut self, key: &Arc<str>, pair: Option<Pair>, was_unreachable: bool, now: Now) -> Option<KeyChange> {
         let shown = self.keys.get_mut(key)?;
-        let was_unreadable = shown.unreadable;
-        let changed = shown.update(self.store, key, pair, &self.codecs, now);
+        let (was_unreadable, before) = (shown.unreadable, shown.found.clone());
+        let changed = shown.update(self.store, key, pair, &self.codecs);
+        if before
+            .zip(shown.found.as_ref())
+            .is_some_and(|(before, after)| is_reverted(&before, after, was_unreachable, now))
+        {
+            // Keep an earlier deadline, so that repeated overwrites cannot retain a removed entry forever.
+            let until = shown.floor.as_ref().map(|(_, until)| *until).unwrap_or_else(|| {
+                tracing::warn!(store = %self.store, key = &**key, "ring was reverted; merging with the last one");
+                now.mono + self.keep
+            });
+            shown.floor = shown.entry.as_ref().map(|entry| (entry.value.clone(), until));
+        }
+        let changed = shown.refresh(changed, now);
         let report = |fresh| KeyChange { key: key.clone(), entry: shown.entry.clone(), fresh };
         if matches!(self.target, Target::Key(_)) && shown.unreadable {
             // The stored value cannot be decoded. Report the key as not fresh, so that the reader does not assume that
@@ -163,8 +176,8 @@ impl KeyState {
         self.entry.is_none() && self.index == 0
     }
 
-    /// Applies the store's current state of the key. Returns whether there is a change to deliver.
-    fn update(&mut self, store: StoreName, key: &str, pair: Option<Pair>, codecs: &Codecs, now: Now) -> bool {
+    /// Applies the store's current state of the key. Returns whether it changed.
+    fn update(&mut self, store: StoreName, key: &str, pair: Option<Pair>, codecs: &Codecs) -> bool {
         let mut changed = !self.announced;
         match pair {
             None => {
@@ -206,6 +219,11 @@ impl KeyState {
                 }
             }
         }
+        changed
+    }
+
+    /// Recomputes the entry if the stored value `changed` or the retention ended. Returns whether to deliver it.
+    fn refresh(&mut self, mut changed: bool, now: Now) -> bool {
         if self.floor.as_ref().is_some_and(|(_, until)| now.mono >= *until) {
             self.floor = None;
             changed = true;

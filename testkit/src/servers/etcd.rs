@@ -243,6 +243,34 @@ impl Etcd {
         self.relaunch();
     }
 
+    /// Takes a snapshot for [`Etcd::restore`].
+    pub fn snapshot(&self) -> Vec<u8> {
+        let answer = self.exchange(0, "POST", "/v3/maintenance/snapshot", "{}").unwrap();
+        let parts = serde_json::Deserializer::from_str(answer.split_once("\r\n\r\n").unwrap().1).into_iter::<Value>();
+        parts
+            .flat_map(|part| BASE64_STANDARD.decode(part.unwrap()["result"]["blob"].as_str().unwrap()).unwrap())
+            .collect()
+    }
+
+    /// Restarts the server from a snapshot, with the same cluster id and a higher revision. Needs etcd 3.5.
+    ///
+    /// # Panics
+    /// If `etcdutl` fails or the server does not start.
+    pub fn restore(&mut self, snapshot: &[u8]) {
+        self.stop();
+        let (directory, peer) = (self.directory.path(), format!("http://127.0.0.1:{}", self.ports[1]));
+        std::fs::remove_dir_all(directory.join("data")).unwrap();
+        std::fs::write(directory.join("snapshot"), snapshot).unwrap();
+        let output = Command::new(self.program.with_file_name("etcdutl"))
+            .current_dir(directory)
+            .args(["snapshot", "restore", "snapshot", "--data-dir=data", "--bump-revision=1000000", "--mark-compacted"])
+            .args([format!("--initial-cluster=default={peer}"), format!("--initial-advertise-peer-urls={peer}")])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        self.relaunch();
+    }
+
     fn relaunch(&mut self) {
         let mut directory = std::mem::replace(&mut self.directory, tempfile::tempdir().unwrap());
         for _ in 0..5 {
