@@ -218,7 +218,8 @@ fn every_test_file_belongs_to_a_test_binary() {
         assert!(files.len() > 5, "{files:?}");
         for file in files.iter().filter(|file| **file != main) {
             let folder = file.parent().unwrap();
-            let parent = if folder == top { main.clone() } else { folder.with_extension("rs") };
+            let own_main = Some(folder.join("main.rs")).filter(|path| path.exists());
+            let parent = if folder == top { main.clone() } else { own_main.unwrap_or(folder.with_extension("rs")) };
             let declaration = format!("mod {};", file.file_stem().unwrap().display());
             let is_module = fs::read_to_string(&parent).is_ok_and(|text| text.contains(&declaration));
             let is_program = manifest.contains(&format!("path = \"{}\"", file.strip_prefix(top).unwrap().display()));

@@ -1,0 +1,146 @@
+//! The faults. Common ones strike at random times, and disasters between two steps of the operator.
+
+use std::time::Duration;
+
+use annulus::kv::StoreKind;
+use anyhow::Result;
+use rand::RngExt as _;
+use rand::seq::IndexedRandom as _;
+
+use crate::SECOND;
+use crate::fleet::{NODES, TOMBSTONE_LIFETIME};
+use crate::history::{NEVER, RECOVERY};
+use crate::server::{Data, Trouble};
+use crate::world::World;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    Outage,
+    LostReplies,
+    StaleReads,
+    Partition,
+    Crash,
+}
+
+#[derive(Default)]
+pub(crate) struct Faults {
+    /// Whether a new fault may begin.
+    pub(crate) enabled: bool,
+    /// A node that started before this time might get an incomplete copy of gossip.
+    pub(crate) gossip_healed: Duration,
+    /// The current fault, its end, and the node that crashes then.
+    current: Option<(Fault, Duration, Option<usize>)>,
+}
+
+pub(crate) fn step(world: &mut World) {
+    match world.faults.current {
+        Some((fault, time, victim)) if world.now() >= time => end(world, fault, victim),
+        None if world.faults.enabled && world.rng.random_bool(0.1) && world.is_calm() => begin(world),
+        _ => {}
+    }
+}
+
+fn begin(world: &mut World) {
+    use Fault::{Crash, LostReplies, Outage, Partition, StaleReads};
+    let (now, stores, rng) = (world.now(), [world.setup.old, world.setup.new], &mut world.rng);
+    let (side, node) = (rng.random_range(0..2), rng.random_range(0..NODES));
+    let choices: &[_] = match stores[side] == StoreKind::Memberlist {
+        true => &[Partition, Partition, Crash],
+        false => &[Outage, Outage, Outage, LostReplies, LostReplies, StaleReads, Crash],
+    };
+    let fault = *choices.choose(rng).unwrap();
+    let nodes = if matches!(fault, Partition | Crash) || rng.random() { vec![node] } else { (0..NODES).collect() };
+    let length = match fault {
+        Crash => Duration::ZERO,
+        Outage if rng.random_bool(0.3) => TOMBSTONE_LIFETIME * 5 / 2,
+        _ => SECOND * rng.random_range(2..20),
+    };
+    let victim = (fault == Crash || rng.random_bool(0.3)).then_some(node);
+    world.faults.current = Some((fault, now + length, victim));
+    world.note(format!("FAULT {fault:?} of {} for nodes {nodes:?}", stores[side]));
+    let (mut server, mut oracle) = (world.fleet.servers[side].lock(), world.oracle.lock());
+    oracle.count(format!("fault: {fault:?}"));
+    oracle.history.faults.push(now..NEVER);
+    match fault {
+        Outage => server.trouble.unreachable_from = nodes,
+        LostReplies => {
+            server.trouble.lossy_to = nodes;
+            oracle.history.lost_replies.push(now..NEVER);
+        }
+        StaleReads => {
+            server.trouble.replica = Some(server.data.clone());
+            oracle.history.stale_reads.push(now..NEVER);
+        }
+        Partition => {
+            world.fleet.cluster.cut(&nodes, &[(node + 1) % NODES, (node + 2) % NODES]);
+            world.faults.gossip_healed = NEVER;
+        }
+        Crash => {}
+    }
+}
+
+fn end(world: &mut World, fault: Fault, victim: Option<usize>) {
+    world.note(format!("FAULT ends{}", victim.map(|node| format!(", node-{node} crashes")).unwrap_or_default()));
+    victim.into_iter().for_each(|node| world.kill(node));
+    world.fleet.servers.iter().for_each(|server| server.lock().trouble = Trouble::default());
+    world.fleet.cluster.heal();
+    victim.into_iter().for_each(|node| world.start_node(node));
+    world.faults.current = None;
+    let now = world.now();
+    let history = &mut world.oracle.lock().history;
+    history.faults.last_mut().unwrap().end = now + RECOVERY;
+    match fault {
+        Fault::LostReplies => history.lost_replies.last_mut().unwrap().end = now,
+        Fault::StaleReads => history.stale_reads.last_mut().unwrap().end = now,
+        Fault::Partition => world.faults.gossip_healed = now + RECOVERY,
+        Fault::Outage | Fault::Crash => {}
+    }
+}
+
+/// Sets the clocks apart by less than the second that a migration allows.
+pub(crate) fn skew_clocks(world: &mut World) {
+    world.note("FAULT the clocks differ");
+    world.oracle.lock().history.skew = Duration::from_millis(600);
+    (0..NODES).for_each(|node| world.fleet.cluster.skew(node, world.rng.random_range(0..600)));
+}
+
+fn disaster(world: &mut World, name: &str) -> Result<Duration> {
+    world.until("the last fault is over", World::is_calm)?;
+    world.note(format!("FAULT {name}"));
+    let now = world.now();
+    let mut oracle = world.oracle.lock();
+    oracle.count(format!("fault: {name}"));
+    oracle.history.faults.push(now..now + RECOVERY);
+    Ok(now)
+}
+
+/// Takes a snapshot of the old server, and restores it later.
+pub(crate) fn restore_old_server(world: &mut World) -> Result<()> {
+    world.note("a snapshot is taken");
+    let (taken, snapshot) = (world.now(), world.fleet.servers[0].lock().data.clone());
+    let age = SECOND * world.rng.random_range(20..100);
+    world.pass(age)?;
+    let now = disaster(world, "the old server is restored")?;
+    world.oracle.lock().history.restore = Some((world.setup.old, taken..now));
+    world.fleet.servers[0].lock().restore(snapshot);
+    world.tick()
+}
+
+pub(crate) fn wipe_old_server(world: &mut World) -> Result<()> {
+    disaster(world, "the old server loses its data")?;
+    world.fleet.servers[0].lock().restore(Data::default());
+    world.tick()
+}
+
+pub(crate) fn lose_old_server(world: &mut World) -> Result<()> {
+    disaster(world, "the old server never returns")?;
+    world.fleet.servers[0].lock().destroyed = true;
+    world.tick()
+}
+
+pub(crate) fn crash_all_nodes(world: &mut World) -> Result<()> {
+    disaster(world, "all nodes crash")?;
+    (0..NODES).for_each(|node| world.kill(node));
+    (0..NODES).for_each(|node| world.start_node(node));
+    world.until("the fleet is complete", |world| world.fleet.is_complete())
+}

@@ -1,0 +1,171 @@
+//! The nodes with their configuration, files and stores.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus::config::{Config, ReadyWithoutSeeds, StoreKind, StoreName};
+use annulus::testing::{Cluster, RING};
+use annulus::{Node, Operation};
+use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use crate::server::{Link, Server};
+use crate::{SECOND, values};
+
+pub(crate) const NODES: usize = 3;
+/// The number of the second cluster's only node.
+pub(crate) const NEIGHBOUR: usize = NODES;
+/// Also the heartbeat timeout.
+pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Method {
+    Guided,
+    /// By runtime file, with `migration.require_parity`.
+    RequireParity,
+    /// By runtime file, after `Preflight::verdict`.
+    Preflight,
+}
+
+/// Where a second cluster in the new store keeps its values.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Neighbour {
+    OwnRoot,
+    SharedNamespace,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Setup {
+    pub(crate) seed: u64,
+    pub(crate) old: StoreName,
+    pub(crate) new: StoreName,
+    pub(crate) method: Method,
+    pub(crate) neighbour: Option<Neighbour>,
+    pub(crate) faults: bool,
+    data_dir: bool,
+    unregister: bool,
+}
+
+impl Setup {
+    /// Any 18 consecutive seeds cover each pair of stores with each method, with and without faults.
+    pub(crate) fn of(seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let stores = [["alpha", "memberlist"], ["alpha", "beta"], ["memberlist", "beta"]][(seed / 2 % 3) as usize];
+        let [old, new] = stores.map(|name| name.parse::<StoreName>().unwrap());
+        let method = [Method::Preflight, Method::Guided, Method::RequireParity][(seed / 6 % 3) as usize];
+        let neighbour = match rng.random_range(0..6) {
+            _ if new == StoreKind::Memberlist => None,
+            0 => Some(Neighbour::OwnRoot),
+            // The neighbour's keys close a gate, and `require_parity` has no override.
+            1 if method != Method::RequireParity => Some(Neighbour::SharedNamespace),
+            _ => None,
+        };
+        Self {
+            seed,
+            old,
+            new,
+            method,
+            neighbour,
+            faults: seed % 2 == 1,
+            data_dir: rng.random(),
+            unregister: rng.random(),
+        }
+    }
+}
+
+/// The stores in a node's configuration.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Stores {
+    Old,
+    Both,
+    New,
+}
+
+/// What the nodes find when they start.
+pub(crate) struct Deployment {
+    pub(crate) stores: [Cell<Stores>; NODES],
+    pub(crate) runtime_file: RuntimeFile,
+}
+
+pub(crate) struct Fleet {
+    pub(crate) cluster: Cluster,
+    pub(crate) deployment: Rc<Deployment>,
+    /// The old and the new server. Gossip may take the place of either.
+    pub(crate) servers: [Arc<Mutex<Server>>; 2],
+}
+
+impl Fleet {
+    pub(crate) fn start(setup: Setup) -> Self {
+        let stores = [Stores::Old; NODES].map(Cell::new);
+        let deployment = Rc::new(Deployment { stores, runtime_file: RuntimeFile::new(WIRED) });
+        let servers = [0, 1].map(|side| Server::shared(setup.seed * 2 + side));
+        let (found, linked) = (deployment.clone(), servers.clone());
+        let builder = Cluster::builder(NODES).seed(setup.seed).configure(move |number, config| match number {
+            NEIGHBOUR => configure_neighbour(config, setup),
+            _ => configure(config, setup, &found, number),
+        });
+        let builder = builder.build_with(move |node, builder| {
+            let [alpha, beta] = linked.clone().map(|server| Link { server, node });
+            values::register(builder).backend("alpha", alpha).backend("beta", beta)
+        });
+        let mut cluster = builder.start();
+        if setup.neighbour.is_some() {
+            cluster.add();
+        }
+        Self { cluster, deployment, servers }
+    }
+
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
+        (0..NODES).map(|number| self.cluster.node(number))
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        let healthy = |node: &Node| node.ring(RING).unwrap().snapshot().healthy_count(Operation::WriteNoExtend);
+        self.nodes().all(|node| node.ready().is_ok() && healthy(node) == NODES)
+    }
+}
+
+fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number: usize) {
+    let path = |name| deployment.runtime_file.directory().join(format!("{name}-{number}")).display().to_string();
+    let ring = &mut config.rings[0];
+    ring.num_tokens = 4;
+    ring.tokens_file_path = path("tokens");
+    ring.min_ready_duration = Duration::ZERO;
+    ring.unregister_on_shutdown = setup.unregister;
+    let gossip = &mut config.memberlist;
+    gossip.left_ingesters_timeout = TOMBSTONE_LIFETIME;
+    gossip.obsolete_entries_timeout = TOMBSTONE_LIFETIME;
+    gossip.gossip_interval = Some(SECOND);
+    gossip.probe_interval = Some(5 * SECOND);
+    gossip.pull_push_interval = Some(15 * SECOND);
+    gossip.ready_without_seeds = ReadyWithoutSeeds::Always;
+    if setup.data_dir {
+        config.node.data_dir = path("data");
+    }
+    match deployment.stores[number].get() {
+        Stores::Old => config.kv.set_store(setup.old),
+        Stores::New => config.kv.set_store(setup.new),
+        Stores::Both => {
+            config.kv.set_multi(setup.old, setup.new);
+            config.migration.enabled = setup.method == Method::Guided;
+            config.migration.require_parity = setup.method == Method::RequireParity;
+            config.migration.steady_for = 5 * SECOND;
+            // The operator decides when each node reads the file.
+            config.runtime_config.period = 100_000 * SECOND;
+            config.runtime_config.file.extend((setup.method != Method::Guided).then(|| deployment.runtime_file.path()));
+        }
+    }
+}
+
+fn configure_neighbour(config: &mut Config, setup: Setup) {
+    config.kv.set_store(setup.new);
+    match setup.neighbour {
+        Some(Neighbour::OwnRoot) => config.kv.root = "neighbour/".into(),
+        _ => config.kv.prefix = "neighbour/".into(),
+    }
+    config.rings[0].num_tokens = 4;
+}

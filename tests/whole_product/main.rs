@@ -1,0 +1,88 @@
+//! Migrates fleets of complete nodes while clients use them, and checks everything that the clients are told.
+//!
+//! A seed selects the stores, the operator's steps, the pauses and the clients' requests. Odd seeds inject faults.
+//!
+//! - `ANNULUS_SEEDS=100..200` runs a range of seeds, and prints one line for each that fails.
+//! - `ANNULUS_SEED=137` replays one seed, and prints the history of the key that failed.
+//! - `ANNULUS_KEY=app/map/3` adds that key's writes in the simulated servers to the history.
+
+#![allow(clippy::unwrap_used)]
+
+mod clients;
+mod faults;
+mod fleet;
+mod history;
+mod operator;
+mod oracle;
+mod real_servers;
+mod removals;
+mod server;
+mod values;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::panic::catch_unwind;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::fleet::Setup;
+use crate::world::World;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn seeds() -> Range<u64> {
+    let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
+    if let Ok(seed) = std::env::var("ANNULUS_SEED") {
+        return number(&seed)..number(&seed) + 1;
+    }
+    let Ok(range) = std::env::var("ANNULUS_SEEDS") else { return 0..18 };
+    let (start, end) = range.split_once("..").expect("ANNULUS_SEEDS has the form 100..200");
+    number(start)..number(end)
+}
+
+#[test]
+fn seeded_migrations_keep_what_clients_were_told() {
+    let (waiting, failed) = (Mutex::new(seeds()), Mutex::new(Vec::new()));
+    let totals = Mutex::new(BTreeMap::<String, (usize, usize)>::new());
+    let work = || {
+        for seed in std::iter::from_fn(|| waiting.lock().next()) {
+            let (counts, passed) = catch_unwind(|| run(seed)).unwrap_or_else(|_| {
+                println!("seed {seed} panicked");
+                (BTreeMap::new(), false)
+            });
+            failed.lock().extend((!passed).then_some(seed));
+            let mut totals = totals.lock();
+            for (what, count) in counts {
+                let total = totals.entry(what).or_default();
+                *total = (total.0 + count, total.1 + usize::from(count > 0));
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(work);
+        work();
+    });
+    for (what, (count, seeds)) in totals.into_inner() {
+        println!("{count:>9} in {seeds:>4} seeds  {what}");
+    }
+    let failed = failed.into_inner();
+    assert!(failed.is_empty(), "{} seeds failed; replay one with ANNULUS_SEED: {failed:?}", failed.len());
+}
+
+/// Returns the oracle's counts, and whether the seed passed.
+fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
+    let setup = Setup::of(seed);
+    let mut world = World::start(setup);
+    let result = operator::migrate(&mut world);
+    let mut oracle = world.oracle.lock();
+    if seeds().count() == 1 {
+        println!("{setup:?}\n{}", oracle.report());
+    }
+    if let Err(error) = &result {
+        println!("seed {seed} ({} to {}, {:?}): {error}", setup.old, setup.new, setup.method);
+    }
+    oracle.counts.insert("virtual seconds".into(), world.fleet.cluster.elapsed().as_secs() as usize);
+    (oracle.counts.clone(), result.is_ok())
+}

@@ -1,0 +1,247 @@
+//! Decides whether a client may see what it saw. The oracle never looks into a store or a node.
+//!
+//! Each entry must show the effect of a change that no later acknowledged change has replaced. Changes that overlap, or
+//! got no answer, may go either way. Anything else needs an [`Exemption`], and is counted.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus::Node;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::history::{Answer, Call, Change, History, NEVER, Write, overlap};
+use crate::values::{COUNTER, Entries, NESTED};
+
+pub(crate) type SharedOracle = Arc<Mutex<Oracle>>;
+
+/// A reason why a request may miss an earlier, acknowledged change. `docs/reliability.md` describes these limits.
+#[derive(Clone, Copy, Debug)]
+enum Exemption {
+    /// The change is still on its way between two members.
+    GossipInTransit,
+    /// The change went to the other store, and has not been mirrored yet.
+    NotMirroredYet,
+    /// A lagging replica of the server answered the read.
+    StaleRead,
+    /// Two changes were closer together than their nodes' clocks.
+    ClockSkew,
+    /// The change went to the other store, its queued copy ended with its process, and no gate has run since.
+    QueueLostInCrash,
+    /// The node crashed before gossip had spread the change.
+    CrashAfterGossipWrite,
+    /// A delete overlapped another node's queued change, and the operator has not decided yet.
+    DeleteRace,
+    /// A write was resent after a lost reply, and a crash lost the queued removal.
+    ResentWrite,
+    /// The request ran on a restored store, and the operator has not decided yet.
+    RestoredStoreIsRead,
+    /// The change had not reached the new store when the old one was restored.
+    UndoneByRestore,
+    /// The effect of the change depends on the stored value, which a restore had set back.
+    BasedOnRestoredValue,
+}
+
+impl Exemption {
+    const ALL: [Self; 11] = [
+        Self::GossipInTransit,
+        Self::NotMirroredYet,
+        Self::StaleRead,
+        Self::ClockSkew,
+        Self::QueueLostInCrash,
+        Self::CrashAfterGossipWrite,
+        Self::DeleteRace,
+        Self::ResentWrite,
+        Self::RestoredStoreIsRead,
+        Self::UndoneByRestore,
+        Self::BasedOnRestoredValue,
+    ];
+
+    /// Returns whether `later`, which is a read or another change, may miss `write`.
+    fn applies(self, history: &History, key: &str, write: &Write, later: &Call, is_read: bool) -> bool {
+        let (call, now) = (&write.call, later.time.start);
+        let transit = history.transit(call);
+        let elsewhere = call.process != later.process;
+        let removes = !matches!(write.change, Change::Put(..));
+        let unexamined = |event| !history.gate_between(event, now);
+        let restore = history.restore.as_ref().filter(|(_, lost)| lost.end <= later.time.end);
+        match self {
+            Self::GossipInTransit => later.used_gossip() && call.used_gossip() && elsewhere && now <= transit.end,
+            Self::NotMirroredYet => {
+                !call.shares_store(later)
+                    && now <= transit.end
+                    && (elsewhere || history.has_fault(&transit))
+                    && unexamined(call.time.end)
+            }
+            Self::StaleRead => {
+                let lags = |stale| overlap(stale, &later.time) && overlap(stale, &transit);
+                is_read && !later.used_gossip() && history.stale_reads.iter().any(lags)
+            }
+            Self::ClockSkew => !is_read && elsewhere && now < call.time.end + history.skew,
+            Self::QueueLostInCrash => {
+                write.orphaned.is_some() && !call.shares_store(later) && unexamined(call.time.end)
+            }
+            Self::CrashAfterGossipWrite => is_read && call.used_gossip() && write.orphaned.is_some_and(|at| at <= now),
+            Self::DeleteRace => is_read && removes && history.in_delete_race(key, write, now),
+            Self::ResentWrite => {
+                let resent = |rival: &Write| {
+                    !rival.call.shares_store(call)
+                        && history.lost_replies.iter().any(|time| overlap(time, &history.transit(&rival.call)))
+                };
+                is_read && removes && write.orphaned.is_some() && history.rivals(key, write).any(resent)
+            }
+            Self::RestoredStoreIsRead => restore.is_some_and(|(store, lost)| {
+                is_read && later.stores.contains(store) && overlap(lost, &transit) && unexamined(lost.end)
+            }),
+            Self::UndoneByRestore => restore
+                .is_some_and(|(store, lost)| is_read && call.stores.contains(store) && transit.contains(&lost.end)),
+            Self::BasedOnRestoredValue => restore.is_some_and(|(store, lost)| {
+                let on_restored = |write: &Write| {
+                    let Call { time, stores, .. } = &write.call;
+                    stores.contains(store) && lost.end <= time.end && !history.gate_between(lost.end, time.start)
+                };
+                let was_lost = |write: &Write| overlap(lost, &history.transit(&write.call));
+                // A counter's writer continues from its restored total, which then replaces its lost increments.
+                let depends = match key.starts_with(COUNTER) {
+                    true => lost.start <= transit.end && history.of(key).any(on_restored),
+                    false => on_restored(write) && (write.change == Change::Delete || key.starts_with(NESTED)),
+                };
+                is_read && depends && history.of(key).any(was_lost)
+            }),
+        }
+    }
+}
+
+pub(crate) struct Oracle {
+    pub(crate) history: History,
+    pub(crate) counts: BTreeMap<String, usize>,
+    begun: Instant,
+    /// Events with their key, which is empty if they concern all keys.
+    log: Vec<(Duration, String, String)>,
+    /// The key and description of the first violation.
+    violation: Option<(String, String)>,
+}
+
+impl Oracle {
+    /// Creates an oracle on the current runtime's clock.
+    pub(crate) fn shared() -> SharedOracle {
+        let counts = Exemption::ALL.iter().map(|one| (format!("exemption: {one:?}"), 0)).collect();
+        let (history, begun) = (History::default(), Instant::now());
+        Arc::new(Mutex::new(Self { history, counts, begun, log: Vec::new(), violation: None }))
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.begun.elapsed()
+    }
+
+    pub(crate) fn count(&mut self, what: impl Into<String>) {
+        *self.counts.entry(what.into()).or_default() += 1;
+    }
+
+    pub(crate) fn note(&mut self, key: &str, text: String) {
+        self.log.push((self.now(), key.into(), text));
+    }
+
+    pub(crate) fn fail(&mut self, key: &str, text: &str) {
+        let text = format!("at {:.1?}, {key}: {text}", self.now());
+        self.violation.get_or_insert((key.into(), text));
+    }
+
+    pub(crate) fn verdict(&self) -> anyhow::Result<()> {
+        self.violation.as_ref().map_or(Ok(()), |(_, text)| Err(anyhow::anyhow!("{text}")))
+    }
+
+    /// Returns the history of the fleet and of the key that failed.
+    pub(crate) fn report(&self) -> String {
+        let failed = std::env::var("ANNULUS_KEY").ok().or_else(|| Some(self.violation.clone()?.0));
+        let events = self.log.iter().filter(|(_, key, _)| key.is_empty() || Some(key) == failed.as_ref());
+        events.map(|(time, key, text)| format!("{:9.3} {key} {text}\n", time.as_secs_f64())).collect()
+    }
+
+    pub(crate) fn begin(&self, node: &Node) -> Call {
+        Call { process: node.writer().clone(), time: self.now()..NEVER, stores: [node.primary_store(); 2] }
+    }
+
+    pub(crate) fn end(&self, node: &Node, mut call: Call) -> Call {
+        (call.time.end, call.stores[1]) = (self.now(), node.primary_store());
+        call
+    }
+
+    pub(crate) fn gate_passed(&mut self, began: Duration) {
+        let now = self.now();
+        self.history.gates.push(began..now);
+    }
+
+    /// Records that a node's process has ended. Without a fault, it must have delivered its changes.
+    pub(crate) fn process_ended(&mut self, node: &Node) {
+        let (now, mut writes) = (self.now(), std::mem::take(&mut self.history.writes));
+        for write in writes.values_mut().flatten().filter(|write| write.call.process == *node.writer()) {
+            write.call.time.end = write.call.time.end.min(now);
+            let is_lost = self.history.has_fault(&(now..now)) && self.history.transit(&write.call).contains(&now);
+            write.orphaned = is_lost.then_some(now);
+        }
+        self.history.writes = writes;
+    }
+
+    /// Checks the result of a read. `reader` describes it for the history.
+    pub(crate) fn check(&mut self, key: &str, reader: &str, read: &Call, seen: &Entries) {
+        self.count("reads");
+        self.note(key, format!("{reader} on {} sees {seen:?}", read.stores[1]));
+        let mut names: BTreeSet<String> = seen.keys().cloned().collect();
+        for write in self.history.of(key) {
+            if let Change::Put(name, _) = &write.change {
+                names.insert(name.clone());
+            }
+        }
+        for name in names {
+            let seen = seen.get(&name).copied();
+            match (0..=Exemption::ALL.len())
+                .find(|count| self.allows(key, &name, read, seen, &Exemption::ALL[..*count]))
+            {
+                Some(0) => {}
+                Some(count) => self.count(format!("exemption: {:?}", Exemption::ALL[count - 1])),
+                None => {
+                    let last = self.history.of(key).rfind(|write| write.change.effect(&name).is_some());
+                    let last = last.map(|write| format!("{:?} at {:.1?}", write.change, write.call.time.start));
+                    let last = last.unwrap_or_else(|| "no change".into());
+                    self.fail(key, &format!("{reader} sees {name} = {seen:?} after {last}"));
+                }
+            }
+        }
+    }
+
+    fn allows(&self, key: &str, name: &str, read: &Call, seen: Option<u64>, exemptions: &[Exemption]) -> bool {
+        let history = &self.history;
+        let precedes = |write: &Write, later: &Call, is_read| {
+            let end = if write.answer == Answer::None { history.transit(&write.call).end } else { write.call.time.end };
+            end < later.time.start && !exemptions.iter().any(|one| one.applies(history, key, write, later, is_read))
+        };
+        let writes = history.of(key).rev().filter(|write| write.change.effect(name).is_some());
+        let binding =
+            writes.clone().filter(|write| write.answer == Answer::Acknowledged && precedes(write, read, true));
+        let is_current = |write: &Write| !binding.clone().any(|later| precedes(write, &later.call, false));
+        writes.clone().any(|write| write.change.effect(name) == Some(seen) && is_current(write))
+            || (seen.is_none() && binding.clone().next().is_none())
+    }
+
+    /// Checks that the migration has a reason to ask the operator about a key. Returns whether it is a restore.
+    pub(crate) fn question(&mut self, key: &str) -> bool {
+        let (history, now) = (&self.history, self.now());
+        let restored = history.restore.as_ref().is_some_and(|(_, lost)| !history.gate_between(lost.end, now));
+        let met_fault = |write: &Write| {
+            let transit = history.transit(&write.call);
+            history.has_fault(&transit) && !history.gate_between(transit.end, now)
+        };
+        if restored {
+            self.count("question: after a restore");
+        } else if history.of(key).any(|write| history.in_delete_race(key, write, now)) {
+            self.count("question: after a delete race");
+        } else if history.of(key).any(met_fault) {
+            self.count("question: after a change during a fault");
+        } else {
+            self.fail(key, "the operator must decide, although there was no fault and no delete race");
+        }
+        restored
+    }
+}

@@ -1,0 +1,225 @@
+//! Advances a fleet through time while its clients work and faults strike.
+
+use std::time::Duration;
+
+use annulus::sharding::Sharding;
+use annulus::testing::RING;
+use annulus::{JSON_PREFIX, Node, Operation};
+use anyhow::{Result, ensure};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+use tokio::task::JoinHandle;
+
+use crate::SECOND;
+use crate::clients::{Client, Workload};
+use crate::faults::{self, Faults};
+use crate::fleet::{Fleet, NEIGHBOUR, NODES, Neighbour, Setup, Stores};
+use crate::history::{Change, RECOVERY};
+use crate::oracle::{Oracle, SharedOracle};
+use crate::values::TYPES;
+
+/// The longest time that any step may take.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(900);
+
+pub(crate) struct World {
+    pub(crate) setup: Setup,
+    pub(crate) fleet: Fleet,
+    pub(crate) oracle: SharedOracle,
+    pub(crate) rng: StdRng,
+    pub(crate) faults: Faults,
+    /// `None` while the clients rest.
+    pub(crate) workload: Option<Workload>,
+    /// The client of the second cluster, which has an oracle of its own.
+    neighbour: Option<Client>,
+    /// The running requests and watches, by node.
+    requests: [Vec<JoinHandle<()>>; NODES],
+    watches: [Option<JoinHandle<()>>; NODES],
+    owners: Option<Vec<String>>,
+    next_owner_check: Duration,
+}
+
+impl World {
+    pub(crate) fn start(setup: Setup) -> Self {
+        let fleet = Fleet::start(setup);
+        let new_oracle = || fleet.cluster.run(async { Oracle::shared() });
+        let neighbour =
+            setup.neighbour.map(|_| Client { node: fleet.cluster.node(NEIGHBOUR).clone(), oracle: new_oracle() });
+        let mut world = Self {
+            setup,
+            oracle: new_oracle(),
+            fleet,
+            rng: StdRng::seed_from_u64(!setup.seed),
+            faults: Faults::default(),
+            workload: Some(Workload::new(setup.seed)),
+            neighbour,
+            requests: Default::default(),
+            watches: Default::default(),
+            owners: None,
+            next_owner_check: Duration::ZERO,
+        };
+        world.trace_servers();
+        (0..NODES).for_each(|number| world.start_service(number));
+        world.fleet.cluster.advance(RECOVERY);
+        world
+    }
+
+    fn trace_servers(&self) {
+        for (server, store) in self.fleet.servers.iter().zip([self.setup.old, self.setup.new]) {
+            let Ok(traced) = std::env::var("ANNULUS_KEY") else { return };
+            let (oracle, codec) = (self.oracle.clone(), self.node(0).codecs().for_key(&traced));
+            server.lock().trace = Some(Box::new(move |node, key, bytes| {
+                if key == traced {
+                    let value = bytes.and_then(|bytes| codec.as_ref()?.decode(bytes).ok());
+                    oracle.lock().note(key, format!("    {store} stores {value:?} for node-{node}"));
+                }
+            }));
+        }
+    }
+
+    pub(crate) fn node(&self, number: usize) -> &Node {
+        self.fleet.cluster.node(number)
+    }
+
+    pub(crate) fn client(&self, number: usize) -> Client {
+        Client { node: self.node(number).clone(), oracle: self.oracle.clone() }
+    }
+
+    /// Calls the oracle on the cluster's clock.
+    pub(crate) fn tell<T>(&self, call: impl FnOnce(&mut Oracle) -> T) -> T {
+        self.fleet.cluster.run(async { call(&mut self.oracle.lock()) })
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.tell(|oracle| oracle.now())
+    }
+
+    pub(crate) fn note(&self, text: impl Into<String>) {
+        self.tell(|oracle| oracle.note("", text.into()));
+    }
+
+    /// Returns whether the fleet has had time to recover from every fault.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.tell(|oracle| !oracle.history.has_fault(&(oracle.now()..oracle.now())))
+    }
+
+    /// Starts some requests, and runs for up to four seconds.
+    pub(crate) fn tick(&mut self) -> Result<()> {
+        faults::step(self);
+        let clients = [0, 1, 2].map(|number| self.client(number));
+        if let Some(workload) = &mut self.workload {
+            for (number, request) in self.fleet.cluster.run(async { workload.requests(&clients) }) {
+                self.requests[number].retain(|request| !request.is_finished());
+                self.requests[number].push(self.fleet.cluster.spawn(number, request));
+            }
+        }
+        self.fleet.cluster.advance(Duration::from_millis(self.rng.random_range(50..4000)));
+        self.oracle.lock().verdict()?;
+        self.check_owners()
+    }
+
+    pub(crate) fn pass(&mut self, time: Duration) -> Result<()> {
+        let end = self.now() + time;
+        self.until("time has passed", |world| world.now() >= end)
+    }
+
+    pub(crate) fn until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) -> Result<()> {
+        let end = self.now() + PATIENCE;
+        while !condition(self) {
+            ensure!(self.now() < end, "timed out waiting until {what}: {:?}", self.node(0).problems());
+            self.tick()?;
+        }
+        Ok(())
+    }
+
+    /// Runs a request of the operator while the clients keep working.
+    pub(crate) fn ask<T: 'static>(
+        &mut self,
+        number: usize,
+        request: impl Future<Output = T> + 'static,
+    ) -> Result<Option<T>> {
+        let task = self.fleet.cluster.spawn(number, request);
+        self.until("the node answers the operator", |_| task.is_finished())?;
+        Ok(self.fleet.cluster.run(task).ok())
+    }
+
+    /// Restarts a node gracefully, and waits until the fleet is complete again.
+    pub(crate) fn redeploy(&mut self, number: usize, stores: Stores) -> Result<()> {
+        self.until("gossip has healed", |world| world.now() >= world.faults.gossip_healed)?;
+        self.note(format!("node-{number} restarts with {stores:?}"));
+        self.watches[number].take().inspect(|watch| watch.abort());
+        for request in std::mem::take(&mut self.requests[number]) {
+            self.fleet.cluster.run(async { tokio::time::timeout(PATIENCE, request).await })??;
+        }
+        let node = self.node(number).clone();
+        let unfinished = self.fleet.cluster.leave(number);
+        if !unfinished.is_empty() {
+            self.note(format!("node-{number} could not finish {unfinished:?}"));
+            self.tell(|oracle| oracle.process_ended(&node));
+        }
+        self.fleet.deployment.stores[number].set(stores);
+        self.start_node(number);
+        self.until("the fleet is complete", |world| world.fleet.is_complete())
+    }
+
+    pub(crate) fn kill(&mut self, number: usize) {
+        let node = self.node(number).clone();
+        self.fleet.cluster.kill(number);
+        self.requests[number].clear();
+        self.tell(|oracle| oracle.process_ended(&node));
+    }
+
+    pub(crate) fn start_node(&mut self, number: usize) {
+        self.fleet.cluster.restart(number);
+        self.fleet.cluster.run(self.node(number).joined()).unwrap();
+        self.start_service(number);
+    }
+
+    /// Starts a node's shard table, and its watch of one value type.
+    fn start_service(&mut self, number: usize) {
+        let table = Sharding::builder(&self.node(number).ring(RING).unwrap(), "table", 6);
+        self.fleet.cluster.spawn(number, table.start(|shard| async move { _ = shard.stopping().await }));
+        let watch = self.client(number).watch(*TYPES.choose(&mut self.rng).unwrap(), 20 * SECOND);
+        self.watches[number] = Some(self.fleet.cluster.spawn(number, watch));
+        self.next_owner_check = self.now() + RECOVERY;
+    }
+
+    /// Checks that the owners in the ring and in the shard table are the same whenever the fleet has settled.
+    fn check_owners(&mut self) -> Result<()> {
+        let now = self.now();
+        if now < self.next_owner_check || !self.is_calm() {
+            return Ok(());
+        }
+        self.next_owner_check = now + 10 * SECOND;
+        self.oracle.lock().count("checks of owners");
+        for node in self.fleet.nodes() {
+            let (ring, table) = (node.ring(RING).unwrap(), node.shard_tables().pop());
+            let owners_of = |key| {
+                let instance = ring.get(key, Operation::Write).ok()?.ids().collect::<Vec<_>>().join(" ");
+                Some(format!("{instance}, shard on {}", table.as_ref()?.owner(key)?.id))
+            };
+            let keys = (0..12).map(|step| u32::MAX / 12 * step);
+            let owners: Option<Vec<_>> = self.fleet.cluster.run(async { keys.map(owners_of).collect() });
+            let Some(owners) = owners else { anyhow::bail!("at {now:.1?}, {} has a key without an owner", node.id()) };
+            let changed = self.owners.get_or_insert(owners.clone()).iter().zip(&owners).find(|(was, is)| was != is);
+            ensure!(changed.is_none(), "at {now:.1?}, {} sees other owners: {changed:?}", node.id());
+        }
+        Ok(())
+    }
+
+    /// Reads every key through one node. The second cluster checks its keys too, and changes one.
+    pub(crate) fn audit(&mut self, number: usize) -> Result<()> {
+        let client = self.client(number);
+        self.ask(number, async move { client.read_all().await })?;
+        let Some(neighbour) = &self.neighbour else { return Ok(()) };
+        // Under its own root, the neighbour may use the same names.
+        let owner = if self.setup.neighbour == Some(Neighbour::OwnRoot) { "" } else { "neighbour-" };
+        let key = format!("{JSON_PREFIX}{owner}{}", self.rng.random_range(0..3) * TYPES.len());
+        let change = Change::Put(self.now().as_secs().to_string(), 1);
+        self.fleet.cluster.run(async {
+            neighbour.read_all().await;
+            neighbour.write(&key, change).await;
+        });
+        neighbour.oracle.lock().verdict().map_err(|error| anyhow::anyhow!("in the second cluster {error}"))
+    }
+}
