@@ -11,7 +11,6 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, timeout_at};
 
 use crate::SECOND;
-use crate::fleet::TOMBSTONE_LIFETIME;
 use crate::history::{Answer, Call, Change, TRANSIT, Write};
 use crate::oracle::{Oracle, SharedOracle};
 use crate::values::{COUNTER, Entries, REGISTER, SET, TYPES, ValueType, type_of};
@@ -145,13 +144,13 @@ impl Workload {
     /// Returns a request for a random client, or sometimes several that race for one key. Each comes with the index of
     /// its client, starts within a third of a second, and ends by reading a key.
     pub(crate) fn requests(&mut self, clients: &[Client]) -> Vec<(usize, impl Future<Output = ()> + use<>)> {
-        let (key, now) = (self.choose_key(), clients[0].oracle.lock().now());
+        let (key, oracle) = (self.choose_key(), clients[0].oracle.lock());
         let (count, spread) =
             *[(1, 300), (1, 300), (1, 300), (1, 300), (2, 30), (3, 300)].choose(&mut self.rng).unwrap();
         let request = |_| {
             let (index, delay) =
                 (self.rng.random_range(0..clients.len()), SECOND / 1000 * self.rng.random_range(0..spread));
-            let (client, change) = (clients[index].clone(), self.choose_change(key, now, count > 1));
+            let (client, change) = (clients[index].clone(), self.choose_change(key, &oracle, count > 1));
             let read = if self.rng.random_bool(0.5) { key } else { self.rng.random_range(0..self.keys.len()) };
             let [key, read] = [key, read].map(|key| self.keys[key].name.clone());
             let request = async move {
@@ -181,19 +180,25 @@ impl Workload {
         self.keys.len() - 1
     }
 
-    fn choose_change(&mut self, key: usize, now: Duration, races: bool) -> Option<Change> {
+    fn choose_change(&mut self, key: usize, oracle: &Oracle, races: bool) -> Option<Change> {
         let key = &mut self.keys[key];
         key.changes_left = key.changes_left.checked_sub(1)?;
         self.last_number += 1;
         let roll = self.rng.random_range(0..100);
         if key.name.starts_with(COUNTER) {
-            // A counter has no tombstones. Even without a migration, it returns with its old sum if it is recreated
-            // while gossip remembers the delete.
-            if key.deleted.is_some_and(|deleted| now < deleted + 4 * TOMBSTONE_LIFETIME) {
+            // An increment carries its writer's total, so one that misses a delete brings back earlier increments.
+            let is_spreading = |write: &Write| {
+                write.change == Change::Delete && oracle.history.transit(&write.call).end >= oracle.now()
+            };
+            let change =
+                if roll < 10 && !races { Change::Delete } else { Change::Put(key.changes_left.to_string(), 1) };
+            if key.deleted.is_some_and(|chosen| oracle.now() < chosen + SECOND)
+                || oracle.history.of(&key.name).any(is_spreading)
+            {
                 return None;
             }
-            key.deleted = (roll < 10 && !races).then_some(now);
-            return Some(key.deleted.map_or(Change::Put(key.changes_left.to_string(), 1), |_| Change::Delete));
+            key.deleted = (change == Change::Delete).then(|| oracle.now());
+            return Some(change);
         }
         let name = if key.name.starts_with(REGISTER) { "a" } else { ["a", "b", "c"].choose(&mut self.rng).unwrap() };
         Some(match roll {

@@ -15,8 +15,8 @@ mod history;
 mod operator;
 mod oracle;
 mod real_servers;
-mod removals;
 mod server;
+mod stories;
 mod values;
 mod world;
 

@@ -20,7 +20,7 @@ use crate::oracle::{Oracle, SharedOracle};
 use crate::values::TYPES;
 
 /// The longest time that any step may take.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(900);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(600);
 
 pub(crate) struct World {
     pub(crate) setup: Setup,

@@ -1,9 +1,10 @@
-//! Four short histories without faults, in each of which some copy misses a removal.
+//! Short, fixed histories: four in which some copy misses a removal, and one in which a store never returns.
 
 use anyhow::Result;
 
 use crate::SECOND;
-use crate::fleet::{Setup, Stores, TOMBSTONE_LIFETIME};
+use crate::faults::lose_old_server;
+use crate::fleet::{NODES, Setup, Stores, TOMBSTONE_LIFETIME};
 use crate::history::Change;
 use crate::operator::{await_parity, edit_file, finish, flip, mirror, roll_out};
 use crate::world::World;
@@ -76,4 +77,23 @@ fn a_key_that_is_deleted_while_mirroring_starts_stays_deleted() {
         write(world, 1, [Change::Delete]);
         mirror(world)
     });
+}
+
+#[test]
+fn an_ungated_flip_sends_old_queued_changes_without_waiting_for_a_lost_store() -> Result<()> {
+    let world = &mut World::start(Setup::of(2));
+    world.workload = None;
+    roll_out(world, Stores::Both)?;
+    mirror(world)?;
+    write(world, 0, [put("a")]);
+    await_parity(world)?;
+    world.fleet.servers[1].lock().trouble.unreachable_from = vec![0];
+    write(world, 0, [put("b"), Change::Remove("a".into())]);
+    world.pass(2 * TOMBSTONE_LIFETIME)?;
+    lose_old_server(world)?;
+    world.fleet.servers[1].lock().trouble.unreachable_from.clear();
+    (0..NODES).for_each(|node| edit_file(world, node, true, world.setup.new));
+    world.until("the fleet has recovered", World::is_calm)?;
+    (0..NODES).try_for_each(|node| world.audit(node))?;
+    finish(world)
 }
