@@ -125,13 +125,21 @@ async fn count_up(node: Node, stop: Stop) -> u64 {
 async fn watch_counters(node: Node, stop: Stop) -> u64 {
     let mut watch = values(&node).watch_key(COUNTERS);
     let (mut watched, mut got, mut steps) = (Counts::new(), Counts::new(), 0);
+    let mut flips = 0;
     while let Some(map) = next(&mut watch, &stop).await {
         let next = counts(map);
         assert_not_back(&watched, &next, &format!("the watch of {}", node.id()));
         watched = next;
         // The watch may lag behind the current value, but never lead it.
         let now = counts(values(&node).get(COUNTERS).await.unwrap());
-        assert_not_back(&watched, &now, &format!("after the watch, the read of {}", node.id()));
+        let (mut required, generation) = (watched.clone(), node.migration().unwrap().generation);
+        if std::mem::replace(&mut flips, generation) != generation {
+            // The other nodes' latest writes may not have reached the new primary yet.
+            for counts in [&mut required, &mut got] {
+                counts.retain(|name, _| name == node.id());
+            }
+        }
+        assert_not_back(&required, &now, &format!("after the watch, the read of {}", node.id()));
         assert_not_back(&got, &now, &format!("the read of {}", node.id()));
         got = now;
         steps += 1;

@@ -170,7 +170,7 @@ fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record()
         let server = if to == "postgres" { &postgres } else { &redis };
         let keys = cluster.run(server.list("collectors/annulus-migration/", Consistency::Linearizable)).unwrap();
         let keys: Vec<_> = keys.into_iter().map(|(key, _)| key).collect();
-        assert_eq!(keys, [format!("collectors/annulus-migration/{to}.redis/decisions")]);
+        assert_eq!(keys, ["decisions", "record"].map(|name| format!("collectors/annulus-migration/{to}.redis/{name}")));
         let is_saved = |file: &str| directory.path().join("0").join(file).exists();
         assert!(is_saved(&format!("migration.{to}.redis.json")) && !is_saved("migration.json"));
     }

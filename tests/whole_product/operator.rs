@@ -261,6 +261,9 @@ fn wait(world: &mut World, what: &str, mut is_done: impl FnMut(&mut World) -> Re
             continue;
         }
         (next_look, world.faults.enabled) = (now + 20 * SECOND, false);
+        if !world.fleet.nodes().all(|node| node.migration().unwrap().mirror_enabled) {
+            continue;
+        }
         let keys = differences(world)?.unwrap_or_default();
         world.note(format!("{keys:?} differ; blocked by {:?}", blockers(world, &[]).first()));
         differing_since.retain(|key, _| keys.contains(key));

@@ -59,7 +59,10 @@ impl LastCheck {
                     return Some(next);
                 }
                 let (old, new, keys) = (names.of(next.from), names.of(next.to), summarize(&keys));
-                format!("{old} and {new} differ in {keys}. Decide with `annulus migrate resolve`")
+                format!(
+                    "{old} and {new} differ in {keys}. Decide with `annulus migrate resolve`, or merge the \
+                     secondary into the primary with `annulus migrate restore`"
+                )
             }
             Err(error) => format!("the stores could not be compared: {error}"),
         };

@@ -192,14 +192,21 @@ impl Repair {
         if let Some(visit) = self.visit.take_if(|_| shared.requests.is_idle(Requester::Record)) {
             self.end_round(shared, visit, &all_report, now);
         }
-        if self.visit.is_some() || shared.durable.waiting || self.due.take_if(|due| *due <= now.mono).is_none() {
+        if self.visit.is_some() || self.due.take_if(|due| *due <= now.mono).is_none() {
             return;
         }
         let (requests, must_stop) = (std::mem::take(&mut self.waiting), shared.durable.record.must_stop);
-        if shared.config.record_key.is_some() && (shared.durable.mirror || must_stop) {
+        self.permit = if shared.durable.waiting {
+            // The primary is not known yet.
+            self.visit_by(now.mono + TICK_INTERVAL);
+            Permit::Unknown
+        } else if shared.config.record_key.is_some() && (shared.durable.mirror || must_stop) {
             return self.begin_round(shared, requests, false, now);
-        }
-        self.permit = if must_stop || shared.config.observer { Permit::Nothing } else { Permit::Copy };
+        } else if must_stop || shared.config.observer {
+            Permit::Nothing
+        } else {
+            Permit::Copy
+        };
         self.release(shared, requests, false);
     }
 
@@ -270,7 +277,7 @@ impl Repair {
         self.tick_at = limit.is_none().then(|| self.tick_at.unwrap_or(now.mono));
         if limit == Some(Permit::Unknown) && *must_stop {
             self.visit_by(now.mono + TICK_INTERVAL);
-        } else if self.has_values || limit == Some(Permit::Unknown) {
+        } else if self.has_values || *must_stop || limit == Some(Permit::Unknown) {
             self.visit_by(now.mono + shared.config.parity_period);
         }
         if permit < Permit::All {

@@ -118,7 +118,7 @@ impl PrimaryWatch {
     /// Returns the number of keys whose delivered values are tracked.
     #[cfg(test)]
     pub(crate) fn remembered(&self) -> usize {
-        self.join.remembered()
+        self.join.remembered() + self.catch_up.remembered()
     }
 
     pub(crate) async fn next(&mut self) -> Option<KeyChange> {

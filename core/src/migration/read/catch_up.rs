@@ -49,6 +49,12 @@ impl CatchUp {
         self.awaited.first_key_value().map(|(key, withheld)| (key.clone(), withheld.clone()))
     }
 
+    /// Returns the number of keys whose delivered value is tracked.
+    #[must_use]
+    pub fn remembered(&self) -> usize {
+        self.shown.len()
+    }
+
     /// Records that an update is delivered, and returns it.
     pub fn release(&mut self, change: KeyChange) -> KeyChange {
         self.awaited.remove(&change.key);

@@ -176,8 +176,10 @@ impl RecordUpdate {
         let Self { store, report, notes, .. } = *self;
         let mut next = stored.clone();
         next.join(&self.known, self.now);
-        if stored.copied.len() >= MAX_COPIED {
-            next.copied.clone_from(&stored.copied);
+        if next.copied.len() > MAX_COPIED {
+            let added =
+                self.known.copied.difference(&stored.copied).take(MAX_COPIED.saturating_sub(stored.copied.len()));
+            next.copied = stored.copied.iter().chain(added).copied().collect();
         }
         // This includes the node's own earlier report, so a restart with another primary counts as a flip.
         let (is_split, went_back) = (!next.all_read(report.primary), self.went_back(stored));

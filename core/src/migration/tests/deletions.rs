@@ -179,7 +179,9 @@ impl Simulation {
         self.check_available(side)?;
         let (n, key, want) = self.ops[&id].clone();
         if want == UserOp::Delete {
-            self.stores[side.index()].remove(&key);
+            if let Some(seen) = self.stores[side.index()].remove(&key) {
+                self.input(n, Input::Intent { id, delta: seen.value() });
+            }
             if self.rng.random_bool(0.3) {
                 self.lost.insert(id);
                 return Err(StoreError::Timeout { store: StoreKind::Consul, after: secs(2) });

@@ -39,7 +39,7 @@ fn the_stores_are_read_primary_secondary_primary_and_compared() {
         .filter(|(_, _, task)| matches!(task, Task::Get { key } if &**key == "ring"))
         .map(|(_, side, _)| side)
         .collect();
-    assert_eq!(sides, [Side::A, Side::B, Side::A]);
+    assert_eq!(sides[2..], [Side::A, Side::B, Side::A], "after the two reads that show the key to be a ring");
     assert!(serde_json::to_value(&*report).unwrap()["rings"]["ring"]["digest"]["primary"].is_string());
 }
 
@@ -194,7 +194,7 @@ fn data_lost_by_the_secondary_is_recopied_from_the_primary() {
                 stores.put(Side::B, key, &there);
             }
         }
-        compare_until_settled(&mut bench, &mut stores);
+        (0..3).for_each(|_| compare_until_settled(&mut bench, &mut stores));
         let there = &stores.0[Side::B.index()];
         assert_eq!(there["ring"].downcast_ref::<Desc>().unwrap().live().count(), 3);
         assert_eq!(Map::of(&there["map"]), Map::of(&once));
@@ -246,7 +246,7 @@ fn run_until_requested(bench: &mut Harness, stores: &mut Stores, wanted: &str) -
 fn key_delivered_during_a_pending_primary_read_stays_known() {
     for again in [false, true] {
         let (mut bench, mut stores) = mirroring(true);
-        let value = Map::one("n", 1, Some(1)).value();
+        let value = ring(&["n"], bench.now);
         let shown = Input::Delivered { key: "map".into(), side: Side::A, value: Some(value.clone()) };
         bench.input(shown.clone());
         let id = run_until_requested(&mut bench, &mut stores, "map");

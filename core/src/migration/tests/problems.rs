@@ -23,7 +23,7 @@ fn with_seen_key() -> (Harness, Stores) {
     let (mut bench, mut stores) = mirroring(true);
     stores.put(Side::A, "once", &once());
     bench.input(Input::Delivered { key: "once".into(), side: Side::A, value: Some(once()) });
-    compare_until_settled(&mut bench, &mut stores);
+    (0..3).for_each(|_| compare_until_settled(&mut bench, &mut stores));
     assert!(
         stores.0[Side::B.index()].contains_key("once") && problem_codes(&bench).is_empty() && closed(&bench).is_empty()
     );

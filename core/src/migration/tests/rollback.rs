@@ -19,6 +19,8 @@ fn gated_flip_is_held_with_a_reason_and_proceeds_when_the_gates_open() {
     assert!(bench.emitted(|event| matches!(event, MigrationEvent::FlipHeld { .. })));
     let reason = bench.core.status(bench.now).pending_flip.unwrap().reason;
     assert!(reason.contains("is missing 0 keys, 2 instances"), "{reason}");
+    stores.put(Side::B, "ring", &ring(&["a"], bench.now));
+    stores.work(&mut bench);
     // The blocked flip is reported once per set of reasons, not once per comparison.
     bench.wait(secs(5));
     let said = stores.work(&mut bench);
@@ -38,15 +40,11 @@ fn gated_flip_proceeds_with_the_primary_down_if_the_secondary_has_all_known_data
     stores.work(&mut bench);
     bench.runtime(to(StoreKind::Memberlist));
     let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
-    for _ in 0..8 {
-        let tasks = bench.tasks();
-        if tasks.is_empty() {
-            break;
-        }
-        for (id, side, task) in tasks {
-            let result = if side == Side::A { Err(down.clone()) } else { Ok(stores.answer(side, &task, bench.now)) };
-            bench.task_done(id, result);
-        }
+    let mut tasks = bench.tasks();
+    while let Some((id, side, task)) = tasks.pop() {
+        let result = if side == Side::A { Err(down.clone()) } else { Ok(stores.answer(side, &task, bench.now)) };
+        bench.task_done(id, result);
+        tasks.extend(bench.tasks());
     }
     assert_eq!(bench.view().primary, Side::B);
 }

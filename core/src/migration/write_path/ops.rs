@@ -155,8 +155,9 @@ impl Ops {
     pub(crate) fn intent(&mut self, shared: &mut Shared, id: OpId, delta: Value, now: Now) {
         let patience = shared.config.request_timeout();
         let Some(Op { key, kind, state: State::Running { side, mirror_at, .. } }) = self.0.get_mut(&id) else { return };
-        *mirror_at = is_membership(&delta).then(|| now.mono + patience);
-        let intent = Intent { key: key.clone(), side: *side, delta, deletes: matches!(kind, OpKind::Delete) };
+        let deletes = matches!(kind, OpKind::Delete);
+        *mirror_at = (is_membership(&delta) && !deletes).then(|| now.mono + patience);
+        let intent = Intent { key: key.clone(), side: *side, delta, deletes };
         shared.durable.intents.insert(id, intent);
     }
 
@@ -270,19 +271,15 @@ impl Ops {
             return self.reply(shared, id, Verdict::Failed(error));
         }
         let (primary, other) = (shared.durable.primary, shared.other());
-        let had_intent = intent.is_some();
+        let (had_intent, deletes) = (intent.is_some(), matches!(kind, OpKind::Delete));
         let delta = intent.map(|intent| intent.delta).or(match &kind {
             OpKind::Join(value) => Some(value.clone()),
             _ => None,
         });
         let owed = should_mirror_after(&error) && !is_permanent_rejection(shared, &key, &error);
         match delta {
-            Some(delta) if !is_membership(&delta) => {
-                outcome_unknown(
-                    shared,
-                    &Intent { key, side: primary, delta, deletes: matches!(kind, OpKind::Delete) },
-                    now,
-                );
+            Some(delta) if deletes || !is_membership(&delta) => {
+                outcome_unknown(shared, &Intent { key, side: primary, delta, deletes }, now);
             }
             None if !shared.is_membership(&key) => {}
             Some(delta) if owed => {
@@ -298,7 +295,7 @@ impl Ops {
                 return;
             }
             _ if had_intent => shared.signal(Signal::Recheck(key)),
-            _ if matches!(kind, OpKind::Delete) && is_outage(&error) => {
+            _ if deletes && is_outage(&error) => {
                 unconfirmed::unanswered(shared, &key, primary, Work::Delete(Deletion::Key), now);
             }
             _ => {}
@@ -422,12 +419,16 @@ pub(crate) fn outcome_unknown(shared: &mut Shared, intent: &Intent, now: Now) {
     if !shared.mirrors_to(side.other()) && side == shared.durable.primary {
         return;
     }
-    if is_membership(&delta) {
-        shared.enqueue(side.other(), &key, &delta, Reason::Owed, now);
-    } else {
-        let change = if deletes { Work::Delete(Deletion::Entries(delta)) } else { Work::Join(delta) };
-        unconfirmed::unanswered(shared, &key, side, change, now);
-    }
+    let change = match (deletes, is_membership(&delta)) {
+        (true, true) => Work::Delete(Deletion::Key),
+        (true, false) => Work::Delete(Deletion::Entries(delta)),
+        (false, false) => Work::Join(delta),
+        (false, true) => {
+            shared.enqueue(side.other(), &key, &delta, Reason::Owed, now);
+            return;
+        }
+    };
+    unconfirmed::unanswered(shared, &key, side, change, now);
 }
 
 /// Returns whether a healthy primary rejected the write. The caller gets that error, so the write must not be mirrored.

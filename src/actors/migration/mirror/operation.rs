@@ -46,15 +46,18 @@ async fn delete(
     let mut effect = Effect::Deleted;
     for _ in 0..ATTEMPTS {
         match store.get_latest(key).await {
-            Ok(Some(Entry { value, version })) if !is_membership(&value) => {
+            Ok(Some(Entry { value, version })) => {
                 intents.do_send(WriteIntent { id, delta: value.clone() });
+                if is_membership(&value) {
+                    break;
+                }
                 effect = Effect::Removed(value);
                 if store.replace(key, version, None).await? {
                     return Ok(effect);
                 }
             }
             Ok(None) => return Ok(delete_absent(shared, side.other(), key).await),
-            Ok(Some(_)) | Err(StoreError::Decode { .. } | StoreError::NoCodec { .. } | StoreError::Panicked { .. }) => {
+            Err(StoreError::Decode { .. } | StoreError::NoCodec { .. } | StoreError::Panicked { .. }) => {
                 break;
             }
             Err(error) => return Err(error),

@@ -238,8 +238,11 @@ fn stale_callback_of_a_dead_actor_does_not_affect_later_operations() {
         let mut bench = Bench::start(true);
         let mut before = bench.abandoned("flags/before", sets("before", 1)).await;
         bench.kill().await;
-        let after = bench.abandoned("flags/after", sets("after", 1)).await;
+        let mut after = bench.abandoned("flags/after", sets("after", 1)).await;
         let mut mirrored = bench.gossip.watch_key("flags/after");
+        // The store applies the later write, but its reply is lost.
+        let CasAction::Write(written) = (after.f)(None) else { panic!("the callback writes") };
+        bench.consul.join("flags/after", written).await.unwrap();
         // Run the old callback now, as a store would if the request had been waiting in its mailbox.
         (before.f)(None);
         let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".to_owned() };

@@ -253,6 +253,7 @@ fn retry_on_the_new_primary_does_not_reuse_the_first_attempts_intent() {
     bench.runtime(mirror(true));
     bench.wait(secs(2));
     assert_eq!(bench.runs_on(), Some(Side::B));
+    bench.deliver(Side::B, delta("b"));
     bench.done(Side::B, Err(down(StoreKind::Memberlist)));
     assert!(bench.out.iter().any(|output| matches!(output, Output::RunOpOnCached { .. })), "{:?}", bench.out);
 }

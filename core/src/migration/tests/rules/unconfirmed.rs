@@ -138,6 +138,7 @@ fn unconfirmed_delete_does_not_block_a_flip_and_is_abandoned_soon_after() {
 fn cancelled_delete_hanging_on_the_old_primary_is_checked_there() {
     let mut bench = Harness::dual();
     bench.op(OpKind::Delete);
+    bench.input(Input::Intent { id: ID, delta: delta("a") });
     bench.runtime(to(StoreKind::Memberlist));
     bench.wait(secs(2));
     assert_eq!(bench.runs_on(), Some(Side::B));
