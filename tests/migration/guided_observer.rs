@@ -175,7 +175,9 @@ fn writes_through_an_observer_fail_in_every_kind_of_store() {
         let shards = cluster.run(Sharding::builder(&ring, "jobs", 4).start(|_| async {}));
         assert!(shards.is_err_and(|error| error.to_string().contains("node.observer")), "{store}");
         cluster.advance(MINUTE);
-        assert_eq!(cluster.run(cluster.node(1).store().list("")).unwrap(), [RING_KEY], "{store}");
+        let mut keys = cluster.run(cluster.node(1).store().list("")).unwrap();
+        keys.retain(|key| !key.ends_with("/record"));
+        assert_eq!(keys, [RING_KEY], "{store}");
     }
 }
 

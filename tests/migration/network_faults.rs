@@ -11,7 +11,7 @@ use std::time::Duration;
 use annulus::Node;
 use annulus::config::Config;
 use annulus::kv::StoreKind;
-use annulus::migration::MigrationStatus;
+use annulus::migration::{Keep, MigrationStatus};
 use annulus_testkit::checks::ring_monitor::RingMonitor;
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{
@@ -22,6 +22,7 @@ use annulus_testkit::faults::relay::Relay;
 use annulus_testkit::faults::store_link::{FlipOutcome, LinkFault, StoreLink};
 use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::Etcd;
+use futures_util::StreamExt as _;
 
 const NODES: usize = 3;
 
@@ -351,6 +352,17 @@ async fn consul_to_etcd_migration_and_rollback_survive_store_outages_at_every_st
     tokio::join!(with_stores_down(true, false), with_stores_down(false, true), with_stores_down(true, true));
 }
 
+/// Keeps gossip's version of every value that differs, and returns their number.
+async fn keep_gossip(node: &Node) -> usize {
+    let report = node.parity().await.unwrap().unwrap();
+    let keys = report.values.keys().chain(&report.only_primary.ids).chain(&report.only_secondary.ids);
+    let keys: Vec<_> = keys.filter(|key| !report.rings.contains_key(*key)).collect();
+    for key in &keys {
+        node.resolve(key, Keep::Store(StoreKind::Memberlist.into())).await.unwrap();
+    }
+    keys.len()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consul_snapshot_restore_loses_no_data_in_any_phase() {
     let Some(mut consul) = Consul::start() else { return };
@@ -367,9 +379,20 @@ async fn consul_snapshot_restore_loses_no_data_in_any_phase() {
     moving.witness.phase("set back while Consul is read");
     let snapshot = consul.snapshot();
     moving.workload.wait_for_progress().await;
+    // A restore is noticed once the migration record has advanced past the snapshot.
+    let node = moving.fleet.nodes[0].clone();
+    let mut record = node.store().watch_key("collectors/annulus-migration/consul.memberlist/record");
+    for _ in 0..5 {
+        record.next().await.unwrap();
+    }
     moving.fleet.mirrored().await;
     consul.restore(&snapshot);
     moving.workload.wait_for_progress().await;
+    let is_named =
+        async || node.problems().iter().any(|one| ["values_differ", "only_in_other_store"].contains(&&*one.code));
+    until("the lost writes are reported", is_named).await;
+    assert!(!node.preflight().unwrap().safe);
+    assert!(keep_gossip(&node).await > 0, "recovery is left to the operator");
 
     moving.witness.phase("flip, and set back right after it");
     moving.runtime.write(&primary(StoreKind::Memberlist));
@@ -384,6 +407,8 @@ async fn consul_snapshot_restore_loses_no_data_in_any_phase() {
     moving.workload.wait_for_progress().await;
     consul.restore(&snapshot);
     moving.workload.wait_for_progress().await;
+
+    keep_gossip(&node).await;
 
     moving.witness.phase("flip back");
     moving.runtime.write(&primary(StoreKind::Consul));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulus::Node;
 use annulus::config::{Config, ConfigError};
-use annulus::kv::{StoreError, StoreKind};
+use annulus::kv::{StoreError, StoreKind, Value};
 use annulus::sharding::{LeaseStore, Sharding};
 use annulus::stores::backend::{Backend as _, Consistency};
 use annulus::testing::{Cluster, MemoryBackend, RING};
@@ -56,11 +56,14 @@ async fn three_clusters(select_store: impl Fn(&mut Config) + Send + Sync + 'stat
         let node = fleet.builder(number).start().await.unwrap();
         node.codecs().register("suite/", Arc::new(Map::codec()));
         assert_eq!(node.store().list_latest("suite/").await.unwrap(), [""; 0]);
-        store_suite::run(node.store(), node.store()).await;
+        store_suite::run_linearizable_with(node.store(), node.store(), node.primary_store() == StoreKind::InMemory)
+            .await;
         fleet.nodes.push(node);
     }
     let store = fleet.nodes[1].store();
-    assert!(matches!(store.get("a/b").await, Err(StoreError::NoCodec { key }) if key == "a/b"));
+    assert!(
+        matches!(store.join("a/b", Value::new(Map::new())).await, Err(StoreError::NoCodec { key }) if key == "a/b")
+    );
     // Consul would resolve `..`, so that key is refused there. Other stores treat it as an ordinary name.
     let _ = store.delete("../suite/count").await;
     store.delete("suite/count").await.unwrap();

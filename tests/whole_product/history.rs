@@ -86,6 +86,8 @@ pub(crate) struct History {
     pub(crate) gates: Vec<Range<Duration>>,
     /// When the operator first asked for a flip.
     pub(crate) first_flip: Option<Duration>,
+    /// Whether an abort after a flip had its gate overridden, so that repair did not resume.
+    pub(crate) abort_overridden: bool,
 }
 
 pub(crate) fn overlap(one: &Range<Duration>, other: &Range<Duration>) -> bool {

@@ -197,6 +197,9 @@ fn guide(world: &mut World, mut order: GuideOrder) -> Result<()> {
     if order.goal != Stage::Dual {
         order.overrides = overrides(world)?.iter().map(|gate| (gate.to_string(), "checked".into())).collect();
     }
+    if order.goal == Stage::Wired && !order.overrides.is_empty() {
+        world.tell(|oracle| oracle.history.abort_overridden = oracle.history.first_flip.is_some());
+    }
     let (leader, mut next_order) = (world.rng.random_range(0..2), world.now());
     wait(world, &format!("the fleet is at {}", order.goal), |world| {
         let node = world.node(leader).clone();

@@ -33,6 +33,8 @@ enum Exemption {
     CrashAfterGossipWrite,
     /// A delete overlapped another node's queued change, and the operator has not decided yet.
     DeleteRace,
+    /// In such a race, gossip dropped the write with the key. The other store has it until the operator decides.
+    DeleteRaceInGossip,
     /// A write was resent after a lost reply, and a crash lost the queued removal.
     ResentWrite,
     /// The request ran on a restored store, and the operator has not decided yet.
@@ -44,7 +46,7 @@ enum Exemption {
 }
 
 impl Exemption {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::GossipInTransit,
         Self::NotMirroredYet,
         Self::StaleRead,
@@ -52,6 +54,7 @@ impl Exemption {
         Self::QueueLostInCrash,
         Self::CrashAfterGossipWrite,
         Self::DeleteRace,
+        Self::DeleteRaceInGossip,
         Self::ResentWrite,
         Self::RestoredStoreIsRead,
         Self::UndoneByRestore,
@@ -84,6 +87,9 @@ impl Exemption {
             }
             Self::CrashAfterGossipWrite => is_read && call.used_gossip() && write.orphaned.is_some_and(|at| at <= now),
             Self::DeleteRace => is_read && removes && history.in_delete_race(key, write, now),
+            Self::DeleteRaceInGossip => {
+                is_read && later.used_gossip() && !call.used_gossip() && history.in_delete_race(key, write, now)
+            }
             Self::ResentWrite => {
                 let resent = |rival: &Write| {
                     !rival.call.shares_store(call)
@@ -225,7 +231,7 @@ impl Oracle {
             || (seen.is_none() && binding.clone().next().is_none())
     }
 
-    /// Checks that the migration has a reason to ask the operator about a key. Returns whether it is a restore.
+    /// Checks that the migration has a reason to ask the operator about a key. Returns whether a restore is the only one.
     pub(crate) fn question(&mut self, key: &str) -> bool {
         let (history, now) = (&self.history, self.now());
         let restored = history.restore.as_ref().is_some_and(|(_, lost)| !history.gate_between(lost.end, now));
@@ -233,15 +239,19 @@ impl Oracle {
             let transit = history.transit(&write.call);
             history.has_fault(&transit) && !history.gate_between(transit.end, now)
         };
+        let has_other_cause =
+            history.of(key).any(|write| write.orphaned.is_some() || history.in_delete_race(key, write, now));
         if restored {
             self.count("question: after a restore");
         } else if history.of(key).any(|write| history.in_delete_race(key, write, now)) {
             self.count("question: after a delete race");
         } else if history.of(key).any(met_fault) {
             self.count("question: after a change during a fault");
+        } else if history.abort_overridden {
+            self.count("question: after an overridden abort");
         } else {
             self.fail(key, "the operator must decide, although there was no fault and no delete race");
         }
-        restored
+        restored && !has_other_cause
     }
 }

@@ -160,11 +160,20 @@ impl Scenario {
             && nodes.values().all(|ack| ack.as_ref().is_some_and(|ack| ack.stage == stage))
     }
 
-    /// Requests a restore, as an operator would when only the old store has some data.
-    fn restore(&mut self, node: usize) {
-        println!("seed {}: restored", self.seed);
-        self.tell(format!("node-{node} restores"));
-        assert!(self.cluster.run(self.cluster.node(node).restore()));
+    /// Makes the stores equal if they differ. The workload removes nothing, so the operator keeps the entries of both.
+    fn reconcile(&mut self, number: usize) {
+        let node = self.cluster.node(number).clone();
+        let Some(Ok(report)) = self.cluster.run(node.parity()) else { return };
+        if report.equal || !node.migration().is_some_and(|status| status.mirror_enabled) {
+            return;
+        }
+        println!("seed {}: reconciled", self.seed);
+        self.tell(format!("node-{number} reconciles the stores"));
+        assert!(self.cluster.run(node.restore()));
+        self.pass(5 * SECOND);
+        for key in report.values.keys().chain(&report.only_primary.ids).filter(|key| !report.rings.contains_key(*key)) {
+            self.cluster.run(node.resolve(key, annulus::migration::Keep::Store(node.primary_store()))).unwrap();
+        }
     }
 
     /// Migrates to a stage without faults, and repeats the order if the migration was abandoned.
@@ -175,12 +184,17 @@ impl Scenario {
             if self.cluster.elapsed() > end {
                 self.fail(&format!("{goal} is not reached"));
             }
+            if self
+                .cluster
+                .node(node)
+                .problems()
+                .iter()
+                .any(|one| ["values_differ", "only_in_other_store"].contains(&&*one.code))
+            {
+                self.reconcile(node);
+            }
             let leads = |node: &Node| self.cluster.run(node.guide_status()).is_some_and(|status| status.leads);
             if !self.cluster.nodes().any(leads) {
-                let decided = self.cluster.run(self.cluster.node(node).guide_status()).and_then(|status| status.epoch);
-                if decided.is_some_and(|epoch| epoch.reason.contains("annulus migrate restore")) {
-                    self.restore(node);
-                }
                 let _ = self.order(node, goal, BTreeSet::new());
             }
             self.pass(5 * SECOND);
@@ -204,10 +218,7 @@ fn story(seed: u64) -> usize {
     let goal = *[Stage::Wired, Stage::Flipped, Stage::Clean].choose(&mut story.rng).unwrap();
     story.end_at(goal);
     if goal == Stage::Flipped {
-        let report = story.cluster.run(story.cluster.node(0).parity()).expect("the node has two stores").unwrap();
-        if report.only_secondary.count > 0 || report.values.values().any(|value| value.missing_in_primary > 0) {
-            story.restore(0);
-        }
+        story.reconcile(0);
     }
     story.cluster.complete();
     let written = written.borrow().clone();

@@ -22,6 +22,10 @@ pub const BEACONS_CODEC: &str = "propagationDelayTracker";
 /// Maximum size of the value before compression, in bytes.
 const MAX_DECLARED: usize = 1 << 20;
 
+/// How far a beacon's clock may be ahead for the beacon to count as prompt, in milliseconds. A migration allows clocks
+/// to differ by this much, and the node with the slowest clock receives no other beacons.
+const MAX_AHEAD_MILLIS: i64 = 1000;
+
 /// Number of recent beacons over which the worst delay is computed.
 const RECENT_BEACONS: usize = 10;
 
@@ -202,11 +206,13 @@ impl BeaconTracker {
                 continue;
             }
             self.heard = Some(now);
-            let delay = u64::try_from(now.unix_millis().saturating_sub(beacon.published_at)).map(Duration::from_millis);
+            let millis = now.unix_millis().saturating_sub(beacon.published_at);
+            let delay = u64::try_from(millis).map(Duration::from_millis).ok();
+            self.latest.extend(delay.or((millis > -MAX_AHEAD_MILLIS).then_some(Duration::ZERO)));
             delays.extend(delay);
         }
         self.seen.retain(|id| known.beacons.contains_key(id));
-        self.latest.extend(&delays);
+
         while self.latest.len() > RECENT_BEACONS {
             self.latest.pop_front();
         }
@@ -279,6 +285,16 @@ mod tests {
         let arrival = nodes[1].arrival(begin + 103 * SECOND);
         assert!(arrival.worst == Some(3 * SECOND) && arrival.silent < 15 * SECOND, "{arrival:?}");
         assert!(!arrival.overdue && nodes[1].arrival(begin + 300 * SECOND).overdue, "overdue without new beacons");
+    }
+
+    #[test]
+    fn a_beacon_from_a_slightly_faster_clock_counts_as_prompt() {
+        for (ahead, worst) in [(SECOND / 2, Some(Duration::ZERO)), (2 * SECOND, None)] {
+            let now = Now::read();
+            let [mut fast, mut slow] = ["a", "b"].map(|name| BeaconTracker::new(name, SECOND, 60 * SECOND, now));
+            slow.observe(now, &fast.renew(now + ahead, &Beacons::default(), 1).unwrap());
+            assert_eq!(slow.arrival(now).worst, worst);
+        }
     }
 
     #[test]

@@ -311,7 +311,7 @@ impl Backfill {
             Permit::Unknown => _ = self.read_later(shared, now, key),
             Permit::Nothing => run.found -= usize::from(run.skip_key(&mut shared.requests, key)),
             Permit::Copy | Permit::All => {
-                shared.enqueue(shared.other(), key, delta, Reason::Owed, now);
+                shared.enqueue(shared.other(), key, delta, Reason::Copy, now);
                 run.sending(key, value.clone());
             }
         }

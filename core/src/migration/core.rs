@@ -135,6 +135,9 @@ impl MultiCore {
             core.backfill.start(shared, now);
         }
         shared.publish();
+        if let Some(runtime) = core.shared.durable.first_runtime {
+            core.receive_runtime(now, runtime);
+        }
         core.pump(now);
         core
     }
@@ -207,7 +210,7 @@ impl MultiCore {
         }
         match input {
             Input::Tick => {}
-            Input::Runtime(runtime) => self.runtime(now, runtime),
+            Input::Runtime(runtime) => self.receive_runtime(now, runtime),
             Input::RuntimeInvalid(reason) => shared.event(MigrationEvent::RuntimeRefused { reason }),
             Input::Op { id, key, kind } => self.ops.begin(shared, id, key, kind, now),
             Input::OpDropped { id } => self.ops.dropped(shared, id, now),
@@ -414,6 +417,12 @@ impl MultiCore {
             }
             Some(Job::Parity(reading, key)) => self.parity.on_result(shared, now, (reading, key), result),
             Some(Job::Sweep(job)) => self.sweep.on_result(shared, &mut self.repair, now, job, result),
+            Some(Job::Startup(_)) => {
+                if let Ok(TaskResult::Value(Some(record))) = result {
+                    shared.durable.record.learn(&record, now);
+                }
+                self.finish_startup(now);
+            }
             Some(Job::Record(side)) => self.repair.on_record(shared, side, result),
             Some(Job::Repair(key)) => self.repair.on_overwrite(shared, &key, result, now),
             Some(Job::Sizes(job)) => self.sizes.on_result(shared, now, job, result),

@@ -10,6 +10,7 @@
 //! listing fails, the flip proceeds and carries over everything.
 
 pub(super) mod reconfigure;
+mod startup;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;

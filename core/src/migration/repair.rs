@@ -26,7 +26,7 @@ use super::status::event::MigrationEvent;
 use super::values::Overwrite;
 use super::write_path::outbox::is_outage;
 use crate::clock::Now;
-use crate::kv::{Mergeable as _, StoreError};
+use crate::kv::{Mergeable as _, StoreError, StoreName, Value};
 
 /// Minimum interval between ticks. It is also the delay of a visit after a write or a failed visit.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,6 +75,20 @@ impl RecordState {
     /// See [`Record::fingerprint`].
     pub(super) fn fingerprint(&self) -> u64 {
         self.known.fingerprint()
+    }
+
+    /// Merges a record that was read from either store.
+    pub(super) fn learn(&mut self, record: &Value, now: Now) {
+        if let Some(record) = record.downcast_ref() {
+            let known = Arc::make_mut(&mut self.known);
+            known.join(record, now);
+            known.copied.clear();
+        }
+    }
+
+    /// Returns whether some nodes report, and all of them read `store`.
+    pub(super) fn shows_all_reading(&self, store: StoreName) -> bool {
+        !self.known.nodes.is_empty() && self.known.all_read(store)
     }
 
     /// Returns whether the node `id` has a report in the record.

@@ -243,7 +243,8 @@ impl Sweep {
             true => !finding.is_repaired && !finding.is_extra_key(),
             false => self.follows_flip && is_left_behind(finding),
         };
-        self.differing(shared, needs_operator, false)
+        // An observer cannot know whether the fleet is repairing.
+        self.differing(shared, needs_operator, false).filter(|_| !shared.config.observer)
     }
 
     fn differing(&self, shared: &Shared, wanted: impl Fn(&Finding) -> bool, repairing: bool) -> Option<Objection> {

@@ -129,7 +129,7 @@ impl GossipStore {
         if !self.check_timestamp(now, &pair.key, liveness) {
             return Ok(());
         }
-        let stored = self.lookup(&pair.key);
+        let stored = self.lookup_swept(now, &pair.key);
         if stored.as_ref().is_some_and(|stored| stored.is_identical(pair, liveness)) {
             return Ok(());
         }

@@ -182,6 +182,8 @@ pub(super) struct Stored {
     pub(super) encoded: Option<Bytes>,
     /// Whether the last sweep found no tombstones and the value has not changed since.
     pub(super) settled: bool,
+    /// The Unix second in which expired tombstones were last removed.
+    pub(super) swept_at: i64,
     /// The number of tombstones that the last sweep found.
     pub(super) tombstones: u64,
     /// Recent local changes.

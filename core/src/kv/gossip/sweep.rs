@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::state::Stored;
 use super::{GossipConfig, GossipStore, merge};
 use crate::clock::Now;
+use crate::kv::codec::Codec as _;
 
 impl GossipConfig {
     /// Returns a sweep interval short enough to remove tombstones soon after they expire, or `None` if none expire.
@@ -83,6 +84,17 @@ impl GossipStore {
                 || stored.liveness.ahead(now, self.config.max_clock_skew).is_some())
     }
 
+    /// Returns a key's state for merging a peer's update, without the tombstones that have expired since the last sweep.
+    /// The peer may have dropped one already, and created the entry again with a version that would lose against it.
+    pub(super) fn lookup_swept(&mut self, now: Now, key: &str) -> Option<Stored> {
+        let stored = self.lookup(key)?;
+        if stored.tombstones == 0 || stored.codec.goes_first() || stored.swept_at == now.unix_secs() {
+            return Some(stored);
+        }
+        self.forget_tombstones(now, &key.into(), &stored);
+        self.lookup(key)
+    }
+
     /// Removes the expired tombstones of one value. Returns `true` if other tombstones remain.
     fn forget_tombstones(&mut self, now: Now, key: &Arc<str>, stored: &Stored) -> bool {
         let Some(before) = merge::expiry(now, self.config.left_timeout) else { return false };
@@ -98,6 +110,7 @@ impl GossipStore {
         let mut state = self.contents.lock();
         if let Some(kept) = state.entries.get_mut(key) {
             kept.settled = settled;
+            kept.swept_at = now.unix_secs();
             kept.tombstones = left;
             if removed > 0 {
                 kept.value = value;

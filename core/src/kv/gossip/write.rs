@@ -234,6 +234,7 @@ pub(super) fn new_key(codec: Arc<KeyCodec>, value: Value, liveness: Liveness) ->
         size_bound: 0,
         encoded: None,
         settled: false,
+        swept_at: 0,
         tombstones: 0,
         own: None,
     }

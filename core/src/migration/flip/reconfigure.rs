@@ -11,8 +11,8 @@ use crate::migration::write_path::unconfirmed;
 use crate::shared_map::SharedMap;
 
 impl MultiCore {
-    /// Applies a runtime configuration.
-    pub(crate) fn runtime(&mut self, now: Now, runtime: RuntimeMulti) {
+    /// Applies a runtime configuration. `is_held` means that the fleet is known to be waiting for the same flip.
+    pub(super) fn runtime(&mut self, now: Now, runtime: RuntimeMulti, is_held: bool) {
         let config = &self.shared.config;
         let wanted = match runtime.primary.map(|kind| (kind, config.side_of(kind))) {
             None => None,
@@ -35,6 +35,7 @@ impl MultiCore {
             }
             // A node that has not read or written yet has nothing to compare or carry over, so it flips at once.
             if first
+                && !is_held
                 && self.shared.durable.known.is_empty()
                 && let Some(swap) = self.flip.swap(&mut self.shared, now)
             {

@@ -202,7 +202,7 @@ impl Objection {
                 if *repairing {
                     "The migration is repairing its copies"
                 } else {
-                    "The stores do not show which is right: decide with `annulus migrate resolve`"
+                    "If this lasts while every node mirrors, decide with `annulus migrate resolve`"
                 },
                 store = names.of(*store),
                 primary = names.of(*primary)

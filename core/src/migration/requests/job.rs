@@ -8,6 +8,7 @@ use crate::migration::config::side::Side;
 /// come first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Requester {
+    Startup,
     Record,
     Restore,
     Flip,
@@ -31,7 +32,9 @@ impl Requester {
             Self::Parity | Self::Sweep | Self::Repair => 8,
             Self::Unconfirmed | Self::Sizes | Self::AfterCrash => 4,
             // These need no limit. `Flip` makes at most one request per prefix, the others one per ring or store.
-            Self::Record | Self::Flip | Self::Removals | Self::StoreMismatch | Self::Heartbeats => usize::MAX,
+            Self::Startup | Self::Record | Self::Flip | Self::Removals | Self::StoreMismatch | Self::Heartbeats => {
+                usize::MAX
+            }
         }
     }
 
@@ -45,6 +48,8 @@ impl Requester {
 /// The purpose of a request. Ready requests are sent in this type's sort order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Job {
+    /// Reads the migration record in one store, before the primary is known.
+    Startup(Side),
     /// Updates the migration record in one store.
     Record(Side),
     Restore(RestoreJob),
@@ -77,6 +82,7 @@ impl Job {
             Self::Backfill(_) => Requester::Backfill,
             Self::Parity(..) => Requester::Parity,
             Self::Sweep(_) => Requester::Sweep,
+            Self::Startup(_) => Requester::Startup,
             Self::Record(_) => Requester::Record,
             Self::Repair(_) => Requester::Repair,
             Self::Sizes(_) => Requester::Sizes,

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use crate::clock::Now;
 use crate::kv::Value;
-use crate::migration::config::MultiConfig;
 use crate::migration::config::side::Side;
+use crate::migration::config::{MultiConfig, RuntimeMulti};
 use crate::migration::message::OpId;
 use crate::migration::removals::{Absences, Corrections};
 use crate::migration::repair::RecordState;
@@ -25,6 +25,8 @@ pub struct Durable {
     pub(crate) mirror: bool,
     pub(crate) generation: u64,
     pub(crate) waiting: bool,
+    /// The first runtime configuration, while it waits for the migration record.
+    pub(crate) first_runtime: Option<RuntimeMulti>,
     /// The target of a pending flip.
     pub(crate) pending: Option<Side>,
     /// For each ring and shard table, the merge of all values delivered to readers or acknowledged to writers.
@@ -92,6 +94,7 @@ impl Durable {
             mirror: config.mirror_enabled,
             generation: 0,
             waiting: config.wait_for_runtime,
+            first_runtime: None,
             pending: None,
             known: SharedMap::default(),
             corrections: Corrections::default(),

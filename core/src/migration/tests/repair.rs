@@ -140,6 +140,22 @@ fn a_restore_of_the_primary_stops_repair_even_if_no_node_saw_it() {
 }
 
 #[test]
+fn a_node_that_starts_skips_the_gates_only_if_another_has_flipped() {
+    for (fleet, expected) in [(Consul, Side::A), (Etcd, Side::B)] {
+        let mut pair = Pair::new();
+        pair.nodes[0].runtime(to(fleet));
+        pair.put(Side::B, "k2", "f");
+        pair.run(5);
+        let config =
+            MultiConfig { require_parity: true, wait_for_runtime: true, ..pair.nodes[1].core.shared.config.clone() };
+        pair.nodes[1] = Harness::comparing(config, pair.nodes[0].now);
+        pair.nodes[1].runtime(RuntimeMulti { primary: Some(Etcd), mirror_enabled: Some(true) });
+        pair.run(60);
+        assert_eq!((pair.nodes[1].view().primary, pair.nodes[1].view().waiting_for_runtime), (expected, false));
+    }
+}
+
+#[test]
 fn an_old_store_that_is_wiped_after_the_flip_is_refilled() {
     let mut pair = Pair::new();
     pair.nodes.iter_mut().for_each(|node| node.runtime(to(Etcd)));

@@ -103,9 +103,10 @@ impl Deliveries {
 /// Another node may have removed the entries of a delayed write. Once that removal's tombstone may have expired, only
 /// the store that acknowledged the write can tell, so the write waits for that store. A flip ends the wait.
 fn task_for(shared: &mut Shared, side: Side, key: Arc<str>, work: Work, waited: Duration) -> Task {
+    let is_new = waited < shared.config.retry_min / 2 && !shared.durable.outbox[side.index()].copies(&key);
     match work {
         Work::Delete(deletion) => deletion.task(key),
-        Work::Join(delta) if is_membership(&delta) || waited < shared.config.retry_min / 2 => Task::Join { key, delta },
+        Work::Join(delta) if is_membership(&delta) || is_new => Task::Join { key, delta },
         Work::Join(delta) => {
             let is_old = !shared.config.tombstone_ttl.is_zero() && waited >= shared.config.tombstone_ttl;
             let is_needed = side == shared.durable.primary || shared.carry_over_to == Some(side);

@@ -48,6 +48,8 @@ pub(crate) enum Reason {
     Owed,
     /// The write copies a known value to the new primary for a pending flip. It is dropped if the flip is cancelled.
     CarryOver,
+    /// The write copies an application value from an earlier read, so it is checked like a delayed write.
+    Copy,
 }
 
 /// The part of an entry that is being sent.
@@ -71,6 +73,8 @@ struct Entry {
     newest: u64,
     flight: Option<InFlight>,
     owed: bool,
+    /// Whether the entry has held a write with [`Reason::Copy`].
+    copies: bool,
     failures: u32,
     retry_at: Option<Instant>,
     /// The number of consecutive attempts that found the store unreachable.
@@ -183,6 +187,11 @@ impl Outbox {
         ];
         let is_value = |work: &Work| matches!(work, Work::Join(value) | Work::Delete(Deletion::Entries(value)) if !is_membership(value));
         Queued(all.into_iter().flatten().filter(is_value).collect())
+    }
+
+    /// Returns whether the key's writes may include a copy.
+    pub(crate) fn copies(&self, key: &str) -> bool {
+        self.entries.get(key).is_some_and(|entry| entry.copies)
     }
 
     /// Returns whether a delete of the key is queued or in flight.
@@ -442,7 +451,8 @@ impl Entry {
     fn put(&mut self, stamp: Stamp, reason: Reason) {
         self.waiting.get_or_insert(stamp);
         self.newest = stamp.seq;
-        self.owed |= reason == Reason::Owed;
+        self.owed |= reason != Reason::CarryOver;
+        self.copies |= reason == Reason::Copy;
     }
 
     fn add_delete(&mut self, seq: u64, deletion: Deletion, now: Now) {
