@@ -1,5 +1,7 @@
 //! The operator's decision about a value that differs between the two stores of a migration.
 
+use std::time::Duration;
+
 use annulus_core::kv::{StoreError, StoreKind, StoreName, Value};
 use annulus_core::migration::Side;
 use annulus_core::migration::values::{Difference, Overwrite, is_membership};
@@ -10,6 +12,9 @@ use crate::actors::migration::mirror::overwrite;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::Resolved;
 use crate::task;
+
+/// How long a difference must last, so that a write that is being mirrored is not taken for one.
+const SETTLE_TIME: Duration = Duration::from_millis(500);
 
 /// The version of a value to keep in both stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +104,7 @@ impl Node {
 async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> Result<Vec<StoreChange>, ResolveError> {
     let refuse = |reason| Err(ResolveError::Refused(reason));
     let (primary, name) = (shared.views.borrow().primary, |side| shared.config.name(side));
-    // The version to keep is read second, so that it has every write that was mirrored into the other.
+    // The version to keep is read last, so that it has every write that was mirrored into the other.
     let first = match keep {
         Keep::Store(store) if store == name(primary) => primary.other(),
         Keep::Store(store) if store != name(primary.other()) => {
@@ -112,16 +117,22 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
         _ => primary,
     };
     if !shared.codecs.is_mirrored(key) {
-        return refuse(format!("this node does not migrate {key:?}; give the full key, as the comparison names it"));
+        return refuse(format!("this node does not migrate {key:?}; give the key with its prefix and without kv.root"));
     }
     let (one, other) = (shared.read(first, key).await?, shared.read(first.other(), key).await?);
+    if one.is_none() && other.is_none() {
+        return refuse(format!("neither store has the key {key:?}"));
+    }
     if one.iter().chain(&other).any(is_membership) {
         return refuse(format!(
             "{key:?} is a ring or a shard table; use `annulus migrate restore` or `annulus ring forget`"
         ));
     }
+    let difference = Difference::between(one.as_ref(), other.as_ref(), shared.env.now());
+    tokio::time::sleep(SETTLE_TIME).await;
+    let (latest, other) = (shared.read(first, key).await?, shared.read(first.other(), key).await?);
     let (mut changes, now) = (Vec::new(), shared.env.now());
-    if Difference::between(one.as_ref(), other.as_ref(), now).is_empty() {
+    if difference.lasting(latest.as_ref(), other.as_ref(), now).is_empty() {
         return Ok(changes);
     }
     let kept = other.clone().filter(|_| keep != Keep::Nothing);

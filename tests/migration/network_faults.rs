@@ -15,7 +15,7 @@ use annulus::migration::{Keep, MigrationStatus};
 use annulus_testkit::checks::ring_monitor::RingMonitor;
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{
-    self, Fleet, MIRROR, RuntimeFile, identities, is_complete, ring_text, two_stores, until_with_state,
+    self, Fleet, MIRROR, RuntimeFile, identities, is_complete, ring_text, two_stores, until, until_with_state,
 };
 use annulus_testkit::faults::proxy::FaultProxy;
 use annulus_testkit::faults::relay::Relay;

@@ -260,10 +260,11 @@ fn wait(world: &mut World, what: &str, mut is_done: impl FnMut(&mut World) -> Re
             let waits: Vec<_> = waits.flat_map(|status| status.waits).collect();
             bail!("timed out waiting until {what}: {waits:?} {:?}", blockers(world, &[]));
         }
+        world.faults.enabled &= now < next_look;
         if now < next_look || !world.is_calm() {
             continue;
         }
-        (next_look, world.faults.enabled) = (now + 20 * SECOND, false);
+        next_look = now + 20 * SECOND;
         if !world.fleet.nodes().all(|node| node.migration().unwrap().mirror_enabled) {
             continue;
         }

@@ -33,8 +33,8 @@ enum Exemption {
     CrashAfterGossipWrite,
     /// A delete overlapped another node's queued change, and the operator has not decided yet.
     DeleteRace,
-    /// In such a race, gossip dropped the write with the key. The other store has it until the operator decides.
-    DeleteRaceInGossip,
+    /// In such a race, one store took the write for old content. The other has it until the operator decides.
+    DeleteRaceHidesWrite,
     /// A write was resent after a lost reply, and a crash lost the queued removal.
     ResentWrite,
     /// The request ran on a restored store, and the operator has not decided yet.
@@ -43,10 +43,12 @@ enum Exemption {
     UndoneByRestore,
     /// The effect of the change depends on the stored value, which a restore had set back.
     BasedOnRestoredValue,
+    /// A crash lost the delete of a counter, and a writer continued from its total in the store that missed it.
+    CounterOutlivesDelete,
 }
 
 impl Exemption {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::GossipInTransit,
         Self::NotMirroredYet,
         Self::StaleRead,
@@ -54,11 +56,12 @@ impl Exemption {
         Self::QueueLostInCrash,
         Self::CrashAfterGossipWrite,
         Self::DeleteRace,
-        Self::DeleteRaceInGossip,
+        Self::DeleteRaceHidesWrite,
         Self::ResentWrite,
         Self::RestoredStoreIsRead,
         Self::UndoneByRestore,
         Self::BasedOnRestoredValue,
+        Self::CounterOutlivesDelete,
     ];
 
     /// Returns whether `later`, which is a read or another change, may miss `write`.
@@ -81,14 +84,31 @@ impl Exemption {
                 let lags = |stale| overlap(stale, &later.time) && overlap(stale, &transit);
                 is_read && !later.used_gossip() && history.stale_reads.iter().any(lags)
             }
-            Self::ClockSkew => !is_read && elsewhere && now < call.time.end + history.skew,
+            Self::ClockSkew => {
+                // A change inherits a later timestamp from the one that it replaces.
+                let is_close = |one: &Write| {
+                    one.call.process != later.process
+                        && one.call.time.start <= call.time.end
+                        && now < one.call.time.end + history.skew
+                };
+                !is_read
+                    && !history.skew.is_zero()
+                    && now < call.time.end + history.skew
+                    && history.of(key).any(is_close)
+            }
             Self::QueueLostInCrash => {
-                write.orphaned.is_some() && !call.shares_store(later) && unexamined(call.time.end)
+                // A queued write is also dropped if a removal has replaced it, which the crash may then lose.
+                let is_lost_removal =
+                    |rival: &Write| rival.orphaned.is_some() && !matches!(rival.change, Change::Put(..));
+                (write.orphaned.is_some() || history.rivals(key, write).any(is_lost_removal))
+                    && !call.shares_store(later)
+                    && unexamined(call.time.end)
             }
             Self::CrashAfterGossipWrite => is_read && call.used_gossip() && write.orphaned.is_some_and(|at| at <= now),
             Self::DeleteRace => is_read && removes && history.in_delete_race(key, write, now),
-            Self::DeleteRaceInGossip => {
-                is_read && later.used_gossip() && !call.used_gossip() && history.in_delete_race(key, write, now)
+            Self::DeleteRaceHidesWrite => {
+                let is_unordered = later.used_gossip() || key.starts_with(NESTED) || key.starts_with(COUNTER);
+                is_read && is_unordered && !call.shares_store(later) && history.in_delete_race(key, write, now)
             }
             Self::ResentWrite => {
                 let resent = |rival: &Write| {
@@ -102,6 +122,18 @@ impl Exemption {
             }),
             Self::UndoneByRestore => restore
                 .is_some_and(|(store, lost)| is_read && call.stores.contains(store) && transit.contains(&lost.end)),
+            Self::CounterOutlivesDelete => {
+                let was_missed = |delete: &Write| {
+                    let deleted = delete.call.time.end;
+                    history.of(key).map(|one| &one.call).any(|next| {
+                        deleted < next.time.start
+                            && !next.shares_store(&delete.call)
+                            && !history.gate_between(deleted, next.time.start)
+                    })
+                };
+                let mut lost = history.of(key).filter(|one| one.change == Change::Delete && one.orphaned.is_some());
+                is_read && key.starts_with(COUNTER) && lost.any(was_missed)
+            }
             Self::BasedOnRestoredValue => restore.is_some_and(|(store, lost)| {
                 let on_restored = |write: &Write| {
                     let Call { time, stores, .. } = &write.call;

@@ -296,7 +296,7 @@ fn parity_summary(status: &MigrationStatus) -> String {
                     "the secondary has extra data or writes are in flight"
                 }
                 (false, true) => "the secondary has extra data",
-                (false, false) => "THE SECONDARY IS MISSING DATA",
+                (false, false) => "THE STORES DIFFER",
             };
             format!(
                 "{state}, {} would move in a flip, compared {} ago",

@@ -16,6 +16,7 @@
 mod run;
 pub(super) mod size_check;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use super::repair::Permit;
 use super::requests::Requests;
 use super::requests::backoff::RetryDelays as _;
 use super::requests::job::{BackfillJob, Requester};
+use super::shared::merge::without_expired_tombstones;
 use super::shared::{Shared, Signal};
 use super::status::event::MigrationEvent;
 use super::status::{BackfillStatus, Gate, LargeValue, MAX_LISTED_KEYS, format_large_values};
@@ -251,10 +253,13 @@ impl Backfill {
         // The primary may have removed an entry since it was read.
         let wanted = shared.durable.corrections.without_hidden(key, wanted).unwrap_or_else(|| wanted.clone());
         let (settled, sent) = (progress.settled, progress.sent);
-        let Some(Missing { delta, seen }) = shared.policy.missing(found.as_ref(), &wanted, now) else {
+        let is_ring = is_membership(&wanted);
+        let missing = shared.policy.missing(found.as_ref(), &wanted, now);
+        let only_tombstones =
+            || (found.is_none() && !is_ring).then(|| Missing { delta: wanted.clone(), seen: BTreeSet::new() });
+        let Some(Missing { delta, seen }) = missing.or_else(only_tombstones) else {
             return run.done(&mut shared.requests, key);
         };
-        let is_ring = is_membership(&wanted);
         let is_visible = match is_ring {
             true => !seen.is_empty(),
             false => {
@@ -283,7 +288,10 @@ impl Backfill {
         let all = found.and_then(|found| crate::ring::merge::future_timestamps::join(&found, &wanted, now).ok());
         let all = all.map_or_else(|| wanted.clone(), |all| all.value);
         let too_large = sizes.too_large(shared, key, &all);
-        if !is_visible {
+        // A value's tombstones are sent once. A writer must see them to create their entries again in both stores.
+        let unexpired =
+            || without_expired_tombstones(&delta, shared.config.tombstone_ttl, now).unwrap_or(delta.clone());
+        if !is_visible && (is_ring || sent || too_large.is_some() || unexpired().content().is_empty()) {
             // The secondary lacks only tombstones, for entries that it does not have. Send those of a ring: a store that
             // keeps tombstones uses them to block older writes of those entries.
             if too_large.is_none() && is_ring {

@@ -332,8 +332,8 @@ impl MultiCore {
         self.backfill.step(&mut self.shared);
         self.dispatch_signals(now);
         if self.sweep.wants_circumstances(&self.shared, now) {
-            let circumstances = self.circumstances(now);
-            self.sweep.begin(&mut self.shared, circumstances, now);
+            let (circumstances, heard_since) = (self.circumstances(now), self.heard_since(now));
+            self.sweep.begin(&mut self.shared, circumstances, heard_since, now);
         }
         self.sweep.step(&mut self.shared, &mut self.repair, now);
         self.step_repair(now);
@@ -382,7 +382,7 @@ impl MultiCore {
                 && delivery.side == shared.other()
                 && let Ok(result) = &result
             {
-                self.repair.value_written(now);
+                self.repair.value_written(shared, now);
                 if matches!(result, TaskResult::Created) {
                     self.repair.mark_copied(&delivery.key);
                 }

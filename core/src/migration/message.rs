@@ -196,6 +196,8 @@ pub enum Task {
         key: Arc<str>,
         /// The change to merge.
         delta: Value,
+        /// Whether the write has waited as long as a tombstone lives.
+        is_old: bool,
         /// Whether to fail with [`StoreError::Aborted`], rather than merge everything, if the other store cannot be read.
         must_check: bool,
     },
@@ -207,7 +209,6 @@ pub enum Task {
         overwrite: Overwrite,
     },
     /// Update the migration record. The result is [`TaskResult::Value`] with the record that the update was applied to.
-    /// If the record was read but not written, the task fails with [`StoreError::Aborted`].
     Record {
         /// The record's key.
         key: Arc<str>,

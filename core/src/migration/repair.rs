@@ -31,6 +31,9 @@ use crate::kv::{Mergeable as _, StoreError, StoreName, Value};
 /// Minimum interval between ticks. It is also the delay of a visit after a write or a failed visit.
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The minimum interval between routine visits for each node in the fleet, which limits a fleet to 50 a second.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(20);
+
 /// Work that waits for the next visit.
 #[derive(Debug)]
 pub(super) enum Request {
@@ -133,7 +136,13 @@ impl Repair {
         shared.requests.cancel_all(Requester::Repair);
         let reports = shared.config.record_key.is_some() && (shared.durable.mirror || shared.durable.record.must_stop);
         let since = now.unix_millis().max(self.since.saturating_add(1));
-        *self = Self { due: reports.then_some(now.mono), since, has_values: self.has_values, ..Self::default() };
+        *self = Self {
+            due: reports.then_some(now.mono),
+            since,
+            has_values: self.has_values,
+            copied: std::mem::take(&mut self.copied),
+            ..Self::default()
+        };
         shared.durable.record.refills = false;
         shared.flip_unrecorded &= reports;
     }
@@ -165,9 +174,9 @@ impl Repair {
     }
 
     /// Schedules a tick after a mirrored write, so that a restore to the time before that write is noticed.
-    pub(super) fn value_written(&mut self, now: Now) {
+    pub(super) fn value_written(&mut self, shared: &Shared, now: Now) {
         self.has_values = true;
-        self.visit_by(now.mono + TICK_INTERVAL);
+        self.visit_within(shared, TICK_INTERVAL, now);
     }
 
     /// Records that the secondary holds nothing under this key that did not come from the primary.
@@ -197,7 +206,9 @@ impl Repair {
         self.due.filter(|due| self.visit.is_none() && *due > now)
     }
 
-    fn visit_by(&mut self, at: Instant) {
+    fn visit_within(&mut self, shared: &Shared, delay: Duration, now: Now) {
+        let nodes = u32::try_from(shared.durable.record.known.nodes.len()).unwrap_or(u32::MAX);
+        let at = now.mono + delay.max(PAUSE_PER_NODE * nodes);
         self.due = Some(self.due.map_or(at, |due| due.min(at)));
     }
 
@@ -212,7 +223,7 @@ impl Repair {
         let (requests, must_stop) = (std::mem::take(&mut self.waiting), shared.durable.record.must_stop);
         self.permit = if shared.durable.waiting {
             // The primary is not known yet.
-            self.visit_by(now.mono + TICK_INTERVAL);
+            self.visit_within(shared, TICK_INTERVAL, now);
             Permit::Unknown
         } else if shared.config.record_key.is_some() && (shared.durable.mirror || must_stop) {
             return self.begin_round(shared, requests, false, now);
@@ -258,6 +269,7 @@ impl Repair {
         shared.flip_unrecorded &= !is_primary;
         let stored = match result {
             Ok(TaskResult::Value(stored)) => stored,
+            Err(StoreError::Conflict { .. }) => return,
             Err(error) if !is_outage(&error) => return *outcome = Err(Permit::Copy),
             _ => return,
         };
@@ -290,9 +302,9 @@ impl Repair {
         self.permit = limit.map_or(permit, |limit| limit.min(permit));
         self.tick_at = limit.is_none().then(|| self.tick_at.unwrap_or(now.mono));
         if limit == Some(Permit::Unknown) && *must_stop {
-            self.visit_by(now.mono + TICK_INTERVAL);
+            self.visit_within(shared, TICK_INTERVAL, now);
         } else if self.has_values || *must_stop || limit == Some(Permit::Unknown) {
-            self.visit_by(now.mono + shared.config.parity_period);
+            self.visit_within(shared, shared.config.parity_period, now);
         }
         if permit < Permit::All {
             shared.requests.cancel_all(Requester::Repair);

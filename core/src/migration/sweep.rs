@@ -130,12 +130,12 @@ impl Sweep {
     }
 
     /// Starts a sweep that is due, or schedules one if the circumstances have changed.
-    pub(super) fn begin(&mut self, shared: &mut Shared, circumstances: Circumstances, now: Now) {
+    pub(super) fn begin(&mut self, shared: &mut Shared, circumstances: Circumstances, heard_since: i64, now: Now) {
         self.checked_at = Some(now.mono);
         if self.is_due(now) {
             (self.started, self.due) = (self.started + 1, None);
             self.current = Some(Current {
-                run: Run::start(shared, circumstances.all_report),
+                run: Run::start(shared, circumstances.all_report, heard_since, self.findings()),
                 circumstances,
                 stops: shared.durable.record.stops(),
                 requested: std::mem::take(&mut self.requested),
@@ -196,6 +196,9 @@ impl Sweep {
             (SweepJob::Primary(key) | SweepJob::Secondary(key), Err(error)) if !is_outage(&error) => {
                 run.findings.unreadable.insert(key);
             }
+            (SweepJob::Primary(key) | SweepJob::Secondary(key), Err(_)) if run.may_retry() => {
+                run.retry(shared, key, now);
+            }
             (_, Err(error)) => self.fail(shared, side, error.to_string(), now),
             (_, Ok(_)) => self.fail(shared, side, "a store's response did not match the request".to_owned(), now),
         }
@@ -230,6 +233,8 @@ impl Sweep {
                 Some((side, _)) if side != shared.durable.primary => true,
                 // A rollback must not wait for the new store.
                 Some((Side::B, _)) => false,
+                // The primary still accepts this node's heartbeats, so the next sweep may succeed.
+                Some(_) if !shared.config.joins.is_empty() && shared.refused(now).is_none() => true,
                 _ => *then != circumstances(),
             };
         let age_ms = millis(now.mono.saturating_duration_since(*ended));

@@ -71,7 +71,8 @@ impl Difference {
 
     /// Returns the part of this difference that later reads still show. Writes since the first reads add nothing, so
     /// a key can be compared while it keeps changing.
-    pub(super) fn lasting(&self, original: Option<&Value>, copy: Option<&Value>, now: Now) -> Self {
+    #[must_use]
+    pub fn lasting(&self, original: Option<&Value>, copy: Option<&Value>, now: Now) -> Self {
         let (original, copy) = (live(original, now), live(copy, now));
         let still = |part: &Option<Value>, holder: &Option<Value>, other: &Option<Value>| {
             within(minus(part.as_ref(), other.as_ref(), now).as_ref(), holder.as_ref(), now)

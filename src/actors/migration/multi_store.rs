@@ -165,13 +165,17 @@ impl PrimaryWatch {
         };
         let change = match withheld {
             Some(change) => change,
-            None => {
-                let Ok(entry) = self.shared.side(self.join.side()).get_latest(&key).await else {
+            None => match self.shared.side(self.join.side()).get_latest(&key).await {
+                Ok(entry) => KeyChange { key, entry, fresh: true },
+                Err(StoreError::Unavailable { .. } | StoreError::Timeout { .. }) => {
                     self.wait_for_catch_up();
                     return None;
-                };
-                KeyChange { key, entry, fresh: true }
-            }
+                }
+                Err(_) => {
+                    self.catch_up.skip(&key);
+                    return None;
+                }
+            },
         };
         Some(self.catch_up.release(change))
     }

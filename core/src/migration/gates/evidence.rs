@@ -94,6 +94,21 @@ impl MultiCore {
         }
     }
 
+    /// Returns the Unix second after which every live instance has been heard from in the primary. A server has all
+    /// writes at once, but this node's copy of gossip lacks those from behind a partition.
+    pub(crate) fn heard_since(&self, now: Now) -> i64 {
+        if self.shared.primary_name() != StoreKind::Memberlist {
+            return i64::MAX;
+        }
+        let heartbeat = |key: &str, id: &str| {
+            Some(self.shared.durable.known.get(key)?.downcast_ref::<Desc>()?.instances.get(id)?.timestamp)
+        };
+        let live = self.heartbeats.live(&self.shared, now);
+        live.iter()
+            .flat_map(|(key, instances)| instances.iter().filter_map(|(id, _)| heartbeat(key, id)))
+            .fold(now.unix_secs(), i64::min)
+    }
+
     fn evaluate_evidence(&self, now: Now) -> Vec<Gate> {
         let peers = self.members.as_deref().unwrap_or_default();
         let mut live = Vec::new();

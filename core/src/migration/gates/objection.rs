@@ -202,7 +202,8 @@ impl Objection {
                 if *repairing {
                     "The migration is repairing its copies"
                 } else {
-                    "If this lasts while every node mirrors, decide with `annulus migrate resolve`"
+                    "If every node mirrors, a store was restored or a change was not mirrored: decide with \
+                     `annulus migrate resolve`"
                 },
                 store = names.of(*store),
                 primary = names.of(*primary)

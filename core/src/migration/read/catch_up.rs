@@ -49,6 +49,11 @@ impl CatchUp {
         self.awaited.first_key_value().map(|(key, withheld)| (key.clone(), withheld.clone()))
     }
 
+    /// Stops waiting for a key that cannot be read.
+    pub fn skip(&mut self, key: &str) {
+        self.awaited.remove(key);
+    }
+
     /// Returns the number of keys whose delivered value is tracked.
     #[must_use]
     pub fn remembered(&self) -> usize {

@@ -181,9 +181,10 @@ impl RecordUpdate {
                 self.known.copied.difference(&stored.copied).take(MAX_COPIED.saturating_sub(stored.copied.len()));
             next.copied = stored.copied.iter().chain(added).copied().collect();
         }
-        // This includes the node's own earlier report, so a restart with another primary counts as a flip.
+        // A restart with another primary counts as a flip.
+        let has_flipped = notes.stop || next.nodes.get(&self.node).is_some_and(|last| last.primary != report.primary);
         let (is_split, went_back) = (!next.all_read(report.primary), self.went_back(stored));
-        if notes.stop || (is_split && !next.is_stopped()) || (went_back && store == report.primary) {
+        if has_flipped || (is_split && !next.is_stopped()) || (went_back && store == report.primary) {
             next.stops = next.stops.max(next.resumed).saturating_add(1);
         } else if notes.resume == Some(next.stops) && !is_split && !went_back {
             next.resumed = next.stops;

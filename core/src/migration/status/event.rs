@@ -315,7 +315,11 @@ impl fmt::Display for MigrationEvent {
             }
             Self::ParityRegained { store } => write!(f, "{store} has all the data that this node has seen"),
             Self::ParityLost { store, ownership_delta } => {
-                write!(f, "{store} is missing data: a flip would move {:.2} % of the ring", 100.0 * ownership_delta)
+                write!(
+                    f,
+                    "{store} differs from the primary store: a flip would move {:.2} % of the ring",
+                    100.0 * ownership_delta
+                )
             }
             Self::OutboxDrained { store } => write!(f, "{store} is reachable again and has all queued writes"),
             Self::ShutdownDrained { left } => {

@@ -104,10 +104,9 @@ impl MultiCore {
         let named = keys.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
         let (primary, other) = (shared.primary_name(), shared.other_name());
         let text = format!(
-            "{other} has {} missing from the primary store {primary} ({named}). If they belong to this \
-             cluster (the whole fleet crashed, or a store was rolled back or came back empty), copy them with \
-             `annulus migrate restore`. To keep or discard single keys, use `annulus migrate resolve`. A flip would \
-             make them visible",
+            "{other} has {} missing from the primary store {primary} ({named}). If a store was restored from a \
+             snapshot, or a node crashed, keep or discard them with `annulus migrate resolve`. If {primary} lost all \
+             its data, copy them with `annulus migrate restore`. A flip would make them visible",
             counted(keys.len(), "key that is", "keys that are")
         );
         Some(MigrationProblem { code: MigrationFault::OnlyInOtherStore, subject: other.to_string(), text })

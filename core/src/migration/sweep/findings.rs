@@ -26,6 +26,8 @@ pub(crate) struct Finding {
     pub(crate) is_membership: bool,
     /// Whether the migration removes the difference by itself.
     pub(crate) is_repaired: bool,
+    /// Since which Unix second an overwrite has waited for gossip from every instance.
+    pub(crate) waits_since: Option<i64>,
 }
 
 /// How a key differs.

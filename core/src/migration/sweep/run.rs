@@ -20,6 +20,9 @@ use crate::ring::Desc;
 /// The delay before a key that differs is read again. It doubles for each further read.
 const FIRST_REREAD_DELAY: Duration = Duration::from_millis(250);
 
+/// Maximum consecutive failed reads. One timeout must not discard a long sweep.
+const MAX_FAILURES: u32 = 3;
+
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
 pub(super) struct Run {
@@ -34,6 +37,12 @@ pub(super) struct Run {
     suspects: BTreeMap<Arc<str>, Suspect>,
     /// Whether every live node had a report in the record when the sweep began.
     all_report: bool,
+    /// The Unix second after which every live instance had been heard from when the sweep began.
+    heard_since: i64,
+    /// The overwrites that the last sweep left waiting. See [`Finding::waits_since`].
+    waiting: BTreeMap<Arc<str>, i64>,
+    /// The number of failed reads since a key was last read in both stores.
+    failures: u32,
 }
 
 #[derive(Debug)]
@@ -44,14 +53,16 @@ struct Suspect {
 }
 
 impl Run {
-    pub(super) fn start(shared: &mut Shared, all_report: bool) -> Self {
+    pub(super) fn start(shared: &mut Shared, all_report: bool, heard_since: i64, last: Option<&Findings>) -> Self {
+        let differing = last.into_iter().flat_map(|last| &last.differing);
+        let waiting = differing.filter_map(|(key, finding)| Some((key.clone(), finding.waits_since?))).collect();
         for prefix in &shared.config.prefixes {
             for side in [Side::A, Side::B] {
                 let job = Job::Sweep(SweepJob::List(side, prefix.clone()));
                 shared.requests.submit(job, side, Task::List { prefix: prefix.clone() });
             }
         }
-        Self { listings: 2 * shared.config.prefixes.len(), all_report, ..Self::default() }
+        Self { listings: 2 * shared.config.prefixes.len(), all_report, heard_since, waiting, ..Self::default() }
     }
 
     /// Handles a listing. After the last one, reads the keys.
@@ -73,6 +84,17 @@ impl Run {
         }
     }
 
+    pub(super) const fn may_retry(&self) -> bool {
+        self.failures < MAX_FAILURES
+    }
+
+    /// Reads a key again after a failure.
+    pub(super) fn retry(&mut self, shared: &mut Shared, key: Arc<str>, now: Now) {
+        self.failures += 1;
+        self.copies.remove(&key);
+        read_at(shared, key, now.mono);
+    }
+
     /// Handles the secondary's value. The primary is read second, so that it has every write mirrored into that value.
     pub(super) fn read_secondary(&mut self, shared: &mut Shared, key: Arc<str>, value: Option<Value>) {
         self.copies.extend(value.map(|value| (key.clone(), value)));
@@ -88,6 +110,7 @@ impl Run {
         original: Option<&Value>,
         now: Now,
     ) {
+        self.failures = 0;
         let (copy, suspect) = (self.copies.remove(&key), self.suspects.remove(&key));
         let copy = copy.as_ref();
         let Some(sample) = original.or(copy) else { return };
@@ -126,11 +149,16 @@ impl Run {
         let mismatch = mismatch(&difference, original, copy, now);
         let copy_suffices = difference.lasting(original, union(copy, original, now).as_ref(), now).is_empty();
         let needs_more = !copy_suffices || difference.extra.is_some();
+        let mut waits_since = None;
         let is_repaired = match copy {
             _ if !shared.durable.mirror => false,
             Some(seen) if needs_more && !is_membership && self.all_report && repair.may_overwrite(&key) => {
-                let overwrite = Overwrite { seen: seen.clone(), with: original.cloned() };
-                repair.request(Request::Overwrite(key.clone(), overwrite), now);
+                let seen_at = self.waiting.remove(&key).unwrap_or(now.unix_secs());
+                waits_since = (seen_at >= self.heard_since).then_some(seen_at);
+                if waits_since.is_none() {
+                    let overwrite = Overwrite { seen: seen.clone(), with: original.cloned() };
+                    repair.request(Request::Overwrite(key.clone(), overwrite), now);
+                }
                 true
             }
             _ if mismatch.has_missing() && (is_membership || repair.may_copy()) => {
@@ -139,7 +167,7 @@ impl Run {
             }
             _ => false,
         };
-        self.findings.differing.insert(key, Finding { mismatch, is_membership, is_repaired });
+        self.findings.differing.insert(key, Finding { mismatch, is_membership, is_repaired, waits_since });
     }
 }
 

@@ -156,6 +156,17 @@ fn a_node_that_starts_skips_the_gates_only_if_another_has_flipped() {
 }
 
 #[test]
+fn a_restart_on_the_other_store_counts_as_a_flip() {
+    let mut pair = Pair::new();
+    pair.nodes[1].runtime(to(Etcd));
+    pair.run(10);
+    let before = pair.nodes[0].core.shared.durable.record.stops();
+    pair.nodes[1] = node("b", pair.nodes[0].now);
+    pair.run(10);
+    assert!(pair.nodes[0].core.shared.durable.record.stops() > before, "an earlier sweep could resume repair");
+}
+
+#[test]
 fn an_old_store_that_is_wiped_after_the_flip_is_refilled() {
     let mut pair = Pair::new();
     pair.nodes.iter_mut().for_each(|node| node.runtime(to(Etcd)));

@@ -113,7 +113,7 @@ fn task_for(shared: &mut Shared, side: Side, key: Arc<str>, work: Work, waited: 
             if is_old && is_needed {
                 shared.event(MigrationEvent::OldWriteSent { store: shared.config.name(side), key: key.to_string() });
             }
-            Task::Resend { key, delta, must_check: is_old && !is_needed }
+            Task::Resend { key, delta, is_old, must_check: is_old && !is_needed }
         }
     }
 }

@@ -43,7 +43,7 @@ pub(super) async fn begin(shared: Arc<GuideShared>, SetGoal { order, strict }: S
 
 /// Issues the next decision if one is due, and returns the resulting chain.
 pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
-    let _turn = shared.turn.try_lock().ok()?;
+    let mut _turn = shared.turn.try_lock().ok()?;
     let confirmed = shared.state.lock().confirm_lead();
     let taken_over = |leader: &String| {
         tracing::warn!(target: "annulus::migration", %leader, "another node has taken over as migration leader");
@@ -53,7 +53,13 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
     let fleet = shared.fleet().await;
     let mut proposal = shared.state.lock().step((&id, &latest), &fleet, shared.env.instant())?;
     if proposal.needs_comparison() {
+        // The comparison can take minutes. Accept orders meanwhile, and check the fleet again afterwards.
+        drop(_turn);
         let compared = ask_once(shared.compare.clone(), CompareStores).await.ok()?;
+        _turn = shared.turn.try_lock().ok()?;
+        let fleet = shared.fleet().await;
+        shared.state.lock().confirm_lead().ok().filter(|(current, _)| *current == id)?;
+        proposal = shared.state.lock().step((&id, &latest), &fleet, shared.env.instant())?;
         let (compared, status) = (compared.as_deref().map_err(String::as_str), shared.mirror.status.load_full());
         proposal = proposal.compared(compared, &status.gates, shared.mirror.config.names)?;
     }

@@ -21,6 +21,7 @@ pub(super) async fn resend(
     side: Side,
     key: &str,
     delta: Value,
+    is_old: bool,
     must_check: bool,
 ) -> Result<TaskResult, StoreError> {
     let valid = match shared.peek(side.other(), key).await {
@@ -31,7 +32,7 @@ pub(super) async fn resend(
         }
         Err(_) => Some(delta),
     };
-    send(shared, side, key, valid.ok_or_else(|| StoreError::Absent { key: key.to_owned() })?, !must_check).await
+    send(shared, side, key, valid.ok_or_else(|| StoreError::Absent { key: key.to_owned() })?, !is_old).await
 }
 
 /// Merges `delta` into `key` in the store `side`. If the key is missing there, creates it only if the source store has

@@ -20,7 +20,9 @@ async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskRe
     let store = &*shared.side(side);
     Ok(match task {
         Task::Join { key, delta } => join::send(shared, side, &key, delta, true).await?,
-        Task::Resend { key, delta, must_check } => join::resend(shared, side, &key, delta, must_check).await?,
+        Task::Resend { key, delta, is_old, must_check } => {
+            join::resend(shared, side, &key, delta, is_old, must_check).await?
+        }
         Task::Overwrite { key, overwrite } => {
             overwrite::run(store, &key, &overwrite, &shared.env).await?;
             TaskResult::Done
@@ -54,13 +56,9 @@ async fn update_record(store: &dyn Store, key: &str, update: Arc<RecordUpdate>) 
     let read = Arc::new(Mutex::new(None));
     let seen = read.clone();
     let apply = move |stored: Option<&Value>| {
-        *seen.lock() = Some(stored.cloned());
+        *seen.lock() = stored.cloned();
         CasAction::Join(Value::new(update.apply(stored.and_then(Value::downcast_ref).unwrap_or(&Record::default()))))
     };
-    let outcome = store.cas(key, Box::new(apply)).await;
-    match (outcome, read.lock().take()) {
-        (Ok(_), stored) => Ok(stored.flatten()),
-        (Err(error), Some(_)) => Err(StoreError::Aborted(error.to_string())),
-        (Err(error), None) => Err(error),
-    }
+    store.cas(key, Box::new(apply)).await?;
+    Ok(read.lock().take())
 }
