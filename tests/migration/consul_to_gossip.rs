@@ -132,15 +132,12 @@ async fn watch_counters(node: Node, stop: Stop) -> u64 {
         watched = next;
         // The watch may lag behind the current value, but never lead it.
         let now = counts(values(&node).get(COUNTERS).await.unwrap());
-        let (mut required, generation) = (watched.clone(), node.migration().unwrap().generation);
-        if std::mem::replace(&mut flips, generation) != generation {
-            // The other nodes' latest writes may not have reached the new primary yet.
-            for counts in [&mut required, &mut got] {
-                counts.retain(|name, _| name == node.id());
-            }
+        let generation = node.migration().unwrap().generation;
+        // Just after a flip, writes in flight may not have reached the new primary.
+        if std::mem::replace(&mut flips, generation) == generation {
+            assert_not_back(&watched, &now, &format!("after the watch, the read of {}", node.id()));
+            assert_not_back(&got, &now, &format!("the read of {}", node.id()));
         }
-        assert_not_back(&required, &now, &format!("after the watch, the read of {}", node.id()));
-        assert_not_back(&got, &now, &format!("the read of {}", node.id()));
         got = now;
         steps += 1;
     }

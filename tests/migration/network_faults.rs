@@ -113,6 +113,14 @@ impl Move {
         self.workload.wait_for_progress().await;
     }
 
+    /// Keeps the values in `store` until every node finds the stores equal. Goes round twice, because repair resumes
+    /// only with a comparison that begins after all nodes have recorded their rollback.
+    async fn agree_on(&self, store: StoreKind) {
+        for node in self.fleet.nodes.iter().chain(&self.fleet.nodes) {
+            until("the stores are equal", async || keep(node, store).await == Some(0)).await;
+        }
+    }
+
     /// Enables the mirror, flips, rolls back and disables the mirror. At each step, calls `trouble` to inject a fault
     /// and `heal` to remove it. `becoming` states whether a flip to the old and to the new store can complete during
     /// the fault.
@@ -142,6 +150,7 @@ impl Move {
         self.asked_to_flip(self.new, self.old, old).await;
         heal();
         self.flipped(self.old).await;
+        self.agree_on(self.old).await;
         self.fleet.mirrored().await;
 
         phase("mirror off");
@@ -352,15 +361,15 @@ async fn consul_to_etcd_migration_and_rollback_survive_store_outages_at_every_st
     tokio::join!(with_stores_down(true, false), with_stores_down(false, true), with_stores_down(true, true));
 }
 
-/// Keeps gossip's version of every value that differs, and returns their number.
-async fn keep_gossip(node: &Node) -> usize {
-    let report = node.parity().await.unwrap().unwrap();
+/// Keeps the version in `store` of every value that differs. Returns their number, or `None` if a store failed.
+async fn keep(node: &Node, store: StoreKind) -> Option<usize> {
+    let report = node.parity().await.unwrap().ok()?;
     let keys = report.values.keys().chain(&report.only_primary.ids).chain(&report.only_secondary.ids);
     let keys: Vec<_> = keys.filter(|key| !report.rings.contains_key(*key)).collect();
     for key in &keys {
-        node.resolve(key, Keep::Store(StoreKind::Memberlist.into())).await.unwrap();
+        node.resolve(key, Keep::Store(store.into())).await.ok()?;
     }
-    keys.len()
+    Some(keys.len())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -392,7 +401,7 @@ async fn consul_snapshot_restore_loses_no_data_in_any_phase() {
         async || node.problems().iter().any(|one| ["values_differ", "only_in_other_store"].contains(&&*one.code));
     until("the lost writes are reported", is_named).await;
     assert!(!node.preflight().unwrap().safe);
-    assert!(keep_gossip(&node).await > 0, "recovery is left to the operator");
+    assert!(keep(&node, StoreKind::Memberlist).await > Some(0), "recovery is left to the operator");
 
     moving.witness.phase("flip, and set back right after it");
     moving.runtime.write(&primary(StoreKind::Memberlist));
@@ -408,7 +417,7 @@ async fn consul_snapshot_restore_loses_no_data_in_any_phase() {
     consul.restore(&snapshot);
     moving.workload.wait_for_progress().await;
 
-    keep_gossip(&node).await;
+    moving.agree_on(StoreKind::Memberlist).await;
 
     moving.witness.phase("flip back");
     moving.runtime.write(&primary(StoreKind::Consul));

@@ -263,7 +263,8 @@ impl Oracle {
             || (seen.is_none() && binding.clone().next().is_none())
     }
 
-    /// Checks that the migration has a reason to ask the operator about a key. Returns whether a restore is the only one.
+    /// Checks that the migration has a reason to ask the operator about a key. Returns whether a restore is the only
+    /// one.
     pub(crate) fn question(&mut self, key: &str) -> bool {
         let (history, now) = (&self.history, self.now());
         let restored = history.restore.as_ref().is_some_and(|(_, lost)| !history.gate_between(lost.end, now));

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use self::run::{KeyState, Run};
 use self::size_check::Sizes;
+use super::config::side::Side;
 use super::gates::objection::Objection;
 use super::message::{TaskId, TaskResult};
 use super::parity::missing::Missing;
@@ -33,6 +34,7 @@ use super::shared::merge::without_expired_tombstones;
 use super::shared::{Shared, Signal};
 use super::status::event::MigrationEvent;
 use super::status::{BackfillStatus, Gate, LargeValue, MAX_LISTED_KEYS, format_large_values};
+use super::sweep::findings::Findings;
 use super::values::{Difference, is_membership, union};
 use super::write_path::outbox::{Reason, is_outage};
 use crate::clock::Now;
@@ -46,6 +48,8 @@ pub(super) struct Backfill {
     run: Option<Run>,
     /// The result of the last full run.
     last: BackfillStatus,
+    /// Whether values that the new store lacks were left to the operator.
+    left_out: bool,
 }
 
 impl Backfill {
@@ -292,8 +296,8 @@ impl Backfill {
         let unexpired =
             || without_expired_tombstones(&delta, shared.config.tombstone_ttl, now).unwrap_or(delta.clone());
         if !is_visible && (is_ring || sent || too_large.is_some() || unexpired().content().is_empty()) {
-            // The secondary lacks only tombstones, for entries that it does not have. Send those of a ring: a store that
-            // keeps tombstones uses them to block older writes of those entries.
+            // The secondary lacks only tombstones, for entries that it does not have. Send those of a ring: a store
+            // that keeps tombstones uses them to block older writes of those entries.
             if too_large.is_none() && is_ring {
                 shared.enqueue(other, key, &delta, Reason::Owed, now);
             }
@@ -317,12 +321,20 @@ impl Backfill {
         let Some(KeyState::Waiting { value, delta }) = run.key(key).map(|progress| &progress.state) else { return };
         match permit {
             Permit::Unknown => _ = self.read_later(shared, now, key),
-            Permit::Nothing => run.found -= usize::from(run.skip_key(&mut shared.requests, key)),
+            Permit::Nothing => {
+                run.found -= usize::from(run.skip_key(&mut shared.requests, key));
+                self.left_out |= shared.durable.primary == Side::A;
+            }
             Permit::Copy | Permit::All => {
                 shared.enqueue(shared.other(), key, delta, Reason::Copy, now);
                 run.sending(key, value.clone());
             }
         }
+    }
+
+    /// Counts the values that were left out as copied, once a sweep finds none missing.
+    pub(super) fn swept(&mut self, findings: &Findings) {
+        self.left_out &= findings.differing.values().any(|one| !one.is_membership && one.mismatch.has_missing());
     }
 
     pub(super) fn status(&self) -> BackfillStatus {
@@ -334,7 +346,7 @@ impl Backfill {
                 too_large: run.too_large.len(),
                 verified: false,
             },
-            _ => self.last,
+            _ => BackfillStatus { verified: self.last.verified && !self.left_out, ..self.last },
         }
     }
 

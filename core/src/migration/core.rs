@@ -276,9 +276,9 @@ impl MultiCore {
     /// 1. *Operations* time out first, because they may add outbox entries and unconfirmed deletes. *Removals* then
     ///    correct the known values, on which the other state machines rely.
     /// 2. *Restore* decides whether operations and the store checks below must wait.
-    /// 3. *Backfill, parity and sizes* run before the flip, because finishing may open a gate that blocks it.
+    /// 3. *Backfill, sweep, repair, parity and sizes* run before the flip, because finishing may open a gate for it.
     /// 4. The *flip* may switch the primary, which restarts the state machines above in the other direction.
-    /// 5. *Backfill, parity and sizes* run again, to handle that restart and each other's signals.
+    /// 5. Those five run again, to handle that restart and each other's signals.
     /// 6. *After-crash*, *store mismatch* and *heartbeats* check the secondary. They run after the flip, which may
     ///    change which store that is.
     /// 7. *Requests and writes* are sent once every state machine has queued its own.
@@ -362,7 +362,12 @@ impl MultiCore {
                 Signal::RetrySkipped => self.backfill.retry_skipped(shared, now),
                 Signal::CopyWanted(key) => self.repair.request(Request::Copy(key), now),
                 Signal::CopyDecided(key, permit) => self.backfill.decided(shared, &key, permit, now),
-                Signal::SweepEnded(number) => self.parity.swept(self.sweep.end(shared, number, now), now),
+                Signal::SweepEnded(number) => {
+                    self.parity.swept(self.sweep.end(shared, number, now), now);
+                    if let Some(findings) = self.sweep.findings() {
+                        self.backfill.swept(findings);
+                    }
+                }
                 Signal::CompareNow => {
                     self.sweep.hurry(shared, now);
                     self.parity.compare_now(now);

@@ -1,9 +1,9 @@
 //! Changes the primary store without interrupting reads and writes.
 //!
-//! The node first merges its outbox and its known values (the rings and shard claims that it has seen) into the new primary.
-//! This is the carry-over. Then it switches. Operations continue on the old primary meanwhile and may add new values,
-//! so the carry-over repeats for a few rounds. Values from the last round are sent right after the switch. Readers
-//! cannot regress in that gap, because reads are merged with the known values.
+//! The node first merges its outbox and its known values (the rings and shard claims that it has seen) into the new
+//! primary. This is the carry-over. Then it switches. Operations continue on the old primary meanwhile and may add new
+//! values, so the carry-over repeats for a few rounds. Values from the last round are sent right after the switch.
+//! Readers cannot regress in that gap, because reads are merged with the known values.
 //!
 //! Another node may have deleted a known key, and only watchers are notified of that. With mirroring on, all live data
 //! reaches the new primary anyway, so the node first lists the old primary and forgets the keys that are gone. If that

@@ -198,7 +198,8 @@ pub enum Task {
         delta: Value,
         /// Whether the write has waited as long as a tombstone lives.
         is_old: bool,
-        /// Whether to fail with [`StoreError::Aborted`], rather than merge everything, if the other store cannot be read.
+        /// Whether to fail with [`StoreError::Aborted`], rather than merge everything, if the other store cannot be
+        /// read.
         must_check: bool,
     },
     /// Replace or remove the entries that were seen.

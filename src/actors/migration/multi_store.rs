@@ -246,7 +246,8 @@ impl Store for MultiStore {
                 }
                 let found = result?;
                 let version = found.as_ref().map_or(0, |entry| entry.version);
-                // Right after a flip, the new primary may lack this node's latest writes, and the ring that it has seen.
+                // Right after a flip, the new primary may lack this node's latest writes, and the ring that it has
+                // seen.
                 let value = queued.applied_to(found.map(|entry| entry.value), self.shared.env.now());
                 let value = self.joined_with_known(&key, side, value).await?;
                 return Ok(value.map(|value| Entry { value, version }));

@@ -25,7 +25,7 @@ section! {
         /// Store that holds the rings. multi uses two stores, for a migration. etcd needs the etcd feature.
         pub store: StoreKind = StoreKind::Memberlist,
         /// Prefix of all the cluster's keys in every store except gossip, such as prod/. It separates clusters that
-        /// share a store. Must end with a slash and be the same on every node. Changing it does not move stored keys.
+        /// share a store. Must end with a slash. Changing it does not move stored keys.
         pub root: String,
         /// Prefix added to every ring key, but not to the keys of values. With Consul, it must not begin with a slash.
         pub prefix: String = "collectors/".to_owned(),

@@ -42,7 +42,10 @@ pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
     let unread = |reason| ApiError::unavailable(format!("the stores cannot be compared: {reason}"));
     let compared = report.map_err(unread)?;
     let mut report = serde_json::json!(*compared);
-    report["membership_keys"] = membership_keys(call.node(), &compared).into();
+    let membership = membership_keys(call.node(), &compared);
+    if !membership.is_empty() {
+        report["membership_keys"] = membership.into();
+    }
     match call.node().unmirrored_keys().await.ok_or_else(single_store_error)? {
         Ok(keys) if keys.is_empty() => {}
         Ok(keys) => {

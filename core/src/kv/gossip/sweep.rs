@@ -84,8 +84,9 @@ impl GossipStore {
                 || stored.liveness.ahead(now, self.config.max_clock_skew).is_some())
     }
 
-    /// Returns a key's state for merging a peer's update, without the tombstones that have expired since the last sweep.
-    /// The peer may have dropped one already, and created the entry again with a version that would lose against it.
+    /// Returns a key's state for merging a peer's update, without the tombstones that have expired since the last
+    /// sweep. The peer may have dropped one already, and created the entry again with a version that would lose against
+    /// it.
     pub(super) fn lookup_swept(&mut self, now: Now, key: &str) -> Option<Stored> {
         let stored = self.lookup(key)?;
         if stored.tombstones == 0 || stored.codec.goes_first() || stored.swept_at == now.unix_secs() {

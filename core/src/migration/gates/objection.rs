@@ -189,8 +189,8 @@ impl Objection {
                 store = names.of(*store)
             ),
             Self::ExtraKeys { store, primary, keys, such_as, moved_ppm } => format!(
-                "{store} has {} that {primary} lacks ({such_as}): {}. If they belong to this cluster, keep or discard each \
-                 with `annulus migrate resolve`, or copy all with `annulus migrate restore`",
+                "{store} has {} that {primary} lacks ({such_as}): {}. If they belong to this cluster, keep or \
+                 discard each with `annulus migrate resolve`, or copy all with `annulus migrate restore`",
                 count(keys, "key"),
                 would_move(*moved_ppm),
                 store = names.of(*store),

@@ -1,7 +1,7 @@
 //! Moves a watch of application values to the new primary.
 //!
-//! The new primary may lack writes that are still being mirrored. Its values are therefore withheld for a moment if they
-//! are behind the last delivery. They are never merged with it, because that could bring removed entries back.
+//! The new primary may lack writes that are still being mirrored. Its values are therefore withheld for a moment if
+//! they are behind the last delivery. They are never merged with it, because that could bring removed entries back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

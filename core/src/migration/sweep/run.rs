@@ -152,6 +152,7 @@ impl Run {
         let mut waits_since = None;
         let is_repaired = match copy {
             _ if !shared.durable.mirror => false,
+            _ if shared.durable.outbox[shared.other().index()].deletes(&key) => true,
             Some(seen) if needs_more && !is_membership && self.all_report && repair.may_overwrite(&key) => {
                 let seen_at = self.waiting.remove(&key).unwrap_or(now.unix_secs());
                 waits_since = (seen_at >= self.heard_since).then_some(seen_at);

@@ -70,9 +70,9 @@ fn deleted_key_is_not_reported_as_lost() {
     stores.0[Side::A.index()].remove("once");
     for _ in 0..30 {
         bench.wait(secs(5));
-        stores.work(&mut bench);
-        // Once a comparison finds the difference, mirror the deletion by writing a tombstone to the secondary.
-        if bench.core.status(bench.now).parity.is_some_and(|parity| !parity.equal) {
+        let mut tasks = stores.work(&mut bench).into_iter().filter_map(|output| super::fake_stores::task(&output));
+        // Once a comparison has read the key, mirror the deletion by writing a tombstone to the secondary.
+        if tasks.any(|(.., task)| matches!(task, Task::Get { key } if &*key == "once")) {
             stores.put(Side::B, "once", &Map::one("n", 2, None).value());
         }
         assert_eq!(problem_codes(&bench), []);

@@ -114,8 +114,11 @@ fn a_flip_stops_repair_until_all_nodes_are_back_and_the_stores_are_equal() {
     pair.assert_undecided("xy/yz");
     pair.restart();
     pair.assert_undecided("xy/yz");
+    let is_verified = |pair: &Pair| pair.nodes[0].core.status(pair.nodes[0].now).backfill.verified;
+    assert!(!is_verified(&pair));
     pair.put(Side::A, "k", "yz");
     pair.run(60);
+    assert!(is_verified(&pair));
     pair.put(Side::A, "k", "z");
     pair.run(60);
     assert_eq!(pair.entries("k"), "z/z");

@@ -1,6 +1,7 @@
 //! Tests the operations on application values, and the outbox's rules for them.
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use super::super::values::{Difference, Edit, Overwrite, still_valid};
 use super::super::*;
@@ -29,7 +30,7 @@ fn mixed(steps: &[(u8, u8)], start: Now) -> Value {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
     fn an_overwrite_gives_its_value_and_keeps_later_writes(

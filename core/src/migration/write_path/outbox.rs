@@ -185,7 +185,10 @@ impl Outbox {
             entry.delete.clone().map(|(_, deletion)| Work::Delete(deletion)),
             entry.delta.clone().map(Work::Join),
         ];
-        let is_value = |work: &Work| matches!(work, Work::Join(value) | Work::Delete(Deletion::Entries(value)) if !is_membership(value));
+        let is_value = |work: &Work| match work {
+            Work::Join(value) | Work::Delete(Deletion::Entries(value)) => !is_membership(value),
+            Work::Delete(Deletion::Key) => false,
+        };
         Queued(all.into_iter().flatten().filter(is_value).collect())
     }
 
