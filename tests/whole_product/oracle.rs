@@ -43,7 +43,7 @@ enum Exemption {
     UndoneByRestore,
     /// The effect of the change depends on the stored value, which a restore had set back.
     BasedOnRestoredValue,
-    /// A crash lost the delete of a counter, and a writer continued from its total in the store that missed it.
+    /// A counter's delete and an increment missed each other, and the increment carried its writer's old total.
     CounterOutlivesDelete,
 }
 
@@ -131,8 +131,13 @@ impl Exemption {
                             && !history.gate_between(deleted, next.time.start)
                     })
                 };
-                let mut lost = history.of(key).filter(|one| one.change == Change::Delete && one.orphaned.is_some());
-                is_read && key.starts_with(COUNTER) && lost.any(was_missed)
+                let raced = |delete: &Write| history.rivals(key, delete).any(|rival| rival.change != Change::Delete);
+                let mut deletes = history.of(key).filter(|one| one.change == Change::Delete);
+                is_read
+                    && key.starts_with(COUNTER)
+                    && deletes.any(|one| {
+                        (one.orphaned.is_some() && was_missed(one)) || (raced(one) && one.call.time == call.time)
+                    })
             }
             Self::BasedOnRestoredValue => restore.is_some_and(|(store, lost)| {
                 let on_restored = |write: &Write| {
