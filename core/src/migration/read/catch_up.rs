@@ -10,7 +10,7 @@ use crate::clock::Now;
 use crate::kv::{Entry, KeyChange, Value};
 use crate::migration::values::{Difference, is_membership, union};
 
-/// See the [module documentation](self).
+/// Briefly withholds the new primary's values from a watch if they are behind its last delivery.
 #[derive(Debug, Default)]
 pub struct CatchUp {
     /// The last delivered value of each key that exists.

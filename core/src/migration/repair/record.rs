@@ -19,7 +19,7 @@ pub(super) const MAX_COPIED: usize = 4096;
 /// The number of ticks by which a new record in gossip may lag on this node without counting as lost.
 const GOSSIP_LAG: u64 = 2;
 
-/// See the [module documentation](self). Every number only grows, and a merge takes the greater one.
+/// The migration record, which both stores hold. Every number only grows, and a merge takes the greater one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
