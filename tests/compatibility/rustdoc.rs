@@ -49,8 +49,15 @@ impl Documented {
     fn read(file: PathBuf) -> Option<Self> {
         let api = public_api::Builder::from_rustdoc_json(&file).omit_blanket_impls(true).build();
         let api = api.map_err(|error| skip_or_fail(&format!("cannot read this compiler's rustdoc JSON: {error}")));
-        let declarations = api.ok()?.items().map(|item| (item.id(), item.to_string())).collect();
-        Some(Self { json: serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap(), declarations })
+        let api = api.ok()?;
+        let json: Crate = serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap();
+        // A provided method is also listed, with the same id, under each type that inherits it. The trait's own
+        // declaration goes last, so that it is the one kept.
+        let is_trait = |id: Id| json.index.get(&id).is_some_and(|item| matches!(item.inner, ItemEnum::Trait(_)));
+        let mut items: Vec<_> = api.items().collect();
+        items.sort_by_key(|item| item.parent_id().is_some_and(is_trait));
+        let declarations = items.iter().map(|item| (item.id(), item.to_string())).collect();
+        Some(Self { json, declarations })
     }
 
     /// Returns the path at which an item of any crate is defined. It may include private modules.
