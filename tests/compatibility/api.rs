@@ -23,7 +23,8 @@ const SERDE_LENIENCY: [&str; 3] = ["default", "alias", "other"];
 #[ignore = "runs `cargo doc` with Rust 1.95; `.ci/run` includes it"]
 fn released_items_are_unchanged() {
     let Some(crates) = rustdoc::load() else { return };
-    assert_compatible("api", &Api::new(&crates, &promised("api")).facts());
+    let baseline = promised("api");
+    assert_compatible("api", &Api::new(&crates, &baseline).facts(&baseline));
 }
 
 /// The APIs of `annulus` and `annulus-core`. Items are identified by the path of their definition.
@@ -73,13 +74,20 @@ impl<'a> Api<'a> {
         api
     }
 
-    fn facts(&self) -> Facts {
+    fn facts(&self, baseline: &Facts) -> Facts {
         let mut facts = Facts::new();
         let is_module = |definition: &str| definition.starts_with("annulus") && !self.items.contains_key(definition);
         for (definition, paths) in self.exports.iter().filter(|(definition, _)| !is_module(definition)) {
             facts.extend(paths.iter().map(|path| format!("export {path} = {}", self.normalise(definition).0)));
         }
-        let exposed = self.exposed();
+        let mut exposed = self.exposed();
+        // An item that a release recorded stays checked, even if no export leads to it.
+        let reached: BTreeSet<&String> = exposed.iter().map(|definition| &self.names[definition]).collect();
+        for (definition, name) in &self.names {
+            if !reached.contains(name) && baseline.contains(&format!("item {name}")) {
+                exposed.insert(definition.clone());
+            }
+        }
         for definition in &exposed {
             let (documented, item) = self.items[definition];
             let name = &self.names[definition];
