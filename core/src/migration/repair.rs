@@ -130,7 +130,7 @@ struct Visit {
 }
 
 impl Repair {
-    /// Discards all work, and reports anew. Called at startup, after a flip and when the mirror setting changes.
+    /// Discards all work and starts a new report. Called at startup, after a flip and when the mirror setting changes.
     pub(super) fn restart(&mut self, shared: &mut Shared, now: Now) {
         shared.requests.cancel_all(Requester::Record);
         shared.requests.cancel_all(Requester::Repair);
