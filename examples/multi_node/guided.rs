@@ -47,8 +47,10 @@ pub async fn lead(fleet: &Fleet, screen: &Screen, summary: &mut Summary) -> anyh
     summary.rollback_ms = began.elapsed().as_millis() as u64;
     let (old, took) = (fleet.old.name(), summary.rollback_ms);
     screen.log(&format!("rolled back: all nodes read {old} again after {took} ms; now migrating forward again"));
-    order(screen, other, GuideOrder::to(Stage::Clean)).await?;
-    wait_for_stage(fleet, other, Stage::Clean).await?;
+    for stage in [Stage::Flipped, Stage::Sealed, Stage::Clean] {
+        order(screen, other, GuideOrder::to(stage)).await?;
+        wait_for_stage(fleet, other, stage).await?;
+    }
     summary.moved(&before, &owners(&fleet.slots).await?);
     screen.log(&format!("no node reads or writes {} any more", fleet.old.name()));
     Ok(())

@@ -167,10 +167,10 @@ impl Peer {
     /// Makes the node lead a guided migration.
     pub async fn guide(&self, order: GuideOrder) -> anyhow::Result<()> {
         match self {
-            Self::Local(node) => Ok(node.guide(order).await?),
+            Self::Local(node) => Ok(node.guide_strict(order).await?),
             Self::Agent(agent) => {
                 let order = serde_json::to_value(order)?;
-                agent.request(Method::POST, "/api/v1/migration/guide", Some(&order)).await.map(drop)
+                agent.request(Method::POST, "/api/v1/migration/guide?strict=true", Some(&order)).await.map(drop)
             }
         }
     }

@@ -57,7 +57,7 @@ pub struct GuideLog {
     pub breaks: Vec<Break>,
 }
 
-/// The error returned by [`Node::guide`].
+/// The error returned by [`Node::guide_strict`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum GuideError {
@@ -136,23 +136,22 @@ impl Node {
     /// Returns once the target is recorded. Follow the progress with [`Node::guide_status`]. If this node dies, send
     /// the same order to any other node to resume.
     ///
-    /// **Any later stage is accepted as the target.** An order for [`Stage::Sealed`] or [`Stage::Clean`] before the
-    /// flip takes the fleet through the flip and the irreversible seal without a pause in which to check your service
-    /// or roll back. [`Node::guide_strict`] rejects such orders.
+    /// [`Stage::Sealed`] is accepted only once the fleet has flipped and is not rolling back, and [`Stage::Clean`] only
+    /// once it is sealed.
     ///
     /// # Errors
     /// Returns [`GuideError`] if guided migration is disabled, or the order is refused or not answered.
-    pub async fn guide(&self, order: GuideOrder) -> Result<(), GuideError> {
-        self.aim(SetGoal { order, strict: false }).await
-    }
-
-    /// Like [`Node::guide`], but accepts [`Stage::Sealed`] only once the fleet has flipped and is not rolling back, and
-    /// [`Stage::Clean`] only once it is sealed.
-    ///
-    /// # Errors
-    /// Returns [`GuideError::Refused`] for a premature order, and otherwise fails like [`Node::guide`].
     pub async fn guide_strict(&self, order: GuideOrder) -> Result<(), GuideError> {
         self.aim(SetGoal { order, strict: true }).await
+    }
+
+    /// Like [`Node::guide_strict`], but accepts [`Stage::Sealed`] and [`Stage::Clean`] at any stage.
+    ///
+    /// # Errors
+    /// As [`Node::guide_strict`].
+    #[deprecated(note = "can flip and seal without a pause in which to roll back; use `guide_strict`")]
+    pub async fn guide(&self, order: GuideOrder) -> Result<(), GuideError> {
+        self.aim(SetGoal { order, strict: false }).await
     }
 
     async fn aim(&self, aim: SetGoal) -> Result<(), GuideError> {

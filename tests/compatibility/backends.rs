@@ -183,7 +183,9 @@ fn record_migration(fixture: &Path) {
     let (builder, backends) = migrating(3, &disk);
     let cluster = with_runtime_file(builder, &runtime).start();
     let node = cluster.node(0);
-    cluster.run(node.guide(GuideOrder { reason: "fixture".to_owned(), ..GuideOrder::to(Stage::Flipped) })).unwrap();
+    cluster
+        .run(node.guide_strict(GuideOrder { reason: "fixture".to_owned(), ..GuideOrder::to(Stage::Flipped) }))
+        .unwrap();
     wait_for(&cluster, 0, Stage::Flipped);
     fs::write(&runtime, "multi_kv_config: { mirror_enabled: true, primary: postgres }\n").unwrap();
     cluster.run(node.ring(RING).unwrap().set_read_only(true)).unwrap();

@@ -171,7 +171,7 @@ async fn record(kind: StoreKind, fixture: &Path) {
 
     for goal in [Stage::Dual, Stage::Shadow] {
         let order = GuideOrder { reason: "fixture".to_owned(), ..GuideOrder::to(goal) };
-        until("the order is accepted", async || node.guide(order.clone()).await.is_ok()).await;
+        until("the order is accepted", async || node.guide_strict(order.clone()).await.is_ok()).await;
         let is_done = async || node.guide_status().await.is_some_and(|it| !it.leads) && node.stage() == Some(goal);
         until("the fleet reaches the stage", is_done).await;
     }

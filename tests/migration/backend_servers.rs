@@ -120,7 +120,7 @@ async fn switch(fleet: &Fleet, runtime: &RuntimeFile, stage: Stage, primary: Sto
 /// Moves the fleet to a stage by a guided order.
 async fn guide(fleet: &Fleet, stage: Stage) {
     let leader = &fleet.nodes[0];
-    leader.guide(GuideOrder { back: Some(stage) < leader.stage(), ..GuideOrder::to(stage) }).await.unwrap();
+    leader.guide_strict(GuideOrder { back: Some(stage) < leader.stage(), ..GuideOrder::to(stage) }).await.unwrap();
     let has_settled = async || {
         let status = leader.guide_status().await.unwrap();
         !status.leads

@@ -139,6 +139,7 @@ fn the_runtime_file_and_its_saved_copy_select_between_two_custom_stores() {
 }
 
 #[test]
+#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
 fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record() {
     for stores @ [from, to] in [["redis", "memberlist"], ["redis", "postgres"]] {
         let directory = tempfile::tempdir().unwrap();
@@ -162,7 +163,7 @@ fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record()
         }
         let steps = cluster.node(0).guided_move().unwrap().next_steps;
         assert!(steps[0].contains(&format!("kv.store: {to} ")) && steps[0].contains(&format!("then {from} ")));
-        let refused = cluster.run(cluster.node(0).guide(GuideOrder::to(Stage::Wired))).unwrap_err().to_string();
+        let refused = cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Wired))).unwrap_err().to_string();
         assert!(refused.ends_with("no longer writes to redis"), "{refused}");
         assert_no_placeholder(&get(&cluster, "/migration", "text/html"));
 
@@ -193,7 +194,7 @@ fn nodes_with_other_stores_block_a_guided_migration_and_the_verdict() {
         let cluster = builder.start();
         for (leader, blocker) in [(0, "node-2"), (2, "node-0")] {
             let order = GuideOrder { back: true, ..GuideOrder::to(Stage::Shadow) };
-            let refused = cluster.run(cluster.node(leader).guide(order)).unwrap_err().to_string();
+            let refused = cluster.run(cluster.node(leader).guide_strict(order)).unwrap_err().to_string();
             assert!(refused.contains("have not reported") && refused.contains(blocker), "{refused}");
         }
         assert!(all_read(&cluster, "memberlist"));

@@ -26,14 +26,14 @@ fn primary(node: &Node) -> StoreKind {
 #[test]
 fn guided_migration_flips_the_canary_first_and_rolls_back() {
     let cluster = guided::fleet(NODES, 1);
-    cluster.run(cluster.node(0).guide(order(Stage::Shadow))).unwrap();
+    cluster.run(cluster.node(0).guide_strict(order(Stage::Shadow))).unwrap();
     wait_for(&cluster, 0, Stage::Shadow);
     assert!(
         cluster.nodes().all(|node| primary(node) == StoreKind::InMemory && node.migration().unwrap().mirror_enabled)
     );
 
     let canary = BTreeSet::from(["node-2".to_owned()]);
-    cluster.run(cluster.node(3).guide(GuideOrder { canary, ..order(Stage::Flipped) })).unwrap();
+    cluster.run(cluster.node(3).guide_strict(GuideOrder { canary, ..order(Stage::Flipped) })).unwrap();
     cluster.until("the canary reads gossip", || primary(cluster.node(2)) == StoreKind::Memberlist);
     cluster.advance(20 * SECOND);
     let flipped = || cluster.nodes().filter(|node| primary(node) == StoreKind::Memberlist).count();
@@ -41,13 +41,13 @@ fn guided_migration_flips_the_canary_first_and_rolls_back() {
     wait_for(&cluster, 3, Stage::Flipped);
     assert_eq!(flipped(), NODES);
 
-    cluster.run(cluster.node(1).guide(order(Stage::Wired))).unwrap();
+    cluster.run(cluster.node(1).guide_strict(order(Stage::Wired))).unwrap();
     wait_for(&cluster, 1, Stage::Wired);
     assert!(
         cluster.nodes().all(|node| primary(node) == StoreKind::InMemory && !node.migration().unwrap().mirror_enabled)
     );
 
-    let refused = |order| cluster.run(cluster.node(1).guide(order)).unwrap_err().to_string();
+    let refused = |order| cluster.run(cluster.node(1).guide_strict(order)).unwrap_err().to_string();
     let canary = BTreeSet::from(["node-7".to_owned()]);
     assert!(refused(GuideOrder { canary, ..order(Stage::Dual) }).contains("no live node is named node-7"));
     let overrides = [("sise".to_owned(), "why".to_owned())].into();
@@ -62,10 +62,11 @@ fn guided_migration_flips_the_canary_first_and_rolls_back() {
 }
 
 #[test]
+#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
 fn sealed_and_clean_stages_are_reported_with_next_steps_on_every_node() {
     let cluster = guided::fleet(NODES, 2);
     assert!(cluster.nodes().all(|node| node.guided_move().is_none() && node.stage() == Some(Stage::Wired)));
-    cluster.run(cluster.node(0).guide(order(Stage::Shadow))).unwrap();
+    cluster.run(cluster.node(0).guide_strict(order(Stage::Shadow))).unwrap();
     wait_for(&cluster, 0, Stage::Shadow);
     // The stage must come from the guided decision. The store configuration alone would give `dual`.
     assert!(cluster.nodes().all(|node| node.stage() == Some(Stage::Shadow) && !node.guided_move().unwrap().over));
@@ -99,7 +100,7 @@ fn another_node_resumes_the_migration_without_data_loss_when_the_leader_dies() {
             };
             flags.update("flags", set).await.unwrap();
         };
-        cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
+        cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
         // Kill the node at a point that depends on the seed.
         for number in 0..=seed * 3 {
             cluster.run(write(cluster.node(1), number));
@@ -107,7 +108,7 @@ fn another_node_resumes_the_migration_without_data_loss_when_the_leader_dies() {
         }
         cluster.kill(0);
         cluster.advance(5 * SECOND);
-        cluster.run(cluster.node(2).guide(order(Stage::Flipped))).unwrap();
+        cluster.run(cluster.node(2).guide_strict(order(Stage::Flipped))).unwrap();
         cluster.advance(seed as u32 * SECOND);
         cluster.restart(0);
         wait_for(&cluster, 2, Stage::Flipped);
@@ -123,13 +124,13 @@ fn another_node_resumes_the_migration_without_data_loss_when_the_leader_dies() {
 #[test]
 fn partitioned_leader_waits_for_a_majority_and_reports_it() {
     let cluster = guided::fleet(NODES, 3);
-    cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
+    cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
     wait_for(&cluster, 0, Stage::Flipped);
     cluster.cut(&[0], &[1, 2, 3]);
     let sees = || cluster.node(0).members().list.iter().filter(|member| member.is_live()).count();
     cluster.until("node-0 sees nobody else", || sees() == 1);
     // node-0 is cut off from gossip, but can still write its decisions to the shared store.
-    cluster.run(cluster.node(0).guide(order(Stage::Wired))).unwrap();
+    cluster.run(cluster.node(0).guide_strict(order(Stage::Wired))).unwrap();
     // Wait until node-0 has dropped the other nodes from its member list.
     cluster.advance(60 * SECOND);
     let status = cluster.run(cluster.node(0).guide_status()).unwrap();
@@ -144,7 +145,7 @@ fn partitioned_leader_waits_for_a_majority_and_reports_it() {
 #[test]
 fn ack_is_removed_on_leave_and_rewritten_if_deleted_while_the_node_is_live() {
     let mut cluster = guided::fleet(NODES, 4);
-    cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
+    cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
     wait_for(&cluster, 0, Stage::Flipped);
     // After the flip all nodes read from gossip, so list their acknowledgements (`answers/`) there.
     let prefix = format!("{}annulus-migration/answers/", cluster.node(0).config().kv.prefix);
@@ -172,7 +173,7 @@ fn one_of_two_concurrent_leaders_is_rejected() {
     let awaits =
         |node| cluster.run(cluster.node(node).guide_status()).unwrap().fleet.nodes.get("node-3") == Some(&None);
     cluster.until("node-3 is seen, and has not answered", || awaits(0) && awaits(1));
-    let lead = |node: usize, goal| cluster.node(node).guide(order(goal));
+    let lead = |node: usize, goal| cluster.node(node).guide_strict(order(goal));
     let both = cluster.run(async { tokio::join!(lead(0, Stage::Dual), lead(1, Stage::Shadow)) });
     let (goal, refused) = match both {
         (Ok(()), Err(refused)) => (Stage::Dual, refused),
@@ -193,7 +194,7 @@ fn isolated_node_restores_its_stage_from_disk_and_reports_a_corrupt_file() {
         config.node.data_dir = disks.join(number.to_string()).display().to_string();
     });
     let mut cluster = builder.build_with(move |_, builder| builder.memory_store(shared.clone())).start();
-    cluster.run(cluster.node(0).guide(order(Stage::Flipped))).unwrap();
+    cluster.run(cluster.node(0).guide_strict(order(Stage::Flipped))).unwrap();
     wait_for(&cluster, 0, Stage::Flipped);
 
     memory.set_available(false);
@@ -225,7 +226,7 @@ fn isolated_node_restores_its_stage_from_disk_and_reports_a_corrupt_file() {
 #[test]
 fn guided_migration_is_rejected_when_disabled() {
     let cluster = Cluster::new(1);
-    let refused = cluster.run(cluster.node(0).guide(order(Stage::Dual))).unwrap_err().to_string();
+    let refused = cluster.run(cluster.node(0).guide_strict(order(Stage::Dual))).unwrap_err().to_string();
     assert!(refused.contains("migration.enabled"), "{refused}");
     assert!(cluster.run(cluster.node(0).guide_status()).is_none());
 }

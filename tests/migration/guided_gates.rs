@@ -17,7 +17,7 @@ use annulus_testkit::cluster::guided::{self, wait_for};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn order(cluster: &Cluster, order: GuideOrder) {
-    cluster.run(cluster.node(0).guide(order)).unwrap();
+    cluster.run(cluster.node(0).guide_strict(order)).unwrap();
 }
 
 /// Advances the fleet to the last stage before the flip.

@@ -38,6 +38,7 @@ fn fleet(customise: impl Fn(&mut Config) + 'static) -> Cluster {
     builder.build_with(move |_, builder| builder.memory_store(memory.clone())).start()
 }
 
+#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
 fn migrate(cluster: &Cluster, stage: Stage) {
     cluster.run(cluster.node(1).guide(GuideOrder::to(stage))).unwrap();
     wait_for(cluster, 1, stage);
@@ -70,7 +71,7 @@ fn assert_passive(cluster: &Cluster) {
 fn an_observer_follows_a_guided_migration_and_takes_no_part_in_it() {
     let mut cluster = fleet(|_| {});
     cluster.run(write(cluster.node(1))).unwrap();
-    let refused = cluster.run(cluster.node(OBSERVER).guide(GuideOrder::to(Stage::Dual))).unwrap_err();
+    let refused = cluster.run(cluster.node(OBSERVER).guide_strict(GuideOrder::to(Stage::Dual))).unwrap_err();
     assert!(refused.to_string().contains("node.observer"), "{refused}");
 
     migrate(&cluster, Stage::Shadow);

@@ -46,6 +46,7 @@ fn handoff_works_when_the_ring_is_in_a_central_store() {
 }
 
 #[test]
+#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
 fn handoff_works_throughout_a_migration() {
     let cluster = guided::fleet(3, 1);
     let ring = |number: usize| cluster.node(number).rings().remove(0);

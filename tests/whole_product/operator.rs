@@ -193,6 +193,7 @@ fn overrides(world: &mut World) -> Result<&'static [&'static str]> {
 }
 
 /// Gives an order, and repeats it whenever the fleet has stopped short of the goal.
+#[expect(deprecated, reason = "orders the seal without waiting for the flip")]
 fn guide(world: &mut World, mut order: GuideOrder) -> Result<()> {
     if order.goal != Stage::Dual {
         order.overrides = overrides(world)?.iter().map(|gate| (gate.to_string(), "checked".into())).collect();

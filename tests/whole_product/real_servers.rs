@@ -61,6 +61,7 @@ impl Run {
         self.audit().await;
     }
 
+    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
     async fn guide(&mut self, goal: Stage, back: bool) {
         self.oracle.lock().note("", format!("the operator orders {goal}"));
         let (leader, end) = (self.fleet.nodes[0].clone(), Instant::now() + 180 * SECOND);

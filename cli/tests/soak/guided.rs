@@ -88,6 +88,7 @@ impl Scenario {
     }
 
     /// Orders a migration or rollback to `goal` through a node.
+    #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
     fn order(&mut self, node: usize, goal: Stage, canary: BTreeSet<String>) -> Result<(), String> {
         let status = self.cluster.run(self.cluster.node(node).guide_status()).expect("guided migration is enabled");
         let stage = status.epoch.map_or(Stage::Wired, |epoch| epoch.stage);
@@ -252,7 +253,7 @@ fn beside_a_runtime_file(seed: u64) {
     let next_steps = || cluster.run(cluster.node(0).guide_status()).unwrap().next_steps;
     cluster.until("the file counts", || cluster.nodes().all(mirrors));
     assert_eq!(next_steps(), ["annulus migrate backfill"], "no decision exists, but the fleet is already mirroring");
-    cluster.run(cluster.node(0).guide(GuideOrder::to(Stage::Flipped))).unwrap();
+    cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Flipped))).unwrap();
     guided::wait_for(&cluster, 0, Stage::Flipped);
     let is_named = |node: &Node| node.problems().iter().any(|problem| problem.code == "runtime_file_overruled");
     cluster.until("all say that the file is overruled", || cluster.nodes().all(is_named));
@@ -262,7 +263,7 @@ fn beside_a_runtime_file(seed: u64) {
         let stores = cluster.nodes().map(|node| node.migration().unwrap().primary).collect::<Vec<_>>();
         assert_eq!(stores, [StoreKind::Memberlist; NODES], "with the file {text:?}");
     }
-    cluster.run(cluster.node(0).guide(GuideOrder::to(Stage::Wired))).unwrap();
+    cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Wired))).unwrap();
     guided::wait_for(&cluster, 0, Stage::Wired);
     cluster.until("the file counts again", || cluster.nodes().all(|node| mirrors(node) && !is_named(node)));
     assert_eq!(next_steps(), ["annulus migrate backfill"], "the guided migration was aborted");

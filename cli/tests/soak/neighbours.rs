@@ -32,7 +32,8 @@ fn fleet(seed: u64, reused: &Rc<Cell<bool>>) -> Cluster {
 fn story(seed: u64) {
     let reused = Rc::default();
     let mut cluster = fleet(seed, &reused);
-    let order = |cluster: &Cluster, node, goal| cluster.run(cluster.node(node).guide(GuideOrder::to(goal))).unwrap();
+    let order =
+        |cluster: &Cluster, node, goal| cluster.run(cluster.node(node).guide_strict(GuideOrder::to(goal))).unwrap();
     order(&cluster, 0, Stage::Flipped);
     // Advance to an arbitrary point in the migration.
     cluster.advance(Duration::from_millis(seed * 7919 % 30_000));

@@ -155,6 +155,7 @@ pub(crate) async fn lead(call: Call) -> Result<Response, ApiError> {
 
 /// Makes this node coordinate the fleet's migration towards the requested stage. For `strict`, see
 /// [`Node::guide_strict`].
+#[expect(deprecated, reason = "the released route is not strict by default")]
 pub(crate) async fn guided(node: &Node, order: GuideOrder, strict: bool) -> Result<(), ApiError> {
     let ordered = if strict { node.guide_strict(order).await } else { node.guide(order).await };
     ordered.map_err(|error| match error {
