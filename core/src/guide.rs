@@ -34,10 +34,10 @@ mod gates;
 mod last_check;
 mod leader;
 mod participants;
-mod ring_gates;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 pub use self::ack::{Ack, Fleet, compare_nodes};
 pub use self::advance::{Next, advance, retarget};
@@ -47,8 +47,10 @@ pub use self::coordinator::{
 };
 pub use self::epoch::{Epoch, EpochId, Stage, Step, UnknownStage};
 pub use self::follower::{Follower, FollowerState};
-pub use self::gates::{READY, gates, reached};
+pub use self::gates::reached;
+pub use self::last_check::LastCheck;
 pub use self::leader::{Countdown, Leader, Patience};
-pub use self::ring_gates::{RingGates, RingObservation};
+pub use self::verdict::StepCheck;
+pub use crate::migration::gates::rings::{RingGates, RingObservation};
 
 pub use self::summary::summarize;

@@ -37,7 +37,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::fleet::Fleet;
-pub use self::gates::GATES;
 pub use self::input::{
     GossipSettings, Metrics, MultiClient, Process, ProcessRing, Program, Replication, RingSpec, RingValue, RuntimeFile,
 };

@@ -31,7 +31,7 @@
 //! - `values`: differences and overwrites, for any value type
 //! - `restore`: fills an empty gossip store from the secondary at startup
 //! - `removals`: applies removals that left no tombstone in the primary
-//! - `gates`: whether a flip or rollback is safe, on this node and for the fleet
+//! - `gates`: the table of gates, and whether a flip or rollback is safe, on this node and for the fleet
 //! - `status`: the migration's status, events and problems
 //! - `read`: [`WatchJoin`], which keeps watches monotonic
 //! - `config`, `message`: settings, inputs and outputs
@@ -79,7 +79,8 @@ pub use self::gates::objection::Objection;
 pub(crate) use self::gates::objection::{ppm, would_move};
 pub(crate) use self::gates::peers::{Match, match_instances};
 pub use self::gates::peers::{Peer, PeerKind};
-pub use self::gates::verdict::{Blocker, FlipVerdict};
+pub use self::gates::table as gate_table;
+pub use self::gates::verdict::{Blocker, FlipVerdict, minor_version, verdict_of};
 pub use self::message::{Input, OpEffect, OpId, OpKind, Output, Task, TaskId, TaskResult, Verdict};
 pub use self::parity::comparison::{ParityReport, ValueParity};
 pub use self::read::catch_up::CatchUp;

@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use annulus_core::guide::Stage;
 use annulus_core::kv::{StoreError, StoreKind, StoreName, StoreNames};
+use annulus_core::migration::gate_table::{self, AGREEMENT, RESPONSE, RUNTIME, VERSIONS, blocks_flip};
 use annulus_core::migration::{
-    Blocker, FlipVerdict, Gate, GateState, MigrationStatus, ParityReport, PendingFlip, Phase, Rollback,
+    Blocker, FlipVerdict, Gate, GateState, MigrationStatus, ParityReport, PendingFlip, Phase, Rollback, minor_version,
+    verdict_of,
 };
 use serde::{Deserialize, Serialize};
 
@@ -38,9 +40,9 @@ pub struct Preflight {
     pub primary: StoreKind,
     /// The store that the node would flip to.
     pub to: StoreKind,
-    /// Whether every gate of this node is open. An unknown gate is not open.
+    /// Whether every gate of this node that a flip waits for is open. An unknown gate is not open.
     pub safe: bool,
-    /// The gates: conditions that must hold before a flip.
+    /// The node's gates. With `migration.enabled`, they include those of a guided flip until the node has flipped.
     pub gates: Vec<Gate>,
     /// A requested flip that is still waiting.
     pub pending_flip: Option<PendingFlip>,
@@ -57,35 +59,61 @@ pub struct Preflight {
     pub members: Vec<String>,
 }
 
-type Figure = fn(&Preflight) -> String;
-
-/// Values that must be equal on all nodes. Each entry has a function that reads the value, the gate that a mismatch
-/// closes, and the message to report.
-const MUST_MATCH: [(Figure, &str, &str); 6] = [
-    (stores_reason, AGREEMENT_GATE, "the nodes have different stores"),
-    (|node| node.primary.to_string(), AGREEMENT_GATE, "the nodes read different stores"),
-    (|node| node.to.to_string(), AGREEMENT_GATE, "the nodes would flip to different stores"),
-    (|node| node.runtime_config_hash.clone(), AGREEMENT_GATE, "the nodes have different runtime configurations"),
-    (|node| node.version.clone(), "versions", "the nodes run different versions"),
-    (|node| format!("{:?}", node.rings), AGREEMENT_GATE, "the nodes see different rings"),
-];
-
 /// The name of an extra, always open gate that a node with a custom store reports. Its reason lists both stores.
 const STORES_GATE: &str = "stores";
 
-fn stores_reason(node: &Preflight) -> String {
-    node.gates.iter().find(|gate| gate.name == STORES_GATE).map(|gate| gate.reason.clone()).unwrap_or_default()
+/// Returns a blocker if the nodes differ in `value`.
+fn differ<'a, T: Ord>(
+    nodes: &[&'a Preflight],
+    gate: &str,
+    what: &str,
+    value: fn(&'a Preflight) -> T,
+) -> Option<Blocker> {
+    let mut by_value = BTreeMap::<T, Vec<&str>>::new();
+    for node in nodes {
+        by_value.entry(value(node)).or_default().push(&node.node);
+    }
+    let groups: Vec<String> = by_value.values().map(|names| names.join(", ")).collect();
+    (groups.len() > 1)
+        .then(|| Blocker::of_fleet(gate, GateState::Closed, format!("the nodes {what}: {}", groups.join(" / "))))
 }
 
-/// The gate that closes when the nodes differ in their stores, rings or runtime configuration.
-const AGREEMENT_GATE: &str = "agreement";
+/// Evaluates the gates that compare the nodes with each other.
+fn disagreements(nodes: &[&Preflight]) -> Vec<Blocker> {
+    let mut found = Vec::from_iter(differ(nodes, AGREEMENT, "have different stores", |node| {
+        (node.reason(STORES_GATE), BTreeSet::from([node.primary.to_string(), node.to.to_string()]))
+    }));
+    found.extend(differ(nodes, VERSIONS, "run different versions", |node| minor_version(&node.version)));
+    // Only a guided migration has this stage. Its decisions overrule the runtime files, and `steady` covers the rings.
+    if nodes.iter().any(|node| node.stage == Some(Stage::Shadow)) {
+        found.extend(differ(nodes, RESPONSE, "are at different stages", |node| node.stage));
+        return found;
+    }
+    found.extend(differ(nodes, AGREEMENT, "read different stores", |node| node.primary.to_string()));
+    found.extend(differ(nodes, AGREEMENT, "see different rings", |node| &node.rings));
+    // The hash also covers the files' paths, but earlier releases report nothing else.
+    let what = "have different runtime configurations";
+    found.extend(match nodes.iter().all(|node| node.reason(RUNTIME).is_some()) {
+        true => differ(nodes, AGREEMENT, what, |node| node.reason(RUNTIME)),
+        false => differ(nodes, AGREEMENT, what, |node| &node.runtime_config_hash),
+    });
+    for node in nodes.iter().filter(|node| !node.runtime_config_healthy) {
+        let reason =
+            format!("{}: its runtime configuration cannot be read, so the node would miss the flip", node.node);
+        found.push(Blocker::of_fleet(AGREEMENT, GateState::Closed, reason));
+    }
+    found
+}
 
 impl Preflight {
     /// Combines the nodes' results into the fleet's verdict, as `annulus migrate preflight` does.
     ///
     /// A closed or unknown gate blocks the flip unless `overrides` names it. Members that are missing from `nodes` make
-    /// the gate `others` unknown. Nodes that differ in their stores, rings or runtime configuration close `agreement`.
-    /// The results of observers count only if all of `nodes` are observers.
+    /// the gate `others` unknown. Nodes whose settings differ close `agreement`. The results of observers count only if
+    /// all of `nodes` are observers.
+    ///
+    /// The command and a guided flip also compare the stores once more. To do the same, call [`Node::parity`] on one
+    /// node before you collect the results.
     #[must_use]
     pub fn verdict(nodes: &[&Self], overrides: &[&str]) -> FlipVerdict {
         let (observers, writers): (Vec<&Self>, Vec<&Self>) =
@@ -96,30 +124,19 @@ impl Preflight {
         // Earlier versions list observers among the members to check.
         members.retain(|member| observers.iter().all(|observer| observer.node != *member));
         let mut verdict = FlipVerdict::of(&gates, &members, overrides);
-        let mut close = |gate: &str, reason: String| {
-            let list = if overrides.contains(&gate) { &mut verdict.overridden } else { &mut verdict.blockers };
-            list.push(Blocker::of_fleet(gate, GateState::Closed, reason));
-        };
-        for node in nodes.iter().filter(|node| !node.runtime_config_healthy) {
-            let what = "its runtime configuration cannot be read, so the node would miss the flip";
-            close(AGREEMENT_GATE, format!("{}: {what}", node.node));
-        }
-        for (of, gate, what) in MUST_MATCH {
-            let mut by_value = BTreeMap::<String, Vec<&str>>::new();
-            for node in nodes {
-                by_value.entry(of(node)).or_default().push(&node.node);
-            }
-            if by_value.len() > 1 {
-                let groups: Vec<String> = by_value.values().map(|names| names.join(", ")).collect();
-                close(gate, format!("{what}: {}", groups.join(" / ")));
-            }
-        }
+        let of_fleet = verdict_of(disagreements(nodes), overrides);
+        verdict.blockers.extend(of_fleet.blockers);
+        verdict.overridden.extend(of_fleet.overridden);
         verdict
+    }
+
+    fn reason(&self, gate: &str) -> Option<&str> {
+        self.gates.iter().find(|one| one.name == gate).map(|one| one.reason.as_str())
     }
 
     /// Returns the names of all gates that [`Preflight::verdict`] or a guided migration can override.
     pub fn gate_names() -> impl Iterator<Item = &'static str> {
-        annulus_core::guide::gates().chain([AGREEMENT_GATE])
+        gate_table::overridable()
     }
 }
 
@@ -216,6 +233,12 @@ impl Node {
             self.live_instances()
         };
         let mut gates = status.gates.clone();
+        let stage = self.stage();
+        if let Some((guide, _)) =
+            self.system.guide.as_ref().filter(|_| stage < Some(Stage::Flipped) && !self.is_observer())
+        {
+            gates.extend(guide.state.lock().flip_gates(&self.members().list));
+        }
         if !self.store_names().is_empty() {
             let [one, other] = self.system.config.kv.multi.names();
             let reason = format!("{} and {}", one.min(other), one.max(other));
@@ -226,10 +249,10 @@ impl Node {
             node: self.gossip_name().to_owned(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             phase: status.phase,
-            stage: self.stage(),
+            stage,
             primary: status.primary,
             to: status.secondary,
-            safe: status.gates.iter().all(|gate| gate.open),
+            safe: !gates.iter().any(blocks_flip),
             gates,
             pending_flip: status.pending_flip.clone(),
             rollback: status.rollback,

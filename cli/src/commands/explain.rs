@@ -1,4 +1,4 @@
-//! `annulus explain`: prints the meaning and remedy of a problem code or an alert, without contacting a node.
+//! `annulus explain`: prints the meaning and remedy of a problem code, alert or gate, without contacting a node.
 
 use std::process::ExitCode;
 
@@ -15,7 +15,7 @@ const MAX_WIDTH: usize = 100;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  annulus explain\n  annulus explain store_lost\n  annulus explain AnnulusNodeDown")]
 pub(crate) struct Explain {
-    /// A code that `annulus problems` prints, or the name of an alert. Omit it to list them all.
+    /// A code that `annulus problems` prints, or the name of an alert or a gate. Omit it to list them all.
     code: Option<String>,
 }
 
@@ -44,7 +44,8 @@ fn list(all: &Explanations) -> String {
         table.into_text()
     };
     let (problems, alerts) = (table("CODE", &all.problems), table("ALERT", &all.alerts));
-    format!("{problems}\n{alerts}\nFor the remedy, run `annulus explain` with a code or an alert.\n")
+    let gates = table("GATE", &all.gates);
+    format!("{problems}\n{alerts}\n{gates}\nFor the remedy, run `annulus explain` with one of these names.\n")
 }
 
 fn text(entry: &Explanation) -> String {

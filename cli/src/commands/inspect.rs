@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use annulus::config::parse_duration;
 use annulus_core::clock::Now;
-use annulus_core::inspect::{GATES, Ownership, Verdict};
+use annulus_core::inspect::{Ownership, Verdict};
 use serde_json::{Value, json};
 
 use self::access::{Access, AccessArgs};
@@ -101,7 +101,7 @@ pub(crate) struct Inspect {
     heartbeat_timeout: Option<Duration>,
 
     /// Leave a gate out of the verdict, after you have checked it in another way. May be repeated.
-    #[arg(long = "override", value_name = "GATE=REASON", value_parser = gate_and_reason)]
+    #[arg(long = "override", value_name = "GATE=REASON", value_parser = super::migrate::preflight::gate)]
     overrides: Vec<(String, String)>,
 
     /// Inspect repeatedly until interrupted, pausing for 2 seconds or for the given time (`--watch=30s`).
@@ -230,12 +230,4 @@ fn bounded_duration(text: &str) -> Result<Duration, String> {
 fn positive_duration(text: &str) -> Result<Duration, String> {
     let duration = bounded_duration(text)?;
     if duration.is_zero() { Err("must be greater than zero".to_owned()) } else { Ok(duration) }
-}
-
-fn gate_and_reason(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((gate, _)) if !GATES.contains(&gate) => Err(format!("the gates are {}", GATES.join(", "))),
-        Some((gate, reason)) if !reason.trim().is_empty() => Ok((gate.to_owned(), reason.to_owned())),
-        _ => Err("expected GATE=REASON".to_owned()),
-    }
 }

@@ -6,10 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::follower::Follower;
-use super::gates::{MAJORITY, SKEW, Transition, VERSIONS, closed, gates, reached, reached_under};
+use super::gates::{closed, reached, reached_under};
 use super::summary::summarize;
 use crate::kv::{StoreKind, StoreNames};
-use crate::migration::{MigrationStatus, Objection};
+use crate::migration::gates::{MAJORITY, SKEW, Transition, VERSIONS, check_override};
+use crate::migration::{MigrationStatus, Objection, minor_version};
 
 /// Limit on the offset between a node's clock and the leader's. Merges compare timestamps in whole seconds.
 const MAX_SKEW_MS: u64 = 1000;
@@ -76,8 +77,7 @@ impl Fleet {
         if let Some(unknown) = canary.iter().find(|id| !self.nodes.contains_key(*id)) {
             return Some(format!("no live node is named {unknown}"));
         }
-        let unknown = overrides.keys().find(|gate| gates().all(|known| known != *gate))?;
-        Some(format!("there is no gate {unknown}; valid gates are {}", gates().collect::<Vec<_>>().join(", ")))
+        overrides.keys().find_map(|gate| check_override(gate).err())
     }
 
     /// Returns an error message if this node sees at most half of the fleet. It must not make decisions then, because
@@ -86,13 +86,17 @@ impl Fleet {
     /// Returns `None` if it sees a majority or the `majority` gate is overridden.
     #[must_use]
     pub fn minority(&self, overrides: &BTreeMap<String, String>) -> Option<String> {
+        self.majority_objection().filter(|_| !overrides.contains_key(MAJORITY)).map(|why| format!("{MAJORITY}: {why}"))
+    }
+
+    pub(super) fn majority_objection(&self) -> Option<String> {
         let (seen, gone) = (self.nodes.len(), self.gone.len());
-        if gone == 0 || seen > gone || overrides.contains_key(MAJORITY) {
+        if gone == 0 || seen > gone {
             return None;
         }
         let names = summarize(&self.gone.iter().cloned().collect::<Vec<_>>());
         Some(format!(
-            "{MAJORITY}: this node sees {seen} of {} nodes and may be cut off from the rest. Run the command on a node \
+            "this node sees {seen} of {} nodes and may be cut off from the rest. Run the command on a node \
              that sees a majority, or add --override {MAJORITY}=REASON if these nodes are dead: {names}",
             seen + gone
         ))
@@ -104,8 +108,6 @@ impl Fleet {
 ///
 /// `clocks` holds the measured lower bound of each node's clock offset in milliseconds. Positive means ahead.
 pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, clocks: &BTreeMap<String, i64>) {
-    // Patch versions are compatible.
-    let is_compatible = |other: &str| other.split('.').take(2).eq(version.split('.').take(2));
     // If no order is in progress, evaluate the next stage, so that a dry run of the next command can report its
     // blockers.
     let in_progress = latest.filter(|epoch| epoch.step != Step::Rest || epoch.stage != epoch.goal);
@@ -114,7 +116,7 @@ pub fn compare_nodes(fleet: &mut Fleet, latest: Option<&Epoch>, version: &str, c
         let Some(transition) = ack.stage.toward(goal).and_then(|next| Transition::between(ack.stage, next)) else {
             continue;
         };
-        if transition.waits_for(VERSIONS) && !is_compatible(&ack.version) {
+        if transition.waits_for(VERSIONS) && minor_version(&ack.version) != minor_version(version) {
             let objection = Objection::OtherVersion { version: ack.version.clone(), expected: version.to_owned() };
             ack.closed.insert(VERSIONS.to_owned(), objection);
         }
@@ -155,7 +157,7 @@ impl Ack {
         let held = |transition: Option<Transition>| {
             transition.map(|way| closed(status, extra_blockers, way)).unwrap_or_default()
         };
-        let no_way_back = |stage| stage == Stage::Flipped && !held(Some(Transition::Back)).is_empty();
+        let no_way_back = |stage| stage == Stage::Flipped && !held(Some(Transition::Rollback)).is_empty();
         let Some(persisted) = follower.persisted() else {
             // Report blockers before the migration starts, so that the operator can plan it.
             let next = ack.stage.toward(Stage::Clean);

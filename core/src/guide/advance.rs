@@ -1,13 +1,9 @@
 //! Computes the leader's next decision.
 
-use std::collections::BTreeSet;
-
 use super::ack::{Ack, Fleet};
 use super::epoch::{Epoch, EpochId, Stage, Step};
-use super::gates::OTHERS;
-use super::summary::summarize;
+use super::verdict::{StepCheck, describe};
 use crate::kv::StoreNames;
-use crate::migration::RuntimeMulti;
 
 /// The leader's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,11 +50,8 @@ pub fn advance(
             (None, waits) => Next::Wait(waits),
         },
         Step::Prepare { next } => {
-            let objection =
-                |_: &str, ack: &Ack| stage_mismatch(ack, stage).or_else(|| ack.describe_blockers(latest, names));
-            let mut waits = fleet.blockers(id, objection);
-            waits.extend(manual_step(latest, *next, &fleet.others, names));
-            match waits {
+            let check = StepCheck { fleet, stores: (latest.from, latest.to), names, overrides: &latest.overrides };
+            match describe(&check.verdict(Some(id), &[stage, *next]).blockers) {
                 waits if waits.is_empty() => {
                     let only = latest.canary.clone().filter(|_| (stage, *next) == (Stage::Shadow, Stage::Flipped));
                     issue(stage, Step::Commit { next: *next, only }, goal)
@@ -112,33 +105,12 @@ pub fn advance(
     }
 }
 
-/// Returns instructions for the operator if moving to `next` requires reconfiguring `others`, the members that do not
-/// take part in guided migrations. Without that, those members would fall two stages behind, and one group of nodes
-/// would write only to a store that the other group does not read.
-fn manual_step(latest: &Epoch, next: Stage, others: &BTreeSet<String>, names: StoreNames) -> Option<String> {
-    let leaves_behind = matches!(
-        (latest.stage, next),
-        (Stage::Shadow, Stage::Flipped) | (Stage::Flipped, Stage::Sealed) | (Stage::Dual, Stage::Wired)
-    );
-    if !leaves_behind || others.is_empty() || latest.overrides.contains_key(OTHERS) {
-        return None;
-    }
-    let RuntimeMulti { primary, mirror_enabled } = latest.stage.runtime(latest.from, latest.to);
-    let (primary, mirror) = (names.of(primary.unwrap_or(latest.from)), mirror_enabled.unwrap_or_default());
-    let others = summarize(&others.iter().cloned().collect::<Vec<_>>());
-    Some(format!(
-        "{OTHERS}: some members do not follow guided migrations. Set multi_kv_config: {{ mirror_enabled: {mirror}, \
-         primary: {primary} }} in their runtime file, then repeat the command with --override {OTHERS}=REASON. \
-         Members: {others}"
-    ))
-}
-
 /// Returns whether `one` is a different decision with the same number as `id`.
 fn is_conflicting(one: &EpochId, id: &EpochId) -> bool {
     one.number == id.number && one != id
 }
 
-fn stage_mismatch(ack: &Ack, stage: Stage) -> Option<String> {
+pub(super) fn stage_mismatch(ack: &Ack, stage: Stage) -> Option<String> {
     (ack.stage != stage).then(|| format!("is at {}, not at {stage}", ack.stage))
 }
 

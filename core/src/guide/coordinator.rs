@@ -22,7 +22,8 @@ use super::leader::{Leader, Patience};
 use super::participants::Participants;
 use crate::clock::Now;
 use crate::kv::{Mergeable as _, StoreKind, StoreNames};
-use crate::migration::{MigrationStatus, Objection, RuntimeMulti};
+use crate::migration::gates::{GATES, MAJORITY, Rule, Source, Transition};
+use crate::migration::{Gate, MigrationStatus, Objection, RuntimeMulti};
 use crate::swim::Member;
 
 /// The fixed settings of a [`Coordinator`].
@@ -79,6 +80,8 @@ pub struct Coordinator {
     loaded: bool,
     /// This node's last acknowledgement.
     ack: Option<Ack>,
+    /// The closed gates from outside the multi store, as of the last acknowledgement.
+    extra_blockers: Option<BTreeMap<String, Objection>>,
     /// Whether this node is leaving, and so writes no more acknowledgements.
     leaving: bool,
     participants: Participants,
@@ -106,6 +109,7 @@ impl Coordinator {
             file: None,
             loaded: false,
             ack: None,
+            extra_blockers: None,
             leaving: false,
             participants: Participants::default(),
             leads: false,
@@ -218,6 +222,7 @@ impl Coordinator {
         if !self.acknowledges(status) {
             return false;
         }
+        self.extra_blockers = Some(extra_blockers.iter().map(|(gate, why)| ((*gate).into(), why.clone())).collect());
         let ack = Ack {
             leads: self.leads,
             version: self.config.version.to_owned(),
@@ -235,6 +240,23 @@ impl Coordinator {
             self.ack = Some(ack);
         }
         has_changed
+    }
+
+    /// Returns the gates that a guided flip waits for on this node, in addition to those of the multi store.
+    #[must_use]
+    pub fn flip_gates(&self, members: &[Arc<Member>]) -> Vec<Gate> {
+        let gate = |rule: &Rule| {
+            let objection = match (rule.name, &self.extra_blockers) {
+                (MAJORITY, _) => {
+                    self.fleet_of(members).majority_objection().map(|reason| Objection::Violated { reason })
+                }
+                (name, Some(closed)) => closed.get(name).cloned(),
+                (_, None) => Some(Objection::Unchecked { reason: "the node is starting".to_owned() }),
+            };
+            Gate::new(rule.name, objection.map_or_else(|| Ok(rule.condition.to_owned()), Err), self.config.names)
+        };
+        let guided = GATES.iter().filter(|rule| matches!(rule.source, Source::Ring(_) | Source::Coordinator));
+        guided.filter(|rule| rule.blocks.contains(&Transition::Flip)).map(gate).collect()
     }
 
     /// Returns this node's current acknowledgement.
@@ -262,6 +284,10 @@ impl Coordinator {
     /// fleet to [`Self::compare_nodes`].
     pub fn roster(&mut self, members: &Arc<[Arc<Member>]>, now: Instant) -> Fleet {
         self.observe(members, now);
+        self.fleet_of(members)
+    }
+
+    fn fleet_of(&self, members: &[Arc<Member>]) -> Fleet {
         let mut fleet = Fleet { gone: self.participants.missing(), ..Fleet::default() };
         for member in members.iter().filter(|member| member.is_live() && !member.is_observer()) {
             if member.reads_own_types() {

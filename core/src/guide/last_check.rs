@@ -3,52 +3,55 @@
 //! A node that is killed loses the changes that it had not mirrored yet. They then exist in one store only, and no
 //! other node knows of them, so only a comparison of all keys can find them.
 
+use std::collections::BTreeMap;
+
 use super::chain::Chain;
 use super::epoch::{Epoch, Stage, Step};
-use super::gates::LEFTOVERS;
 use super::summary::summarize;
 use crate::kv::StoreNames;
-use crate::migration::gates::PARITY;
-use crate::migration::{Gate, ParityReport};
+use crate::migration::gates::{LEFTOVERS, PARITY};
+use crate::migration::{Blocker, Gate, GateState, ParityReport};
 
 /// A step that needs a comparison first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LastCheck {
+pub enum LastCheck {
+    /// The `parity` gate must still be open after the comparison.
     Flip,
+    /// The comparison decides the `leftovers` gate.
     Seal,
+    /// Like `Seal`.
     Abort,
 }
 
 impl LastCheck {
+    /// Returns the check for passing through the stages in `way`, after the decisions in `chain`.
+    #[must_use]
+    pub fn of(chain: &Chain, way: &[Stage], overrides: &BTreeMap<String, String>) -> Option<Self> {
+        let (check, gate) = match way {
+            [Stage::Shadow, Stage::Flipped, ..] => (Self::Flip, PARITY),
+            [Stage::Flipped, Stage::Sealed, ..] => (Self::Seal, LEFTOVERS),
+            [stage, .., Stage::Wired] if *stage == Stage::Flipped || has_flipped(chain) => (Self::Abort, LEFTOVERS),
+            _ => return None,
+        };
+        (!overrides.contains_key(gate)).then_some(check)
+    }
+
     /// Returns the check that must precede `next`, the decision after the latest in `chain`.
     pub(super) fn before(chain: &Chain, latest: &Epoch, next: &Epoch) -> Option<Self> {
         let (Step::Prepare { .. }, Step::Commit { next: stage, .. }) = (&latest.step, &next.step) else { return None };
-        let (check, gate) = match stage {
-            Stage::Flipped => (Self::Flip, PARITY),
-            Stage::Sealed => (Self::Seal, LEFTOVERS),
-            Stage::Wired if has_flipped(chain) => (Self::Abort, LEFTOVERS),
-            _ => return None,
-        };
-        (!next.overrides.contains_key(gate)).then_some(check)
+        Self::of(chain, &[latest.stage, *stage], &next.overrides)
     }
 
-    /// Returns the decision to issue after the comparison: `next`, or one to stay in the current stage. A flip keeps
-    /// waiting instead, while the leader's `gates` show a difference, because that may be under repair.
-    pub(super) fn decide(
-        self,
-        next: Epoch,
-        compared: Result<&ParityReport, &str>,
-        gates: &[Gate],
-        names: StoreNames,
-    ) -> Option<Epoch> {
-        let (outcome, verb) = match self {
-            Self::Flip => return gates.iter().all(|gate| gate.open || gate.name != PARITY).then_some(next),
-            Self::Seal => ("sealed", "seal"),
-            Self::Abort => ("aborted", "abort"),
-        };
-        let found = match compared {
+    /// Returns the blocker that follows from a node's comparison and from its `gates` after that comparison.
+    #[must_use]
+    pub fn blocker(self, compared: Result<&ParityReport, &str>, gates: &[Gate], names: StoreNames) -> Option<Blocker> {
+        if self == Self::Flip {
+            let gate = gates.iter().find(|gate| !gate.open && gate.name == PARITY)?;
+            return Some(Blocker::of_fleet(PARITY, gate.state(), gate.reason.clone()));
+        }
+        let (state, reason) = match compared {
             Ok(report) if report.unreadable.count > 0 => {
-                format!("{} cannot be read", summarize(&report.unreadable.ids))
+                (GateState::Closed, format!("{} cannot be read", summarize(&report.unreadable.ids)))
             }
             Ok(report) => {
                 // A value that only the primary has may have been deleted in the other store.
@@ -56,17 +59,31 @@ impl LastCheck {
                 let keys: Vec<String> =
                     report.values.keys().chain(&report.only_secondary.ids).chain(only_primary).cloned().collect();
                 if keys.is_empty() {
-                    return Some(next);
+                    return None;
                 }
-                let (old, new, keys) = (names.of(next.from), names.of(next.to), summarize(&keys));
-                format!(
-                    "{old} and {new} differ in {keys}. Decide with `annulus migrate resolve`, or merge the \
+                let (primary, secondary, keys) =
+                    (names.of(report.primary), names.of(report.secondary), summarize(&keys));
+                let reason = format!(
+                    "{secondary} and {primary} differ in {keys}. Decide with `annulus migrate resolve`, or merge the \
                      secondary into the primary with `annulus migrate restore`"
-                )
+                );
+                (GateState::Closed, reason)
             }
-            Err(error) => format!("the stores could not be compared: {error}"),
+            Err(error) => (GateState::Unknown, format!("the stores could not be compared: {error}")),
         };
-        let reason = format!("not {outcome}: {LEFTOVERS}: {found}; use --override {LEFTOVERS}=REASON to {verb} anyway");
+        Some(Blocker::of_fleet(LEFTOVERS, state, reason))
+    }
+
+    /// Returns the decision to issue after the comparison: `next`, or one to stay in the current stage. A blocked flip
+    /// keeps waiting instead, because the difference may be under repair.
+    pub(super) fn decide(self, next: Epoch, blocker: Option<Blocker>) -> Option<Epoch> {
+        let Some(Blocker { gate, reason, .. }) = blocker else { return Some(next) };
+        let (outcome, verb) = match self {
+            Self::Flip => return None,
+            Self::Seal => ("sealed", "seal"),
+            Self::Abort => ("aborted", "abort"),
+        };
+        let reason = format!("not {outcome}: {gate}: {reason}; use --override {gate}=REASON to {verb} anyway");
         Some(Epoch { step: Step::Rest, goal: next.stage, releases: false, reason, ..next })
     }
 }
@@ -80,5 +97,5 @@ fn has_flipped(chain: &Chain) -> bool {
     epochs
         .iter()
         .rfind(|epoch| flips(epoch) || epoch.stage == Stage::Wired || epoch.previous.is_empty())
-        .is_none_or(flips)
+        .map_or(!epochs.is_empty(), flips)
 }

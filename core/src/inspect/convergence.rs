@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::fleet::{Fleet, RingView, Stages};
-use super::gates::{AGREEMENT, READERS, RUNTIME};
+use super::gates::{AGREEMENT, RUNTIME, guards};
 use super::observation::Store;
 use super::report::GateReport;
 use super::stage::{Stage, Step};
+use crate::migration::gates::Transition;
 
 /// The stages that end a fleet's disagreement.
 pub(super) struct Convergence<'a> {
@@ -81,7 +82,7 @@ fn allows(gates: &[GateReport], ring: &RingView<'_>, target: Stage, ignored: &[&
     let applies = |gate: &GateReport| {
         gate.ring.as_deref().is_none_or(|key| key == ring.key)
             && !ignored.contains(&gate.name)
-            && (gate.name != READERS || target >= Stage::Sealed)
+            && guards(gate, if target >= Stage::Sealed { Transition::Seal } else { Transition::Flip })
     };
     !gates.iter().any(|gate| gate.blocks() && applies(gate))
 }

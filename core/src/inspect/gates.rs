@@ -14,24 +14,22 @@ pub(super) use self::mirroring::next_scrape;
 pub(super) use self::processes::stages;
 use super::fleet::{Fleet, RingView};
 use super::report::GateReport;
-pub(super) use crate::migration::gates::{HEARTBEATS, MEMBERS, MIRRORING, OTHERS, PARITY};
+pub(super) use crate::migration::gates::{
+    AGREEMENT, FOREIGN, HEALTH, HEARTBEATS, LABEL, MEMBERS, MIRRORING, OTHERS, PARITY, READERS, RING, RUNTIME, SOURCES,
+    STAGE,
+};
+use crate::migration::gates::{GATES, Transition};
 use crate::migration::{GateState, summarize_names};
 
-pub(super) const SOURCES: &str = "sources";
-pub(super) const STAGE: &str = "stage";
-pub(super) const RING: &str = "ring";
-pub(super) const HEALTH: &str = "health";
-pub(super) const FOREIGN: &str = "foreign";
-pub(super) const AGREEMENT: &str = "agreement";
-pub(super) const RUNTIME: &str = "runtime";
-pub(super) const LABEL: &str = "label";
-pub(super) const READERS: &str = "readers";
+/// Returns the position of a gate in the table, which is also its order in a report.
+pub(super) fn position(gate: &GateReport) -> Option<usize> {
+    GATES.iter().position(|rule| rule.is_of_inspect() && rule.name == gate.name)
+}
 
-/// The names of all gates, in the order in which a report lists them.
-pub const GATES: &[&str] = &[
-    SOURCES, STAGE, AGREEMENT, RUNTIME, LABEL, RING, HEALTH, MEMBERS, MIRRORING, HEARTBEATS, FOREIGN, PARITY, OTHERS,
-    READERS,
-];
+/// Returns whether `transition` waits for a gate.
+pub(super) fn guards(gate: &GateReport, transition: Transition) -> bool {
+    position(gate).is_none_or(|row| GATES[row].blocks.contains(&transition))
+}
 
 /// Evaluates every gate that applies, except for `label` and `stage`.
 pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {

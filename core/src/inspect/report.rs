@@ -7,14 +7,12 @@ use serde::Serialize;
 use super::advice;
 use super::convergence::Convergence;
 use super::fleet::{Fleet, RingView, Stages};
-use super::gates::{self, GATES, HEARTBEATS, LABEL, MIRRORING, OTHERS, PARITY, RING, SOURCES, STAGE};
+use super::gates::{self, LABEL, STAGE};
 use super::input::Program;
 use super::label::{LabelReport, Labels};
 use super::stage::{Stage, Step};
-use crate::migration::{Blocker, FlipVerdict, GateState, millis};
-
-/// The gates that show whether the old store is a current copy of the rings.
-const ROLLBACK_GATES: &[&str] = &[SOURCES, RING, MIRRORING, HEARTBEATS, PARITY, OTHERS];
+use crate::migration::gates::Transition;
+use crate::migration::{GateState, millis};
 
 /// Whether a change is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, strum::Display)]
@@ -67,7 +65,7 @@ pub struct Report {
 /// One condition for the next step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct GateReport {
-    /// One of [`GATES`].
+    /// The gate's name.
     pub name: &'static str,
     /// The key of the ring, or `None` if the gate concerns the whole fleet.
     pub ring: Option<String>,
@@ -160,16 +158,11 @@ pub struct RollbackReport {
 }
 
 impl Verdict {
-    fn of<'a>(gates: impl Iterator<Item = &'a GateReport>, overrides: &[&str]) -> Self {
-        let blocking = gates.filter(|gate| gate.state != GateState::Open);
-        let found = blocking.map(|gate| Blocker::of_fleet(gate.name, gate.state, gate.reason.clone()));
-        let verdict = FlipVerdict::of_blockers(found, overrides);
-        if verdict.is_safe() {
-            Self::Safe
-        } else if verdict.blockers.iter().any(|blocker| blocker.state == GateState::Closed) {
-            Self::Unsafe
-        } else {
-            Self::Unknown
+    fn of<'a>(gates: impl Iterator<Item = &'a GateReport>) -> Self {
+        match gates.filter(|gate| gate.blocks()).map(|gate| gate.state == GateState::Closed).max() {
+            None => Self::Safe,
+            Some(true) => Self::Unsafe,
+            Some(false) => Self::Unknown,
         }
     }
 }
@@ -194,8 +187,8 @@ impl Report {
         let mut gates: Vec<_> = gates.into_iter().map(with_override).collect();
         let convergence = Convergence::of(fleet, &gates);
         gates.extend(gates::stages(fleet, &convergence).into_iter().map(with_override));
-        gates.sort_by_key(|gate| GATES.iter().position(|name| *name == gate.name));
-        let verdict = match Verdict::of(gates.iter(), overrides) {
+        gates.sort_by_key(gates::position);
+        let verdict = match Verdict::of(gates.iter()) {
             // No override can make a step safe that is not known.
             Verdict::Safe if fleet.stages.is_none() => Verdict::Unknown,
             verdict => verdict,
@@ -218,7 +211,7 @@ impl Report {
             label: labels.report,
             changes,
             remedy,
-            rollback: convergence.goal.and_then(|stage| rollback(fleet, stage, &gates, overrides)),
+            rollback: convergence.goal.and_then(|stage| rollback(fleet, stage, &gates)),
             observed_ms: millis(fleet.rings.iter().map(|ring| ring.log.observed()).max().unwrap_or_default()),
             gates,
         }
@@ -302,7 +295,7 @@ fn changes(
     (advice::reach(fleet, label, |ring| target.filter(|_| ring.counts)), false)
 }
 
-fn rollback(fleet: &Fleet<'_>, stage: Stage, gates: &[GateReport], overrides: &[&str]) -> Option<RollbackReport> {
+fn rollback(fleet: &Fleet<'_>, stage: Stage, gates: &[GateReport]) -> Option<RollbackReport> {
     let old = fleet.old_store_name();
     let return_to = |target: Stage| {
         let is_beyond = |ring: &RingView<'_>| ring.counts && ring.stages.is_some_and(|stages| stages.high > target);
@@ -312,7 +305,7 @@ fn rollback(fleet: &Fleet<'_>, stage: Stage, gates: &[GateReport], overrides: &[
         Stage::Solo | Stage::Wired | Stage::Dual => return None,
         Stage::Flipped => {
             let relevant = gates.iter().filter(|gate| {
-                ROLLBACK_GATES.contains(&gate.name) || (gate.name == STAGE && gate.state == GateState::Unknown)
+                gates::guards(gate, Transition::Rollback) || (gate.name == STAGE && gate.state == GateState::Unknown)
             });
             let blocking: BTreeSet<_> = relevant.clone().filter(|gate| gate.blocks()).map(|gate| gate.name).collect();
             let reason = if blocking.is_empty() {
@@ -320,7 +313,7 @@ fn rollback(fleet: &Fleet<'_>, stage: Stage, gates: &[GateReport], overrides: &[
             } else {
                 format!("the copy in {old} is not confirmed by these gates: {}", Vec::from_iter(blocking).join(", "))
             };
-            (Verdict::of(relevant, overrides), reason, return_to(Stage::Dual))
+            (Verdict::of(relevant), reason, return_to(Stage::Dual))
         }
         Stage::Sealed => {
             let reason =

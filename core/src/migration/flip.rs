@@ -31,6 +31,9 @@ use crate::kv::StoreError;
 /// if newer writes are still queued.
 const MAX_ROUNDS: u32 = 4;
 
+const FEWER_GATES: &str =
+    " (require_parity checks only some gates of this node; `annulus migrate preflight` checks all)";
+
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
 pub(super) struct Flip(Option<Pending>);
@@ -202,7 +205,7 @@ impl Pending {
             self.closed.clear();
             return true;
         }
-        let reason = closed.into_iter().map(|gate| gate.reason).collect::<Vec<_>>().join("; ");
+        let reason = closed.into_iter().map(|gate| gate.reason).collect::<Vec<_>>().join("; ") + FEWER_GATES;
         self.reason = Some(reason.clone());
         if self.closed != names {
             self.closed = names;

@@ -4,68 +4,21 @@ pub(super) mod evidence;
 pub(super) mod heartbeats;
 pub(super) mod objection;
 pub(super) mod peers;
+pub(crate) mod rings;
+pub mod table;
 pub(super) mod verdict;
 
 use std::time::Duration;
 
 use self::objection::Objection;
+pub(crate) use self::table::*;
 use super::config::side::Side;
 use super::core::MultiCore;
-use super::shared::Shared;
 use super::status::{Gate, Rollback, millis};
 use crate::clock::Now;
 use crate::kv::StoreKind;
 use crate::kv::beacons::Arrival;
 use crate::plural::counted;
-
-/// The gate that closes when the primary rejects writes.
-pub(crate) const PRIMARY: &str = "primary";
-
-/// The gate that closes when this node does not mirror.
-pub(crate) const MIRROR: &str = "mirror";
-
-/// The gate that closes when the secondary cannot store a key.
-pub(crate) const KEYS: &str = "keys";
-
-/// The gate that closes when a value is too large for the secondary.
-pub(crate) const SIZE: &str = "size";
-
-/// The gate that is closed until the existing keys have been copied to the secondary.
-pub(crate) const BACKFILL: &str = "backfill";
-
-/// The gate that closes when mirrored writes are stuck.
-pub(crate) const OUTBOX: &str = "outbox";
-
-/// The gate that closes when the mirror is too far behind.
-pub(crate) const LAG: &str = "lag";
-
-/// The gate that closes when the stores differ.
-pub(crate) const PARITY: &str = "parity";
-
-/// The gate that closes when a live instance is not a gossip member.
-pub(crate) const MEMBERS: &str = "members";
-
-/// The gate that closes when a member runs an old Annulus version whose flip can bring back removed data.
-pub(crate) const VERSIONS: &str = "versions";
-
-/// The gate that closes when a live instance's heartbeats do not reach the secondary.
-pub(crate) const HEARTBEATS: &str = "heartbeats";
-
-/// The gate that closes when a live instance reports that it does not mirror.
-pub(crate) const MIRRORING: &str = "mirroring";
-
-/// The gate that checks whether this node mirrors every key under `shared_prefix` in the primary. Its state is
-/// `Unknown` if some keys are not mirrored, or if no listing of the keys has succeeded yet.
-pub(crate) const PREFIX: &str = "prefix";
-
-/// The fleet-wide gate that requires every member to have been checked. Its state is `Unknown` while some have not.
-pub(crate) const OTHERS: &str = "others";
-
-/// The gate that marks an observer. It is always open, and replaces the gates about this node's own writes.
-pub(crate) const OBSERVER: &str = "observer";
-
-/// The gate that closes when gossip is slow or does not arrive.
-pub(crate) const PROPAGATION: &str = "propagation";
 
 /// Upper limit on beacon delay, however long the heartbeat timeout is.
 const MAX_BEACON_DELAY: Duration = Duration::from_secs(5);
@@ -77,73 +30,38 @@ impl MultiCore {
     /// Returns all gates for a flip to the secondary store, whatever their state.
     #[must_use]
     pub fn gates(&self, now: Now) -> Vec<Gate> {
-        let mut gates = self.store_gates(now);
-        gates.push(match self.shared.config.observer {
-            true => self.shared.gate(OBSERVER, Ok("this node writes to no store (node.observer)".to_owned())),
-            false => self.shared.gate(PRIMARY, self.shared.primary_gate(now)),
-        });
-        gates.extend(self.evidence_gates(now));
-        if self.uses_gossip() {
-            gates.extend(self.propagation_gate().map(|state| self.shared.gate(PROPAGATION, state)));
-        }
-        gates
+        self.evaluate(GATES.iter(), now)
+    }
+
+    /// Evaluates those of `rules` that the multi store is the source of.
+    fn evaluate<'a>(&self, rules: impl Iterator<Item = &'a Rule>, now: Now) -> Vec<Gate> {
+        let gate = |rule: &Rule| match rule.source {
+            Source::Stores(check) => check(self, now),
+            Source::Writes(check) => (!self.shared.config.observer).then(|| check(self, now)),
+            Source::Instances(..) => self.evidence_gate(rule.name, now),
+            _ => None,
+        };
+        rules.filter_map(gate).collect()
+    }
+
+    fn gates_of(&self, transition: Transition, now: Now) -> Vec<Gate> {
+        self.evaluate(GATES.iter().filter(|rule| rule.blocks.contains(&transition)), now)
+    }
+
+    const fn mirrors(&self) -> bool {
+        self.shared.durable.mirror
     }
 
     pub(super) fn uses_gossip(&self) -> bool {
         [self.shared.primary_name(), self.shared.other_name()].contains(&StoreKind::Memberlist.into())
     }
 
-    /// Returns the gates that show whether the secondary has all of the primary's data.
-    fn store_gates(&self, now: Now) -> Vec<Gate> {
-        let shared = &self.shared;
-        let mut parity =
-            self.parity.gate(shared, &self.sweep, self.sweep.objection(shared, || self.circumstances(now), now), now);
-        if let Some(objection) =
-            self.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared))
-        {
-            parity = Gate { warning: parity.warning, ..shared.gate(PARITY, Err(objection)) };
-        }
-        let mirror = if shared.durable.mirror { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) };
-        let mut gates = vec![shared.gate(MIRROR, mirror)];
-        gates.extend(shared.keys_gate());
-        gates.extend(self.sizes.gate(shared));
-        if !shared.config.observer {
-            gates.extend([self.backfill.gate(shared), outbox_gate(shared, now), lag_gate(shared, now)]);
-        }
-        gates.push(parity);
-        gates
-    }
-
     /// Returns the gates that a flip waits for if `require_parity` is set.
-    ///
-    /// The runtime file cannot override a gate, so the flip ignores the gates that only an operator can resolve. The
-    /// `heartbeats` gate still blocks the flip until every live instance writes to the secondary.
     pub(super) fn closed_gates(&self, now: Now) -> Vec<Gate> {
-        let waits_for = |gate: &Gate| match (&*gate.name, &gate.objection) {
-            // Do not wait for these gates. A failing primary is a reason to flip. Members with an outdated version flip
-            // without waiting, so waiting for `versions` would split the fleet.
-            (PRIMARY | VERSIONS | PREFIX, _) | (_, Some(Objection::PrimaryLostEntries { .. })) => false,
-            (_, Some(Objection::MirroringUnknown { .. } | Objection::MembersAmbiguous { .. })) => false,
-            // A rollback is the remedy for a failed flip, so it does not wait for the operator.
-            (_, Some(Objection::ValuesDiffer { .. } | Objection::ExtraKeys { .. })) => {
-                self.shared.durable.primary == Side::A
-            }
-            _ => !gate.open,
-        };
-        self.gates(now).into_iter().filter(waits_for).collect()
-    }
-
-    /// Checks gossip delay. Returns `None` if the delay is not measured or there are no other members.
-    fn propagation_gate(&self) -> Option<Result<String, Objection>> {
-        let Arrival { worst, silent, overdue } =
-            self.arrival.filter(|_| self.members.as_ref().is_some_and(|members| members.len() > 1))?;
-        let limit_ms = millis(MAX_BEACON_DELAY.min(self.shared.config.heartbeat_timeout / 4));
-        Some(match worst.map(millis) {
-            None => Err(Objection::NoBeacon),
-            Some(_) if overdue => Err(Objection::BeaconsOverdue { since_ms: millis(silent) }),
-            Some(worst_ms) if worst_ms >= limit_ms => Err(Objection::SlowBeacons { worst_ms, limit_ms }),
-            Some(worst_ms) => Ok(format!("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")),
-        })
+        let (mut gates, is_rollback) =
+            (self.gates_of(Transition::RequireParity, now), self.shared.durable.primary == Side::B);
+        gates.retain(|gate| gate.objection.as_ref().is_some_and(|why| require_parity_waits(why, is_rollback)));
+        gates
     }
 
     /// Returns whether a rollback to the original primary is safe.
@@ -166,7 +84,7 @@ impl MultiCore {
     /// Returns whether the secondary has all the data and no live instance has stopped writing to it. A lack of
     /// evidence about other members does not prevent a rollback, because a rollback is the remedy for a failed flip.
     fn can_roll_back(&self, now: Now) -> bool {
-        !self.heartbeats.any_stalled() && self.store_gates(now).iter().all(|gate| gate.open)
+        !self.heartbeats.any_stalled() && self.gates_of(Transition::Rollback, now).iter().all(|gate| gate.open)
     }
 
     /// Records the last time at which rollback was safe. Checks are throttled because the age is shown in seconds.
@@ -179,7 +97,38 @@ impl MultiCore {
     }
 }
 
-fn outbox_gate(shared: &Shared, now: Now) -> Gate {
+fn mirror_gate(core: &MultiCore, _: Now) -> Option<Gate> {
+    Some(core.shared.gate(MIRROR, if core.mirrors() { Ok("on".to_owned()) } else { Err(Objection::MirrorOff) }))
+}
+
+fn observer_gate(MultiCore { shared, .. }: &MultiCore, _: Now) -> Option<Gate> {
+    shared.config.observer.then(|| shared.gate(OBSERVER, Ok("this node writes to no store (node.observer)".to_owned())))
+}
+
+fn parity_gate(core: &MultiCore, now: Now) -> Option<Gate> {
+    let MultiCore { shared, sweep, .. } = core;
+    let gate = core.parity.gate(shared, sweep, sweep.objection(shared, || core.circumstances(now), now), now);
+    Some(match core.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared)) {
+        Some(objection) => Gate { warning: gate.warning, ..shared.gate(PARITY, Err(objection)) },
+        None => gate,
+    })
+}
+
+/// Checks gossip delay. Returns `None` if the delay is not measured or there are no other members.
+fn propagation_gate(core: &MultiCore, _: Now) -> Option<Gate> {
+    let has_peers = core.uses_gossip() && core.members.as_ref().is_some_and(|members| members.len() > 1);
+    let Arrival { worst, silent, overdue } = core.arrival.filter(|_| has_peers)?;
+    let limit_ms = millis(MAX_BEACON_DELAY.min(core.shared.config.heartbeat_timeout / 4));
+    let state = match worst.map(millis) {
+        None => Err(Objection::NoBeacon),
+        Some(_) if overdue => Err(Objection::BeaconsOverdue { since_ms: millis(silent) }),
+        Some(worst_ms) if worst_ms >= limit_ms => Err(Objection::SlowBeacons { worst_ms, limit_ms }),
+        Some(worst_ms) => Ok(format!("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")),
+    };
+    Some(core.shared.gate(PROPAGATION, state))
+}
+
+fn outbox_gate(MultiCore { shared, .. }: &MultiCore, now: Now) -> Gate {
     // Writes that are merely in flight do not close the gate.
     let outbox = &shared.durable.outbox[shared.other().index()];
     let age = outbox.oldest().map_or(Duration::ZERO, |oldest| now.mono.saturating_duration_since(oldest));
@@ -203,7 +152,7 @@ fn outbox_gate(shared: &Shared, now: Now) -> Gate {
     gate
 }
 
-fn lag_gate(shared: &Shared, now: Now) -> Gate {
+fn lag_gate(MultiCore { shared, .. }: &MultiCore, now: Now) -> Gate {
     let (lag_ms, limit_ms) = (millis(shared.mirror_lag(now)), millis(shared.config.heartbeat_timeout / 4));
     let text = format!("{lag_ms} ms (limit {limit_ms} ms)");
     shared.gate(LAG, if lag_ms < limit_ms { Ok(text) } else { Err(Objection::MirrorLags { lag_ms, limit_ms }) })

@@ -152,9 +152,7 @@ pub struct LargeValue {
 /// The JSON form has the additional field `state`, which holds [`Gate::state`].
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Gate {
-    /// The gate's name: `mirror`, `keys` (present only while closed), `size`, `backfill`, `outbox`, `lag`, `parity`,
-    /// `primary`, `members`, `versions`, `heartbeats`, `mirroring`, `prefix` or `propagation`. An observer has the
-    /// gate `observer` instead of `backfill`, `outbox`, `lag` and `primary`.
+    /// The gate's name, such as `parity`. `annulus explain` lists all gates.
     pub name: Cow<'static, str>,
     /// Whether the condition is met. `false` if it is violated or cannot be checked.
     pub open: bool,
@@ -250,7 +248,7 @@ impl Gate {
     }
 
     /// Creates an open gate from `Ok(description)` or a closed one from `Err(objection)`.
-    pub(crate) fn new(name: &'static str, state: Result<String, Objection>, names: StoreNames) -> Self {
+    pub(crate) fn new(name: impl Into<Cow<'static, str>>, state: Result<String, Objection>, names: StoreNames) -> Self {
         let (reason, objection) = match state {
             Ok(reason) => (reason, None),
             Err(objection) => (objection.describe(names), Some(objection)),

@@ -1,5 +1,8 @@
-//! The help texts for problem codes and alerts, as `annulus explain` prints them and `/explain` serves them.
+//! The help texts for problem codes, alerts and gates, as `annulus explain` prints them and `/explain` serves them.
 
+use std::collections::BTreeSet;
+
+use annulus_core::migration::gate_table::{GATES, Rule};
 use serde::{Deserialize, Serialize};
 
 use super::problem_code::ProblemCode;
@@ -13,7 +16,7 @@ const MAX_SUGGESTIONS: usize = 3;
 /// Longest input that is compared with the known names. The comparison takes quadratic time.
 const MAX_NAME: usize = 64;
 
-/// The meaning and remedy of a problem code or an alert.
+/// The meaning and remedy of a problem code, alert or gate.
 ///
 /// The texts are plain, except that backticks enclose code and lines of three backticks enclose examples. An empty line
 /// separates paragraphs.
@@ -25,20 +28,20 @@ const MAX_NAME: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Explanation {
-    /// The problem code, or the name of the alert.
+    /// The problem code, or the name of the alert or gate.
     pub code: String,
-    /// The meaning of the problem or alert.
+    /// The meaning of the problem, alert or gate.
     pub explanation: String,
     /// The steps that resolve it. For an alert, this is its runbook.
     pub remedy: String,
-    /// The alert that covers the problem. `None` if this is the explanation of an alert.
+    /// The alert that covers the problem. `None` if this is the explanation of an alert or a gate.
     pub alert: Option<String>,
     /// The condition under which the problem makes `/ready` return 503, such as `always`. `None` if it never does, or
     /// if the application defines the code.
     pub not_ready: Option<String>,
 }
 
-/// The explanations of all problem codes and alerts.
+/// The explanations of all problem codes, alerts and gates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Explanations {
@@ -46,11 +49,14 @@ pub struct Explanations {
     pub problems: Vec<Explanation>,
     /// The alerts, in the order of their runbooks.
     pub alerts: Vec<Explanation>,
+    /// The migration gates, in alphabetical order.
+    #[serde(default)]
+    pub gates: Vec<Explanation>,
 }
 
-/// The error for a name that is neither a problem code nor an alert of this version.
+/// The error for a name that is not a problem code, alert or gate of this version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{name:?} is not a problem code or an alert of Annulus{}", did_you_mean(.similar))]
+#[error("{name:?} is not a problem code, alert or gate of Annulus{}", did_you_mean(.similar))]
 #[non_exhaustive]
 pub struct UnknownCode {
     /// The requested name.
@@ -64,14 +70,18 @@ fn did_you_mean(similar: &[String]) -> String {
 }
 
 impl Explanation {
-    /// Returns the explanations of all problem codes and alerts.
+    /// Returns the explanations of all problem codes, alerts and gates.
     #[must_use]
     pub fn all() -> Explanations {
         let problems = ProblemCode::ALL.iter().copied().map(Self::of_problem).collect();
-        Explanations { problems, alerts: runbooks().map(Self::of_alert).collect() }
+        Explanations {
+            problems,
+            alerts: runbooks().map(Self::of_alert).collect(),
+            gates: gates().map(Self::of_gate).collect(),
+        }
     }
 
-    /// Returns the explanation of a problem code or an alert. Case, spaces, hyphens and underscores are ignored.
+    /// Returns the explanation of a problem code, alert or gate. Case, spaces, hyphens and underscores are ignored.
     ///
     /// # Errors
     /// Returns [`UnknownCode`], with similar names, if this version of Annulus does not define the name.
@@ -79,8 +89,9 @@ impl Explanation {
         let wanted = normalized(name);
         let code = ProblemCode::ALL.iter().copied().find(|code| normalized(code.as_str()) == wanted);
         let alert = || runbooks().find(|(alert, _)| normalized(alert) == wanted).map(Self::of_alert);
+        let gate = || gates().find(|gate| normalized(gate) == wanted).map(Self::of_gate);
         let unknown = || UnknownCode { name: name.to_owned(), similar: similar(&wanted) };
-        code.map(Self::of_problem).or_else(alert).ok_or_else(unknown)
+        code.map(Self::of_problem).or_else(alert).or_else(gate).ok_or_else(unknown)
     }
 
     /// Returns the first sentence of the explanation.
@@ -111,6 +122,13 @@ impl Explanation {
         }
     }
 
+    fn of_gate(name: &str) -> Self {
+        let rules = || GATES.iter().filter(|rule| rule.name == name);
+        let explanation = rules().map(Rule::explanation).collect::<Vec<_>>().join("\n\n");
+        let remedy: String = rules().map(|rule| format!("Remedy in {}: {}.\n\n", rule.scope(), rule.remedy)).collect();
+        Self { code: name.to_owned(), explanation, remedy: plain(&remedy), alert: None, not_ready: None }
+    }
+
     fn of_alert((name, runbook): (&str, &str)) -> Self {
         let text = plain(runbook);
         let (explanation, remedy) = first_sentence(&text);
@@ -130,6 +148,10 @@ fn runbooks() -> impl Iterator<Item = (&'static str, &'static str)> {
     sections.filter_map(|section| section.split_once('\n')).map(|(name, text)| (name.trim(), text))
 }
 
+fn gates() -> impl Iterator<Item = &'static str> {
+    GATES.iter().map(|rule| rule.name).collect::<BTreeSet<_>>().into_iter()
+}
+
 fn normalized(name: &str) -> String {
     name.replace([' ', '-', '_'], "").to_lowercase()
 }
@@ -145,7 +167,7 @@ fn similar(wanted: &str) -> Vec<String> {
         let edits = edit_distance(wanted, &known);
         (edits <= (known.len() / 3).clamp(2, 4) || known.contains(wanted)).then_some((edits, name))
     };
-    let mut ranked: Vec<_> = names.filter_map(rank).collect();
+    let mut ranked: Vec<_> = names.chain(gates()).filter_map(rank).collect();
     ranked.sort_unstable();
     ranked.into_iter().take(MAX_SUGGESTIONS).map(|(_, name)| name.to_owned()).collect()
 }

@@ -18,7 +18,7 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
     let all = Explanation::all();
     let body = html! {
         p.lead { "Each entry explains a fault and its remedy. " code { "annulus explain" } " prints the same texts." }
-        @for (title, entries) in [("Problem codes", &all.problems), ("Alerts", &all.alerts)] {
+        @for (title, entries) in [("Problem codes", &all.problems), ("Alerts", &all.alerts), ("Migration gates", &all.gates)] {
             section.card.prose {
                 h2 { (title) }
                 ul {

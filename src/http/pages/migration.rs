@@ -7,6 +7,7 @@ pub(super) mod history;
 use annulus_core::guide::Stage;
 use annulus_core::kv::StoreNames;
 use annulus_core::migration::Phase;
+use annulus_core::migration::gate_table::{PARITY, RESPONSE, blocks_flip};
 use maud::{Markup, html};
 
 use self::blockers::Blockers;
@@ -60,7 +61,7 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
                 div.split {
                     div {
                         @if guided.is_none() { (next(&status, &blockers, stores)) }
-                        (gates(&status, &fleet, &blockers, stores))
+                        @if let Some(own) = call.node().preflight() { (gates(&own, &fleet, &blockers, stores)) }
                     }
                     div {
                         (card("mirror", "Mirror status", &figures(&status)))
@@ -152,7 +153,7 @@ fn flip_blockers(call: &Call, fleet: &Fleet) -> Blockers {
     let (mut blockers, observers) = (Blockers::default(), observers(call.node()));
     for node in fleet.nodes.iter().filter(|node| !observers.contains(&node.name)) {
         if let Some(reason) = reason(node) {
-            blockers.add("", "not checked", &reason, Some(&node.name));
+            blockers.add(RESPONSE, "not checked", &reason, Some(&node.name));
         }
     }
     for blocker in Preflight::verdict(&nodes, &[]).blockers {
@@ -196,15 +197,16 @@ fn next(status: &MigrationStatus, blockers: &Blockers, stores: StoreNames) -> Ma
 
 /// Renders the gates that block the flip on any node. Gates that are open on all checked nodes go in a collapsed
 /// section.
-fn gates(status: &MigrationStatus, fleet: &Fleet, blockers: &Blockers, stores: StoreNames) -> Markup {
+fn gates(own: &Preflight, fleet: &Fleet, blockers: &Blockers, stores: StoreNames) -> Markup {
     let checked = || fleet.nodes.iter().filter_map(|node| node.summary.as_ref()?.preflight.as_ref());
-    // `blockers` comes from the fleet query, which may be older than this node's `status`. Also list the gates that are
-    // closed in `status` but missing from `blockers`.
+    // `blockers` comes from the fleet query, which may be older than `own`. Also list the gates that are
+    // closed in `own` but missing from `blockers`.
     let (open, closed_here): (Vec<_>, Vec<_>) =
-        status.gates.iter().filter(|gate| !blockers.blocks(&gate.name)).partition(|gate| gate.open);
+        own.gates.iter().filter(|gate| !blockers.blocks(&gate.name)).partition(|gate| gate.open);
     let mut newer = Blockers::default();
     for gate in closed_here {
-        newer.add(&gate.name, &gate.state().to_string(), &gate.reason, None);
+        let state = if blocks_flip(gate) { gate.state().to_string() } else { "warning".to_owned() };
+        newer.add(&gate.name, &state, &gate.reason, None);
     }
     let mut warnings = Blockers::default();
     for node in &fleet.nodes {
@@ -216,7 +218,7 @@ fn gates(status: &MigrationStatus, fleet: &Fleet, blockers: &Blockers, stores: S
         }
     }
     let body = html! {
-        p.quiet { "These checks must pass on every node before reads switch to " (stores.of(status.secondary)) "." }
+        p.quiet { "These checks must pass on every node before reads switch to " (stores.of(own.to)) "." }
         @for wrong in &fleet.wrong { p { span.warn { "▲ " } (visible(wrong)) } }
         (blockers.list()) (newer.list()) (warnings.list())
         @if !open.is_empty() {
@@ -254,6 +256,9 @@ fn figures(status: &MigrationStatus) -> Markup {
                     (_, Some(error)) => strong.bad { "▲ failed: " (visible(error)) },
                     (None, None) => "not run yet",
                     (Some(parity), None) => {
+                        @if let Some(gate) = status.gates.iter().find(|gate| gate.name == PARITY && !gate.open) {
+                            strong { "The gate is " (gate.state()) ". " } "Last result: "
+                        }
                         @if parity.equal { "equal" } @else { "different" } ", " (span(parity.age_ms))
                         " ago; a flip would change the primary owner of " (percent(parity.ownership_delta))
                         " of the keys and the replicas of " (percent(parity.replica_set_delta))

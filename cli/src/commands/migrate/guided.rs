@@ -169,7 +169,7 @@ impl LeadArgs {
         };
         if self.dry_run {
             let checked = check.map_or(Duration::ZERO, |mut check| check.remaining());
-            return MigrationPlan::build(&client, order, checked).await?.print(output);
+            return MigrationPlan::build(&client, order, checked).await?.print(true, output);
         }
         if let Some(at) = self.at {
             let wait = at
@@ -402,7 +402,7 @@ fn text(status: &GuideStatus, names: StoreNames) -> String {
 pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow::Result<ExitCode> {
     let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
     let order = GuideOrder { back: goal < current_stage(&status), ..GuideOrder::to(goal) };
-    MigrationPlan::build(client, order, Duration::ZERO).await?.print(output)
+    MigrationPlan::build(client, order, Duration::ZERO).await?.print(false, output)
 }
 
 #[cfg(test)]

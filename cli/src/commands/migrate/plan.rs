@@ -5,11 +5,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use annulus::config::{StoreKind, TokenStrategy, format_duration, parse_duration};
-use annulus::http::types::{GuideOrder, GuideStatus, Migration, Progress, Rings, StoreKeys};
+use annulus::http::types::{GuideLog, GuideOrder, GuideStatus, Migration, Preflight, Progress, Rings, StoreKeys};
 use annulus::kv::StoreNames;
-use annulus::migration::{Ack, Objection, Stage};
+use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Stage};
+use annulus_core::guide::{LastCheck, StepCheck};
+use annulus_core::migration::gate_table::{RESPONSE, ROLLBACK, STEADY};
 use serde::{Deserialize, Serialize};
 
+use super::preflight;
 use crate::client::{ApiResponse, Client};
 use crate::output::{Format, escape};
 
@@ -32,6 +35,10 @@ pub(crate) struct MigrationPlan {
     way: Vec<Stage>,
     /// Whether the goal can be reached from the current stage.
     possible: bool,
+    #[serde(flatten)]
+    verdict: FlipVerdict,
+    /// The error of the final comparison, if it failed without blocking the step.
+    parity_error: Option<String>,
     /// The nodes that must agree to each step.
     nodes: BTreeSet<String>,
     /// The nodes that would flip first.
@@ -107,15 +114,16 @@ pub(crate) fn manual_steps(
     )
 }
 
-/// Returns a node's blockers for the first step of an order.
-fn blockers(ack: &Ack, order: &GuideOrder) -> BTreeMap<String, Objection> {
-    let mut closed = match (order.back, ack.no_way_back) {
-        (false, _) => ack.closed.clone(),
-        (true, true) => [("rollback".to_owned(), Objection::NoWayBack { age_ms: None })].into(),
-        (true, false) => BTreeMap::new(),
-    };
-    closed.retain(|gate, _| !order.overrides.contains_key(gate));
-    closed
+/// Returns the objections behind those blockers that the nodes reported.
+fn objections(guide: &GuideStatus, blockers: &[Blocker]) -> BTreeMap<String, BTreeMap<String, Objection>> {
+    let mut found = BTreeMap::<_, BTreeMap<_, _>>::new();
+    for (node, gate) in blockers.iter().filter_map(|blocker| Some((blocker.node.as_ref()?, &blocker.gate))) {
+        let reported = guide.fleet.nodes.get(node).and_then(|ack| ack.as_ref()?.closed.get(gate).cloned());
+        if let Some(objection) = reported.or((gate == ROLLBACK).then_some(Objection::NoWayBack { age_ms: None })) {
+            found.entry(node.clone()).or_default().insert(gate.clone(), objection);
+        }
+    }
+    found
 }
 
 /// Estimates how long the steps take if no gate blocks them.
@@ -207,20 +215,33 @@ impl MigrationPlan {
         let period =
             |ring: &RingSettings| parse_duration(&ring.heartbeat_period).unwrap_or(Duration::ZERO).as_secs_f64();
         let rates = sizes.iter().zip(&settings.rings).map(|(size, ring)| *size as f64 / period(ring).max(1.0));
-        let status = match &migration.progress {
-            Progress::Multi(status) => Some(status),
-            _ => None,
+        let Progress::Multi(status) = &migration.progress else { anyhow::bail!("this node has one store") };
+        let stores = match &guide.epoch {
+            Some(epoch) => (epoch.from, epoch.to),
+            None if way[0] < Stage::Flipped => (status.primary, status.secondary),
+            None => (status.secondary, status.primary),
         };
-        let stores = guide.epoch.as_ref().map(|epoch| (epoch.from, epoch.to)).or(status.map(|status| match way[0] {
-            Stage::Wired | Stage::Dual | Stage::Shadow => (status.primary, status.secondary),
-            _ => (status.secondary, status.primary),
-        }));
         let store_names = guide.store_names();
-        let by_hand =
-            stores.map(|stores| manual_steps(&guide, stores, at, store_names)).filter(|text| !text.is_empty());
-        let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key("steady");
+        let by_hand = Some(manual_steps(&guide, stores, at, store_names)).filter(|text| !text.is_empty());
+        let check = StepCheck { fleet: &guide.fleet, stores, names: store_names, overrides: &order.overrides };
+        let (mut verdict, mut parity_error) = (check.preview(guide.epoch.as_ref(), &way), None);
+        let log: ApiResponse<GuideLog> = client.get("/api/v1/migration/log").await?;
+        // Like the leader, compare the stores once nothing else blocks.
+        if let Some(last) =
+            LastCheck::of(&log.epochs.clone().into(), &way, &order.overrides).filter(|_| verdict.is_safe())
+        {
+            let compared = client.get::<ParityReport>(super::PARITY).await.map_err(|error| format!("{error:#}"));
+            let node: ApiResponse<Preflight> = client.get(preflight::PATH).await?;
+            verdict.blockers.extend(last.blocker(
+                compared.as_deref().map_err(String::as_str),
+                &node.gates,
+                store_names,
+            ));
+            parity_error = compared.err().filter(|_| verdict.is_safe());
+        }
+        let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key(STEADY);
         let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.regenerates_tokens());
-        let to_gossip = !order.back && stores.is_some_and(|(_, to)| store_names.of(to) == StoreKind::Memberlist);
+        let to_gossip = !order.back && store_names.of(stores.1) == StoreKind::Memberlist;
         Ok(Self {
             cas_warning: if to_gossip { cas_warning(client).await } else { None },
             steady_for: flips.then(|| settings.migration.steady_for.clone()),
@@ -230,19 +251,15 @@ impl MigrationPlan {
             possible: at == goal,
             nodes: guide.fleet.nodes.keys().cloned().collect(),
             others: guide.fleet.others.clone(),
-            objections: guide
-                .fleet
-                .nodes
-                .iter()
-                .filter_map(|(node, ack)| Some((node.clone(), blockers(ack.as_ref()?, &order))))
-                .filter(|(_, closed)| way.len() > 1 && !closed.is_empty())
-                .collect(),
+            objections: objections(&guide, &verdict.blockers),
+            verdict,
+            parity_error,
             silent: guide.fleet.nodes.iter().filter(|(_, ack)| ack.is_none()).map(|(node, _)| node.clone()).collect(),
             minority: guide.fleet.minority(&order.overrides),
-            keys: status.map_or(0, |status| status.backfill.keys),
+            keys: status.backfill.keys,
             bytes: sizes.iter().sum(),
             bytes_per_s: rates.sum::<f64>() as u64,
-            owners_moved: status.and_then(|status| status.parity.as_ref()).map(|parity| parity.ownership_delta),
+            owners_moved: status.parity.map(|parity| parity.ownership_delta),
             way,
             canary: order.canary,
             by_hand,
@@ -250,10 +267,10 @@ impl MigrationPlan {
         })
     }
 
-    /// Prints the plan. Exits with 1 if the goal cannot be reached.
-    pub(crate) fn print(&self, output: Format) -> anyhow::Result<ExitCode> {
+    /// Prints the plan. Exits with 1 if the goal cannot be reached, or if a gate blocks a dry run.
+    pub(crate) fn print(&self, is_dry_run: bool, output: Format) -> anyhow::Result<ExitCode> {
         output.print(self, || self.text())?;
-        Ok(if self.possible { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if self.possible && (self.verdict.is_safe() || !is_dry_run) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
     fn text(&self) -> String {
@@ -270,22 +287,18 @@ impl MigrationPlan {
             let first = self.canary.iter().cloned().collect::<Vec<_>>().join(", ");
             text += &format!("canaries, which flip first: {}\n", escape(&first));
         }
-        for (node, gate, reason) in self
-            .objections
-            .iter()
-            .flat_map(|(node, closed)| closed.iter().map(move |(gate, reason)| (node, gate, reason)))
-        {
-            let reason = reason.describe(self.store_names);
-            text += &format!("{} is blocked by gate {}\n", escape(node), escape(&format!("{gate}: {reason}")));
+        for Blocker { node, gate, state, reason, .. } in &self.verdict.blockers {
+            let line = match (node.as_deref().unwrap_or("the fleet"), gate.as_str()) {
+                (node, RESPONSE) => format!("{node} {reason}; check that it has migration.enabled and the same stores"),
+                (node, _) => format!("{node} is blocked: {reason}"),
+            };
+            text += &format!("{} [{}: {state}]\n", escape(&line), escape(gate));
         }
-        for node in &self.silent {
-            text += &format!(
-                "{} has not answered and would block the migration; check that it has migration.enabled and the same stores\n",
-                escape(node)
-            );
+        if let [_, next, _, ..] = self.way[..] {
+            text += &format!("the nodes' gates were checked only for the step to {next}\n");
         }
-        if let Some(minority) = &self.minority {
-            text += &format!("would wait for {}\n", escape(minority));
+        if let Some(error) = &self.parity_error {
+            text += &format!("warning: {}: {}\n", preflight::EARLIER_COMPARISON, escape(error));
         }
         if let Some(by_hand) = &self.by_hand {
             text += by_hand;

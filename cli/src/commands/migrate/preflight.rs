@@ -3,7 +3,8 @@
 use std::process::ExitCode;
 
 use annulus::http::types::Preflight;
-use annulus::migration::{Blocker, FlipVerdict, GateState};
+use annulus::migration::{Blocker, FlipVerdict, Gate, GateState, ParityReport};
+use annulus_core::migration::gate_table::{OTHERS, PARITY, RESPONSE, blocks_flip, check_override};
 use anyhow::Context as _;
 use serde::Serialize;
 
@@ -12,8 +13,10 @@ use crate::client::{ApiResponse, FleetArgs, NodeArgs};
 use crate::output::table::Table;
 use crate::output::{Format, cell, escape, rollback, stage};
 
-/// The gate that is unknown while some members were not checked.
-const OTHERS_GATE: &str = "others";
+pub(super) const PATH: &str = "/api/v1/migration/preflight";
+
+/// The start of the warning that the final comparison failed.
+pub(super) const EARLIER_COMPARISON: &str = "the gate parity rests on an earlier comparison";
 
 /// The output: the verdict and each node's response.
 #[derive(Serialize)]
@@ -30,10 +33,7 @@ struct FleetReport {
 /// Parses an override, and rejects a name that is not a gate.
 pub(crate) fn gate(text: &str) -> Result<(String, String), String> {
     let (name, reason) = crate::commands::migrate::guided::gate(text)?;
-    if Preflight::gate_names().any(|known| known == name) {
-        return Ok((name, reason));
-    }
-    Err(format!("there is no gate {name}; valid gates are {}", Preflight::gate_names().collect::<Vec<_>>().join(", ")))
+    check_override(&name).map(|()| (name, reason))
 }
 
 pub(crate) async fn run(
@@ -46,43 +46,56 @@ pub(crate) async fn run(
     let mut silent = Vec::new();
     let clients = target.participant_clients().await?;
     let alone = clients.len() == 1;
-    let mut answered = None;
+    let mut answered = Vec::new();
     for client in &clients {
-        match client.get("/api/v1/migration/preflight").await {
+        match client.get(PATH).await {
             Ok(answer) => {
                 nodes.push(answer);
-                answered = answered.or(Some(client));
+                answered.push(client);
             }
             // With several nodes, an unreachable node is reported as a blocker and the others are still checked.
             Err(error) if !alone => silent.push(format!("{error:#}")),
             Err(error) => return Err(error),
         }
     }
-    let said: Vec<&Preflight> = nodes.iter().map(|node| &**node).collect();
     let overridden: Vec<&str> =
-        overrides.iter().map(|(gate, _)| &**gate).chain(scope.partial.then_some(OTHERS_GATE)).collect();
-    let mut verdict = Preflight::verdict(&said, &overridden);
-    verdict.blockers.extend(silent.into_iter().map(|error| Blocker::of_fleet("response", GateState::Unknown, error)));
-    let mut warnings = warnings(&said);
+        overrides.iter().map(|(gate, _)| &**gate).chain(scope.partial.then_some(OTHERS)).collect();
+    let (mut verdict, mut not_compared) = (Preflight::verdict(&results(&nodes), &overridden), None);
+    // Like a guided flip, compare the stores on one node once nothing else blocks.
+    if verdict.is_safe() && silent.is_empty() && !overridden.contains(&PARITY) {
+        let writer = nodes.iter().position(|node| !node.gates.iter().any(Gate::marks_observer)).unwrap_or_default();
+        not_compared = answered[writer].get::<ParityReport>(super::PARITY).await.err();
+        nodes[writer] = answered[writer].get(PATH).await?;
+        verdict = Preflight::verdict(&results(&nodes), &overridden);
+    }
+    verdict.blockers.extend(silent.into_iter().map(|error| Blocker::of_fleet(RESPONSE, GateState::Unknown, error)));
+    let mut warnings = warnings(&results(&nodes));
+    warnings.extend(not_compared.map(|error| format!("{EARLIER_COMPARISON}: {error:#}")));
     warnings.extend(verdict.overridden.iter().map(ToString::to_string));
     let in_the_way = verdict.blockers.iter().map(message).collect();
     let fleet = FleetReport { safe: verdict.is_safe(), in_the_way, warnings, verdict, nodes };
-    let first = answered.or(clients.first()).context("no node was named")?;
+    let first = answered.first().copied().or(clients.first()).context("no node was named")?;
     output.print(&with_next_steps(first, &fleet, output).await, || text(&fleet))?;
     Ok(if fleet.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
+fn results(nodes: &[ApiResponse<Preflight>]) -> Vec<&Preflight> {
+    nodes.iter().map(|node| &**node).collect()
+}
+
 fn message(blocker: &Blocker) -> String {
-    if blocker.gate != OTHERS_GATE {
+    if blocker.gate != OTHERS {
         return blocker.to_string();
     }
     format!("{blocker}; use --all or name every node with --node, or use --partial if you check them separately")
 }
 
-/// Returns warnings about gates that are open but close to their limit.
+/// Returns warnings about gates that are close to their limit, or are not open but do not block a flip.
 fn warnings(nodes: &[&Preflight]) -> Vec<String> {
     let gates = nodes.iter().flat_map(|node| node.gates.iter().map(|gate| (&node.node, gate)));
-    gates.filter_map(|(name, gate)| Some(format!("{name}: {}", gate.warning.as_ref()?))).collect()
+    let warning =
+        |gate: &Gate| if gate.open || blocks_flip(gate) { gate.warning.clone() } else { Some(gate.reason.clone()) };
+    gates.filter_map(|(name, gate)| Some(format!("{name}: {}", warning(gate)?))).collect()
 }
 
 fn text(fleet: &FleetReport) -> String {

@@ -43,7 +43,7 @@ impl Proposal {
     #[must_use]
     pub fn compared(self, result: Result<&ParityReport, &str>, gates: &[Gate], names: StoreNames) -> Option<Self> {
         let Some(check) = self.check else { return Some(self) };
-        Some(Self { epoch: check.decide(self.epoch, result, gates, names)?, check: None, ..self })
+        Some(Self { epoch: check.decide(self.epoch, check.blocker(result, gates, names))?, check: None, ..self })
     }
 }
 

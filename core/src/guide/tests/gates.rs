@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::gates::{Transition, closed};
+use super::super::gates::closed;
 use super::*;
 use crate::clock::Now;
 use crate::kv::StoreNames;
+use crate::migration::gates::Transition;
 use crate::migration::tests::world::{Fault, secs};
 use crate::migration::{Gate, MigrationStatus, Rollback};
 use crate::ring::{Desc, Instance, RingOptions, Snapshot};

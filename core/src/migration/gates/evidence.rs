@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::heartbeats::{Evidence, Heartbeats};
 use super::objection::Objection;
 use super::peers::{Match, Peer, PeerKind, match_instances};
-use super::{HEARTBEATS, MEMBERS, MIRRORING, PREFIX, VERSIONS};
+use super::{GATES, HEARTBEATS, PREFIX, Rule, Source};
 use crate::clock::Now;
 use crate::hash::fingerprint;
 use crate::kv::StoreKind;
@@ -22,8 +22,8 @@ use crate::swim::Mirroring;
 /// Maximum number of names listed in a blocker.
 const MAX_LISTED_NAMES: usize = 10;
 
-/// The cached result of `evidence_gates`, with the Unix second and the combined ring digest for which it is valid. An
-/// evaluation visits every instance, which is too slow to repeat for each heartbeat.
+/// The cached result of `evaluate_evidence`, with the Unix second and the combined ring digest for which it is valid.
+/// An evaluation visits every instance, which is too slow to repeat for each heartbeat.
 #[derive(Debug, Default)]
 pub(crate) struct EvidenceCache(RefCell<Option<(i64, u128, Vec<Gate>)>>);
 
@@ -55,7 +55,7 @@ pub(crate) fn all_report(shared: &Shared, heartbeats: &Heartbeats, members: Opti
 }
 
 /// A live instance and the member that runs it.
-struct Live<'a> {
+pub(crate) struct Live<'a> {
     key: &'a str,
     id: &'a str,
     member: Match<'a>,
@@ -71,14 +71,14 @@ impl Live<'_> {
 }
 
 impl MultiCore {
-    /// Evaluates the gates of this module. `heartbeats`, `mirroring` and `prefix` exist only while this node mirrors.
-    /// `members` and `mirroring` exist only if one store is gossip.
-    pub(crate) fn evidence_gates(&self, now: Now) -> Vec<Gate> {
+    /// Returns a gate whose source is `Instances`, if it applies.
+    pub(super) fn evidence_gate(&self, name: &str, now: Now) -> Option<Gate> {
         let rings = self.shared.durable.known.values().filter_map(|value| value.downcast_ref::<Desc>());
         let (second, digest) = (now.unix_secs(), rings.map(Desc::digest).fold(0, u128::wrapping_add));
         let mut cached = self.evidence.0.borrow_mut();
         cached.take_if(|(at, of, _)| (*at, *of) != (second, digest));
-        cached.get_or_insert_with(|| (second, digest, self.evaluate_evidence(now))).2.clone()
+        let (.., gates) = cached.get_or_insert_with(|| (second, digest, self.evaluate_evidence(now)));
+        gates.iter().find(|gate| gate.name == name).cloned()
     }
 
     /// Returns the current circumstances.
@@ -86,7 +86,7 @@ impl MultiCore {
         let (shared, members) = (&self.shared, self.members.as_deref());
         let live = self.heartbeats.live(shared, now);
         let names: Vec<_> = members.unwrap_or_default().iter().map(|peer| &peer.name).collect();
-        let all_mirror = self.evidence_gates(now).iter().all(|gate| gate.open || gate.name != HEARTBEATS);
+        let all_mirror = self.evidence_gate(HEARTBEATS, now).is_none_or(|gate| gate.open);
         Circumstances {
             fingerprint: fingerprint(&(shared.durable.record.fingerprint(), &live, &names, all_mirror)),
             nodes: live.iter().map(|(_, instances)| instances.len()).fold(names.len().max(1), usize::max),
@@ -116,18 +116,16 @@ impl MultiCore {
             let matched = instances.iter().zip(match_instances(&instances, peers));
             live.extend(matched.map(|((id, _), member)| Live { key, id, member }));
         }
-        let (mut gates, gossips) = (Vec::new(), self.uses_gossip());
-        gates.extend(gossips.then(|| self.shared.gate(MEMBERS, self.members_gate(&live))));
-        gates.push(self.shared.gate(VERSIONS, self.versions_gate()));
-        if self.shared.durable.mirror {
-            gates.push(self.shared.gate(HEARTBEATS, self.heartbeats_gate(&live, now)));
-            gates.extend(gossips.then(|| self.shared.gate(MIRRORING, self.mirroring_gate(&live))));
-            gates.extend(self.prefix_gate().map(|state| self.shared.gate(PREFIX, state)));
-        }
-        gates
+        let gate = |rule: &Rule| match rule.source {
+            Source::Instances(applies, check) if applies(self) => {
+                Some(self.shared.gate(rule.name, check(self, &live, now)))
+            }
+            _ => None,
+        };
+        GATES.iter().filter_map(gate).collect()
     }
 
-    fn members_gate(&self, live: &[Live<'_>]) -> Result<String, Objection> {
+    pub(super) fn members_gate(&self, live: &[Live<'_>], _: Now) -> Result<String, Objection> {
         let members = self.members.as_ref().ok_or(Objection::MembersUnknown)?.len();
         if let Some((instances, such_as)) = select(live, |one| one.member == Match::Missing) {
             return Err(Objection::NotMembers { instances, such_as });
@@ -138,7 +136,7 @@ impl MultiCore {
         Ok(format!("every live instance is a gossip member ({})", count(members, "member")))
     }
 
-    fn versions_gate(&self) -> Result<String, Objection> {
+    pub(super) fn versions_gate(&self, _: &[Live<'_>], _: Now) -> Result<String, Objection> {
         if self.members.is_none() && !self.uses_gossip() {
             return Ok("this node is up to date; without gossip, each node must be checked".to_owned());
         }
@@ -150,7 +148,7 @@ impl MultiCore {
         }
     }
 
-    fn heartbeats_gate(&self, live: &[Live<'_>], now: Now) -> Result<String, Objection> {
+    pub(super) fn heartbeats_gate(&self, live: &[Live<'_>], now: Now) -> Result<String, Objection> {
         let (shared, store) = (&self.shared, self.shared.other_kind());
         let evidence = |one: &Live<'_>| self.heartbeats.evidence(shared, one.key, one.id, now);
         if let Some((instances, such_as)) = select(live, |one| evidence(one) == Evidence::Stalled) {
@@ -178,7 +176,7 @@ impl MultiCore {
         }
     }
 
-    fn mirroring_gate(&self, live: &[Live<'_>]) -> Result<String, Objection> {
+    pub(super) fn mirroring_gate(&self, live: &[Live<'_>], _: Now) -> Result<String, Objection> {
         self.members.as_ref().ok_or(Objection::MembersUnknown)?;
         let store = self.shared.other_kind();
         let is_off = |one: &Live<'_>| match one.kind() {
@@ -206,9 +204,9 @@ impl MultiCore {
         }
     }
 
-    fn prefix_gate(&self) -> Option<Result<String, Objection>> {
+    pub(super) fn prefix_gate(&self, _: Now) -> Option<Gate> {
         let (prefix, store) = (self.shared.config.shared_prefix.clone()?, self.shared.primary_kind());
-        Some(match self.unmirrored.as_ref() {
+        let state = match self.unmirrored.as_ref() {
             None => Err(Objection::PrefixNotListed { store, prefix, error: None }),
             Some(Err(error)) => Err(Objection::PrefixNotListed { store, prefix, error: Some(error.clone()) }),
             Some(Ok(keys)) => match summarize_names(keys.iter().map(String::as_str)) {
@@ -216,7 +214,8 @@ impl MultiCore {
                 None if self.shared.config.observer => Ok(format!("this node compares every key under {prefix:?}")),
                 None => Ok(format!("this node mirrors every key under {prefix:?}")),
             },
-        })
+        };
+        self.mirrors().then(|| self.shared.gate(PREFIX, state))
     }
 
     /// Records a listing of unmirrored keys. If the listing failed, keeps the previous successful result, so that an
@@ -224,7 +223,6 @@ impl MultiCore {
     pub(crate) fn record_unmirrored(&mut self, store: StoreKind, keys: Result<Vec<String>, String>) {
         if store == self.shared.primary_kind() && (keys.is_ok() || !matches!(self.unmirrored, Some(Ok(_)))) {
             self.unmirrored = Some(keys);
-            self.evidence.clear();
         }
     }
 }

@@ -113,6 +113,10 @@ pub enum Objection {
     OtherVersion { version: String, expected: String },
     /// Gate `parity`: application values differ. If `repairing` is set, the migration makes them equal by itself.
     ValuesDiffer { store: StoreKind, primary: StoreKind, keys: usize, such_as: String, repairing: bool },
+    /// Any gate: the condition is violated, and there are no figures to report.
+    Violated { reason: String },
+    /// Any gate, unknown: the condition could not be checked.
+    Unchecked { reason: String },
     /// A code that only a newer version of Annulus knows.
     #[serde(other)]
     Unknown,
@@ -327,7 +331,9 @@ impl Objection {
             Self::SlowBeacons { worst_ms, limit_ms } => {
                 format!("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")
             }
-            Self::NotReady { problem } => problem.clone(),
+            Self::NotReady { problem: reason } | Self::Violated { reason } | Self::Unchecked { reason } => {
+                reason.clone()
+            }
             Self::NoWayBack { age_ms } => format!(
                 "the old store is missing data{} (run `annulus problems` on that node for details)",
                 prefixed(", for ", &Option::map(*age_ms, seconds))
@@ -382,6 +388,7 @@ impl Objection {
                 | Self::UnmirroredKeys { .. }
                 | Self::PrefixNotListed { .. }
                 | Self::NoBeacon
+                | Self::Unchecked { .. }
         )
     }
 }

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::evidence::summarize_names;
 use super::objection::Objection;
-use super::{HEARTBEATS, MIRROR, OTHERS, VERSIONS};
+use super::{HEARTBEATS, MIRROR, OTHERS, VERSIONS, blocks_flip, is_mandatory};
 use crate::migration::status::{Gate, GateState};
 
 /// Whether a fleet can flip safely.
@@ -55,30 +55,19 @@ impl FlipVerdict {
                     crate::kv::StoreNames::default(),
                 )
             });
-            let blocking = gates.iter().chain(&outdated).filter(|gate| !gate.open);
-            found.extend(blocking.map(|gate| Blocker {
-                node: Some((*node).to_owned()),
-                gate: gate.name.to_string(),
-                state: gate.state(),
-                reason: gate.reason.clone(),
-            }));
+            let blocking = gates.iter().chain(&outdated).filter(|gate| blocks_flip(gate));
+            found.extend(blocking.map(|gate| Blocker::of_node(node, gate)));
         }
         let asked: BTreeSet<&str> = nodes.iter().map(|(node, _)| *node).collect();
         if let Some((_, names)) = summarize_names(members.iter().copied().filter(|member| !asked.contains(member))) {
             let reason = format!("cluster members not checked: {names}");
             found.push(Blocker::of_fleet(OTHERS, GateState::Unknown, reason));
         }
-        let mut verdict = Self::of_blockers(found.into_iter(), overrides);
+        let mut verdict = verdict_of(found, overrides);
         if nodes.is_empty() {
             verdict.blockers.push(Blocker::of_fleet(OTHERS, GateState::Unknown, "no node was checked".to_owned()));
         }
         verdict
-    }
-
-    /// Combines gates that are not open. Gates named in `overrides` do not block.
-    pub(crate) fn of_blockers(found: impl Iterator<Item = Blocker>, overrides: &[&str]) -> Self {
-        let (overridden, blockers) = found.partition(|blocker| overrides.contains(&&*blocker.gate));
-        Self { blockers, overridden }
     }
 
     /// Returns `true` if nothing blocks the flip.
@@ -88,7 +77,25 @@ impl FlipVerdict {
     }
 }
 
+/// Combines the blockers of a step. Gates named in `overrides` do not block, unless the table forbids the override.
+#[must_use]
+pub fn verdict_of(found: Vec<Blocker>, overrides: &[&str]) -> FlipVerdict {
+    let is_overridden = |blocker: &Blocker| overrides.contains(&&*blocker.gate) && !is_mandatory(&blocker.gate);
+    let (overridden, blockers) = found.into_iter().partition(is_overridden);
+    FlipVerdict { blockers, overridden }
+}
+
+/// Returns the part of a version that all nodes must share. Patch versions are compatible.
+#[must_use]
+pub fn minor_version(version: &str) -> &str {
+    version.match_indices('.').nth(1).map_or(version, |(end, _)| &version[..end])
+}
+
 impl Blocker {
+    pub(crate) fn of_node(node: &str, gate: &Gate) -> Self {
+        Self { node: Some(node.to_owned()), ..Self::of_fleet(&gate.name, gate.state(), gate.reason.clone()) }
+    }
+
     /// Creates a blocker that concerns the whole fleet.
     #[must_use]
     pub fn of_fleet(gate: &str, state: GateState, reason: String) -> Self {

@@ -4,8 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::guide::{READY, RingGates, RingObservation};
+use annulus_core::guide::{RingGates, RingObservation};
 use annulus_core::migration::Objection;
+use annulus_core::migration::gate_table::READY;
 use annulus_core::ring::Snapshot;
 use parking_lot::Mutex;
 

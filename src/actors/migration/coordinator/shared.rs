@@ -7,6 +7,7 @@ use std::time::Duration;
 use actix::{Addr, Recipient};
 use annulus_core::guide::{Ack, Chain, Coordinator, Countdown, Fleet, Follower, FollowerState, Stage, Step};
 use annulus_core::kv::{CasAction, LwwRegister, SharedStore, Value};
+use annulus_core::migration::gate_table::STEADY;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
@@ -240,7 +241,7 @@ impl GuideShared {
         let mut countdown = state.countdown(now)?;
         let (_, latest) = state.chain().latest()?;
         let is_flip = (latest.stage, &latest.step) == (Stage::Shadow, &Step::Prepare { next: Stage::Flipped });
-        if is_flip && !latest.overrides.contains_key("steady") {
+        if is_flip && !latest.overrides.contains_key(STEADY) {
             let left = self.rings().iter().map(|ring| ring.gates.lock().steady_in(now)).max();
             countdown.steady_ms = left.filter(|left| !left.is_zero()).map(|left| left.as_millis() as u64);
         }

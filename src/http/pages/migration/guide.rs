@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulus_core::guide::{Countdown, Epoch, Stage, Step, summarize};
+use annulus_core::guide::{Countdown, Epoch, Stage, Step, StepCheck, summarize};
 use maud::{Markup, html};
 
 use super::blockers::Blockers;
@@ -52,7 +52,7 @@ pub(crate) fn panel(call: &Call, status: &GuideStatus) -> Markup {
             p { (now(status.epoch.as_ref(), stage, is_decided)) }
             @if let Some(left) = call.node().guide_countdown() { (countdown(left)) }
             (nodes(status))
-            (blockers(status, call.node().store_names()))
+            (blockers(call.node(), status, stage))
             @if let Some(step) = status.next_steps.first() { h3 { "Next step" } (next_step(step)) }
             @if call.node().is_observer() { p { "This node is an observer. To change the stage, use another node." } }
             @else if !may_change(call) { p { "To change the stage, " a href={ (call.root) "login" } { "log in" } "." } }
@@ -143,25 +143,24 @@ fn nodes(status: &GuideStatus) -> Markup {
     }
 }
 
-/// Renders the nodes' closed gates, and anything else that the leader waits for.
-fn blockers(status: &GuideStatus, stores: annulus_core::kv::StoreNames) -> Markup {
-    let (mut blockers, nodes) = (Blockers::default(), &status.fleet.nodes);
-    for (node, ack) in nodes {
-        for (gate, reason) in ack.iter().flat_map(|ack| &ack.closed) {
-            let is_overridden = status.epoch.as_ref().is_some_and(|epoch| epoch.overrides.contains_key(gate));
-            let state = if reason.is_unknown() { "unknown" } else { "closed" };
-            blockers.add(gate, if is_overridden { "overridden" } else { state }, &reason.describe(stores), Some(node));
-        }
+/// Renders the verdict on the next step, or else anything that the leader waits for.
+fn blockers(node: &Node, status: &GuideStatus, stage: Stage) -> Markup {
+    // An order's overrides end with it.
+    let order = status.epoch.as_ref().filter(|epoch| epoch.stage != epoch.goal);
+    let (goal, overrides) =
+        order.map_or((Stage::Clean, BTreeMap::new()), |epoch| (epoch.goal, epoch.overrides.clone()));
+    let stores = node.guided_move().map_or(node.config().kv.reported_pair(), |guided| (guided.from, guided.to));
+    let check = StepCheck { fleet: &status.fleet, stores, names: node.store_names(), overrides: &overrides };
+    let verdict = check.preview(status.epoch.as_ref(), &Vec::from_iter([stage].into_iter().chain(stage.toward(goal))));
+    let mut blockers = Blockers::default();
+    for one in &verdict.blockers {
+        blockers.add(&one.gate, &one.state.to_string(), &one.reason, one.node.as_deref());
     }
-    for wait in &status.waits {
-        let of_node = wait.split_once(": ").filter(|(node, _)| nodes.contains_key(*node));
-        match (of_node, wait.strip_suffix(" has not answered")) {
-            // The leader is waiting for a gate that is already listed as a blocker, so do not list it again.
-            (Some((_, reason)), _) if reason.split_once(": ").is_some_and(|(gate, _)| blockers.blocks(gate)) => {}
-            (Some((node, reason)), _) => blockers.add("", "waiting", &format!("The node {reason}"), Some(node)),
-            (None, Some(node)) => blockers.add("", "waiting", "The node has not responded", Some(node)),
-            (None, None) => blockers.add("", "waiting", wait, None),
-        }
+    for one in &verdict.overridden {
+        blockers.add(&one.gate, "overridden", &one.reason, one.node.as_deref());
+    }
+    for wait in status.waits.iter().filter(|_| verdict.is_safe()) {
+        blockers.add("", "waiting", wait, None);
     }
     html! { @if !blockers.is_empty() { h3 { "Blockers of the next stage" } (blockers.list()) } }
 }

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use super::gates::{HEALTH, ISLANDS, LOOKUPS, STEADY, WATCH, WINDOW};
-use super::summary::summarize;
+use super::evidence::summarize_names;
+use super::{GATES, Rule, Source};
 use crate::clock::Now;
 use crate::migration::{Match, Objection, Peer, match_instances, millis};
 use crate::ring::Snapshot;
@@ -39,6 +39,7 @@ pub struct RingGates {
     mismatches: (u64, Option<Instant>),
     /// The heartbeat summary from before this node flipped as a canary.
     before: Option<HeartbeatSummary>,
+    latest: Option<HeartbeatSummary>,
 }
 
 /// A summary of a ring's heartbeats.
@@ -55,38 +56,40 @@ impl RingGates {
     #[must_use]
     pub fn new(name: &str, period: Duration, steady_for: Duration) -> Self {
         let overdue = period.saturating_mul(2).saturating_add(Duration::from_secs(1));
-        Self { name: name.to_owned(), overdue, steady_for, digest: None, mismatches: (0, None), before: None }
+        Self {
+            name: name.to_owned(),
+            overdue,
+            steady_for,
+            digest: None,
+            mismatches: (0, None),
+            before: None,
+            latest: None,
+        }
     }
 
     /// Returns all closed ring gates, regardless of the transition that they block. Visits every instance and member.
     pub fn evaluate(&mut self, observation: &RingObservation<'_>, now: Now) -> Vec<(&'static str, Objection)> {
-        let beats = HeartbeatSummary::of(observation, now);
-        let before = self.before.filter(|_| observation.is_canary).unwrap_or(beats);
-        self.before = Some(before);
-        let gates = [
-            (ISLANDS, self.islands(observation, now)),
-            (STEADY, self.steady(observation.ring, now.mono)),
-            (LOOKUPS, self.lookups(observation.mismatches, now.mono)),
-            (WINDOW, self.window(observation)),
-            (HEALTH, self.health(observation.ring, before, beats)),
-            (WATCH, self.watch(before, beats)),
-        ];
-        gates.into_iter().filter_map(|(gate, objection)| Some((gate, objection?))).collect()
+        self.latest = Some(HeartbeatSummary::of(observation, now));
+        self.before = self.before.filter(|_| observation.is_canary).or(self.latest);
+        let closed = |rule: &Rule| match rule.source {
+            Source::Ring(check) => Some((rule.name, check(self, observation, now)?)),
+            _ => None,
+        };
+        GATES.iter().filter_map(closed).collect()
     }
 
     /// Evaluates the `islands` gate, which detects a gossip partition. The ring in Consul does not show one, because
     /// all sides still write heartbeats there. An instance with fresh heartbeats that is missing from this node's
     /// member list must be on another side. Even one such instance would miss the leader's decisions.
-    fn islands(&self, observation: &RingObservation<'_>, now: Now) -> Option<Objection> {
+    pub(super) fn islands(&mut self, observation: &RingObservation<'_>, now: Now) -> Option<Objection> {
         let beating =
             observation.ring.heartbeats().filter(|(_, beat)| beat.fresh && age(beat.timestamp, now) <= self.overdue);
         let instances: Vec<(&str, &str)> = beating.map(|(one, _)| (&*one.id, &*one.addr)).collect();
         let peers = Peer::live(observation.members);
         // The `members` gate reports ambiguous matches.
         let missing = instances.iter().zip(match_instances(&instances, &peers)).filter(|(_, to)| *to == Match::Missing);
-        let outside: Vec<String> = missing.map(|((id, _), _)| (*id).to_owned()).collect();
-        let instances = outside.len();
-        (instances > 0).then(|| Objection::Islands { ring: self.name.clone(), instances, such_as: summarize(&outside) })
+        let (instances, such_as) = summarize_names(missing.map(|((id, _), _)| *id))?;
+        Some(Objection::Islands { ring: self.name.clone(), instances, such_as })
     }
 
     /// Returns the time until the `steady` gate opens if the ring does not change again.
@@ -97,15 +100,16 @@ impl RingGates {
 
     /// Evaluates the `steady` gate, which is closed until the ring has been unchanged for `steady_for`. This detects a
     /// rollout or resize. The node's own start counts as a change, because it may be part of one.
-    fn steady(&mut self, ring: &Snapshot, now: Instant) -> Option<Objection> {
-        let digest = ring.digest();
+    pub(super) fn steady(&mut self, observation: &RingObservation<'_>, now: Now) -> Option<Objection> {
+        let (digest, now) = (observation.ring.digest(), now.mono);
         let since = self.digest.filter(|(known, _)| *known == digest).map_or(now, |(_, since)| since);
         self.digest = Some((digest, since));
         (now.saturating_duration_since(since) < self.steady_for)
             .then(|| Objection::RingChanges { ring: self.name.clone(), limit_ms: millis(self.steady_for) })
     }
 
-    fn lookups(&mut self, mismatches: u64, now: Instant) -> Option<Objection> {
+    pub(super) fn lookups(&mut self, observation: &RingObservation<'_>, now: Now) -> Option<Objection> {
+        let (mismatches, now) = (observation.mismatches, now.mono);
         if mismatches != self.mismatches.0 {
             self.mismatches = (mismatches, Some(now));
         }
@@ -113,7 +117,7 @@ impl RingGates {
             .then(|| Objection::LookupsDiffer { ring: self.name.clone(), mismatches })
     }
 
-    fn window(&self, observation: &RingObservation<'_>) -> Option<Objection> {
+    pub(super) fn window(&mut self, observation: &RingObservation<'_>, _: Now) -> Option<Objection> {
         let timeout = observation.ring.options().heartbeat_timeout;
         let (window_ms, timeout_ms) = (millis(observation.window), millis(timeout));
         (observation.window > timeout / 4).then(|| Objection::LongWindow {
@@ -125,9 +129,9 @@ impl RingGates {
 
     /// Evaluates the `health` gate. It tolerates one more unhealthy instance than before the flip, or 1 % of the ring
     /// if that is larger, because instances fail for other reasons too.
-    fn health(&self, ring: &Snapshot, before: HeartbeatSummary, now: HeartbeatSummary) -> Option<Objection> {
-        let (before, unhealthy) = (before.unhealthy, now.unhealthy);
-        (unhealthy > before + (ring.instances().len() / 100).max(1)).then(|| Objection::MoreUnhealthy {
+    pub(super) fn health(&mut self, observation: &RingObservation<'_>, _: Now) -> Option<Objection> {
+        let (before, unhealthy) = (self.before?.unhealthy, self.latest?.unhealthy);
+        (unhealthy > before + (observation.ring.instances().len() / 100).max(1)).then(|| Objection::MoreUnhealthy {
             ring: self.name.clone(),
             unhealthy,
             before,
@@ -136,8 +140,8 @@ impl RingGates {
 
     /// Evaluates the `watch` gate, which is closed if other instances' heartbeats arrived from the old store but do not
     /// arrive from the new one.
-    fn watch(&self, before: HeartbeatSummary, now: HeartbeatSummary) -> Option<Objection> {
-        let (before, age) = (before.newest?, now.newest?);
+    pub(super) fn watch(&mut self, _: &RingObservation<'_>, _: Now) -> Option<Objection> {
+        let (before, age) = (self.before?.newest?, self.latest?.newest?);
         (before <= self.overdue && age > self.overdue)
             .then(|| Objection::StaleRing { ring: self.name.clone(), age_ms: millis(age) })
     }
