@@ -34,6 +34,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("prefetch", &[]),
             ("shared_map", &[]),
             ("text", &[]),
+            ("wording", &[]),
             ("test_support", &["kv", "ring", "wire", "clock"]),
             ("wire", &["clock"]),
             ("swim", &["wire", "clock", "hash"]),
@@ -101,6 +102,7 @@ const TOOLS: &[&str] = &[
     "test_support",
     "text",
     "text_file",
+    "wording",
 ];
 
 /// All of `annulus-core`.

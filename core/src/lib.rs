@@ -17,6 +17,7 @@
 //! | [`shared_map`] | an ordered map with structural sharing |
 //! | [`backoff`], [`rate`] | retry delays and rate limits |
 //! | [`text`] | bounded reading and decoding of text that people supply |
+//! | [`wording`], [`plural`] | lists, percentages, ages and counts in text for people |
 //! | [`escape`] | escaping of text for terminals, logs and shells |
 //! | [`certificate_advice`] | explanations of certificate errors |
 //! | [`names`] | the error for an unknown name |
@@ -46,3 +47,4 @@ pub mod swim;
 pub mod test_support;
 pub mod text;
 pub mod wire;
+pub mod wording;

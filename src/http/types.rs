@@ -113,7 +113,7 @@ pub struct RingSummary {
     pub instances: usize,
     /// The number of instances with a recent heartbeat.
     pub healthy: usize,
-    /// The ring's fingerprint, as in [`RingStatus`]. It is equal on nodes that see the same owners.
+    /// The ring's digest, as in [`RingStatus`]. It is equal on nodes that see the same owners.
     pub digest: String,
 }
 

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use annulus_core::escape::shell_command;
+use annulus_core::ring::health::verdict::RingFault;
 pub use annulus_core::ring::health::verdict::{DeadInstance, Health, RingVerdict};
-use annulus_core::ring::health::verdict::{RingFault, list_names, rounded_duration};
+use annulus_core::wording::{list_names, rounded_duration};
 use serde::{Deserialize, Serialize};
 
 use super::{Node, NotReady, Problem, readiness};

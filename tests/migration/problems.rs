@@ -270,7 +270,7 @@ async fn joiner_tokens_only_in_gossip_close_the_parity_gate_despite_fresh_heartb
         || node.migration(),
         async || {
             let gate = gate(&node, "parity");
-            !gate.open && gate.reason.contains("of the ring would move") && !gate.reason.contains(" 0.00 %")
+            !gate.open && gate.reason.contains("of the ring would move") && !gate.reason.contains(" 0 %")
         },
     )
     .await;

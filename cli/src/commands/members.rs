@@ -1,10 +1,11 @@
 //! `annulus members`.
 
 use annulus::http::types::{MemberState, MembershipStatus, SeedStatus, ZoneStatus};
+use annulus_core::wording::rounded_millis;
 
 use crate::client::{ApiResponse, NodeArgs};
 use crate::output::table::{Highlight, Table, View};
-use crate::output::{Format, cell, escape, optional, whole_seconds};
+use crate::output::{Format, cell, escape, optional};
 
 pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<()> {
     let answer: ApiResponse<MembershipStatus> = target.client()?.get("/api/v1/members").await?;
@@ -38,7 +39,7 @@ fn text(answer: &MembershipStatus, view: &View) -> anyhow::Result<String> {
                 cell(member.state.as_str()),
                 optional(member.address.as_ref()),
                 cell(member.incarnation),
-                whole_seconds(member.since_ms),
+                rounded_millis(member.since_ms),
                 optional(protocol),
                 optional(member.reached_by.map(|way| way.as_str())),
                 optional(member.label.as_ref()),
@@ -79,7 +80,7 @@ fn seeds(seeds: &[SeedStatus]) -> String {
     }
     let mut table = Table::new(&["SEED", "ADDRESS", "OUTCOME", "LAST ATTEMPT", "LAST SUCCESS", "REASON"]);
     for seed in seeds {
-        let ago = |millis: Option<u64>| optional(millis.map(|millis| format!("{} ago", whole_seconds(millis))));
+        let ago = |millis: Option<u64>| optional(millis.map(|millis| format!("{} ago", rounded_millis(millis))));
         table.row([
             cell(&seed.seed),
             optional(seed.address),

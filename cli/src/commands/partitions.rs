@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use annulus::http::types::{ChangePartition, Forgotten, PartitionState, PartitionStatus};
 use annulus::ring::partition::OwnerHealth;
+use annulus_core::wording::percent;
 use clap::{Args, Subcommand};
 use reqwest::Method;
 use serde::Deserialize;
@@ -141,7 +142,7 @@ fn partitions(ring: &PartitionRingStatus) -> String {
                 cell(one.state),
                 if one.state_change_locked { "yes" } else { "no" }.to_owned(),
                 if one.owners.is_empty() { "NONE".to_owned() } else { cell(one.owners.join(", ")) },
-                format!("{:.1} %", one.ownership * 100.0),
+                percent(one.ownership),
                 cell(health.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
             ],
         );

@@ -5,12 +5,13 @@ use std::process::ExitCode;
 
 use annulus::Severity;
 use annulus::http::types::{Health, Problem, Problems};
+use annulus_core::wording::rounded_millis;
 
 use crate::client::{ApiResponse, NodeArgs};
 use crate::output::log::print_stderr;
 use crate::output::table::{Highlight, Table, View};
 use crate::output::verdict::{WithVerdict, headline, notice};
-use crate::output::{Format, cell, escape, whole_seconds};
+use crate::output::{Format, cell, escape};
 
 pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<ExitCode> {
     let client = target.client()?;
@@ -40,7 +41,7 @@ fn text(problems: &[Problem], node: &str, view: &View) -> anyhow::Result<String>
                 cell(&problem.code),
                 cell(&problem.subject),
                 cell(problem.severity.as_str()),
-                whole_seconds(problem.for_ms),
+                rounded_millis(problem.for_ms),
                 cell(&problem.text),
             ],
         );

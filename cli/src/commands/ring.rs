@@ -9,6 +9,7 @@ use annulus::Operation;
 use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{InstanceStatus, Lookup, Owner, RingEvent, RingStatus, Rings, TenantShard};
 use annulus_core::ring::parse_hash;
+use annulus_core::wording::{ago, percent};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -206,7 +207,7 @@ fn table<'a>(instances: impl IntoIterator<Item = &'a InstanceStatus>) -> Table {
                 if instance.healthy { "yes" } else { "NO" }.to_owned(),
                 heartbeat(instance.heartbeat_age_s, instance.dated_ahead),
                 cell(instance.tokens),
-                format!("{:.1} %", instance.ownership * 100.0),
+                percent(instance.ownership),
                 cell(&instance.zone),
                 cell(&instance.address),
                 if instance.read_only { "YES" } else { "no" }.to_owned(),
@@ -218,12 +219,7 @@ fn table<'a>(instances: impl IntoIterator<Item = &'a InstanceStatus>) -> Table {
 
 /// Formats the age of the last heartbeat, measured by the queried node's clock.
 fn heartbeat(age_s: i64, dated_ahead: bool) -> String {
-    let apart = format_duration(Duration::from_secs(age_s.unsigned_abs()));
-    match age_s {
-        0.. => format!("{apart} ago"),
-        _ if dated_ahead => format!("AHEAD by {apart}"),
-        _ => format!("ahead by {apart}"),
-    }
+    if dated_ahead { ago(age_s).replace("ahead", "AHEAD") } else { ago(age_s) }
 }
 
 async fn lookup(
@@ -394,8 +390,8 @@ mod tests {
 
     #[test]
     fn future_heartbeat_is_shown_as_ahead() {
-        assert_eq!([heartbeat(0, false), heartbeat(3, false)], ["0s ago", "3s ago"]);
-        assert_eq!([heartbeat(-3, false), heartbeat(-7200, true)], ["ahead by 3s", "AHEAD by 2h"]);
+        assert_eq!([heartbeat(0, false), heartbeat(3, false)], ["0 s ago", "3 s ago"]);
+        assert_eq!([heartbeat(-3, false), heartbeat(-7200, true)], ["ahead by 3 s", "AHEAD by 2 h"]);
     }
 
     #[test]

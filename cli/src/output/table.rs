@@ -177,14 +177,15 @@ pub(crate) fn paint((line, mark): (&str, Highlight)) -> String {
     if style.is_plain() { line.to_owned() } else { format!("{style}{line}{style:#}") }
 }
 
-/// Compares cells by their leading number, so `9s ago` sorts before `10s ago`. Numbers sort before text.
+/// Compares cells by their leading number and its unit of time: `9 s`, `10 s`, `2 min`. Numbers sort before text.
 fn compare_numeric(one: &str, other: &str) -> Ordering {
     let number = |text: &str| {
         let end = text.find(|symbol: char| !symbol.is_ascii_digit() && symbol != '.').unwrap_or(text.len());
         text[..end].parse::<f64>().ok()
     };
+    let unit = |text: &str| ["min", "h", "days"].iter().position(|unit| text.split(' ').nth(1) == Some(unit));
     match (number(one), number(other)) {
-        (Some(a), Some(b)) => a.total_cmp(&b).then_with(|| one.cmp(other)),
+        (Some(a), Some(b)) => unit(one).cmp(&unit(other)).then(a.total_cmp(&b)).then_with(|| one.cmp(other)),
         (Some(_), None) => Ordering::Less,
         (None, Some(_)) => Ordering::Greater,
         (None, None) => one.cmp(other),
@@ -195,6 +196,12 @@ fn compare_numeric(one: &str, other: &str) -> Ordering {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn ages_sort_by_their_length() {
+        let ages = ["9 s ago", "10 s ago", "3 min ago", "2 h ago", "2 days ago", "-"];
+        assert!(ages.is_sorted_by(|one, other| compare_numeric(one, other).is_lt()));
+    }
 
     fn table() -> Table {
         let mut table = Table::new(&["NAME", "REACHED BY", "SINCE"]);

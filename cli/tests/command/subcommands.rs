@@ -237,7 +237,7 @@ fn agent_serves_client_commands_and_exits_cleanly_on_sigterm() {
     let ring = agent.json(&["ring", "ingester"]);
     assert_eq!((&ring["name"], &ring["instances"][0]["id"]), (&json!("ingester"), &json!("n1")));
     let text = agent.text(&["ring"]);
-    assert!(text.contains("ring ingester") && text.contains("100.0 %") && text.contains("10.0.0.5:9095"), "{text}");
+    assert!(text.contains("ring ingester") && text.contains("100 %") && text.contains("10.0.0.5:9095"), "{text}");
     assert_ends(&agent.ask(&["ring", "nope"]), 1, &["annulus: there is no ring \"nope\"; this node has: ingester"]);
 
     let found = agent.json(&["ring", "lookup", "ingester", "tenant-7/a b?&#", "--op", "write_no_extend"]);
@@ -271,7 +271,7 @@ fn agent_serves_client_commands_and_exits_cleanly_on_sigterm() {
 
     // Adding a second instance moves about half of the keys, whether the ring comes from a node or a file.
     let plan = agent.text(&["ring", "plan", "ingester", "--add", "n2=z"]);
-    assert!(plan.contains(" of all data would be copied, in ") && plan.contains("\nn2        z     0.0 %"), "{plan}");
+    assert!(plan.contains(" of all data would be copied, in ") && plan.contains("\nn2        z     0 %"), "{plan}");
     let (_saved, file) = written(&agent.json(&["ring", "ingester", "--tokens"]).to_string());
     let planned =
         |what: &[&str]| json_of(&run(&[&["ring", "plan", "--output", "json", "--file", &file], what].concat()));
@@ -469,7 +469,7 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
     let lines = lines_of(&text_of(&output));
     for line in [
         "verdict DIFFERENT",
-        "a flip moves 100.00 % of the ring, replica sets 100.00 %",
+        "a flip moves 100 % of the ring, replica sets 100 %",
         "keys missing in secondary 1: collectors/ring",
     ] {
         assert!(lines.contains(&line.to_owned()), "{line:?} is not in {lines:#?}");
@@ -492,7 +492,7 @@ fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
     let lines = lines_of(&agent.text(&parity));
     for line in [
         "verdict equal",
-        "a flip moves 0.00 % of the ring, replica sets 0.00 %",
+        "a flip moves 0 % of the ring, replica sets 0 %",
         "keys missing in secondary 0",
         "collectors/ring: instances 1 = 1",
     ] {

@@ -44,6 +44,7 @@ use crate::clock::Now;
 use crate::kv::StoreName;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::ring::Desc;
+use crate::wording;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
@@ -360,8 +361,7 @@ impl Restore {
     fn end(&mut self, shared: &mut Shared) {
         let Some(run) = self.0.take() else { return };
         shared.durable.restore_stage = RestoreStage::None;
-        let left_out = run.left_out.iter().take(MAX_LISTED_KEYS).map(|(key, why)| format!("{key:?} ({why})"));
-        let left_out = left_out.collect::<Vec<_>>().join(", ");
+        let left_out = wording::list(run.left_out.iter().map(|(key, why)| format!("{key:?} ({why})")), MAX_LISTED_KEYS);
         shared.event(MigrationEvent::Restored { from: shared.other_name(), keys: run.joined, left_out });
         release(shared);
         shared.signal(Signal::CompareNow);

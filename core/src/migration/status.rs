@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::gates::objection::Objection;
 use super::shared::view::Phase;
 use crate::kv::{StoreKind, StoreNames};
+use crate::wording::list;
 
 /// A snapshot of a multi store's state. Durations are in milliseconds.
 ///
@@ -262,14 +263,6 @@ pub(super) const MAX_LISTED_KEYS: usize = 3;
 
 /// Formats the first few values with their sizes.
 pub(super) fn format_large_values(values: &[LargeValue]) -> String {
-    let shown: Vec<_> = values
-        .iter()
-        .take(MAX_LISTED_KEYS)
-        .map(|LargeValue { key, size, limit }| format!("{key:?} has {size} bytes (limit {limit})"))
-        .collect();
-    let more = match values.len().saturating_sub(MAX_LISTED_KEYS) {
-        0 => String::new(),
-        more => format!(", and {more} more"),
-    };
-    format!("{}{more}", shown.join(", "))
+    let describe = |LargeValue { key, size, limit }: &LargeValue| format!("{key:?} has {size} bytes (limit {limit})");
+    list(values.iter().map(describe), MAX_LISTED_KEYS)
 }

@@ -37,7 +37,7 @@ impl Desc {
         self.instances.iter().filter(|(_, instance)| !instance.state.is_left())
     }
 
-    /// Returns a fingerprint of the ring that ignores heartbeats and tombstones: the sum of [`Instance::digest`] over
+    /// Returns a digest of the ring that ignores heartbeats and tombstones: the sum of [`Instance::digest`] over
     /// its instances. Equal rings have equal digests on every node, in every store, and in every version of Annulus
     /// with the same rules.
     ///
@@ -55,7 +55,7 @@ impl Desc {
     }
 }
 
-/// Returns the fingerprint of a ring; see [`Desc::digest`].
+/// Returns the digest of a ring; see [`Desc::digest`].
 #[must_use]
 pub fn digest(desc: &Desc) -> u128 {
     desc.digest()

@@ -44,7 +44,7 @@ pub struct RingParity {
     pub in_flight: usize,
     /// The gap between each instance's heartbeats in the two stores.
     pub heartbeats: Heartbeats,
-    /// The hexadecimal fingerprint of each ring, ignoring heartbeats; see [`Desc::digest`].
+    /// The hexadecimal digest of each ring, ignoring heartbeats; see [`Desc::digest`].
     pub digest: Sides<String>,
     /// The fraction of keys, from 0 to 1, whose first replica differs in the secondary.
     pub ownership_delta: f64,

@@ -9,6 +9,7 @@ use std::time::Duration;
 use annulus_core::kv::gossip::Contents;
 use annulus_core::ring::codec::RING_CODEC_ID;
 use annulus_core::wire::message::NodeName;
+use annulus_core::wording::list;
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
@@ -79,17 +80,12 @@ fn isolation_warning(key: &str, has_other_instances: bool, others: usize, foreig
     if has_other_instances || others == 0 || foreign.is_empty() {
         return None;
     }
-    let named: Vec<String> = foreign.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect();
-    let more = match foreign.len().saturating_sub(MAX_LISTED_KEYS) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
     Some(format!(
         "this node is the only instance in the ring with key {key:?}, although {} live. \
-         Those members gossip rings under keys that this node does not use: {}{more}. Compare kv.prefix and \
+         Those members gossip rings under keys that this node does not use: {}. Compare kv.prefix and \
          rings[].key with the other nodes. Ignore this if the ring is meant to have only this instance",
         annulus_core::plural::counted(others, "other member is", "other members are"),
-        named.join(", ")
+        list(foreign.iter().map(|key| format!("{key:?}")), MAX_LISTED_KEYS)
     ))
 }
 

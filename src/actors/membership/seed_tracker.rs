@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use annulus_core::swim::{Contact, ContactError, ContactErrorKind};
 use annulus_core::wire::PacketOptions;
+use annulus_core::wording::list_with;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
@@ -395,18 +396,14 @@ fn alone(seeds: &[SeedStatus], had_peers: bool, readiness: ReadyWithoutSeeds, se
 
 /// Joins the first few failure reasons, each prefixed with its subject.
 fn reasons<'a>(seeds: impl Iterator<Item = &'a SeedStatus>, subject: impl Fn(&SeedStatus) -> Option<String>) -> String {
-    let mut texts: Vec<String> = seeds
+    let texts: Vec<String> = seeds
         .map(|seed| {
             let reason = seed.reason.as_deref().unwrap_or_default();
             subject(seed).map_or(reason.to_owned(), |subject| format!("{subject}: {reason}"))
         })
         .collect();
-    let more = texts.len().saturating_sub(MAX_REASONS);
-    texts.truncate(MAX_REASONS);
-    if more > 0 {
-        texts.push(format!("and {more} more (`annulus members` lists all)"));
-    }
-    texts.join("; ")
+    let hint = if texts.len() > MAX_REASONS { " (`annulus members` lists all)" } else { "" };
+    list_with("; ", texts, MAX_REASONS) + hint
 }
 
 #[cfg(test)]

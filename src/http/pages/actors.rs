@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::display::{count, name, span, visible};
+use super::display::{count, name, rounded_duration, rounded_millis, visible};
 use super::layout::{csrf_field, is_admin, page, see_other};
 use super::parts::{Tone, badge, form_result, table};
 use crate::http::call::{Call, encode};
@@ -26,7 +26,7 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
         p.lead {
             "A node consists of supervised actors. A failed actor restarts with its state while others keep running. "
             "This node has been running for "
-            (span(u64::try_from(call.node().uptime().as_millis()).unwrap_or(u64::MAX))) "."
+            (rounded_duration(call.node().uptime())) "."
         }
         section.card { (table("Actors", &columns, &rows)) }
     };
@@ -64,7 +64,7 @@ fn row(call: &Call, actor: &ActorStatus, drills: bool) -> Markup {
             }
             td.text[actor.last_death.is_some()] {
                 @if let (Some(death), Some(ago)) = (&actor.last_death, actor.last_death_ms_ago) {
-                    (span(ago)) " ago: "
+                    (rounded_millis(ago)) " ago: "
                     @match death {
                         Death::Panic(message) => code { (visible(message)) },
                         Death::Stop => "it stopped itself",

@@ -4,7 +4,7 @@ pub(super) mod messages;
 
 use maud::{Markup, html};
 
-use super::display::{count, name, span, visible};
+use super::display::{count, name, rounded_millis, visible};
 use super::layout;
 use super::parts::{self, Tone, badge, card, message, node_link};
 use crate::http::call::Call;
@@ -153,7 +153,7 @@ fn row(member: &MemberStatus, mine: bool, has_zones: bool) -> Markup {
                     MemberState::Left => { (badge(Tone::Neutral, "left")) },
                 }
             }
-            td { (span(member.since_ms)) }
+            td { (rounded_millis(member.since_ms)) }
             @if has_zones {
                 td {
                     @match &member.zone { None => "–", Some(zone) => { (name(zone)) } }

@@ -11,7 +11,7 @@ use annulus_core::migration::gate_table::{PARITY, RESPONSE, blocks_flip};
 use maud::{Markup, html};
 
 use self::blockers::Blockers;
-use super::display::{count, date, name, percent, span, visible};
+use super::display::{count, date, exact_millis, name, percent, rounded_millis, visible};
 use super::layout::page;
 use super::parts::{Tone, badge, card, message, snippet};
 use crate::config::runtime::{MultiKvConfig, RuntimeConfig};
@@ -131,7 +131,7 @@ fn progress_bar(status: &MigrationStatus, now: Stage, stores: StoreNames) -> Mar
         }
         @if let Some(flip) = &status.pending_flip {
             p.alert {
-                strong { "▲ The flip to " (stores.of(flip.to)) " has been blocked" } " for " (span(flip.since_ms)) ": "
+                strong { "▲ The flip to " (stores.of(flip.to)) " has been blocked" } " for " (rounded_millis(flip.since_ms)) ": "
                 (visible(&flip.reason))
             }
         }
@@ -245,10 +245,10 @@ fn figures(status: &MigrationStatus) -> Markup {
                 dt { "Mirror backlog" }
                 dd {
                     (count(status.outbox_len, "key"))
-                    @if status.outbox_len > 0 { ", the oldest queued for " (span(status.oldest_outbox_age_ms)) }
+                    @if status.outbox_len > 0 { ", the oldest queued for " (exact_millis(status.oldest_outbox_age_ms)) }
                 }
                 dt { "Mirror lag" }
-                dd { (span(status.mirror_lag_ms)) }
+                dd { (exact_millis(status.mirror_lag_ms)) }
             }
             dt { "Store comparison" }
             dd {
@@ -259,7 +259,7 @@ fn figures(status: &MigrationStatus) -> Markup {
                         @if let Some(gate) = status.gates.iter().find(|gate| gate.name == PARITY && !gate.open) {
                             strong { "The gate is " (gate.state()) ". " } "Last result: "
                         }
-                        @if parity.equal { "equal" } @else { "different" } ", " (span(parity.age_ms))
+                        @if parity.equal { "equal" } @else { "different" } ", " (rounded_millis(parity.age_ms))
                         " ago; a flip would change the primary owner of " (percent(parity.ownership_delta))
                         " of the keys and the replicas of " (percent(parity.replica_set_delta))
                     }
@@ -288,7 +288,7 @@ fn rollback_status(status: &MigrationStatus, stores: StoreNames) -> Markup {
                 },
                 Rollback::Stale { age_ms } => {
                     strong.bad { "▲ Not safe yet: " } (stores.of(status.secondary))
-                    " lacks the writes of the last " (span(age_ms))
+                    " lacks the writes of the last " (rounded_millis(age_ms))
                     ". Enable mirroring, and wait until this shows Safe."
                 },
                 Rollback::Impossible => strong.bad {

@@ -4,7 +4,7 @@ mod changes;
 
 use maud::{Markup, html};
 
-use super::display::{count, name, span, visible};
+use super::display::{count, name, rounded_duration, rounded_millis, visible};
 use super::layout::page_with_verdict;
 use super::parts::{self, Tone, badge, card, message, names, node_link, snippet, table};
 use super::{migration, partitions, rings, shards};
@@ -91,7 +91,7 @@ fn problems(node: &Node, root: &str) -> Markup {
                 li {
                     strong { a href={ (root) "explain/" (encode(&problem.code)) } { (visible(&problem.code)) } }
                     @if !problem.subject.is_empty() { " " (name(&problem.subject)) }
-                    span.quiet { " · for " (span(problem.for_ms)) }
+                    span.quiet { " · for " (rounded_millis(problem.for_ms)) }
                     p { (message(&problem.text)) }
                 }
             }
@@ -112,7 +112,9 @@ fn nodes(own: &Node, fleet: &Fleet) -> Markup {
         @for member in dead {
             tr {
                 th scope="row" { (name(&member.name)) }
-                td colspan="3" { (badge(Tone::Bad, "dead")) span.quiet { " for " (span(member.since_ms)) } }
+                td colspan="3" {
+                    (badge(Tone::Bad, "dead")) span.quiet { " for " (rounded_millis(member.since_ms)) }
+                }
             }
         }
         @for node in nodes {
@@ -150,7 +152,7 @@ fn facts(node: &Node, root: &str) -> Markup {
     html! {
         dl {
             dt { "Uptime" }
-            dd { (span(u64::try_from(node.uptime().as_millis()).unwrap_or(u64::MAX))) }
+            dd { (rounded_duration(node.uptime())) }
             @if !members.list.is_empty() {
                 dt { a href={ (root) "memberlist" } { "Members" } }
                 dd { (live) " live" @if live < members.list.len() { ", " (members.list.len() - live) " dead or left" } }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use annulus_core::ring::partition::{OwnerHealth, PartitionState};
 use maud::{Markup, html};
 
-use super::display::{count, name, percent, span, visible};
+use super::display::{count, name, percent, rounded_millis, visible};
 use super::layout::{csrf_field, may_change, page, see_other};
 use super::parts::{self, Tone, badge, card, form_result};
 use crate::http::call::{Call, encode};
@@ -105,7 +105,8 @@ fn table(call: &Call, status: &PartitionRingStatus, health: &BTreeMap<String, Ow
                     @if one.owners.is_empty() { (badge(Tone::Bad, "no owners")) }
                     @for id in &one.owners { (owner(call, id, health.get(id).copied())) }
                 }
-                td { (span(u64::try_from(now.saturating_sub(one.state_timestamp)).unwrap_or(0).saturating_mul(1000))) }
+                @let age = u64::try_from(now.saturating_sub(one.state_timestamp)).unwrap_or(0);
+                td { (rounded_millis(age.saturating_mul(1000))) }
                 td { (one.tokens) }
                 td { (percent(one.ownership)) }
                 @if changes { td { (forms(call, one)) } }

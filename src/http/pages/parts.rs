@@ -1,5 +1,6 @@
 //! Components that several pages use: cards, tables, badges, commands and the health verdict.
 
+use annulus_core::wording::and_more;
 use maud::{Markup, Render, html};
 
 use super::display::{name, visible};
@@ -104,7 +105,7 @@ pub(super) fn names(names: &[impl AsRef<str>], more: usize) -> Markup {
             // The span prevents a line break between a name and its comma.
             @if place + 1 < shown { span.item { (name(one.as_ref())) "," } " " } @else { (name(one.as_ref())) }
         }
-        @if more > 0 { " and " (more) " more" }
+        (and_more(more))
     }
 }
 

@@ -121,7 +121,7 @@ fn time(unix: i64) -> String {
     }
 }
 
-/// Describes whether other nodes have the same ring fingerprint.
+/// Describes whether other nodes have the same ring digest.
 async fn agreement(call: &Call, status: &RingStatus) -> String {
     let fleet = call.fleet.query_or_cached(call.node()).await;
     let views = fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).flat_map(|node| &node.rings);
@@ -187,7 +187,7 @@ fn summary(status: &RingStatus, placement: Placement, agreement: &str) -> Markup
             }
             dt { "Balance" }
             dd { (balance(all)) }
-            dt { "Fingerprint" }
+            dt { "Digest" }
             dd {
                 code title="Identical on all nodes that see the same owners" {
                     (status.digest.get(..12).unwrap_or_default())

@@ -143,7 +143,7 @@ pub(in crate::http) async fn runtime_config(call: Call) -> Result<Response, ApiE
                         (snippet(&view.config.to_yaml_with(call.node().store_names())))
                         p.quiet {
                             "Changed " (count(view.reloads, "time"))
-                            " since startup. Nodes that loaded the same files have the same fingerprint: "
+                            " since startup. Nodes that loaded the same files have the same hash: "
                             code { (view.hash) }
                         }
                     }

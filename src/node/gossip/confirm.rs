@@ -81,12 +81,8 @@ pub struct Unconfirmed {
 }
 
 fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
-    let names: Vec<&str> = names.into_iter().map(String::as_str).collect();
-    match names.len() {
-        0 => "no other node".to_owned(),
-        1..=10 => names.join(", "),
-        many => format!("{} and {} others", names[..10].join(", "), many - 10),
-    }
+    let names = annulus_core::wording::list(names, 10);
+    if names.is_empty() { "no other node".to_owned() } else { names }
 }
 
 /// The confirmations received so far for one write.

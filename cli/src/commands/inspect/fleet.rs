@@ -77,7 +77,7 @@ impl<'a> Fleet<'a> {
     /// Adds processes. A process that responds at two URLs counts once.
     fn add(&mut self, found: Vec<Found>) {
         let mut urls: HashMap<u64, String> =
-            self.processes.iter().map(|process| (process.fingerprint, process.target.url.clone())).collect();
+            self.processes.iter().map(|process| (process.digest, process.target.url.clone())).collect();
         for (target, result) in found {
             self.tried.insert(target.url.clone());
             let reason = match result {
@@ -86,7 +86,7 @@ impl<'a> Fleet<'a> {
                     "this is an Annulus node; use `annulus migrate preflight` for it".to_owned()
                 }
                 Ok(Discovered::Dskit(process)) => {
-                    let first = urls.entry(process.fingerprint).or_insert_with(|| target.url.clone());
+                    let first = urls.entry(process.digest).or_insert_with(|| target.url.clone());
                     if *first == target.url {
                         self.processes.push(*process);
                     } else {

@@ -37,7 +37,7 @@ pub(super) struct Process {
     /// Whether the process was reached on loopback, so that its loopback addresses may be followed.
     pub(super) is_local: bool,
     /// A hash of the whole configuration, which includes the process's IDs and addresses.
-    pub(super) fingerprint: u64,
+    pub(super) digest: u64,
     config_path: &'static str,
 }
 
@@ -61,12 +61,12 @@ async fn read_config(context: &Context<'_>, target: &Target) -> Result<Discovere
         return Ok(Discovered::Annulus(config));
     }
     let config = RunningConfig::parse(&body).map_err(|reason| format!("GET {config_path}: {reason}"))?;
-    let fingerprint = fingerprint(&body);
+    let digest = digest(&body);
     let is_local = is_loopback(&target.url, context.options.timeout).await;
-    Ok(Discovered::Dskit(Box::new(Process { target: target.clone(), config, is_local, fingerprint, config_path })))
+    Ok(Discovered::Dskit(Box::new(Process { target: target.clone(), config, is_local, digest, config_path })))
 }
 
-fn fingerprint(body: &str) -> u64 {
+fn digest(body: &str) -> u64 {
     let mut hasher = DefaultHasher::new();
     body.hash(&mut hasher);
     hasher.finish()
@@ -118,7 +118,7 @@ impl Process {
         if let Some(earlier) = earlier {
             let restarted = earlier.is_some() && *earlier != start_time;
             // An address from a ring is the instance's own, so only a given URL can be a load balancer.
-            if restarted || (self.target.is_given && self.current_fingerprint().await? != self.fingerprint) {
+            if restarted || (self.target.is_given && self.current_digest().await? != self.digest) {
                 return Err(CHANGED_PROCESS.to_owned());
             }
         }
@@ -126,8 +126,8 @@ impl Process {
         Ok(Scraped { metrics: metrics.map_err(|reason| format!("GET /metrics: {reason}")), start_time })
     }
 
-    async fn current_fingerprint(&self) -> Result<u64, String> {
-        Ok(fingerprint(&self.target.text(self.config_path, MAX_CONFIG_BYTES).await?))
+    async fn current_digest(&self) -> Result<u64, String> {
+        Ok(digest(&self.target.text(self.config_path, MAX_CONFIG_BYTES).await?))
     }
 
     /// Returns the `multi_kv_config` section, or `None` if the process does not serve it.

@@ -4,6 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use annulus::migration::GateState;
 use annulus_core::inspect::{Change, ConfigFile, GateReport, Movement, Report, Verdict};
+use annulus_core::wording::{list, percent};
 
 use crate::output::table::{Highlight, Table, paint};
 use crate::output::{cell, date, escape, optional};
@@ -59,11 +60,7 @@ fn stage(lowest: Option<impl Display>, highest: Option<impl Display>) -> String 
 }
 
 fn names(names: &[String]) -> String {
-    let shown = escape(&names[..names.len().min(MAX_NAMES)].join(", "));
-    match names.len().saturating_sub(MAX_NAMES) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
+    escape(&list(names, MAX_NAMES))
 }
 
 /// Lists the gates that need attention with their reasons, and the others by name.
@@ -109,7 +106,7 @@ fn change(change: &Change, heading: &str) -> String {
 }
 
 pub(super) fn movement(movement: &Movement) -> String {
-    let share = |share: Option<f64>| optional(share.map(|share| format!("{:.2}%", share * 100.0)));
+    let share = |share: Option<f64>| optional(share.map(percent));
     let mut table = Table::new(&["KEY", "STATUS", "NEW OWNER", "NEW REPLICAS", "ADDED", "REMOVED"]);
     for ring in &movement.rings {
         let list = |ids: &[String]| if ids.is_empty() { "-".to_owned() } else { names(ids) };

@@ -12,6 +12,7 @@ use annulus::http::types::{GuideOrder, GuideStatus, Rings};
 use annulus::kv::StoreNames;
 use annulus::migration::{Countdown, Epoch, Stage, Step};
 use annulus_core::guide::check_sequence;
+use annulus_core::wording::list_with;
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressStyle};
 use reqwest::Method;
@@ -371,7 +372,7 @@ fn progress(status: &GuideStatus) -> String {
         Step::Commit { next, only: None } => format!("{} → {next}: switching all nodes", epoch.stage),
         Step::Return => format!("rolling back to {}", epoch.stage),
     };
-    let waits = status.waits.iter().take(3).cloned().collect::<Vec<_>>().join("; ");
+    let waits = list_with("; ", &status.waits, 3);
     if waits.is_empty() { what } else { format!("{what}; waiting for {waits}") }
 }
 

@@ -10,6 +10,7 @@ use annulus::kv::StoreNames;
 use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Stage};
 use annulus_core::guide::{LastCheck, StepCheck};
 use annulus_core::migration::gate_table::{RESPONSE, ROLLBACK, STEADY};
+use annulus_core::wording::{list, percent};
 use serde::{Deserialize, Serialize};
 
 use super::preflight;
@@ -147,11 +148,7 @@ async fn cas_warning(client: &Client) -> Option<String> {
     let finding = match listed {
         Ok(Ok(listed)) if listed.keys.is_empty() => return None,
         Ok(Ok(listed)) => {
-            let mut names: Vec<String> = listed.keys.iter().take(MAX_LISTED_KEYS).cloned().collect();
-            if listed.keys.len() > MAX_LISTED_KEYS {
-                names.push(format!("and {} more", listed.keys.len() - MAX_LISTED_KEYS));
-            }
-            format!("the fleet has application keys ({})", names.join(", "))
+            format!("the fleet has application keys ({})", list(&listed.keys, MAX_LISTED_KEYS))
         }
         Ok(Err(error)) => format!("could not check for application keys ({error})"),
         Err(_) => "could not check for application keys (the request timed out)".to_owned(),
@@ -344,7 +341,7 @@ impl MigrationPlan {
                     "the new store is read; once mirroring is on, this plan shows how many keys would change owners"
                         .to_owned()
                 }
-                Some(share) => format!("the new store is read: {:.2} % of the keys change owners", 100.0 * share),
+                Some(share) => format!("the new store is read: {} of the keys change owners", percent(share)),
             },
             Stage::Sealed => "the old store is no longer written; this cannot be undone".to_owned(),
             Stage::Clean => "the old store can be removed from the configuration".to_owned(),

@@ -8,6 +8,7 @@ use annulus::http::types::RingStatus;
 use annulus::ring::{
     Balance, Desc, Instance, InstanceState, Placement, Plan, PlannedChange, PlannedInstance, RingOptions,
 };
+use annulus_core::wording::percent;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use serde::Deserialize;
@@ -222,7 +223,6 @@ fn ring(instances: impl Iterator<Item = (String, String, InstanceState, Vec<u32>
 }
 
 fn show(plan: &Plan) -> String {
-    let percent = |share: f64| format!("{:.1} %", share * 100.0);
     let of_circle = |keys: u64| percent(keys as f64 / 2_f64.powi(32));
     let mut text = format!(
         "{} of all data would be copied, in {} key ranges; {} of the keys would get a new first owner\n\n",

@@ -96,7 +96,7 @@ fn without_heartbeats_the_stores_must_still_be_equal() {
     world.timeout = Duration::ZERO;
     let report = world.inspect();
     assert_eq!(report.verdict, Verdict::Unsafe);
-    assert!(reasons(&report).contains("memberlist lacks 3 entries: i0, i1, i2; 100.00 % of the ring would move"));
+    assert!(reasons(&report).contains("memberlist lacks 3 entries: i0, i1, i2; 100 % of the ring would move"));
     world.write(0, true);
     world.run(secs(3600));
     assert_eq!(world.inspect().verdict, Verdict::Safe);

@@ -10,6 +10,7 @@ use super::super::status::{LargeValue, MAX_LISTED_KEYS};
 use crate::kv::Value;
 use crate::migration::config::side::Side;
 use crate::migration::requests::job::{BackfillJob, Job};
+use crate::wording::list;
 
 /// See the [module documentation](self).
 #[derive(Debug)]
@@ -230,13 +231,8 @@ impl Run {
 
     /// Describes the keys that block the run.
     pub(super) fn describe_errors(&self) -> Option<String> {
-        let mut errors =
+        let errors =
             self.keys.iter().filter_map(|(key, progress)| Some(format!("{key:?} ({})", progress.error.as_ref()?)));
-        let first: Vec<_> = errors.by_ref().take(MAX_LISTED_KEYS).collect();
-        let more = match errors.count() {
-            0 => String::new(),
-            more => format!(", and {more} more"),
-        };
-        (!first.is_empty()).then(|| format!("{}{more}", first.join(", ")))
+        Some(list(errors, MAX_LISTED_KEYS)).filter(|listed| !listed.is_empty())
     }
 }

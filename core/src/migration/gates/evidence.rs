@@ -18,6 +18,7 @@ use crate::migration::status::Gate;
 use crate::plural::count;
 use crate::ring::Desc;
 use crate::swim::Mirroring;
+use crate::wording::list;
 
 /// Maximum number of names listed in a blocker.
 const MAX_LISTED_NAMES: usize = 10;
@@ -234,8 +235,6 @@ fn select(live: &[Live<'_>], wanted: impl Fn(&Live<'_>) -> bool) -> Option<(usiz
 /// Returns the number of distinct names and a list of the first few, or `None` if there are none.
 pub(crate) fn summarize_names<'a>(names: impl Iterator<Item = &'a str>) -> Option<(usize, String)> {
     let names: BTreeSet<_> = names.collect();
-    let shown: Vec<String> = names.iter().take(MAX_LISTED_NAMES).map(|name| name.chars().take(200).collect()).collect();
-    let more = names.len() - shown.len();
-    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    (!names.is_empty()).then(|| (names.len(), shown.join(", ") + &more))
+    let shortened = names.iter().map(|name| format!("{name:.200}"));
+    (!names.is_empty()).then(|| (names.len(), list(shortened, MAX_LISTED_NAMES)))
 }

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::kv::{StoreKind, StoreNames};
 use crate::migration::status::MAX_LISTED_KEYS;
 use crate::plural::{count, counted};
+use crate::wording::{and_more, percent, rounded_millis};
 
 /// The reason why a gate is closed or unknown: a blocker for the next migration step.
 ///
@@ -224,11 +225,7 @@ impl Objection {
             Self::RemovalsPending { store, primary, entries, such_as } => format!(
                 "{primary} no longer has {such_as}{}, which a flip to {store} would bring back. This resolves itself: an entry \
                  returns with its next heartbeat, or is removed from {store} after a heartbeat timeout without one",
-                if *entries > MAX_LISTED_KEYS {
-                    format!(" and {} more", entries - MAX_LISTED_KEYS)
-                } else {
-                    String::new()
-                },
+                and_more(entries.saturating_sub(MAX_LISTED_KEYS)),
                 store = names.of(*store),
                 primary = names.of(*primary)
             ),
@@ -336,7 +333,7 @@ impl Objection {
             }
             Self::NoWayBack { age_ms } => format!(
                 "the old store is missing data{} (run `annulus problems` on that node for details)",
-                prefixed(", for ", &Option::map(*age_ms, seconds))
+                prefixed(", for ", &Option::map(*age_ms, rounded_millis))
             ),
             Self::Islands { ring, instances, such_as } => format!(
                 "{} heartbeats to ring {ring} but {} not in this node's gossip cluster: {such_as}",
@@ -345,7 +342,7 @@ impl Objection {
             ),
             Self::RingChanges { ring, limit_ms } => format!(
                 "ring {ring} has changed, or this node has started, within the last {} (migration.steady_for)",
-                seconds(*limit_ms)
+                rounded_millis(*limit_ms)
             ),
             Self::LookupsDiffer { ring, mismatches } => {
                 format!("the two stores returned different owners for {} in ring {ring}", count(mismatches, "lookup"))
@@ -360,7 +357,7 @@ impl Objection {
                 if *unhealthy == 1 { "is" } else { "are" }
             ),
             Self::StaleRing { ring, age_ms } => {
-                format!("the newest heartbeat from another instance in ring {ring} is {} old", seconds(*age_ms))
+                format!("the newest heartbeat from another instance in ring {ring} is {} old", rounded_millis(*age_ms))
             }
             Self::ClockOff { ahead_ms, limit_ms } => {
                 format!("the node's clock differs from the leader's by {ahead_ms:+} ms or more (limit {limit_ms} ms)")
@@ -399,11 +396,7 @@ pub(crate) fn ppm(share: f64) -> u32 {
 }
 
 pub(crate) fn would_move(ppm: u32) -> String {
-    format!("{:.2} % of the ring would move", f64::from(ppm) / 1e4)
-}
-
-fn seconds(millis: u64) -> String {
-    format!("{} s", millis / 1000)
+    format!("{} of the ring would move", percent(f64::from(ppm) / 1e6))
 }
 
 fn prefixed(lead: &str, text: &Option<String>) -> String {

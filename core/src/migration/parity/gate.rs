@@ -11,6 +11,7 @@ use crate::migration::gates::PARITY;
 use crate::migration::gates::objection::{Objection, ppm, would_move};
 use crate::migration::sweep::Sweep;
 use crate::migration::sweep::findings::{Finding, Findings};
+use crate::wording::{list, rounded_duration};
 
 /// A comparison older than this many periods is stale.
 const STALE_PERIODS: u32 = 4;
@@ -80,8 +81,7 @@ impl Parity {
         // If other application values differ too, their objection names all of these keys.
         let are_all_extra = findings.select(|one| !one.is_membership && !one.is_extra_key()).next().is_none();
         if !keys.is_empty() && are_all_extra {
-            let such_as =
-                keys.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
+            let such_as = list(keys.iter().map(|key| format!("{key:?}")), MAX_LISTED_KEYS);
             return Err(Objection::ExtraKeys { store, primary, keys: keys.len(), such_as, moved_ppm });
         }
         let instances = || report.rings.values().flat_map(|ring| &ring.only_secondary.ids);
@@ -111,11 +111,7 @@ impl Parity {
     fn ownership_warning(&self, shared: &Shared, now: Now) -> Option<String> {
         let (_, report) = self.last.as_ref()?;
         let since = self.owners_differ_for(now).filter(|since| *since < shared.grace())?;
-        let moved = 100.0 * report.ownership_delta;
-        Some(format!(
-            "the stores have differed for {} s: if this persists, {moved:.2} % of the ring would move, and the gate \
-             closes",
-            since.as_secs()
-        ))
+        let (since, moved) = (rounded_duration(since), would_move(ppm(report.ownership_delta)));
+        Some(format!("the stores have differed for {since}: if this persists, {moved}, and the gate closes"))
     }
 }

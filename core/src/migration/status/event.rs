@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::kv::StoreName;
 use crate::migration::shared::view::Phase;
 use crate::plural::{count, counted};
+use crate::wording::percent;
 
 /// An event in a migration.
 ///
@@ -315,11 +316,8 @@ impl fmt::Display for MigrationEvent {
             }
             Self::ParityRegained { store } => write!(f, "{store} has all the data that this node has seen"),
             Self::ParityLost { store, ownership_delta } => {
-                write!(
-                    f,
-                    "{store} differs from the primary store: a flip would move {:.2} % of the ring",
-                    100.0 * ownership_delta
-                )
+                let moved = percent(*ownership_delta);
+                write!(f, "{store} differs from the primary store: a flip would move {moved} of the ring")
             }
             Self::OutboxDrained { store } => write!(f, "{store} is reachable again and has all queued writes"),
             Self::ShutdownDrained { left } => {

@@ -7,6 +7,7 @@ use crate::migration::core::MultiCore;
 use crate::migration::gates::evidence::summarize_names;
 use crate::migration::sweep::findings::Finding;
 use crate::plural::counted;
+use crate::wording::list;
 
 /// The kinds of problem that a migration can have. Each has a problem code of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,7 +102,7 @@ impl MultiCore {
         if keys.is_empty() || self.restore.is_running() {
             return None;
         }
-        let named = keys.iter().take(MAX_LISTED_KEYS).map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
+        let named = list(keys.iter().map(|key| format!("{key:?}")), MAX_LISTED_KEYS);
         let (primary, other) = (shared.primary_name(), shared.other_name());
         let text = format!(
             "{other} has {} missing from the primary store {primary} ({named}). If a store was restored from a \

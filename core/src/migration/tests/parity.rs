@@ -296,10 +296,7 @@ fn instances_only_in_the_secondary_close_the_gate_unless_newly_joined() {
     stores.work(&mut bench);
     assert!(gate(&bench).open);
     let warning = gate(&bench).warning.unwrap();
-    assert!(
-        warning.contains("of the ring would move, and the gate closes") && !warning.contains(" 0.00 %"),
-        "{warning}"
-    );
+    assert!(warning.contains("of the ring would move, and the gate closes") && !warning.contains(" 0 %"), "{warning}");
     stores.put(Side::B, "ring", &ring(&["a", "k", "x"], bench.now));
     bench.wait(secs(5));
     stores.work(&mut bench);
@@ -315,7 +312,7 @@ fn instances_only_in_the_secondary_close_the_gate_unless_newly_joined() {
         reason.starts_with("memberlist has 1 instance that consul lacks (\"c\"): a flip would give them "),
         "{reason}"
     );
-    assert!(!reason.contains(" 0.00 %"), "{reason}");
+    assert!(!reason.contains(" 0 %"), "{reason}");
 }
 
 #[test]

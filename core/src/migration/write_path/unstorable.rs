@@ -13,6 +13,7 @@ use crate::migration::gates::objection::Objection;
 use crate::migration::shared::Shared;
 use crate::migration::status::event::MigrationEvent;
 use crate::migration::status::{Gate, MAX_LISTED_KEYS};
+use crate::wording::list;
 
 /// Maximum number of unstorable keys tracked per store. The limit is needed because other writers can create any number
 /// of them. A gate lists only three.
@@ -93,13 +94,8 @@ impl Shared {
         if found.is_empty() {
             return None;
         }
-        let first: Vec<_> =
-            found.iter().take(MAX_LISTED_KEYS).map(|(key, reason)| format!("{key:?} ({reason})")).collect();
-        let more = match found.len().saturating_sub(MAX_LISTED_KEYS) {
-            0 => String::new(),
-            more => format!(", and {more} more"),
-        };
+        let such_as = list(found.iter().map(|(key, reason)| format!("{key:?} ({reason})")), MAX_LISTED_KEYS);
         let store = self.config.kind(side);
-        Some(Objection::UnfitKeys { store, keys: found.len(), such_as: first.join(", ") + &more })
+        Some(Objection::UnfitKeys { store, keys: found.len(), such_as })
     }
 }

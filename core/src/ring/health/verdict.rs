@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-pub use self::summary::{list_names, rounded_duration};
 use crate::clock::Now;
 use crate::ring::{Heartbeat, InstanceState, MemberVerdict, Operation, Placement, RingInstance, Snapshot};
+pub use crate::wording::rounded_duration;
 
 /// Maximum entries in [`RingVerdict::dead`].
 const MAX_LISTED_DEAD: usize = 100;

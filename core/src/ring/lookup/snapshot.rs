@@ -333,7 +333,7 @@ impl Snapshot {
         self.next_health_change
     }
 
-    /// Returns the ring's fingerprint, which ignores heartbeats; see [`Desc::digest`].
+    /// Returns the ring's digest, which ignores heartbeats; see [`Desc::digest`].
     #[must_use]
     pub fn digest(&self) -> u128 {
         self.layout.digest

@@ -2,6 +2,7 @@
 
 use annulus_core::ring::Snapshot;
 use annulus_core::ring::partition::{PartitionFaults, PartitionRing};
+use annulus_core::wording::list;
 
 use super::shared::PartitionRingShared;
 use crate::actors::diagnostics::problem_code::ProblemCode;
@@ -29,14 +30,14 @@ pub(super) fn faults(
         )
     });
     report(ProblemCode::NoActivePartition, none_active);
-    let unserved = list(ring, instances, &faults.unserved).map(|list| {
+    let unserved = describe_partitions(ring, instances, &faults.unserved).map(|list| {
         format!(
             "these ACTIVE partitions have no live owner: {list}. Keys are still written to them, but cannot be read. \
              Start an owner, or make the partitions INACTIVE with `annulus partitions state`"
         )
     });
     report(ProblemCode::PartitionWithoutOwner, unserved);
-    let retained = list(ring, instances, &faults.retained).map(|list| {
+    let retained = describe_partitions(ring, instances, &faults.retained).map(|list| {
         format!(
             "these INACTIVE partitions are past delete_inactive_partition_after, but stay in the ring because of \
              owners that are not running: {list}. Reads of all partitions fail meanwhile. If the owners will not \
@@ -47,16 +48,11 @@ pub(super) fn faults(
 }
 
 /// Lists partitions with their owners, as in `1 (ingester-1 is missing)`. Returns `None` if there are none.
-fn list(ring: &PartitionRing, instances: Option<&Snapshot>, partitions: &[i32]) -> Option<String> {
+fn describe_partitions(ring: &PartitionRing, instances: Option<&Snapshot>, partitions: &[i32]) -> Option<String> {
     let describe = |partition: &i32| {
-        let owners = ring.owner_health(*partition, instances).take(MAX_LISTED);
-        let owners: Vec<String> = owners.map(|(id, health)| format!("{id} is {health}")).collect();
-        format!("{partition} ({})", if owners.is_empty() { "no owners".to_owned() } else { owners.join(", ") })
+        let owners = ring.owner_health(*partition, instances).map(|(id, health)| format!("{id} is {health}"));
+        let owners = list(owners, MAX_LISTED);
+        format!("{partition} ({})", if owners.is_empty() { "no owners" } else { &owners })
     };
-    let listed = partitions.iter().take(MAX_LISTED).map(describe).collect::<Vec<_>>().join(", ");
-    match partitions.len() {
-        0 => None,
-        1..=MAX_LISTED => Some(listed),
-        all => Some(format!("{listed} and {} more", all - MAX_LISTED)),
-    }
+    (!partitions.is_empty()).then(|| list(partitions.iter().map(describe), MAX_LISTED))
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use annulus_core::ring::{Operation, Snapshot};
+use annulus_core::wording::list;
 
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
@@ -33,19 +34,13 @@ impl RingReports {
 
     fn check_idle(&self, ring: &str, snapshot: &Snapshot, events: &EventHub) {
         let serves = |id: &&Arc<str>| snapshot.is_healthy(id, Operation::Write);
-        let mut idle = self.idle.iter().filter(serves);
-        let names: Vec<&str> = idle.by_ref().take(MAX_LISTED_INSTANCES).map(|id| &**id).collect();
+        let names = list(self.idle.iter().filter(serves), MAX_LISTED_INSTANCES);
         if names.is_empty() {
             return events.clear(ProblemCode::OwnsNothing, ring);
         }
-        let more = match idle.count() {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
         let text = format!(
-            "these live instances own no keys: {}{more}. They have no tokens, or other instances hold all of their \
-             tokens. If they were started from copies of one tokens file, give each its own file and restart them",
-            names.join(", ")
+            "these live instances own no keys: {names}. They have no tokens, or other instances hold all of their \
+             tokens. If they were started from copies of one tokens file, give each its own file and restart them"
         );
         events.raise(ProblemCode::OwnsNothing, ring, Severity::Warning, text);
     }

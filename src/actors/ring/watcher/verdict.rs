@@ -4,9 +4,10 @@
 use std::time::{Duration, Instant};
 
 use annulus_core::clock::Now;
-use annulus_core::ring::health::verdict::{RingFault, list_names};
+use annulus_core::ring::health::verdict::RingFault;
 use annulus_core::ring::{MemberVerdict, Snapshot};
 use annulus_core::wire::message::MemberState;
+use annulus_core::wording::list_names;
 
 use super::shared::RingShared;
 use crate::actors::diagnostics::problem_code::ProblemCode;

@@ -10,7 +10,7 @@ use crate::config::parse_duration;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::migration;
-use crate::http::pages::display::{count, date, name, span, visible};
+use crate::http::pages::display::{count, date, exact_millis, name, rounded_millis, visible};
 use crate::http::pages::layout::{csrf_field, may_change, see_other};
 use crate::http::pages::parts::{Tone, badge, form_result, names, snippet, table};
 use crate::http::response::Response;
@@ -86,7 +86,7 @@ fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
                     Step::Commit { next, only: None } => { "All nodes are moving to " strong { (next) } "." },
                     Step::Commit { next, only: Some(only) } => {
                         "Canaries at " strong { (next) } ": " (canaries(only)) ", since " (decided(epoch))
-                        ". The other nodes follow once the canaries have been healthy for " (span(epoch.soak_ms)) "."
+                        ". The other nodes follow once the canaries have been healthy for " (exact_millis(epoch.soak_ms)) "."
                     },
                     Step::Return => {
                         "A node did not complete the step, so all nodes are returning to " strong { (epoch.stage) } "."
@@ -102,10 +102,10 @@ fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
 fn countdown(left: Countdown) -> Markup {
     html! {
         p role="timer" {
-            @if let Some(ms) = left.steady_ms { "If the ring does not change, it is steady in " (span(ms)) ". " }
+            @if let Some(ms) = left.steady_ms { "If the ring does not change, it is steady in " (rounded_millis(ms)) ". " }
             @match left.soak_ms {
-                Some(ms) => { "The soak time ends in " (span(ms)) "." },
-                None => { "The step times out in " (span(left.timeout_ms)) "." },
+                Some(ms) => { "The soak time ends in " (rounded_millis(ms)) "." },
+                None => { "The step times out in " (rounded_millis(left.timeout_ms)) "." },
             }
         }
     }

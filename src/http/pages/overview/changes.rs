@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use crate::actors::diagnostics::history::{Change, Impact, WINDOW};
-use crate::http::pages::display::{ago, count, rfc3339, span};
+use crate::http::pages::display::{ago, count, rfc3339, rounded_duration};
 use crate::http::pages::parts::{self, Tone, message, names};
 use crate::node::Node;
 
@@ -21,7 +21,7 @@ pub(super) fn card(node: &Node) -> Markup {
         }
         @if recent.truncated { p.quiet { "There were too many changes to keep. The log has the earlier ones." } }
         @else if uptime < WINDOW {
-            p.quiet { "This node started " (span(uptime.as_secs() * 1000)) " ago and has no earlier history." }
+            p.quiet { "This node started " (rounded_duration(uptime)) " ago and has no earlier history." }
         }
     };
     parts::card("changes", &format!("Changes in the last {} minutes", WINDOW.as_secs() / 60), &body)

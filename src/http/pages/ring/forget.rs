@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use annulus_core::plural::counted;
 use annulus_core::ring::{Plan, PlannedChange};
+use annulus_core::wording::and_more;
 use maud::{Markup, html};
 
 use crate::http::call::{Call, Form, encode};
@@ -38,7 +39,7 @@ pub(crate) async fn confirmation(call: &Call, ring: &RingHandle, status: &RingSt
                 @for (number, id) in ids.iter().take(MAX_LISTED).enumerate() {
                     @if number > 0 { ", " } strong { (name(id)) }
                 }
-                @if ids.len() > MAX_LISTED { " and " (ids.len() - MAX_LISTED) " more" }
+                (and_more(ids.len().saturating_sub(MAX_LISTED)))
             }
             p {
                 strong { (percent(moved.share_of_primaries)) } " of all keys will get a new primary owner, and "

@@ -6,6 +6,7 @@ use super::{RingFault, RingVerdict, has_too_few_zones, majority, replicas, shard
 use crate::escape::shell_command;
 use crate::plural::count;
 use crate::ring::{InstanceState, Operation, Snapshot};
+use crate::wording::{list_names, percent, rounded_duration};
 
 /// Maximum instances named in a verdict.
 const MAX_NAMED: usize = 3;
@@ -157,36 +158,5 @@ pub(super) fn problem(fault: RingFault, verdict: &RingVerdict, snapshot: &Snapsh
                 count(snapshot.zones(), "zone")
             )
         }
-    }
-}
-
-/// Lists up to `limit` of `total` names, as in `a, b and c` or `a, b and 7 more`.
-#[must_use]
-pub fn list_names<'a>(names: impl Iterator<Item = &'a str>, total: usize, limit: usize) -> String {
-    let named: Vec<&str> = names.take(limit).collect();
-    match named.as_slice() {
-        _ if total > named.len() => format!("{} and {} more", named.join(", "), total - named.len()),
-        [first @ .., last] if !first.is_empty() => format!("{} and {last}", first.join(", ")),
-        _ => named.concat(),
-    }
-}
-
-/// Formats a duration in one unit, rounded down, as in `4 min`.
-#[must_use]
-pub fn rounded_duration(duration: Duration) -> String {
-    match duration.as_secs() {
-        seconds @ 0..120 => format!("{seconds} s"),
-        seconds @ 120..7200 => format!("{} min", seconds / 60),
-        seconds @ 7200..172_800 => format!("{} h", seconds / 3600),
-        seconds => format!("{} days", seconds / 86_400),
-    }
-}
-
-/// Formats a positive share as a percentage. Never rounds down to 0 % or up to 100 %.
-fn percent(share: f64) -> String {
-    match share * 100.0 {
-        whole if whole >= 100.0 => "100 %".to_owned(),
-        small if small < 1.0 => format!("{:.2} %", small.max(0.01)),
-        percent => format!("{:.0} %", percent.min(99.0)),
     }
 }

@@ -99,7 +99,9 @@ fn many_dead_instances_are_counted_and_listed_in_part() {
     let (verdict, faults) = ring.check();
     assert_eq!((verdict.health, verdict.dead_instances, verdict.dead.len()), (Health::Failing, 997, 100));
     assert!(
-        verdict.summary.ends_with("994 more have been dead for at least 24 h. 99 % of writes and 99 % of reads fail.")
+        verdict
+            .summary
+            .ends_with("994 more have been dead for at least 24 h. 99.9 % of writes and 99.9 % of reads fail.")
     );
     assert!(faults[0].1.ends_with("`annulus ring forget --unhealthy r`"), "{faults:?}");
 }

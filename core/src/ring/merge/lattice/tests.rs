@@ -191,7 +191,7 @@ proptest! {
         let (left, right) = updates.split_at(split.index(updates.len()));
         let batch = |updates: &[Desc]| updates.iter().fold(Desc::default(), |sum, update| joined(&sum, update));
         prop_assert_eq!(&joined(&batch(right), &batch(left)), &all);
-        // Equal rings have equal fingerprints.
+        // Equal rings have equal digests.
         prop_assert_eq!(other.digest(), all.digest());
     }
 
