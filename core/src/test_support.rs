@@ -5,4 +5,5 @@
 pub mod fuzz;
 pub mod growth;
 pub mod label_step;
+pub mod seeds;
 pub mod shard_history;

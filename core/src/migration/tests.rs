@@ -5,7 +5,7 @@
 mod backfill;
 mod deletions;
 pub(crate) mod evidence;
-mod fake_stores;
+mod fixtures;
 mod fleet;
 pub(crate) mod map;
 mod mixed;

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+use crate::test_support::seeds::{assert_total, seeds};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -20,7 +21,7 @@ fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
 
 #[test]
 fn every_supported_encoding_gives_the_same_text_up_to_the_limit() {
-    for seed in 0..2000 {
+    for seed in seeds(0..2000) {
         let text = random_text(&mut StdRng::seed_from_u64(seed));
         let marked = format!("{BOM}{text}");
         let (little, big) = (utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes));
@@ -37,7 +38,7 @@ fn every_supported_encoding_gives_the_same_text_up_to_the_limit() {
 fn arbitrary_bytes_are_refused_or_decoded_without_loss() {
     let marks: [&[u8]; 4] = [b"", b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff"];
     let mut accepted = 0;
-    for seed in 0..20_000 {
+    for seed in seeds(0..20_000) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mark = rng.random_range(0..marks.len());
         let byte = |rng: &mut StdRng| b"\0\na{\xc3\xa9\xd8\xdc"[rng.random_range(0..8)];
@@ -52,7 +53,7 @@ fn arbitrary_bytes_are_refused_or_decoded_without_loss() {
         assert_eq!((encoded, text.contains('\0')), (body, false), "seed {seed}");
         accepted += 1;
     }
-    assert!((2000..18_000).contains(&accepted), "{accepted}");
+    assert_total!((2000..18_000).contains(&accepted), "{accepted}");
 }
 
 #[test]

@@ -8,18 +8,17 @@
 //! Two cases are tested elsewhere: the runtime file, which a guided node does not follow (`tests/soak/guided.rs`), and
 //! two clusters that meet at one address and are kept apart by labels (`tests/soak/neighbours.rs`).
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use rand::RngExt as _;
 
 use super::simulation::{Coordinators, Shared, guide, start};
 use super::*;
-use crate::migration::tests::scenarios::{STATIC, config, fleet};
+use crate::migration::tests::scenarios::{STATIC, config, fleet, run_seeds};
 use crate::migration::tests::world::{Fault, RING, Stats, UserOp, World, millis, secs};
 use crate::migration::{MultiConfig, Side};
+use crate::test_support::seeds::assert_total;
 
-static SEEDS: LazyLock<u64> = LazyLock::new(|| if std::env::var_os("ANNULUS_SOAK").is_some() { 200 } else { 40 });
 const NODES: usize = 4;
 
 /// When the flip is ordered. Without faults, the fleet has flipped about twenty seconds later.
@@ -52,16 +51,7 @@ fn run_guided(seed: u64, goal: Stage, fault: Fault, harm: impl FnOnce(&mut World
 }
 
 fn seeds(scenario: &str, run: impl Fn(u64) -> World) -> Stats {
-    let mut all = Stats::default();
-    for seed in 0..*SEEDS {
-        let world = run(seed);
-        let shown: Vec<_> = world.violations.iter().take(4).collect();
-        let count = world.violations.len();
-        assert!(count == 0, "{scenario}, seed {seed}: {count} violations, {shown:#?}");
-        all.add(&world.figures());
-    }
-    println!("{scenario}: {all:?}");
-    all
+    run_seeds(scenario, if std::env::var_os("ANNULUS_SOAK").is_some() { 200 } else { 40 }, run)
 }
 
 /// Injects the same fault into many fleets that are migrating to gossip.
@@ -93,7 +83,8 @@ fn fleet_flips_despite_late_consul_responses() {
             });
         }
     });
-    assert!(all.count("late answer") > 5 * *SEEDS && all.false_left == 0, "{all:?}");
+    assert_total!(all.count("late answer") > 5 * all.runs, "{all:?}");
+    assert_eq!(all.false_left, 0, "{all:?}");
 }
 
 #[test]
@@ -102,7 +93,7 @@ fn a_node_is_cut_off_from_gossip() {
         let (n, at, lasts) = (any(world), random_time(world), world.upto(30_000));
         world.cut_off(n, at, lasts);
     });
-    assert_eq!(all.count("node cut off from gossip"), *SEEDS);
+    assert_eq!(all.count("node cut off from gossip"), all.runs);
 }
 
 #[test]
@@ -116,8 +107,8 @@ fn either_or_both_stores_are_down() {
             (0..NODES).for_each(|n| world.gossip_down(n, at, lasts));
         }
     });
-    assert!(all.count("Consul down") > *SEEDS / 2, "{all:?}");
-    assert!(all.count("refused by a store that is down") > 5 * *SEEDS, "{all:?}");
+    assert_total!(all.count("Consul down") > all.runs / 2, "{all:?}");
+    assert_total!(all.count("refused by a store that is down") > 5 * all.runs, "{all:?}");
 }
 
 #[test]
@@ -126,7 +117,7 @@ fn gossip_is_split_in_half() {
         let (at, lasts) = (random_time(world), secs(1) + world.upto(25_000));
         world.split(at, lasts);
     });
-    assert_eq!(all.count("gossip split in half"), *SEEDS);
+    assert_eq!(all.count("gossip split in half"), all.runs);
 }
 
 #[test]
@@ -141,7 +132,7 @@ fn every_node_restarts_in_every_phase() {
             }
         }
     });
-    assert_eq!(all.count("process killed"), 4 * NODES as u64 * *SEEDS);
+    assert_eq!(all.count("process killed"), 4 * NODES as u64 * all.runs);
 }
 
 #[test]
@@ -190,7 +181,7 @@ fn fleet_flips_despite_conflicting_orders_from_a_second_leader() {
             });
         }
     });
-    assert!(all.count("order of another one who leads") > *SEEDS, "{all:?}");
+    assert_total!(all.count("order of another one who leads") > all.runs, "{all:?}");
 }
 
 #[test]
@@ -219,7 +210,7 @@ fn fleet_flips_despite_a_consul_snapshot_restore() {
             });
         });
     });
-    assert_eq!(all.count("snapshot restored") + all.count("index reset"), *SEEDS);
+    assert_eq!(all.count("snapshot restored") + all.count("index reset"), all.runs);
 }
 
 #[test]
@@ -231,7 +222,7 @@ fn fleet_flips_despite_watches_losing_their_position() {
             guides.borrow_mut().members[n].deaf_until = world.at + lasts;
         });
     });
-    assert_eq!(all.count("watches that lost their place"), *SEEDS);
+    assert_eq!(all.count("watches that lost their place"), all.runs);
 }
 
 #[test]
@@ -250,7 +241,7 @@ fn fleet_flips_when_the_leader_is_killed_at_any_decision() {
         // Going from Wired to Flipped takes ten decisions.
         guides.borrow_mut().deadly = Some(1 + seed % 10);
     });
-    assert!(all.count("leader killed over a decision") > *SEEDS * 9 / 10, "{all:?}");
+    assert_total!(all.count("leader killed over a decision") > all.runs * 9 / 10, "{all:?}");
 }
 
 #[test]
@@ -260,7 +251,7 @@ fn fleet_finishes_when_the_leader_is_killed_at_any_seal_or_finish_decision() {
         // steps.
         run_guided(seed, Stage::Clean, Fault::None, |_, guides| guides.borrow_mut().deadly = Some(11 + seed % 7))
     });
-    assert_eq!(all.count("leader killed over a decision"), *SEEDS, "{all:?}");
+    assert_eq!(all.count("leader killed over a decision"), all.runs, "{all:?}");
 }
 
 #[test]
@@ -277,7 +268,7 @@ fn fleet_flips_despite_a_rolling_restart_during_the_canary_soak() {
             }
         })
     });
-    assert_eq!(all.count("process killed"), NODES as u64 * *SEEDS);
+    assert_eq!(all.count("process killed"), NODES as u64 * all.runs);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use rand::RngExt;
 use super::model::{World, secs};
 use super::{STAGES, reasons};
 use crate::inspect::{Stage, Verdict};
+use crate::test_support::seeds::seeds;
 
 /// Returns a healthy fleet with random size, timing and clock error.
 fn random_fleet(seed: u64) -> (World, Stage) {
@@ -20,7 +21,7 @@ fn random_fleet(seed: u64) -> (World, Stage) {
 
 #[test]
 fn healthy_fleet_is_always_safe() {
-    for seed in 0..210 {
+    for seed in seeds(0..210) {
         let report = random_fleet(seed).0.inspect();
         assert_eq!(report.verdict, Verdict::Safe, "seed {seed}: {}", reasons(&report));
     }
@@ -28,7 +29,7 @@ fn healthy_fleet_is_always_safe() {
 
 #[test]
 fn instances_that_join_and_leave_close_no_gate() {
-    for seed in 0..210 {
+    for seed in seeds(0..210) {
         let (mut world, stage) = random_fleet(seed);
         let stable = world.members.len();
         let inspection = world.inspect_during(|world, _| {
@@ -46,7 +47,7 @@ fn instances_that_join_and_leave_close_no_gate() {
 
 #[test]
 fn process_at_another_stage_is_never_safe_from_the_flip_on() {
-    for seed in 0..210 {
+    for seed in seeds(0..210) {
         let (mut world, stage) = random_fleet(seed);
         let other = STAGES[world.rng.random_range(0..STAGES.len())];
         let is_given = stage < Stage::Dual || world.rng.random_bool(0.5);
@@ -61,7 +62,7 @@ fn process_at_another_stage_is_never_safe_from_the_flip_on() {
 
 #[test]
 fn missing_evidence_is_never_safe() {
-    for seed in 0..300 {
+    for seed in seeds(0..300) {
         let (mut world, stage) = random_fleet(seed);
         let (gap, url) = (world.rng.random_range(0..8), world.members[0].url());
         match gap {

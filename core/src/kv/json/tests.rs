@@ -7,6 +7,7 @@ use super::*;
 use crate::clock::Now;
 use crate::kv::types::lww_map::JsonEdit;
 use crate::kv::{Codec, LwwMap, Mergeable, Value};
+use crate::test_support::seeds::{assert_total, seeds};
 
 /// Returns a JSON text with unsorted and duplicate keys.
 fn random_text(rng: &mut StdRng, depth: u32) -> String {
@@ -33,7 +34,7 @@ fn random_text(rng: &mut StdRng, depth: u32) -> String {
 #[test]
 fn an_encoded_map_cannot_be_told_from_a_map_of_trees() {
     let (now, codec) = (Now::read(), LwwMap::<Json>::codec());
-    for seed in 0..1000 {
+    for seed in seeds(0..1000) {
         let text = format!("[{}]", random_text(&mut StdRng::seed_from_u64(seed), 3));
         check(&text).unwrap();
         let (mut trees, mut edited) = (LwwMap::new(), LwwMap::new());
@@ -53,7 +54,7 @@ fn an_encoded_map_cannot_be_told_from_a_map_of_trees() {
 #[test]
 fn damaged_cbor_is_accepted_and_refused_as_by_the_decoder_of_trees() {
     let (now, codec, mut accepted) = (Now::read(), LwwMap::<Json>::codec(), 0);
-    for seed in 0..5000 {
+    for seed in seeds(0..5000) {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut map = LwwMap::new();
         map.insert(now, "a", serde_json::from_str::<Json>(&random_text(&mut rng, 2)).unwrap());
@@ -64,7 +65,7 @@ fn damaged_cbor_is_accepted_and_refused_as_by_the_decoder_of_trees() {
         assert_eq!(codec.decode(&bytes).ok().map(|map| codec.encode(&map).unwrap()), expected, "seed {seed}");
         accepted += usize::from(expected.is_some());
     }
-    assert!((500..4500).contains(&accepted), "{accepted}");
+    assert_total!((500..4500).contains(&accepted), "{accepted}");
 }
 
 #[test]

@@ -17,6 +17,7 @@ use crate::migration::{
 use crate::ring::InstanceState::{self, Active, Leaving, Left};
 use crate::ring::partition::{PartitionOwner, PartitionRingDesc};
 use crate::ring::{Desc, Instance};
+use crate::test_support::seeds::seeds;
 
 const KEY: &str = "ring";
 const TIMEOUT: u64 = 60;
@@ -323,7 +324,7 @@ fn a_deleted_partition_owner_disappears_too() {
 
 #[test]
 fn with_mirroring_off_a_watch_always_equals_the_primary_despite_stale_answers() {
-    for seed in 0..200 {
+    for seed in seeds(0..200) {
         let (mut node, mut rng) = (Fixture::new(false), SmallRng::seed_from_u64(seed));
         let mut history = vec![node.stores[0].clone()];
         for step in 0..60 {

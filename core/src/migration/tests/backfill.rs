@@ -1,9 +1,10 @@
 //! Backfill, including into a secondary that accepts writes but does not keep them.
 
 use super::super::*;
-use super::fake_stores::{Stores, closed, compare_until_settled, mirroring, ring, task};
+use super::fixtures::{closed, compare_until_settled, mirroring, ring, task};
 use super::map::Map;
 use super::rules::Harness;
+use super::stores::Stores;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
@@ -27,8 +28,8 @@ fn verified(bench: &Harness) -> bool {
 /// Turns mirroring on and runs the backfill between these stores.
 fn backfilled(stores: &mut Stores) -> Harness {
     let mut bench = Harness::comparing(MultiConfig::default(), Now::read());
-    for (key, value) in &stores.0[Side::A.index()] {
-        bench.input(Input::Delivered { key: key.as_str().into(), side: Side::A, value: Some(value.clone()) });
+    for (key, value) in &stores[Side::A] {
+        bench.input(Input::Delivered { key: key.clone(), side: Side::A, value: Some(value.clone()) });
     }
     bench.input(Input::Members(super::evidence::mirroring_peers(["a", "k", "x"])));
     bench.runtime(mirror(true));
@@ -38,7 +39,7 @@ fn backfilled(stores: &mut Stores) -> Harness {
 
 #[test]
 fn backfill_does_not_wait_for_tombstones_or_empty_values_the_secondary_drops() {
-    let mut stores = Stores(Default::default(), Some(Side::B));
+    let mut stores = Stores { drops_tombstones: Some(Side::B), ..Stores::default() };
     stores.put(Side::A, "ring", &ring(&["a", "k"], Now::read()));
     stores.put(Side::A, "empty", &Map::default().value());
     stores.put(Side::A, "tombstones", &Map::one("gone", 2, None).value());
@@ -49,7 +50,7 @@ fn backfill_does_not_wait_for_tombstones_or_empty_values_the_secondary_drops() {
     assert!(closed(&bench).is_empty(), "{:?}", closed(&bench));
     let report = bench.core.status(bench.now).parity.unwrap();
     assert!(report.equal && report.secondary_has_all, "{report:?}");
-    assert_eq!(stores.0[Side::B.index()].keys().collect::<Vec<_>>(), ["ring", "some"]);
+    assert_eq!(stores[Side::B].keys().map(|key| &**key).collect::<Vec<_>>(), ["ring", "some"]);
     // Later comparisons do not restart the backfill either.
     compare_until_settled(&mut bench, &mut stores);
     assert!(closed(&bench).is_empty() && bench.core.outbox_len() == 0);
@@ -62,14 +63,14 @@ fn backfill_copies_a_tombstone_for_an_entry_live_in_the_secondary() {
     stores.put(Side::B, "map", &live("gone", 1));
     let bench = backfilled(&mut stores);
     assert!(verified(&bench));
-    assert_eq!(Map::of(&stores.0[Side::B.index()]["map"]), Map::of(&with_tombstone("gone")));
+    assert_eq!(Map::of(&stores[Side::B]["map"]), Map::of(&with_tombstone("gone")));
 
     // The same holds for a tombstone that removes an entry and is then not kept.
-    let mut stores = Stores(Default::default(), Some(Side::B));
+    let mut stores = Stores { drops_tombstones: Some(Side::B), ..Stores::default() };
     stores.put(Side::A, "map", &with_tombstone("gone"));
     stores.put(Side::B, "map", &live("gone", 1));
     assert!(verified(&backfilled(&mut stores)));
-    assert_eq!(Map::of(&stores.0[Side::B.index()]["map"]), Map::of(&live("here", 1)));
+    assert_eq!(Map::of(&stores[Side::B]["map"]), Map::of(&live("here", 1)));
 }
 
 #[test]
@@ -111,7 +112,7 @@ fn write_acknowledged_but_not_stored_is_resent_with_backoff() {
 #[test]
 fn left_instances_dropped_by_the_old_store_do_not_block_rollback() {
     let (mut bench, mut stores) = mirroring(false);
-    stores.1 = Some(Side::A);
+    stores.drops_tombstones = Some(Side::A);
     bench.runtime(super::world::to(StoreKind::Memberlist));
     stores.work(&mut bench);
     assert_eq!(bench.view().primary, Side::B);
@@ -131,7 +132,7 @@ fn left_instances_dropped_by_the_old_store_do_not_block_rollback() {
     }
     assert!(verified(&bench));
     assert_eq!(bench.core.rollback(bench.now), Rollback::Safe);
-    assert_eq!(stores.0[Side::A.index()]["ring"].downcast_ref::<Desc>().unwrap().instances.len(), 2);
+    assert_eq!(stores[Side::A]["ring"].downcast_ref::<Desc>().unwrap().instances.len(), 2);
 }
 
 fn seen(found: Option<&Map>, wanted: &Map) -> Option<Vec<String>> {

@@ -10,16 +10,16 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::super::*;
 use super::map::Map;
 use super::rules::Harness;
+use super::stores::{Stores, unavailable};
 use super::world::{millis, mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind};
+use crate::test_support::seeds::{assert_total, seeds};
 
 const NODES: usize = 4;
 
 /// The number of keys. Some are written and kept, others written and deleted.
 const KEYS: usize = 12;
-
-type Contents = BTreeMap<Arc<str>, Map>;
 
 enum SimEvent {
     Input(usize, Input),
@@ -45,7 +45,7 @@ struct Simulation {
     order: u64,
     cores: Vec<MultiCore>,
     ticks: Vec<Option<Duration>>,
-    stores: [Contents; 2],
+    stores: Stores,
     up: [bool; 2],
     ops: BTreeMap<OpId, (usize, Arc<str>, UserOp)>,
     unanswered: BTreeSet<OpId>,
@@ -74,7 +74,7 @@ impl Simulation {
             order: 0,
             cores: (0..NODES as u64).map(|n| MultiCore::new(config(n), start)).collect(),
             ticks: vec![None; NODES],
-            stores: Default::default(),
+            stores: Stores::default(),
             up: [true, true],
             ops: BTreeMap::new(),
             unanswered: BTreeSet::new(),
@@ -155,7 +155,7 @@ impl Simulation {
                     self.input(n, Input::Tick);
                 }
                 SimEvent::Task(n, id, side, task) => {
-                    let result = self.perform(side, task);
+                    let result = self.perform(side, &task);
                     let delay = millis(self.rng.random_range(1..40));
                     self.push(delay, SimEvent::Input(n, Input::TaskDone { id, result }));
                 }
@@ -172,15 +172,15 @@ impl Simulation {
 
     fn check_available(&self, side: Side) -> Result<(), StoreError> {
         let store = if side == Side::A { StoreKind::Consul } else { StoreKind::Etcd };
-        if self.up[side.index()] { Ok(()) } else { Err(StoreError::Unavailable { store, reason: "down".into() }) }
+        if self.up[side.index()] { Ok(()) } else { Err(unavailable(store)) }
     }
 
     fn operate(&mut self, id: OpId, side: Side) -> Result<OpEffect, StoreError> {
         self.check_available(side)?;
         let (n, key, want) = self.ops[&id].clone();
         if want == UserOp::Delete {
-            if let Some(seen) = self.stores[side.index()].remove(&key) {
-                self.input(n, Input::Intent { id, delta: seen.value() });
+            if let Some(seen) = self.stores[side].remove(&key) {
+                self.input(n, Input::Intent { id, delta: seen });
             }
             if self.rng.random_bool(0.3) {
                 self.lost.insert(id);
@@ -190,38 +190,19 @@ impl Simulation {
         }
         let stamp = u64::try_from(self.at.as_micros()).unwrap();
         let delta = Map::one(&format!("node-{n}"), stamp, Some(stamp));
-        self.stores[side.index()].entry(key).or_default().merge(&delta);
+        self.stores.answer(side, &Task::Join { key, delta: delta.value() }, self.start + self.at);
         Ok(OpEffect::Written(delta.value()))
     }
 
-    fn perform(&mut self, side: Side, task: Task) -> Result<TaskResult, StoreError> {
+    fn perform(&mut self, side: Side, task: &Task) -> Result<TaskResult, StoreError> {
         self.check_available(side)?;
-        let elsewhere = self.up[side.other().index()].then(|| self.stores[side.other().index()].clone());
-        let store = &mut self.stores[side.index()];
-        Ok(match task {
-            Task::Get { key } => TaskResult::Value(store.get(&key).map(Map::value)),
-            Task::Exists { key } => TaskResult::Exists(store.contains_key(&key)),
-            Task::List { prefix } => {
-                TaskResult::Keys(store.keys().filter(|key| key.starts_with(&prefix)).map(ToString::to_string).collect())
+        if let Task::Join { key, .. } = task {
+            let gone = self.up[side.other().index()] && self.stores.sides.iter().all(|store| !store.contains_key(key));
+            if gone && !self.creates {
+                return Err(StoreError::Absent { key: key.to_string() });
             }
-            Task::Delete { key } => {
-                store.remove(&key);
-                TaskResult::Done
-            }
-            Task::Restore { key, value } => {
-                store.entry(key).or_default().merge(Map::of(&value));
-                TaskResult::Done
-            }
-            Task::Join { key, delta } => {
-                let gone = elsewhere.is_some_and(|elsewhere| !elsewhere.contains_key(&key));
-                if !self.creates && gone && !store.contains_key(&key) {
-                    return Err(StoreError::Absent { key: key.to_string() });
-                }
-                store.entry(key).or_default().merge(Map::of(&delta));
-                TaskResult::Done
-            }
-            other => panic!("rings need no {other:?}"),
-        })
+        }
+        Ok(self.stores.answer(side, task, self.start + self.at))
     }
 
     /// Writes keys and deletes half of them from another node, while the secondary goes down and up.
@@ -261,7 +242,7 @@ impl Simulation {
         let mut wrong = Vec::new();
         let wants: BTreeMap<_, _> = self.ops.values().map(|(_, key, want)| (key.clone(), *want)).collect();
         for (key, want) in wants {
-            for (store, kind) in self.stores.iter().zip(["consul", "etcd"]) {
+            for (store, kind) in self.stores.sides.iter().zip(["consul", "etcd"]) {
                 if store.contains_key(&key) != (want == UserOp::Put) {
                     wrong.push(format!("{key} in {kind}: {}", if want == UserOp::Put { "lost" } else { "came back" }));
                 }
@@ -290,14 +271,14 @@ impl Simulation {
 #[test]
 fn deleted_keys_stay_deleted_through_a_migration_and_other_keys_reach_both_stores() {
     let (mut left, mut lost) = (0, 0);
-    for seed in 0..60 {
+    for seed in seeds(0..60) {
         let moves = Simulation::migrate_and_roll_back(seed, false);
         assert_eq!(moves.violations(), Vec::<String>::new(), "seed {seed}");
         left += moves.left;
         lost += moves.lost.len();
     }
-    assert!(lost > 0, "no deletion ever timed out");
-    assert!(left > 0, "no write was ever queued for a deleted key");
+    assert_total!(lost > 0, "no deletion ever timed out");
+    assert_total!(left > 0, "no write was ever queued for a deleted key");
 }
 
 #[test]

@@ -1,8 +1,9 @@
 //! Tests the gates that depend on observing other nodes, and the fleet-wide verdict on whether a flip is safe.
 
 use super::super::*;
-use super::fake_stores::{Stores, report, task};
+use super::fixtures::{report, task};
 use super::rules::Harness;
+use super::stores::Stores;
 use super::world::{mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
@@ -84,7 +85,7 @@ impl Scenario {
     }
 
     fn write(&mut self, side: Side, id: &str, state: InstanceState) {
-        let stored = self.stores.0[side.index()].get("ring").and_then(|value| value.downcast_ref::<Desc>());
+        let stored = self.stores[side].get("ring").and_then(|value| value.downcast_ref::<Desc>());
         let (mut ring, number) = (stored.cloned().unwrap_or_default(), id.as_bytes()[0]);
         let instance = Instance {
             addr: format!("10.0.0.{number}:1").into(),
@@ -109,7 +110,7 @@ impl Scenario {
                     }
                 }
                 let side = self.bench.view().primary;
-                let value = self.stores.0[side.index()].get("ring").cloned();
+                let value = self.stores[side].get("ring").cloned();
                 self.input(Input::Delivered { key: "ring".into(), side, value });
             }
             self.input(Input::Tick);
@@ -161,7 +162,7 @@ fn copies_by_this_node_are_no_evidence() {
     for _ in 0..10 {
         scenario.run(10);
         // The secondary loses the ring, and this node copies it again with fresh heartbeats.
-        scenario.stores.0[Side::B.index()].clear();
+        scenario.stores[Side::B].clear();
         assert!(scenario.reason("heartbeats").ends_with(": c"), "{}", scenario.reason("heartbeats"));
     }
 }
@@ -247,7 +248,7 @@ fn mirrored_writes_replace_samples_of_a_server_and_still_reveal_a_stalled_instan
         scenario.reads = 0;
         for _ in 0..60 {
             if writes {
-                let ring = scenario.stores.0[Side::A.index()]["ring"].downcast_ref::<Desc>().unwrap();
+                let ring = scenario.stores[Side::A]["ring"].downcast_ref::<Desc>().unwrap();
                 let instances = [("a".into(), ring.instances["a"].clone())].into_iter().collect();
                 let delta = Value::new(Desc { instances, ..Desc::default() });
                 scenario.bench.op(OpKind::Join(delta.clone()));

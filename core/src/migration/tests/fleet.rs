@@ -8,6 +8,7 @@ use super::map::Map;
 use super::scenarios::{STATIC, fleet};
 use super::world::{Fault, RING, UserOp, World, millis, mirror, secs, to};
 use crate::kv::StoreKind::{Consul, Memberlist};
+use crate::test_support::seeds::{assert_total, seeds};
 
 /// Fails with the seed and the first violations.
 fn assert_clean(world: &World, what: &str, seed: u64) {
@@ -74,7 +75,7 @@ pub(super) fn migration(seed: u64, fault: Fault) -> World {
 #[test]
 fn fleet_migrates_under_faults_without_losing_an_acknowledged_write() {
     let (mut late, mut flips, mut failed, mut acked) = (0, 0, 0, 0);
-    for seed in 0..240 {
+    for seed in seeds(0..240) {
         let world = migration(seed, Fault::None);
         assert_clean(&world, "migration", seed);
         late += world.tally.count("late answer");
@@ -88,7 +89,7 @@ fn fleet_migrates_under_faults_without_losing_an_acknowledged_write() {
         }
     }
     // Check that the faults occurred.
-    assert!(late > 500 && flips > 900 && failed > 1000 && acked > 50_000, "{late} {flips} {failed} {acked}");
+    assert_total!(late > 500 && flips > 900 && failed > 1000 && acked > 50_000, "{late} {flips} {failed} {acked}");
 }
 
 /// Runs a flip with the mirror off. Data then reaches gossip only because each node carries over its known values when
@@ -111,7 +112,7 @@ pub(super) fn plain_swap(seed: u64, fault: Fault) -> World {
 
 #[test]
 fn flip_without_mirroring_carries_over_known_keys() {
-    for seed in 0..60 {
+    for seed in seeds(0..60) {
         let world = plain_swap(seed, Fault::None);
         assert_clean(&world, "plain swap", seed);
         for n in 0..4 {
@@ -141,7 +142,7 @@ fn heartbeats_stay_fresh_in_gossip_while_consul_is_down_for_two_minutes() {
 
 #[test]
 fn a_dead_secondary_never_delays_or_fails_a_write() {
-    for seed in 0..20 {
+    for seed in seeds(0..20) {
         let mut world = fleet(seed, 3, Fault::None);
         world.late_permille = 0;
         world.run_until(secs(15));
@@ -164,7 +165,7 @@ fn a_dead_secondary_never_delays_or_fails_a_write() {
 
 #[test]
 fn flip_to_a_dead_store_stays_pending_with_a_reason_and_keeps_serving() {
-    for seed in 0..20 {
+    for seed in seeds(0..20) {
         let mut world = fleet(seed, 3, Fault::None);
         world.late_permille = 0;
         world.run_until(secs(20));
@@ -185,7 +186,7 @@ fn flip_to_a_dead_store_stays_pending_with_a_reason_and_keeps_serving() {
 
 #[test]
 fn migration_survives_actor_crashes_in_every_phase() {
-    for seed in 0..12 {
+    for seed in seeds(0..12) {
         let mut world = fleet(seed, 4, Fault::None);
         world.plan(secs(20), |world| world.runtime_all(mirror(true)));
         world.plan(secs(40), |world| world.runtime_all(to(Memberlist)));
@@ -209,7 +210,7 @@ fn migration_survives_actor_crashes_in_every_phase() {
 
 #[test]
 fn a_deletion_is_mirrored() {
-    for seed in 0..20 {
+    for seed in seeds(0..20) {
         let mut world = fleet(seed, 4, Fault::None);
         world.late_permille = 0;
         world.put(2, "collectors/old", "entry");
@@ -238,7 +239,7 @@ fn a_deletion_is_mirrored() {
 
 #[test]
 fn a_node_that_starts_late_waits_for_the_runtime_configuration() {
-    for seed in 0..10 {
+    for seed in seeds(0..10) {
         let mut world = fleet(seed, 3, Fault::None);
         world.plan(secs(15), |world| world.runtime_all(mirror(true)));
         world.plan(secs(30), |world| world.runtime_all(to(Memberlist)));
@@ -262,7 +263,7 @@ fn a_node_that_starts_late_waits_for_the_runtime_configuration() {
 
 #[test]
 fn a_graceful_restart_of_every_node_in_the_dual_phase_leaves_nothing_behind() {
-    for seed in 0..10 {
+    for seed in seeds(0..10) {
         let mut world = fleet(seed, 3, Fault::None);
         world.late_permille = 0;
         world.plan(secs(15), |world| world.runtime_all(mirror(true)));

@@ -7,7 +7,7 @@
 //! - `process`: starting and stopping nodes, and their instances
 //! - `writes`: ring writes of each kind of node
 //! - `wired`: the actors around a [`MultiCore`]
-//! - `stores`: the central store and gossip
+//! - `network`: access to the central store and gossip
 //! - `churn`: random rollouts, scaling and faults
 //! - `agreement`, `soundness`, `crash`: the properties
 //!
@@ -17,13 +17,13 @@
 mod agreement;
 mod churn;
 mod crash;
+mod network;
 mod process;
 mod soundness;
-mod stores;
 mod wired;
 mod writes;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,15 +32,19 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::process::{Kind, Node, Process, Spec};
-use self::stores::Central;
+use super::stores::{Central, Keys, Replica, read};
 use super::world::{RING, Stats, millis, secs};
 use crate::clock::Now;
 use crate::kv::StoreKind;
 use crate::migration::{RuntimeMulti, Side};
 use crate::ring::{Desc, InstanceState};
+use crate::test_support::seeds::{replayed, seeds};
 
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(4);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The number of recent rings, including the current one, that are kept for stale reads and snapshot restores.
+const HISTORY: usize = 13;
 
 type Event = Box<dyn FnOnce(&mut Fleet)>;
 
@@ -56,7 +60,12 @@ struct Fleet {
     /// A counter for event order and for IDs.
     serial: u64,
     nodes: Vec<Node>,
-    central: Central,
+    central: Central<Desc>,
+    central_kind: StoreKind,
+    /// Whether some responses of the central store are late or stale.
+    central_slow: bool,
+    /// The instances that a wipe or restore removed, changed or brought back.
+    set_back: BTreeSet<Arc<str>>,
     /// The runtime file that starting nodes read.
     file: RuntimeMulti,
     /// Whether Annulus nodes with both stores (`Kind::Wired`) write tombstones to the central store.
@@ -68,23 +77,14 @@ struct Fleet {
     trace: Option<BTreeMap<String, String>>,
 }
 
-/// Returns the seeds on which to check a property: `short` seeds in a normal test run, and 5,000 in a soak. Set
-/// `ANNULUS_SEED` to select a range such as `100..200`, or one seed to trace.
-fn seeds(short: u64) -> Range<u64> {
-    let Ok(seeds) = std::env::var("ANNULUS_SEED") else {
-        return 0..if std::env::var_os("ANNULUS_SOAK").is_some() { 5000 } else { short };
-    };
-    match seeds.split_once("..") {
-        Some((first, end)) => first.parse().unwrap()..end.parse().unwrap(),
-        None => seeds.parse().map(|seed| seed..seed + 1).unwrap(),
-    }
-}
-
-/// Checks a property on each seed, prints the totals and returns them. Fails if any seed has a violation.
-fn check(name: &str, seeds: Range<u64>, property: impl Fn(u64, &mut Stats) -> Result<(), String>) -> Stats {
-    let (mut tally, count) = (Stats::default(), seeds.end - seeds.start);
-    let failed: Vec<_> =
-        seeds.filter_map(|seed| property(seed, &mut tally).err().map(|why| format!("seed {seed}: {why}"))).collect();
+/// Checks a property on `short` seeds, or on 5,000 in a soak, and returns the totals. Fails if any seed has a violation.
+fn check(name: &str, short: u64, property: impl Fn(u64, &mut Stats) -> Result<(), String>) -> Stats {
+    let seeds: Vec<_> = seeds(0..if std::env::var_os("ANNULUS_SOAK").is_some() { 5000 } else { short }).collect();
+    let (mut tally, count) = (Stats::default(), seeds.len());
+    let failed: Vec<_> = seeds
+        .into_iter()
+        .filter_map(|seed| property(seed, &mut tally).err().map(|why| format!("seed {seed}: {why}")))
+        .collect();
     println!("{name}: {} of {count} seeds failed; {:#?}", failed.len(), tally.faults);
     assert!(failed.is_empty(), "{}", failed.join("\n"));
     tally
@@ -117,11 +117,14 @@ impl Fleet {
             queue: BTreeMap::new(),
             serial: 0,
             nodes: Vec::new(),
-            central: Central::new(kind),
+            central: Central::new(HISTORY),
+            central_kind: kind,
+            central_slow: false,
+            set_back: BTreeSet::new(),
             file: RuntimeMulti::default(),
             frozen: false,
             tally: Stats::default(),
-            trace: std::env::var("ANNULUS_SEED").is_ok_and(|seeds| !seeds.contains("..")).then(BTreeMap::new),
+            trace: replayed().is_some_and(|seeds| seeds == (seed..seed + 1)).then(BTreeMap::new),
         }
     }
 
@@ -179,9 +182,9 @@ impl Fleet {
     /// Prints the entries that have changed in any store or reader, if the run is traced.
     fn trace_rings(&mut self) {
         let Some(mut printed) = self.trace.take() else { return };
-        let mut rings = vec![("central".to_owned(), self.central.ring.as_ref())];
+        let mut rings = vec![("central".to_owned(), self.central.keys.get(RING))];
         for (n, process) in self.running() {
-            rings.push((format!("gossip of {n}"), process.replica.as_ref()));
+            rings.push((format!("gossip of {n}"), self.stored(n, Side::B)));
             let name = format!("watch of {n}");
             rings.extend(process.wired.as_ref().map(|wired| (name, wired.shown.as_ref())));
         }
@@ -216,10 +219,11 @@ impl Fleet {
 
     /// Returns the ring that node `n` would read from `side`.
     fn stored(&self, n: usize, side: Side) -> Option<&Desc> {
-        match side {
-            Side::A => self.central.ring.as_ref(),
-            Side::B => self.nodes[n].process.as_ref()?.replica.as_ref(),
-        }
+        self.contents(n, side).get(RING).filter(|_| side == Side::A || self.nodes[n].process.is_some())
+    }
+
+    fn contents(&self, n: usize, side: Side) -> &Keys<Desc> {
+        if side == Side::A { &self.central.keys } else { &self.nodes[n].replica.keys }
     }
 
     /// Returns the ring that node `n` uses for lookups.
@@ -233,7 +237,7 @@ impl Fleet {
 
     /// Changes the runtime file. Each running node reloads it within `skew` milliseconds.
     fn set_file(&mut self, primary: Side, mirror: bool, skew: u64) {
-        let kind = if primary == Side::A { self.central.kind } else { StoreKind::Memberlist };
+        let kind = if primary == Side::A { self.central_kind } else { StoreKind::Memberlist };
         self.file = RuntimeMulti { primary: Some(kind), mirror_enabled: Some(mirror) };
         let action = match (primary, mirror) {
             (Side::A, false) => "runtime file: central store",

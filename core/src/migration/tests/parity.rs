@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use super::super::*;
-use super::fake_stores::{Stores, closed, compare_until_settled, mirroring, report, ring, task};
+use super::fixtures::{closed, compare_until_settled, mirroring, report, ring, task};
 use super::map::Map;
 use super::rules::Harness;
+use super::stores::Stores;
 use super::world::{mirror, secs, to};
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::MigrationFault;
@@ -63,7 +64,7 @@ fn instance_with_a_future_timestamp_is_reported_closes_the_gate_and_is_not_copie
         !parity.open && parity.reason.contains("future timestamps") && parity.reason.contains("fast"),
         "{parity:?}"
     );
-    let there = stores.0[Side::B.index()]["ring"].downcast_ref::<Desc>().unwrap();
+    let there = stores[Side::B]["ring"].downcast_ref::<Desc>().unwrap();
     assert!(!there.instances.contains_key("fast"));
 }
 
@@ -188,21 +189,21 @@ fn data_lost_by_the_secondary_is_recopied_from_the_primary() {
     // Simulate restoring a snapshot of the secondary: first the keys are gone, then they hold older values, in which an
     // instance is missing.
     for (ring_there, map_there) in [(None, None), (Some(ring(&["a", "k"], bench.now)), Some(Map::default().value()))] {
-        stores.0[Side::B.index()].clear();
+        stores[Side::B].clear();
         for (key, there) in [("ring", ring_there), ("map", map_there)] {
             if let Some(there) = there {
                 stores.put(Side::B, key, &there);
             }
         }
         (0..3).for_each(|_| compare_until_settled(&mut bench, &mut stores));
-        let there = &stores.0[Side::B.index()];
+        let there = &stores[Side::B];
         assert_eq!(there["ring"].downcast_ref::<Desc>().unwrap().live().count(), 3);
         assert_eq!(Map::of(&there["map"]), Map::of(&once));
     }
     // Keys that the primary no longer has are not restored from memory.
-    stores.0.iter_mut().for_each(|store| drop(store.remove("map")));
+    stores.sides.iter_mut().for_each(|store| drop(store.remove("map")));
     compare_until_settled(&mut bench, &mut stores);
-    assert!(!stores.0[Side::B.index()].contains_key("map"));
+    assert!(!stores[Side::B].contains_key("map"));
 }
 
 #[test]
@@ -216,13 +217,13 @@ fn key_deleted_by_another_node_blocks_neither_gates_nor_the_flip() {
     stores.work(&mut bench);
     compare_until_settled(&mut bench, &mut stores);
     assert!(closed(&bench).is_empty());
-    stores.0.iter_mut().for_each(|store| drop(store.remove("map")));
+    stores.sides.iter_mut().for_each(|store| drop(store.remove("map")));
     compare_until_settled(&mut bench, &mut stores);
     assert!(closed(&bench).is_empty(), "{:?}", bench.core.gates(bench.now));
     bench.runtime(to(StoreKind::Memberlist));
     stores.work(&mut bench);
     assert_eq!(bench.view().primary, Side::B);
-    assert!(!stores.0[Side::B.index()].contains_key("map"));
+    assert!(!stores[Side::B].contains_key("map"));
 }
 
 /// Runs until this key is requested from the primary, and leaves that request pending.
@@ -358,10 +359,10 @@ fn keys_only_in_the_secondary_close_the_gate_and_are_restored_on_request() {
     let reason = |bench: &Harness| bench.core.gates(bench.now).iter().find(|gate| !gate.open).unwrap().reason.clone();
     assert!(reason(&bench).starts_with("memberlist has 1 key that consul lacks (\"lost\")"), "{}", reason(&bench));
     assert_eq!(problems(&bench).iter().map(|one| one.code).collect::<Vec<_>>(), [MigrationFault::OnlyInOtherStore]);
-    assert!(!stores.0[Side::A.index()].contains_key("lost"), "nothing is restored automatically");
+    assert!(!stores[Side::A].contains_key("lost"), "nothing is restored automatically");
     bench.input(Input::RestoreRequested);
     stores.work(&mut bench);
-    assert!(stores.0[Side::A.index()].contains_key("lost") && bench.core.status(bench.now).restore.is_none());
+    assert!(stores[Side::A].contains_key("lost") && bench.core.status(bench.now).restore.is_none());
     bench.wait(secs(5));
     stores.work(&mut bench);
     assert!(closed(&bench).is_empty() && problems(&bench).is_empty(), "{:?} {:?}", closed(&bench), problems(&bench));

@@ -2,9 +2,10 @@
 //! all writes, and a fleet that crashed with the mirror off.
 
 use super::super::*;
-use super::fake_stores::{Stores, closed, compare_until_settled, mirroring, task};
+use super::fixtures::{closed, compare_until_settled, mirroring, task};
 use super::map::Map;
 use super::rules::Harness;
+use super::stores::Stores;
 use super::world::{mirror, secs, to};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
@@ -24,9 +25,7 @@ fn with_seen_key() -> (Harness, Stores) {
     stores.put(Side::A, "once", &once());
     bench.input(Input::Delivered { key: "once".into(), side: Side::A, value: Some(once()) });
     (0..3).for_each(|_| compare_until_settled(&mut bench, &mut stores));
-    assert!(
-        stores.0[Side::B.index()].contains_key("once") && problem_codes(&bench).is_empty() && closed(&bench).is_empty()
-    );
+    assert!(stores[Side::B].contains_key("once") && problem_codes(&bench).is_empty() && closed(&bench).is_empty());
     (bench, stores)
 }
 
@@ -34,7 +33,7 @@ fn with_seen_key() -> (Harness, Stores) {
 fn known_key_lost_by_the_primary_is_reported_and_restored_on_request() {
     let (mut bench, mut stores) = with_seen_key();
     // Consul comes back empty. Heartbeats recreate the ring, but nothing rewrites this key.
-    stores.0[Side::A.index()].remove("once");
+    stores[Side::A].remove("once");
     let mut seconds = 0;
     while problem_codes(&bench).is_empty() {
         bench.wait(secs(5));
@@ -48,13 +47,13 @@ fn known_key_lost_by_the_primary_is_reported_and_restored_on_request() {
     assert_eq!(closed(&bench), ["parity"]);
     assert!(!bench.core.status(bench.now).parity.unwrap().equal);
     compare_until_settled(&mut bench, &mut stores);
-    assert!(!stores.0[Side::A.index()].contains_key("once"), "nothing is restored automatically");
+    assert!(!stores[Side::A].contains_key("once"), "nothing is restored automatically");
 
     bench.input(Input::RestoreRequested);
     stores.work(&mut bench);
     bench.wait(secs(5));
     stores.work(&mut bench);
-    assert!(stores.0[Side::A.index()].contains_key("once"));
+    assert!(stores[Side::A].contains_key("once"));
     assert!(
         problem_codes(&bench).is_empty() && closed(&bench).is_empty(),
         "{:?} {:?}",
@@ -67,10 +66,10 @@ fn known_key_lost_by_the_primary_is_reported_and_restored_on_request() {
 fn deleted_key_is_not_reported_as_lost() {
     // Another node deletes the key from the primary, and mirrors the deletion a moment later.
     let (mut bench, mut stores) = with_seen_key();
-    stores.0[Side::A.index()].remove("once");
+    stores[Side::A].remove("once");
     for _ in 0..30 {
         bench.wait(secs(5));
-        let mut tasks = stores.work(&mut bench).into_iter().filter_map(|output| super::fake_stores::task(&output));
+        let mut tasks = stores.work(&mut bench).into_iter().filter_map(|output| super::fixtures::task(&output));
         // Once a comparison has read the key, mirror the deletion by writing a tombstone to the secondary.
         if tasks.any(|(.., task)| matches!(task, Task::Get { key } if &*key == "once")) {
             stores.put(Side::B, "once", &Map::one("n", 2, None).value());
@@ -82,7 +81,7 @@ fn deleted_key_is_not_reported_as_lost() {
     // This node deletes the key, and the secondary rejects the deletion for a while.
     let (mut bench, mut stores) = with_seen_key();
     bench.input(Input::Op { id: OpId(9), key: "once".into(), kind: OpKind::Delete });
-    stores.0[Side::A.index()].remove("once");
+    stores[Side::A].remove("once");
     bench.input(Input::OpDone { id: OpId(9), side: Side::A, result: Ok(OpEffect::Deleted) });
     for _ in 0..20 {
         refusing(&mut bench, &mut stores, Side::B);
@@ -93,7 +92,7 @@ fn deleted_key_is_not_reported_as_lost() {
     bench.wait(secs(30));
     stores.work(&mut bench);
     compare_until_settled(&mut bench, &mut stores);
-    assert!(!stores.0[Side::B.index()].contains_key("once") && problem_codes(&bench).is_empty());
+    assert!(!stores[Side::B].contains_key("once") && problem_codes(&bench).is_empty());
 }
 
 /// Completes tasks as if the credentials for the store `refuses` were read-only.
@@ -143,7 +142,7 @@ fn failing_mirror_is_reported_with_its_error_until_it_catches_up() {
     }
     bench.wait(secs(40));
     stores.work(&mut bench);
-    assert!(stores.0[Side::A.index()].contains_key("once"));
+    assert!(stores[Side::A].contains_key("once"));
     assert_eq!(problem_codes(&bench), []);
 
     // The next write hangs. The earlier rejection must not be reported as the cause.
@@ -186,11 +185,11 @@ fn secondary_only_keys_are_reported_until_restored_after_a_crash_without_mirrori
     let trouble = bench.core.problems(bench.now).remove(0);
     assert_eq!((trouble.code, trouble.subject.as_str()), (MigrationFault::OnlyInOtherStore, "consul"));
     assert!(trouble.text.contains("consul has 1 key that is") && trouble.text.contains("\"once\""), "{trouble:?}");
-    assert!(!stores.0[Side::B.index()].contains_key("once"), "nothing is restored automatically");
+    assert!(!stores[Side::B].contains_key("once"), "nothing is restored automatically");
 
     bench.input(Input::RestoreRequested);
     stores.work(&mut bench);
-    assert!(stores.0[Side::B.index()].contains_key("once"));
+    assert!(stores[Side::B].contains_key("once"));
     assert_eq!(problem_codes(&bench), []);
     assert!(stops_polling(&mut bench, &mut stores));
 }
@@ -268,5 +267,5 @@ fn a_key_that_alone_fails_with_status_500_is_named_and_does_not_delay_other_keys
         failing = second < 100;
         bench.wait(secs(1));
     }
-    assert!(stores.0[Side::B.index()].contains_key("bad") && problem_codes(&bench).is_empty());
+    assert!(stores[Side::B].contains_key("bad") && problem_codes(&bench).is_empty());
 }

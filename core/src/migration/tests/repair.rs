@@ -1,8 +1,8 @@
 //! Tests when application values are repaired, with two cores on the same fake stores.
 
 use super::super::*;
-use super::fake_stores::Stores;
 use super::rules::Harness;
+use super::stores::Stores;
 use super::world::{millis, mirror, to};
 use crate::clock::Now;
 use crate::kv::StoreKind::{Consul, Etcd};
@@ -41,7 +41,11 @@ impl Pair {
     }
 
     fn entries(&self, key: &str) -> String {
-        self.stores.0.each_ref().map(|store| store.get(key).map(Value::content).unwrap_or_default().concat()).join("/")
+        self.stores
+            .sides
+            .each_ref()
+            .map(|store| store.get(key).map(Value::content).unwrap_or_default().concat())
+            .join("/")
     }
 
     fn run(&mut self, seconds: u32) {
@@ -128,11 +132,11 @@ fn a_flip_stops_repair_until_all_nodes_are_back_and_the_stores_are_equal() {
 fn a_restore_of_the_primary_stops_repair_even_if_no_node_saw_it() {
     for restarts in [false, true] {
         let mut pair = Pair::new();
-        let snapshot = pair.stores.0[0].clone();
+        let snapshot = pair.stores[Side::A].clone();
         pair.put(Side::A, "k", "yz");
         pair.put(Side::B, "k", "yz");
         pair.run(10);
-        pair.stores.0[0] = snapshot;
+        pair.stores[Side::A] = snapshot;
         if restarts {
             pair.restart();
         }
@@ -174,14 +178,14 @@ fn an_old_store_that_is_wiped_after_the_flip_is_refilled() {
     let mut pair = Pair::new();
     pair.nodes.iter_mut().for_each(|node| node.runtime(to(Etcd)));
     pair.run(30);
-    pair.stores.0[0].clear();
+    pair.stores[Side::A].clear();
     pair.run(60);
     assert_eq!((pair.entries("k"), pair.objection()), ("xy/xy".to_owned(), None));
 }
 
 #[test]
 fn records_obey_the_merge_laws_and_reports_of_departed_nodes_expire() {
-    let record = |pair: &Pair| pair.stores.0[0]["record"].downcast_ref::<Record>().unwrap().clone();
+    let record = |pair: &Pair| pair.stores[Side::A]["record"].downcast_ref::<Record>().unwrap().clone();
     let (mut pair, mut other) = (Pair::new(), Pair::new());
     let first = record(&pair);
     pair.restart();

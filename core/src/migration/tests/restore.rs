@@ -2,9 +2,10 @@
 //! restore.
 
 use super::super::*;
-use super::fake_stores::{Stores, ring, task};
+use super::fixtures::{ring, task};
 use super::map::Map;
 use super::rules::Harness;
+use super::stores::Stores;
 use super::world::secs;
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
@@ -49,7 +50,7 @@ fn node_with_empty_gossip_state_restores_from_the_secondary_before_its_first_ope
     let restored =
         said.iter().position(|output| matches!(output, Output::Event(MigrationEvent::Restored { keys: 1, .. })));
     assert!(restored.is_some() && restored < runs(&said), "the restore precedes the operation: {said:?}");
-    assert!(stores.0[Side::B.index()].contains_key("once"));
+    assert!(stores[Side::B].contains_key("once"));
     assert!(!bench.view().waiting_for_runtime && bench.core.status(bench.now).restore.is_none());
 }
 
@@ -65,7 +66,7 @@ fn node_joining_a_cluster_with_state_skips_restore_and_reports_secondary_only_ke
         bench.wait(secs(5));
         stores.work(&mut bench);
     }
-    assert!(!stores.0[Side::B.index()].contains_key("once"), "the cluster may have deleted the key");
+    assert!(!stores[Side::B].contains_key("once"), "the cluster may have deleted the key");
     let codes: Vec<_> = bench.core.problems(bench.now).iter().map(|one| one.code).collect();
     assert_eq!(codes, [MigrationFault::OnlyInOtherStore]);
     assert!(matches!(bench.core.rollback(bench.now), Rollback::Stale { .. }), "a rollback would resurrect the key");
@@ -93,7 +94,7 @@ fn restore_waits_briefly_for_an_unavailable_store_and_completes_later() {
     stores.work(&mut bench);
     bench.wait(secs(60));
     stores.work(&mut bench);
-    assert!(stores.0[Side::B.index()].contains_key("once"), "{:?}", bench.core.status(bench.now).restore);
+    assert!(stores[Side::B].contains_key("once"), "{:?}", bench.core.status(bench.now).restore);
     assert!(bench.core.problems(bench.now).is_empty());
 }
 
@@ -108,9 +109,9 @@ fn no_restore_without_mirroring_or_from_gossip() {
         bench.runtime(runtime);
         stores.work(&mut bench);
         assert!(bench.core.status(bench.now).restore.is_none());
-        assert!(!stores.0[Side::A.index()].contains_key("theirs"));
+        assert!(!stores[Side::A].contains_key("theirs"));
         assert_eq!(
-            stores.0[Side::B.index()].contains_key("once"),
+            stores[Side::B].contains_key("once"),
             runtime.mirror_enabled == Some(true),
             "copied only by the backfill"
         );
@@ -149,7 +150,7 @@ fn restored(outputs: &[Output]) -> Vec<(String, Value)> {
 }
 
 fn instances(stores: &Stores, key: &str) -> Vec<String> {
-    stores.0[Side::B.index()][key].downcast_ref::<Desc>().unwrap().live().map(|(id, _)| id.to_string()).collect()
+    stores[Side::B][key].downcast_ref::<Desc>().unwrap().live().map(|(id, _)| id.to_string()).collect()
 }
 
 #[test]
@@ -163,7 +164,7 @@ fn a_restore_interrupted_after_any_write_is_completed_by_the_next_node() {
             stores.put(Side::B, key, value);
         }
         assert_eq!(restored(&stores.work(&mut second)).is_empty(), done == writes.len());
-        assert_eq!(stores.0[Side::B.index()].len(), 4, "after {done} writes");
+        assert_eq!(stores[Side::B].len(), 4, "after {done} writes");
         assert_eq!([instances(&stores, "ring"), instances(&stores, "ring2")], [["a", "b", "c"]; 2]);
     }
 }
@@ -175,7 +176,7 @@ fn only_the_local_instance_is_restored_into_an_existing_ring() {
     stores.put(Side::B, "ring2", &ring(&["a", "b"], bench.now));
     assert_eq!(restored(&stores.work(&mut bench)).len(), 1);
     assert_eq!(instances(&stores, "ring"), ["a", "b"], "c may have left");
-    assert_eq!(stores.0[Side::B.index()].len(), 2, "the other keys may have been deleted");
+    assert_eq!(stores[Side::B].len(), 2, "the other keys may have been deleted");
 }
 
 #[test]
@@ -194,7 +195,7 @@ fn a_ring_that_was_just_created_does_not_bring_back_other_keys() {
     instance.registered_timestamp = bench.now.unix_secs();
     young.instances.insert("a".into(), instance);
     stores.put(Side::A, "ring", &Value::new(young));
-    stores.0[Side::A.index()].remove("ring2");
+    stores[Side::A].remove("ring2");
     stores.put(Side::B, "theirs", &Map::one("n", 1, Some(1)).value());
     let keys: Vec<_> = restored(&stores.work(&mut bench)).into_iter().map(|(key, _)| key).collect();
     assert_eq!(keys, ["ring"]);

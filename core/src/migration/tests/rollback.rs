@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::super::*;
-use super::fake_stores::{mirroring, ring};
+use super::fixtures::{mirroring, ring};
 use super::rules::Harness;
 use super::world::{mirror, secs, to};
 use crate::kv::{StoreError, StoreKind};

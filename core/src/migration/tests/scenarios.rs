@@ -51,6 +51,7 @@ use std::time::Duration;
 use super::super::{MultiConfig, RuntimeMulti, Side};
 use super::world::{Fault, RING, Stats, World, millis, mirror, secs, to};
 use crate::kv::StoreKind::{Consul, Memberlist};
+use crate::test_support::seeds::{self, assert_total};
 
 /// A key that is written once.
 pub(crate) const STATIC: &str = "collectors/partitions";
@@ -129,10 +130,17 @@ fn any(world: &mut World) -> usize {
 /// The statistics of all scenarios that ran in this process.
 static FIGURES: Mutex<BTreeMap<&'static str, Stats>> = Mutex::new(BTreeMap::new());
 
-/// Runs a scenario with each seed and returns the statistics. Fails at the first seed with a violation.
+/// Runs a scenario, and records its statistics for `totals`.
 fn seeds(scenario: &'static str, run: impl Fn(u64) -> World) -> Stats {
+    let all = run_seeds(scenario, SEEDS, run);
+    FIGURES.lock().unwrap_or_else(PoisonError::into_inner).insert(scenario, all.clone());
+    all
+}
+
+/// Runs a scenario with `count` seeds and returns the statistics. Fails at the first seed with a violation.
+pub(crate) fn run_seeds(scenario: &str, count: u64, run: impl Fn(u64) -> World) -> Stats {
     let mut all = Stats::default();
-    for seed in 0..SEEDS {
+    for seed in seeds::seeds(0..count) {
         let world = run(seed);
         let shown: Vec<_> = world.violations.iter().take(4).collect();
         let count = world.violations.len();
@@ -140,7 +148,6 @@ fn seeds(scenario: &'static str, run: impl Fn(u64) -> World) -> Stats {
         all.add(&world.figures());
     }
     println!("{scenario}: {}", line(&all));
-    FIGURES.lock().unwrap_or_else(PoisonError::into_inner).insert(scenario, all.clone());
     all
 }
 
@@ -162,59 +169,40 @@ fn line(tally: &Stats) -> String {
     )
 }
 
+/// Pairs each scenario with its name.
+macro_rules! named {
+    ($($scenario:path,)*) => { &[$((stringify!($scenario), $scenario)),*] };
+}
+
 /// All scenarios.
-const ALL: &[(&str, fn())] = &[
-    ("nodes_flip_together", flips::nodes_flip_together),
-    ("nodes_flip_within_10_seconds", flips::nodes_flip_within_10_seconds),
-    ("nodes_flip_within_100_seconds", flips::nodes_flip_within_100_seconds),
-    ("nodes_flip_within_600_seconds", flips::nodes_flip_within_600_seconds),
-    ("a_rollback_at_half_way", flips::a_rollback_at_half_way),
-    (
-        "fleet_converges_despite_conflicting_settings_from_two_coordinators",
-        flips::fleet_converges_despite_conflicting_settings_from_two_coordinators,
-    ),
-    (
-        "a_join_a_leave_and_a_forget_in_the_second_of_the_flip",
-        flips::a_join_a_leave_and_a_forget_in_the_second_of_the_flip,
-    ),
-    ("a_clock_that_is_two_hours_off_on_one_node", flips::a_clock_that_is_two_hours_off_on_one_node),
-    (
-        "late_consul_responses_never_mark_an_instance_as_left",
-        central_store::late_consul_responses_never_mark_an_instance_as_left,
-    ),
-    ("the_primary_is_down_at_each_phase_boundary", central_store::the_primary_is_down_at_each_phase_boundary),
-    ("the_secondary_is_down_at_each_phase_boundary", central_store::the_secondary_is_down_at_each_phase_boundary),
-    ("both_stores_are_down_at_each_phase_boundary", central_store::both_stores_are_down_at_each_phase_boundary),
-    ("migration_survives_a_consul_snapshot_restore", central_store::migration_survives_a_consul_snapshot_restore),
-    ("migration_survives_a_consul_index_reset", central_store::migration_survives_a_consul_index_reset),
-    ("etcd_compacts_while_it_is_watched", central_store::etcd_compacts_while_it_is_watched),
-    ("idle_unwatched_keys_are_backfilled", central_store::idle_unwatched_keys_are_backfilled),
-    (
-        "heartbeats_stay_fresh_in_consul_while_a_node_is_cut_off_from_gossip",
-        gossip::heartbeats_stay_fresh_in_consul_while_a_node_is_cut_off_from_gossip,
-    ),
-    ("gossip_is_split_in_half_during_the_flip", gossip::gossip_is_split_in_half_during_the_flip),
-    ("every_node_restarts_once_in_every_phase", restarts::every_node_restarts_once_in_every_phase),
-    (
-        "every_node_restarts_with_the_stale_static_configuration",
-        restarts::every_node_restarts_with_the_stale_static_configuration,
-    ),
-    ("a_process_is_killed_at_every_step", restarts::a_process_is_killed_at_every_step),
-    ("an_actor_dies_at_every_step", restarts::an_actor_dies_at_every_step),
-    (
-        "fleet_restores_from_the_secondary_after_all_nodes_crash",
-        restarts::fleet_restores_from_the_secondary_after_all_nodes_crash,
-    ),
-    (
-        "fleet_recovers_after_all_nodes_crash_during_a_consul_outage",
-        restarts::fleet_recovers_after_all_nodes_crash_during_a_consul_outage,
-    ),
-    (
-        "the_runtime_file_is_empty_half_written_missing_or_invalid",
-        runtime_file::the_runtime_file_is_empty_half_written_missing_or_invalid,
-    ),
-    ("nodes_die_at_every_point_of_the_teardown", teardown::nodes_die_at_every_point_of_the_teardown),
-    ("a_go_node_in_the_fleet", go_nodes::a_go_node_in_the_fleet),
+const ALL: &[(&str, fn())] = named![
+    flips::nodes_flip_together,
+    flips::nodes_flip_within_10_seconds,
+    flips::nodes_flip_within_100_seconds,
+    flips::nodes_flip_within_600_seconds,
+    flips::a_rollback_at_half_way,
+    flips::fleet_converges_despite_conflicting_settings_from_two_coordinators,
+    flips::a_join_a_leave_and_a_forget_in_the_second_of_the_flip,
+    flips::a_clock_that_is_two_hours_off_on_one_node,
+    central_store::late_consul_responses_never_mark_an_instance_as_left,
+    central_store::the_primary_is_down_at_each_phase_boundary,
+    central_store::the_secondary_is_down_at_each_phase_boundary,
+    central_store::both_stores_are_down_at_each_phase_boundary,
+    central_store::migration_survives_a_consul_snapshot_restore,
+    central_store::migration_survives_a_consul_index_reset,
+    central_store::etcd_compacts_while_it_is_watched,
+    central_store::idle_unwatched_keys_are_backfilled,
+    gossip::heartbeats_stay_fresh_in_consul_while_a_node_is_cut_off_from_gossip,
+    gossip::gossip_is_split_in_half_during_the_flip,
+    restarts::every_node_restarts_once_in_every_phase,
+    restarts::every_node_restarts_with_the_stale_static_configuration,
+    restarts::a_process_is_killed_at_every_step,
+    restarts::an_actor_dies_at_every_step,
+    restarts::fleet_restores_from_the_secondary_after_all_nodes_crash,
+    restarts::fleet_recovers_after_all_nodes_crash_during_a_consul_outage,
+    runtime_file::the_runtime_file_is_empty_half_written_missing_or_invalid,
+    teardown::nodes_die_at_every_point_of_the_teardown,
+    go_nodes::a_go_node_in_the_fleet,
 ];
 
 /// Runs all scenarios in sequence and sums their statistics:

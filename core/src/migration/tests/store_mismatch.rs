@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::*;
-use super::fake_stores::Stores;
 use super::rules::Harness;
+use super::stores::Stores;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::Value;

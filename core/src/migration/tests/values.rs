@@ -5,8 +5,8 @@ use proptest::test_runner::RngSeed;
 
 use super::super::values::{Difference, Edit, Overwrite, still_valid};
 use super::super::*;
-use super::fake_stores::Stores;
 use super::rules::Harness;
+use super::stores::Stores;
 use super::world::{millis, secs, to};
 use crate::clock::Now;
 use crate::kv::{Counter, LwwSet, MergeMap, StoreError, StoreKind, Value, Writer};
@@ -111,7 +111,7 @@ fn a_failed_write_is_mirrored_only_if_the_primary_has_it() {
         stores.work(&mut node);
         node.wait(secs(1));
         stores.work(&mut node);
-        assert_eq!(stores.0[1].contains_key("k"), is_applied);
+        assert_eq!(stores[Side::B].contains_key("k"), is_applied);
     }
 }
 

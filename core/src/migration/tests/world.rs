@@ -4,7 +4,7 @@
 //! - `nodes`: the cores and their callers
 //! - `restarts`: crashes, shutdowns and restarts
 //! - `readers`: watches
-//! - `consul`, `gossip`: the two stores and their failure modes
+//! - `consul`, `gossip`: access to the two stores, and their failure modes
 //! - `tasks`: the cores' background work
 //! - `go`: Go nodes, which mirror by overwriting
 //! - `invariants`: the invariant checker and run statistics
@@ -33,11 +33,14 @@ pub(crate) use self::nodes::{Node, UserOp};
 pub(crate) use self::restarts::{Death, Static};
 use super::super::*;
 use super::map::{Entry, Map};
-use super::stores::Consul;
+use super::stores::{Central, Keys, read, unavailable};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind};
 
 pub(crate) const RING: &str = "collectors/ring";
+
+/// The number of recent values that stale watch responses choose from.
+const HISTORY: usize = 5;
 
 /// A simulation event.
 enum SimEvent {
@@ -114,7 +117,7 @@ pub(crate) struct World {
     queue: BTreeMap<(Duration, u64), SimEvent>,
     order: u64,
     pub(crate) nodes: Vec<Node>,
-    pub(crate) consul: Consul,
+    pub(crate) consul: Central<Map>,
     fault: Fault,
     /// The share of Consul responses that arrive 1 to 30 s late, per thousand.
     pub(crate) late_permille: u32,
@@ -167,7 +170,7 @@ impl World {
             queue: BTreeMap::new(),
             order: 0,
             nodes: Vec::new(),
-            consul: Consul::new(),
+            consul: Central::new(HISTORY),
             fault,
             late_permille: 0,
             stale_permille: 0,
@@ -295,13 +298,10 @@ impl World {
 
     /// Returns the value that node `n` would read from `side`.
     pub(crate) fn raw(&self, n: usize, side: Side, key: &str) -> Option<Map> {
-        match side {
-            Side::A => self.consul.keys.get(key).cloned(),
-            Side::B => self.nodes[n].replica.keys.get(key).cloned(),
-        }
+        self.contents(n, side).get(key).cloned()
     }
 
-    fn unavailable(store: StoreKind) -> StoreError {
-        StoreError::Unavailable { store, reason: "down".into() }
+    fn contents(&self, n: usize, side: Side) -> &Keys<Map> {
+        if side == Side::A { &self.consul.keys } else { &self.nodes[n].replica.keys }
     }
 }

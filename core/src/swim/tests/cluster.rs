@@ -9,6 +9,7 @@ use rand::rngs::{SmallRng, StdRng};
 use super::harness::Net;
 use crate::swim::members::trailer::Trailer;
 use crate::swim::{Input, LocalNode, MemberEvent, ProbeWay, Swim, SwimConfig};
+use crate::test_support::seeds::seeds;
 use crate::wire::message::MemberState;
 
 fn secs(n: u64) -> Duration {
@@ -73,7 +74,7 @@ fn join_storm_converges_despite_repeated_retry_responses() {
 
 #[test]
 fn a_killed_node_is_found_dead_by_all_within_the_bounds_of_suspicion() {
-    for seed in 0..5 {
+    for seed in seeds(0..5) {
         let mut net = Net::cluster(seed, 10, &SwimConfig::lan());
         net.run(secs(10));
         let killed = net.elapsed();
@@ -134,7 +135,7 @@ fn a_falsely_suspected_node_refutes_as_soon_as_it_is_heard() {
 
 #[test]
 fn partition_longer_than_dead_member_retention_heals_automatically() {
-    for seed in 0..3 {
+    for seed in seeds(0..3) {
         let mut net = Net::cluster(seed, 10, &SwimConfig::lan());
         for node in &mut net.nodes[..4] {
             node.group = 1;
@@ -410,7 +411,7 @@ fn a_hundred_nodes_that_join_one_seed_at_once_all_know_each_other_within_a_secon
 
 #[test]
 fn a_node_that_joins_two_clusters_makes_them_one() {
-    for seed in 0..5 {
+    for seed in seeds(0..5) {
         let mut net = Net::unjoined(seed, 13, &SwimConfig { push_pull_interval: Duration::ZERO, ..SwimConfig::lan() });
         let (left, right) = (net.nodes[0].addr, net.nodes[6].addr);
         for i in 1..12 {

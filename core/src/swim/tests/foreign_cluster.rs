@@ -12,6 +12,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::harness::Net;
 use crate::swim::{Input, Member, MemberEvent, SwimConfig};
 use crate::test_support::label_step::Step;
+use crate::test_support::seeds::{assert_total, seeds};
 use crate::wire::message::MemberState;
 use crate::wire::{Label, PacketOptions};
 
@@ -203,7 +204,7 @@ type Row = (Step, bool, bool);
 fn at_each_step(other: Other, rows: [Row; 6]) {
     for (step, into_us, into_them) in rows {
         let mut not_everywhere = 0;
-        for seed in 0..SEEDS {
+        for seed in seeds(0..SEEDS) {
             let rng = &mut SmallRng::seed_from_u64(seed);
             let mut incident = Incident::new(seed, rng, [[step; SIZE + 1], [other.step(step); SIZE + 1]]);
             let wanted = [into_us, into_them];
@@ -223,7 +224,10 @@ fn at_each_step(other: Other, rows: [Row; 6]) {
             }
         }
         // Unresponsive foreign members are declared dead, sometimes before every node has learned of them.
-        assert!(not_everywhere <= SEEDS / 20, "{step:?} beside {other:?}: {not_everywhere} runs with partial spread");
+        assert_total!(
+            not_everywhere <= SEEDS / 20,
+            "{step:?} beside {other:?}: {not_everywhere} runs with partial spread"
+        );
     }
 }
 
@@ -285,7 +289,7 @@ fn foreign_members_enter_mid_rollout_only_if_some_node_accepts_their_label() {
         (SendNamed, Verify),
     ] {
         let (mut came, mut could) = (0, 0);
-        for seed in 0..SEEDS_OF_A_ROUND {
+        for seed in seeds(0..SEEDS_OF_A_ROUND) {
             let rng = &mut SmallRng::seed_from_u64(seed);
             let other = [Other::Unlabelled, Other::Labelled, Other::Same][(seed % 3) as usize];
             let mut half = || [0; SIZE + 1].map(|_| if rng.random_bool(0.5) { before } else { after });
@@ -308,6 +312,6 @@ fn foreign_members_enter_mid_rollout_only_if_some_node_accepts_their_label() {
         }
         // Invasion is not certain: the node that would accept foreign members does not always meet them.
         println!("{before:?} to {after:?}: {came} clusters were invaded, of {could} with a node that accepts it");
-        assert!(came * 4 > could, "{before:?} to {after:?}: {came} of {could}");
+        assert_total!(came * 4 > could, "{before:?} to {after:?}: {came} of {could}");
     }
 }

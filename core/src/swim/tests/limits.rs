@@ -9,6 +9,7 @@ use super::harness::Net;
 use super::rules::{One, addr, alive, events, push_node};
 use crate::swim::Networks;
 use crate::swim::{ExchangeId, Input, MemberEvent, NEW_NAMES_BURST, NEW_NAMES_PER_SECOND, Output, SwimConfig};
+use crate::test_support::seeds::seeds;
 use crate::wire::message::{
     Alive, Dead, MemberState, Message, PushNode, PushPull, StreamMessage, Suspect, VSN, WireIp,
 };
@@ -300,7 +301,7 @@ fn the_first_join_widens_past_silent_seeds_and_reports_once_after_enough_respons
 
 #[test]
 fn a_cluster_learns_at_once_that_a_node_left_in_the_middle_of_its_join() {
-    for seed in 0..20 {
+    for seed in seeds(0..20) {
         let mut net = Net::cluster(seed, 4, &SwimConfig::lan());
         let joiner = net.add("joiner", 7777, &SwimConfig::lan());
         let to = net.nodes[0].addr;

@@ -13,6 +13,7 @@ use crate::swim::members::place::{NodeRole, Place};
 use crate::swim::members::trailer::Trailer;
 use crate::swim::zones::Traffic;
 use crate::swim::{Input, Member, SwimConfig};
+use crate::test_support::seeds::seeds;
 use crate::wire::message::MemberState;
 
 use NodeRole::{Bridge, Member as Plain};
@@ -91,7 +92,7 @@ fn zone_routing_cuts_cross_zone_traffic_to_a_sixth_without_losing_updates() {
 #[test]
 fn updates_reach_all_zones_within_two_seconds() {
     for bridges in [1, 2] {
-        for seed in 0..4 {
+        for seed in seeds(0..4) {
             let mut net = net(seed, &SwimConfig::lan(), &three_zones(10, bridges));
             net.run(secs(10));
             for from in [0, 9, 15, 29] {
@@ -106,7 +107,7 @@ fn updates_reach_all_zones_within_two_seconds() {
 fn updates_cross_zones_within_seconds_after_the_only_bridge_dies() {
     for (profile, config, limit) in [("lan", SwimConfig::lan(), 10), ("grafana", SwimConfig::grafana(), 40)] {
         let mut slowest = Duration::ZERO;
-        for seed in 0..20 {
+        for seed in seeds(0..20) {
             let mut net = net(seed, &config, &three_zones(5, 1));
             net.run(secs(10));
             net.nodes[5].up = false;
@@ -187,7 +188,7 @@ fn bridge_cut_off_from_other_zones_demotes_itself_and_members_take_over() {
 
 #[test]
 fn members_without_zone_metadata_send_and_receive_all_updates() {
-    for seed in 0..4 {
+    for seed in seeds(0..4) {
         let mut metas = three_zones(5, 1);
         // Mix in four special nodes: an Annulus node and a dskit node without zone-aware routing, a dskit bridge, and a
         // node with only application metadata.
@@ -216,7 +217,7 @@ fn a_hundred_nodes_in_three_zones_that_join_one_seed_at_once_know_each_other_wit
 #[test]
 fn bridge_forwards_members_learned_on_join_to_its_zone() {
     let config = SwimConfig { push_pull_interval: Duration::ZERO, ..SwimConfig::lan() };
-    for seed in 0..20 {
+    for seed in seeds(0..20) {
         // Let the second node finish its extra push/pulls after joining. The remaining nodes then join all at once.
         let mut net = net(seed, &config, &[at("zone-b", Bridge), at("zone-a", Plain)]);
         net.run(secs(15));

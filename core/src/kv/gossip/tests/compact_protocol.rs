@@ -12,6 +12,7 @@ use crate::clock::Now;
 use crate::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use crate::kv::pair::KeyValuePair;
 use crate::kv::{CasAction, Codec, CodecError, Codecs, Joined, LwwMap, Value, ValueError};
+use crate::test_support::seeds::seeds;
 use crate::wire::NodeName;
 use crate::wire::compact::Outbound;
 use crate::wire::compact::{Compact, CompactMessage, is_compact};
@@ -155,7 +156,7 @@ fn flags(codecs: &Codecs) {
 
 #[test]
 fn lost_updates_are_repaired_within_seconds_without_a_full_exchange() {
-    for seed in 0..40 {
+    for seed in seeds(0..40) {
         let mut cluster = Cluster::new(5, flags, seed);
         cluster.loss = 60;
         for number in 0..30_u32 {

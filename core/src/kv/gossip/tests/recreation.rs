@@ -7,6 +7,7 @@ use super::compact_protocol::Cluster;
 use super::*;
 use crate::kv::pair::ExtendedPair;
 use crate::kv::{CborCodec, CodecError, Counter, MergeMap, Writer};
+use crate::test_support::seeds::seeds;
 
 type Counts = MergeMap<Counter>;
 
@@ -106,7 +107,7 @@ fn spread(cluster: &mut Cluster, seed: u64) {
 
 #[test]
 fn concurrent_recreations_merge_without_any_content_from_before_the_delete() {
-    for seed in 0..30 {
+    for seed in seeds(0..30) {
         let mut cluster = Cluster::counting(seed);
         cluster.add(0, &[("a", 9), ("b", 9), ("c", 9)]);
         cluster.settle();
@@ -122,7 +123,8 @@ fn concurrent_recreations_merge_without_any_content_from_before_the_delete() {
 
 #[test]
 fn a_creation_by_a_node_that_never_saw_the_key_merges_with_a_recreation() {
-    for (seed, order) in (0..30).zip([[0, 3], [3, 0]].into_iter().cycle()) {
+    for seed in seeds(0..30) {
+        let order = if seed % 2 == 0 { [0, 3] } else { [3, 0] };
         let mut cluster = Cluster::counting(seed);
         cluster.add(0, &[("old", 9)]);
         cluster.delete(0);
@@ -137,7 +139,7 @@ fn a_creation_by_a_node_that_never_saw_the_key_merges_with_a_recreation() {
 
 #[test]
 fn concurrent_replacements_override_newer_entries_and_tombstones_but_keep_later_writes() {
-    for seed in 0..30 {
+    for seed in seeds(0..30) {
         let mut cluster = Cluster::counting(seed);
         cluster.add(0, &[("a", 9), ("b", 9), ("c", 9)]);
         cluster.stores[0].cas(cluster.now, KEY, &mut |_| CasAction::Write(counts(&[("a", 9), ("c", 9)]))).unwrap();
@@ -205,7 +207,7 @@ fn with_earlier_version(seed: u64) -> Cluster {
 
 #[test]
 fn earlier_versions_get_tombstones_and_prevent_a_replacement_that_they_would_undo() {
-    for seed in 0..9 {
+    for seed in seeds(0..9) {
         let mut cluster = with_earlier_version(seed);
         cluster.add(0, &[("old", 9)]);
         cluster.settle();
@@ -220,7 +222,7 @@ fn earlier_versions_get_tombstones_and_prevent_a_replacement_that_they_would_und
 
 #[test]
 fn random_histories_converge_and_then_compare_equal() {
-    for seed in 0..200 {
+    for seed in seeds(0..200) {
         let mut cluster = if seed % 2 == 0 { Cluster::counting(seed) } else { with_earlier_version(seed) };
         cluster.loss = 60;
         for _ in 0..30 {

@@ -2,10 +2,11 @@
 //! both stores) must see the same instances, states and tokens as a reader that uses only that node's primary. Entries
 //! that a watch retains after the store is wiped or restored are exempt.
 
+use crate::test_support::seeds::assert_total;
 use rand::RngExt as _;
 
 use super::churn::{BEGINS_WITHIN, OVER_WITHIN};
-use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, Side, Spec, Stats, check, differences, instances, millis, secs, seeds};
+use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, Side, Spec, Stats, check, differences, instances, millis, secs};
 
 const ANNULUS: &[Kind] = &[Kind::Plain, Kind::Wired];
 const WITH_GO: &[Kind] = &[Kind::Plain, Kind::Wired, Kind::Wired, Kind::GoPlain, Kind::GoWired];
@@ -63,6 +64,6 @@ fn compare(fleet: &mut Fleet) -> Result<(), String> {
 
 #[test]
 fn wired_nodes_agree_with_plain_readers_of_their_primary() {
-    let tally = check("agreement", seeds(100), agreement);
-    assert!(tally.count("comparisons") > 0);
+    let tally = check("agreement", 100, agreement);
+    assert_total!(tally.count("comparisons") > 0);
 }

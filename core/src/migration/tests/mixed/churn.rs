@@ -79,23 +79,23 @@ impl Fleet {
             }
             1 => {
                 self.note("late and stale responses", None);
-                self.central.slow = true;
-                self.after(lasts, |fleet| fleet.central.slow = false);
+                self.central_slow = true;
+                self.after(lasts, |fleet| fleet.central_slow = false);
             }
             2 => {
                 self.note("gossip store down", Some(n));
-                self.process(n).gossip_down = true;
-                self.in_process(n, lasts, move |fleet| fleet.process(n).gossip_down = false);
+                self.nodes[n].replica.down = true;
+                self.in_process(n, lasts, move |fleet| fleet.nodes[n].replica.down = false);
             }
             3 => {
                 self.note("cut off from gossip", Some(n));
-                self.nodes[n].partition = 2 + n;
-                self.after(lasts, move |fleet| fleet.nodes[n].partition = 0);
+                self.nodes[n].replica.part = 2 + n;
+                self.after(lasts, move |fleet| fleet.nodes[n].replica.part = 0);
             }
             4 => {
                 self.note("gossip split", None);
-                self.nodes.iter_mut().enumerate().for_each(|(n, node)| node.partition = n % 2);
-                self.after(lasts, |fleet| fleet.nodes.iter_mut().for_each(|node| node.partition = 0));
+                self.nodes.iter_mut().enumerate().for_each(|(n, node)| node.replica.part = n % 2);
+                self.after(lasts, |fleet| fleet.nodes.iter_mut().for_each(|node| node.replica.part = 0));
             }
             5 => {
                 self.note("actor crashed", Some(n));

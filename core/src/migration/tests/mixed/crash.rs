@@ -3,7 +3,7 @@
 
 use rand::RngExt as _;
 
-use super::{Fleet, Kind, Side, Spec, Stats, check, differences, instances, secs, seeds};
+use super::{Fleet, Kind, Side, Spec, Stats, check, differences, instances, secs};
 
 fn crash(seed: u64, tally: &mut Stats) -> Result<(), String> {
     let mut fleet = Fleet::new(seed);
@@ -53,6 +53,6 @@ fn crash(seed: u64, tally: &mut Stats) -> Result<(), String> {
 
 #[test]
 fn instances_keep_their_tokens_after_a_crash_of_the_whole_fleet() {
-    let tally = check("crash", seeds(100), crash);
+    let tally = check("crash", 100, crash);
     assert!(tally.count("exit") >= 5);
 }

@@ -9,7 +9,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::wired::Wired;
 use super::writes::Write;
-use super::{Fleet, HEARTBEAT_PERIOD, HEARTBEAT_TIMEOUT, Side, millis, secs};
+use super::{Fleet, HEARTBEAT_PERIOD, HEARTBEAT_TIMEOUT, Replica, Side, millis, secs};
 use crate::kv::StoreKind;
 use crate::migration::{Input, OpId, RuntimeMulti};
 use crate::ring::{self, Desc, Lifecycle, LifecycleConfig};
@@ -71,8 +71,7 @@ pub(super) struct Node {
     /// Whether random restarts and scale-downs skip this node.
     pub(super) pinned: bool,
     pub(super) clock_ahead: Duration,
-    /// The node's network partition. Only nodes in the same partition can gossip with each other.
-    pub(super) partition: usize,
+    pub(super) replica: Replica<Desc>,
     /// The number of processes started so far.
     pub(super) starts: u64,
     pub(super) process: Option<Process>,
@@ -82,12 +81,8 @@ pub(super) struct Process {
     pub(super) lifecycle: Option<Lifecycle>,
     tick_at: Option<Duration>,
     pub(super) writes: BTreeMap<OpId, Write>,
-    /// The ring in the local gossip store.
-    pub(super) replica: Option<Desc>,
     /// Whether the first attempt to join the gossip cluster is over.
     pub(super) joined: bool,
-    /// Whether the local gossip store fails requests.
-    pub(super) gossip_down: bool,
     pub(super) primary: Side,
     pub(super) mirror: bool,
     pub(super) wired: Option<Wired>,
@@ -101,7 +96,15 @@ impl Fleet {
     pub(super) fn add(&mut self, spec: Spec) -> usize {
         let n = self.nodes.len();
         let (id, clock_ahead) = (format!("node-{n}").into(), self.delay(0..1500));
-        self.nodes.push(Node { id, spec, pinned: false, clock_ahead, partition: 0, starts: 0, process: None });
+        self.nodes.push(Node {
+            id,
+            spec,
+            pinned: false,
+            clock_ahead,
+            replica: Replica::default(),
+            starts: 0,
+            process: None,
+        });
         self.boot(n, spec);
         n
     }
@@ -109,6 +112,8 @@ impl Fleet {
     pub(super) fn boot(&mut self, n: usize, spec: Spec) {
         self.nodes[n].spec = spec;
         self.nodes[n].starts += 1;
+        self.nodes[n].replica.forget();
+        self.nodes[n].replica.down = false;
         self.note("start", Some(n));
         let lifecycle = spec.joins.then(|| self.lifecycle(n));
         let wired = (spec.kind == Kind::Wired).then(|| self.wire(n));
@@ -116,9 +121,7 @@ impl Fleet {
             lifecycle,
             tick_at: None,
             writes: BTreeMap::new(),
-            replica: None,
             joined: false,
-            gossip_down: false,
             primary: if spec.kind == Kind::Gossip { Side::B } else { Side::A },
             mirror: false,
             wired,

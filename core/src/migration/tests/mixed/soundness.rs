@@ -9,9 +9,10 @@ use std::sync::Arc;
 use rand::RngExt as _;
 
 use super::churn::OVER_WITHIN;
-use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, Side, Spec, Stats, check, differences, instances, millis, secs, seeds};
+use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, RING, Side, Spec, Stats, check, differences, instances, millis, secs};
 use crate::migration::FlipVerdict;
 use crate::ring::{Desc, Instance, InstanceState};
+use crate::test_support::seeds::assert_total;
 
 /// A reason to refuse the flip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +162,7 @@ impl Scenario {
         let wired = |node: &&super::Node| node.spec.kind == Kind::Wired && node.spec.follows;
         let running = fleet.nodes.iter().filter(|node| node.process.is_some() && node.spec.joins);
         let ids: BTreeSet<_> = running.clone().filter(wired).map(|node| node.id.clone()).collect();
-        let healthy = ids.len() == running.count() && instances(fleet.central.ring.as_ref()).keys().eq(&ids);
+        let healthy = ids.len() == running.count() && instances(fleet.central.keys.get(RING)).keys().eq(&ids);
         if healthy {
             tally.fault("healthy fleets");
             let blockers: Vec<_> = self.verdict().blockers.iter().map(ToString::to_string).collect();
@@ -222,8 +223,8 @@ fn soundness(seed: u64, tally: &mut Stats) -> Result<(), String> {
 
 #[test]
 fn a_flip_after_a_safe_verdict_changes_nothing() {
-    let tally = check("soundness", seeds(140), soundness);
+    let tally = check("soundness", 140, soundness);
     // A verdict that never allows a flip would also pass the check above. So require that at most one healthy fleet in
     // ten is refused.
-    assert!(tally.count("healthy fleets refused") * 10 <= tally.count("healthy fleets"));
+    assert_total!(tally.count("healthy fleets refused") * 10 <= tally.count("healthy fleets"));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, RING, Side, millis, secs};
+use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, RING, Side, millis, read, secs};
 use crate::kv::{Mergeable as _, StoreError, StoreKind, Value};
 use crate::migration::{
     Input, MultiConfig, MultiCore, Output, Peer, PeerKind, Task, TaskId, TaskResult, Verdict, View, WatchJoin,
@@ -54,7 +54,7 @@ fn ring_of(value: &Value) -> &Desc {
 impl Fleet {
     pub(super) fn wire(&mut self, n: usize) -> Wired {
         let config = MultiConfig {
-            primary: self.central.kind,
+            primary: self.central_kind,
             wait_for_runtime: true,
             own: self.nodes[n].id.to_string(),
             joins: self.nodes[n].spec.joins.then(|| RING.to_owned()).into_iter().collect(),
@@ -146,7 +146,7 @@ impl Fleet {
         let mut delay = self.delay(1..10);
         if self.answers_late(side) {
             delay = secs(2);
-            result = Err(StoreError::Timeout { store: self.central.kind, after: delay });
+            result = Err(StoreError::Timeout { store: self.central_kind, after: delay });
         }
         self.in_process(n, delay, move |fleet| fleet.input(n, Input::TaskDone { id, result }));
     }
@@ -156,23 +156,19 @@ impl Fleet {
         let gone = !exists && self.stored(n, side.other()).is_none() && self.reachable(n, side.other()).is_ok();
         let before = self.stored(n, side).filter(|_| matches!(task, Task::Join { .. })).cloned().map(Value::new);
         Ok(match task {
-            Task::Get { .. } => TaskResult::Value(self.stored(n, side).cloned().map(Value::new)),
-            Task::Exists { .. } => TaskResult::Exists(exists),
-            Task::List { .. } => TaskResult::Keys(exists.then(|| RING.to_owned()).into_iter().collect()),
             Task::Join { key, .. } if gone => return Err(StoreError::Absent { key: key.to_string() }),
             Task::Join { delta, .. } | Task::Restore { value: delta, .. } => {
                 if side == Side::B {
                     self.merge_gossip(n, ring_of(&delta));
                 } else {
                     let ring = self.central_with(n, ring_of(&delta));
-                    if self.central.ring.as_ref() != Some(&ring) {
+                    if self.central.keys.get(RING) != Some(&ring) {
                         self.put_central(ring);
                     }
                 }
                 before.map_or(TaskResult::Done, |before| TaskResult::Value(Some(before)))
             }
-            Task::Delete { .. } => panic!("no caller deletes the ring"),
-            other => panic!("rings need no {other:?}"),
+            other => read(self.contents(n, side), &other, Value::new),
         })
     }
 
@@ -210,7 +206,7 @@ impl Fleet {
             return;
         }
         let (now, at, mut found) = (self.now(n), self.at, self.stored(n, side).cloned());
-        let resets = if side == Side::A { self.central.resets } else { 0 };
+        let resets = if side == Side::A { self.central.restored } else { 0 };
         let wired = self.wired(n);
         let watch = &mut wired.watch;
         if std::mem::replace(&mut watch.resets, resets) != resets {
@@ -239,10 +235,10 @@ impl Fleet {
         if view.waiting_for_runtime || self.reachable(n, view.primary).is_err() || !self.process(n).joined {
             return None;
         }
-        let central = &self.central;
-        let stale = view.primary == Side::A && central.kind == StoreKind::Consul && central.slow;
-        let found = if stale && !central.history.is_empty() && self.rng.random_bool(0.3) {
-            central.history.get(self.rng.random_range(0..central.history.len()))
+        let past = self.central.past(RING);
+        let stale = view.primary == Side::A && self.central_kind == StoreKind::Consul && self.central_slow;
+        let found = if stale && !past.is_empty() && self.rng.random_bool(0.3) {
+            past.get(self.rng.random_range(0..past.len()))
         } else {
             self.stored(n, view.primary)
         };

@@ -117,15 +117,16 @@ impl Fleet {
             return self.written(run, ring, delta);
         }
         let ring = if kind.is_go() { ring } else { self.central_with(n, &delta) };
-        let (version, delay) = (self.central.version, self.delay(1..10));
+        let version = |fleet: &Self| (fleet.central.restored, fleet.central.index(RING));
+        let (read, delay) = (version(self), self.delay(1..10));
         self.continue_run(run, delay, move |fleet, run| {
-            let unchanged = fleet.central.version == version;
+            let unchanged = version(fleet) == read;
             if !fleet.central.up {
                 // The store went down, possibly after applying the write.
                 if unchanged && fleet.rng.random_bool(0.5) {
                     fleet.put_central(ring);
                 }
-                fleet.finish(run, Err(StoreError::Timeout { store: fleet.central.kind, after: secs(2) }));
+                fleet.finish(run, Err(StoreError::Timeout { store: fleet.central_kind, after: secs(2) }));
             } else if unchanged {
                 fleet.put_central(ring.clone());
                 fleet.written(run, ring, delta);
@@ -143,7 +144,7 @@ impl Fleet {
         if !(self.nodes[run.n].spec.kind == Kind::GoWired && self.process(run.n).mirror) {
             return self.finish(run, effect);
         }
-        let late = self.central.slow && self.rng.random_bool(0.2);
+        let late = self.central_slow && self.rng.random_bool(0.2);
         let delay = self.delay(if late { 100..2000 } else { 1..20 });
         self.continue_run(run, delay, move |fleet, run| {
             match run.side.other() {
@@ -158,7 +159,7 @@ impl Fleet {
     /// Runs dskit's compare-and-swap on gossip, which turns entries that `ring` lacks into tombstones.
     fn overwrite_gossip(&mut self, n: usize, ring: &Desc) {
         let now = self.now(n).unix_secs();
-        if let Some(change) = merge_dskit(self.process(n).replica.get_or_insert_default(), ring, true, now) {
+        if let Some(change) = merge_dskit(self.nodes[n].replica.keys.entry(RING.into()).or_default(), ring, true, now) {
             self.broadcast(n, &change);
         }
     }

@@ -28,7 +28,8 @@ pub(super) fn late_consul_responses_never_mark_an_instance_as_left() {
         }
         world
     });
-    assert!(all.count("late answer") > 1000 && all.false_left == 0, "{all:?}");
+    assert_total!(all.count("late answer") > 1000, "{all:?}");
+    assert_eq!(all.false_left, 0, "{all:?}");
 }
 
 /// Phase boundaries: mirror on, backfill, start of the flip, during the flip, mirror off and on, rollback.
@@ -86,21 +87,27 @@ fn heartbeats_stay_fresh_in_gossip(world: &mut World, from: u64, until: u64) {
 #[test]
 pub(super) fn the_primary_is_down_at_each_phase_boundary() {
     let all = down_at_each_boundary("Consul down at each boundary", [true, false]);
-    assert!(all.count("Consul down") == SEEDS && all.count("refused by a store that is down") > 1000, "{all:?}");
-    assert!(all.count("write of unknown outcome") > SEEDS / 4, "{all:?}");
+    assert_total!(
+        all.count("Consul down") == all.runs && all.count("refused by a store that is down") > 1000,
+        "{all:?}"
+    );
+    assert_total!(all.count("write of unknown outcome") > all.runs / 4, "{all:?}");
 }
 
 #[test]
 pub(super) fn the_secondary_is_down_at_each_phase_boundary() {
     let all = down_at_each_boundary("gossip store down at each boundary", [false, true]);
-    assert!(all.count("gossip store of a node down") == 3 * SEEDS, "{all:?}");
-    assert!(all.count("refused by a store that is down") > 1000, "{all:?}");
+    assert!(all.count("gossip store of a node down") == 3 * all.runs, "{all:?}");
+    assert_total!(all.count("refused by a store that is down") > 1000, "{all:?}");
 }
 
 #[test]
 pub(super) fn both_stores_are_down_at_each_phase_boundary() {
     let all = down_at_each_boundary("both stores down at each boundary", [true, true]);
-    assert!(all.count("Consul down") == SEEDS && all.count("gossip store of a node down") == 3 * SEEDS, "{all:?}");
+    assert!(
+        all.count("Consul down") == all.runs && all.count("gossip store of a node down") == 3 * all.runs,
+        "{all:?}"
+    );
 }
 
 /// Restores Consul to a snapshot from a few seconds earlier, in one of the phases.
@@ -136,13 +143,13 @@ fn set_back(scenario: &'static str, reset: bool) -> Stats {
 #[test]
 pub(super) fn migration_survives_a_consul_snapshot_restore() {
     let all = set_back("Consul set back to a snapshot", false);
-    assert_eq!(all.count("snapshot restored"), SEEDS);
+    assert_eq!(all.count("snapshot restored"), all.runs);
 }
 
 #[test]
 pub(super) fn migration_survives_a_consul_index_reset() {
     let all = set_back("Consul's index begins anew", true);
-    assert_eq!(all.count("index reset"), SEEDS);
+    assert_eq!(all.count("index reset"), all.runs);
 }
 
 #[test]
@@ -169,8 +176,8 @@ pub(super) fn etcd_compacts_while_it_is_watched() {
         world.run_until(secs(FLIP + 24));
         ends(world, Side::A)
     });
-    assert_eq!(all.count("watches that lost their place"), 3 * SEEDS);
-    assert!(all.count("change missed by a watch that lost its place") > 1000, "{all:?}");
+    assert_eq!(all.count("watches that lost their place"), 3 * all.runs);
+    assert_total!(all.count("change missed by a watch that lost its place") > 1000, "{all:?}");
 }
 
 #[test]
@@ -192,5 +199,5 @@ pub(super) fn idle_unwatched_keys_are_backfilled() {
         }
         ends(world, Side::B)
     });
-    assert!(copied.get() as u64 > 5 * SEEDS, "{}", copied.get());
+    assert_total!(copied.get() as u64 > 5 * SEEDS, "{}", copied.get());
 }

@@ -28,9 +28,9 @@ fn skewed(scenario: &'static str, skew: u64) {
         spread.set(spread.get().max(*times.clone().max().unwrap() - *times.min().unwrap()));
         ends(world, Side::B)
     });
-    assert_eq!(all.flips, 3 * SEEDS);
-    assert!(spread.get() >= secs(skew * 8 / 10), "{:?}", spread.get());
-    assert!(all.acked > 4_000 && all.count("late answer") > 100, "{all:?}");
+    assert_eq!(all.flips, 3 * all.runs);
+    assert_total!(spread.get() >= secs(skew * 8 / 10), "{:?}", spread.get());
+    assert_total!(all.acked > 4_000 && all.count("late answer") > 100, "{all:?}");
 }
 
 #[test]
@@ -72,7 +72,7 @@ pub(super) fn a_rollback_at_half_way() {
         world.run_until(secs(FLIP + 32));
         ends(world, Side::A)
     });
-    assert!(all.count("rollback with some nodes flipped") > 150 && all.flips > 600, "{all:?}");
+    assert_total!(all.count("rollback with some nodes flipped") > 150 && all.flips > 600, "{all:?}");
 }
 
 #[test]
@@ -98,7 +98,7 @@ pub(super) fn fleet_converges_despite_conflicting_settings_from_two_coordinators
         world.run_until(secs(FLIP + 30));
         ends(world, Side::B)
     });
-    assert!(all.flips > 3000 && all.count("order of one of two coordinators") == 36 * SEEDS, "{all:?}");
+    assert_total!(all.flips > 3000 && all.count("order of one of two coordinators") == 36 * all.runs, "{all:?}");
 }
 
 #[test]
@@ -146,7 +146,7 @@ pub(super) fn a_join_a_leave_and_a_forget_in_the_second_of_the_flip() {
         world
     });
     for what in ["node joined", "node left", "instance forgotten"] {
-        assert_eq!(all.count(what), SEEDS);
+        assert_eq!(all.count(what), all.runs);
     }
 }
 
@@ -184,5 +184,5 @@ pub(super) fn a_clock_that_is_two_hours_off_on_one_node() {
         }
         world
     });
-    assert_eq!(all.count("clock two hours off"), SEEDS);
+    assert_eq!(all.count("clock two hours off"), all.runs);
 }

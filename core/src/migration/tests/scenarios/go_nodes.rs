@@ -65,10 +65,10 @@ pub(super) fn a_go_node_in_the_fleet() {
         ended(world, &beating)
     });
     println!("an instance was gone for at most {:?}", longest.get());
-    assert!(all.count("mirrored by overwriting") > 5 * SEEDS, "{all:?}");
-    assert!(all.count("Consul overwritten with an older value") > 100, "{all:?}");
-    assert!(all.count("instance marked as left by an overwrite") > 20, "{all:?}");
-    assert!(all.count("instance back after an overwrite") > 20, "{all:?}");
+    assert_total!(all.count("mirrored by overwriting") > 5 * all.runs, "{all:?}");
+    assert_total!(all.count("Consul overwritten with an older value") > 100, "{all:?}");
+    assert_total!(all.count("instance marked as left by an overwrite") > 20, "{all:?}");
+    assert_total!(all.count("instance back after an overwrite") > 20, "{all:?}");
 }
 
 /// Checks that both stores end up with live copies of the pre-existing entries and of those that Annulus rewrites.

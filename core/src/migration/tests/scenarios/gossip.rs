@@ -31,8 +31,8 @@ pub(super) fn heartbeats_stay_fresh_in_consul_while_a_node_is_cut_off_from_gossi
         world.run_until(secs(FLIP + 40));
         ends(world, Side::B)
     });
-    assert_eq!(all.count("node cut off from gossip"), SEEDS);
-    assert_eq!(all.flips, 4 * SEEDS);
+    assert_eq!(all.count("node cut off from gossip"), all.runs);
+    assert_eq!(all.flips, 4 * all.runs);
 }
 
 #[test]
@@ -50,5 +50,5 @@ pub(super) fn gossip_is_split_in_half_during_the_flip() {
         world.run_until(secs(FLIP + 30));
         ends(world, Side::B)
     });
-    assert_eq!(all.count("gossip split in half"), SEEDS);
+    assert_eq!(all.count("gossip split in half"), all.runs);
 }

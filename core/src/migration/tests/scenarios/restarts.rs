@@ -45,7 +45,7 @@ fn restarted(scenario: &'static str, boot: impl Fn(u64) -> MultiConfig, stale: u
 #[test]
 pub(super) fn every_node_restarts_once_in_every_phase() {
     let all = restarted("every node restarts in every phase", waiting, 1000);
-    assert_eq!(all.count("process killed"), 15 * SEEDS);
+    assert_eq!(all.count("process killed"), 15 * all.runs);
 }
 
 #[test]
@@ -54,7 +54,7 @@ pub(super) fn every_node_restarts_with_the_stale_static_configuration() {
     // off.
     let stale = |seed| MultiConfig { seed, ..config() };
     let all = restarted("every node restarts with the stale static configuration", stale, 6000);
-    assert_eq!(all.count("process killed"), 15 * SEEDS);
+    assert_eq!(all.count("process killed"), 15 * all.runs);
 }
 
 /// Crashes a node while it handles an input. The seed selects the phase and the input.
@@ -76,13 +76,14 @@ fn dies(scenario: &'static str, death: impl Fn(u64) -> Death) -> Stats {
 #[test]
 pub(super) fn a_process_is_killed_at_every_step() {
     let all = dies("kill -9 at every step", |seed| Death::Process(waiting(seed).into(), secs(2)));
-    assert!(all.count("process killed") > SEEDS * 9 / 10, "{all:?}");
+    assert_total!(all.count("process killed") > all.runs * 9 / 10, "{all:?}");
 }
 
 #[test]
 pub(super) fn an_actor_dies_at_every_step() {
     let all = dies("an actor dies at every step", |_| Death::Actor);
-    assert!(all.count("actor restarted") > SEEDS * 9 / 10 && all.taken == 0, "{all:?}");
+    assert_total!(all.count("actor restarted") > all.runs * 9 / 10, "{all:?}");
+    assert_eq!(all.taken, 0, "{all:?}");
 }
 
 /// Kills all nodes together at one of `times`, and restarts them within seconds. The central store goes down too. One
@@ -127,13 +128,13 @@ fn crashed(scenario: &'static str, times: [u64; 3], away: &'static [u64]) -> Sta
 pub(super) fn fleet_restores_from_the_secondary_after_all_nodes_crash() {
     // Crash while mirroring, while the nodes flip, and after they have flipped.
     let all = crashed("the whole fleet is killed at once", [MIRROR + 5, FLIP + 3, FLIP + 12], &[0]);
-    assert_eq!(all.count("process killed"), 3 * SEEDS);
-    assert!(all.count("key restored into gossip") > SEEDS / 2, "{all:?}");
+    assert_eq!(all.count("process killed"), 3 * all.runs);
+    assert_total!(all.count("key restored into gossip") > all.runs / 2, "{all:?}");
 }
 
 #[test]
 pub(super) fn fleet_recovers_after_all_nodes_crash_during_a_consul_outage() {
     let all = crashed("the whole fleet is killed at once, Consul away", [FLIP + 6, FLIP + 9, FLIP + 12], &[3, 8, 25]);
-    assert_eq!((all.count("process killed"), all.count("Consul down")), (3 * SEEDS, SEEDS));
-    assert!(all.count("key restored into gossip") > SEEDS / 2, "{all:?}");
+    assert_eq!((all.count("process killed"), all.count("Consul down")), (3 * all.runs, all.runs));
+    assert_total!(all.count("key restored into gossip") > all.runs / 2, "{all:?}");
 }

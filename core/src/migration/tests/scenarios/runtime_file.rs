@@ -33,9 +33,9 @@ pub(super) fn the_runtime_file_is_empty_half_written_missing_or_invalid() {
         ends(world, Side::B)
     });
     for what in ["runtime file half-written", "runtime file empty", "runtime file names another store"] {
-        assert!(all.count(what) > 5 * SEEDS, "{all:?}");
+        assert_total!(all.count(what) > 5 * all.runs, "{all:?}");
     }
-    assert_eq!(all.count("runtime file missing at start"), SEEDS);
+    assert_eq!(all.count("runtime file missing at start"), all.runs);
 }
 
 /// Gives node `n` a bad runtime file of the given `kind`, which must have no effect.

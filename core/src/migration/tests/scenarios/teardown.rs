@@ -125,12 +125,12 @@ fn nothing_ages_in_gossip(world: &mut World) {
 pub(super) fn nodes_die_at_every_point_of_the_teardown() {
     let all = seeds("nodes die in the teardown", |seed| torn_down(seed, TEARDOWN + 4 * TURN + 4));
     for (what, least) in [
-        ("process killed before its turn in the teardown", SEEDS * 8 / 10),
-        ("process killed while it drained", SEEDS * 15 / 10),
-        ("process killed on gossip alone", SEEDS * 8 / 10),
-        ("process started on gossip alone", SEEDS * 8),
+        ("process killed before its turn in the teardown", all.runs * 8 / 10),
+        ("process killed while it drained", all.runs * 15 / 10),
+        ("process killed on gossip alone", all.runs * 8 / 10),
+        ("process started on gossip alone", all.runs * 8),
     ] {
-        assert!(all.count(what) >= least, "{what}: {all:?}");
+        assert_total!(all.count(what) >= least, "{what}: {all:?}");
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::{Call, Input, Map, OpEffect, Side, SimEvent, UserOp, World, millis, secs};
+use super::{Call, Input, Map, OpEffect, Side, SimEvent, UserOp, World, millis, secs, unavailable};
 use crate::kv::StoreError;
 use crate::migration::tests::stores::Snapshot;
 
@@ -28,7 +28,7 @@ impl World {
         if !self.consul.up {
             // A store that is down either refuses at once or never responds.
             self.tally.fault("refused by a store that is down");
-            let error = Self::unavailable(self.kind(at.node, Side::A));
+            let error = unavailable(self.kind(at.node, Side::A));
             return self.done(at, Err(error));
         }
         match want {
@@ -125,7 +125,7 @@ impl World {
     }
 
     /// Restores older content with lower indexes, and notifies watches of the restored values.
-    pub(crate) fn restore_consul(&mut self, snapshot: Snapshot, reset: bool) {
+    pub(crate) fn restore_consul(&mut self, snapshot: Snapshot<Map>, reset: bool) {
         self.tally.fault(if reset { "index reset" } else { "snapshot restored" });
         let before: Vec<_> = self.consul.keys.keys().cloned().collect();
         self.consul.restore(snapshot, reset);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rand::RngExt as _;
 
-use super::{Call, Input, Map, OpEffect, Side, SimEvent, UserOp, World, millis};
+use super::{Call, Input, Map, OpEffect, Side, SimEvent, UserOp, World, millis, unavailable};
 
 impl World {
     pub(super) fn on_gossip(&mut self, at: Call) {
@@ -17,7 +17,7 @@ impl World {
         let (key, want) = (op.key.clone(), op.want.clone());
         let result = if self.nodes[node].replica.down {
             self.tally.fault("refused by a store that is down");
-            Err(Self::unavailable(self.kind(node, Side::B)))
+            Err(unavailable(self.kind(node, Side::B)))
         } else if let UserOp::Get = want {
             let value = self.raw(node, Side::B, &key);
             self.on_read(node, Side::B, &key, value);
@@ -116,7 +116,7 @@ impl World {
 
     fn exchange(&mut self, n: usize, peer: usize) {
         for (here, there) in [(n, peer), (peer, n)] {
-            for (key, at) in self.nodes[here].replica.deletions() {
+            for (key, at) in self.nodes[here].replica.deleted.clone() {
                 self.apply_delete(there, &key, at);
             }
             for (key, value) in self.nodes[here].replica.keys.clone() {

@@ -17,7 +17,7 @@ use crate::migration::{
 
 pub(crate) struct Node {
     pub(crate) core: MultiCore,
-    pub(crate) replica: Replica,
+    pub(crate) replica: Replica<Map>,
     pub(crate) view: View,
     pub(crate) events: Vec<MigrationEvent>,
     pub(crate) reports: Vec<Result<Arc<ParityReport>, String>>,

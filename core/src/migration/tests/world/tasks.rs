@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use rand::RngExt as _;
 
-use super::{Fault, Input, Map, Side, SimEvent, Task, TaskId, TaskResult, World, millis, secs};
-use crate::kv::{Mergeable as _, StoreError};
+use super::{Fault, Input, Map, Side, SimEvent, Task, TaskId, TaskResult, World, millis, read, secs, unavailable};
+use crate::kv::{Mergeable as _, StoreError, Value};
 
 impl World {
     pub(super) fn exec(&mut self, node: usize, life: u64, id: TaskId, side: Side, task: Task) {
@@ -27,7 +27,7 @@ impl World {
         };
         let store = self.kind(node, side);
         let mut after = millis(self.rng.random_range(1..10));
-        let mut result = if down { Err(Self::unavailable(store)) } else { Ok(self.perform(node, side, task)) };
+        let mut result = if down { Err(unavailable(store)) } else { Ok(self.perform(node, side, task)) };
         if down {
             self.tally.fault("refused by a store that is down");
         }
@@ -41,35 +41,25 @@ impl World {
     }
 
     fn perform(&mut self, node: usize, side: Side, task: Task) -> TaskResult {
-        match (task, side) {
-            (Task::Get { key }, side) => TaskResult::Value(self.raw(node, side, &key).map(|value| value.value())),
-            (Task::Exists { key }, side) => TaskResult::Exists(self.raw(node, side, &key).is_some()),
-            (Task::List { prefix }, side) => {
-                let keys = match side {
-                    Side::A => self.consul.keys.keys(),
-                    Side::B => self.nodes[node].replica.keys.keys(),
-                };
-                let keys = keys.filter(|key| key.starts_with(&prefix));
-                TaskResult::Keys(keys.map(ToString::to_string).collect())
-            }
-            (Task::Restore { key, value }, side) => {
+        match task {
+            Task::Restore { key, value } => {
                 assert_eq!(side, Side::B, "a durable store is never restored into");
                 self.tally.fault("key restored into gossip");
                 self.join_replica(node, &key, Map::of(&value));
                 TaskResult::Done
             }
-            (Task::Delete { key }, side) => {
+            Task::Delete { key } => {
                 match side {
                     Side::A => self.delete_in_consul(&key),
                     Side::B => self.delete_in_gossip(node, &key),
                 }
                 TaskResult::Done
             }
-            (Task::Join { key, delta }, side) => {
+            Task::Join { key, delta } => {
                 self.mirror_write(node, side, &key, Map::of(&delta));
                 TaskResult::Done
             }
-            other => panic!("rings need no {other:?}"),
+            other => read(self.contents(node, side), &other, Value::new),
         }
     }
 

@@ -101,7 +101,7 @@ fn many_dead_instances_are_counted_and_listed_in_part() {
     assert!(
         verdict
             .summary
-            .ends_with("994 more have been dead for at least 24 h. 99.9 % of writes and 99.9 % of reads fail.")
+            .ends_with("994 more have been dead for at least 24 h. 99.7 % of writes and 99.7 % of reads fail.")
     );
     assert!(faults[0].1.ends_with("`annulus ring forget --unhealthy r`"), "{faults:?}");
 }

@@ -13,6 +13,7 @@ use crate::clock::Now;
 use crate::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use crate::kv::{CasAction, Codecs, Value};
 use crate::ring::{Desc, Instance, InstanceState, RingCodec};
+use crate::test_support::seeds::{assert_total, seeds};
 use crate::wire::NodeName;
 use crate::wire::compact::Outbound;
 use crate::wire::compact::{Compact, CompactMessage};
@@ -47,7 +48,7 @@ fn beat(store: &mut GossipStore, now: Now, number: usize, state: InstanceState, 
 fn rings_agree_though_four_of_ten_messages_are_lost() {
     const NODES: usize = 8;
     let mut exchanges = 0;
-    for seed in 0..20 {
+    for seed in seeds(0..20) {
         let mut rng = StdRng::seed_from_u64(seed);
         // Use a fixed date so that a seed is reproducible.
         let mut now = Now { unix: Duration::from_secs(1_800_000_000), ..Now::read() };
@@ -119,7 +120,7 @@ fn rings_agree_though_four_of_ten_messages_are_lost() {
     }
     // A node requests a full exchange after too many unanswered queries. That is rare, even though only one response in
     // three arrives.
-    assert!(exchanges < 10, "{exchanges} full exchanges");
+    assert_total!(exchanges < 10, "{exchanges} full exchanges");
 }
 
 /// Returns the messages that a store sends to individual nodes in response to `message`.

@@ -7,6 +7,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::ring::Placement;
+use crate::test_support::seeds::{assert_total, seeds};
 
 /// Returns the share of the key space for which lookups fail, by looking up both ends of every range.
 fn failing_share(snapshot: &Snapshot, op: Operation) -> f64 {
@@ -54,7 +55,7 @@ fn random_ring(rng: &mut SmallRng) -> (Desc, RingOptions) {
 #[test]
 fn shares_equal_those_of_real_lookups_on_random_rings() {
     let mut partial = [0; 3];
-    for seed in 0..3000 {
+    for seed in seeds(0..3000) {
         let (desc, options) = random_ring(&mut SmallRng::seed_from_u64(seed));
         let placement = if seed < 2000 { Placement::Dskit } else { Placement::Cortex };
         let snapshot = Snapshot::build_with(&desc, &options, placement, at(1000));
@@ -72,7 +73,7 @@ fn shares_equal_those_of_real_lookups_on_random_rings() {
             *count += usize::from(share > 0.0 && share < 1.0);
         }
     }
-    assert!(partial.iter().all(|count| *count > 200), "too few rings fail in part: {partial:?}");
+    assert_total!(partial.iter().all(|count| *count > 200), "too few rings fail in part: {partial:?}");
 }
 
 #[test]

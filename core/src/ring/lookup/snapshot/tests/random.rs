@@ -1,5 +1,6 @@
 //! Checks lookups on random rings against a reference implementation and against rings built from scratch.
 
+use crate::test_support::seeds::seeds;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -173,7 +174,7 @@ fn a_zone_of_many_leaving_instances_is_walked_with_the_same_result() {
 /// from scratch.
 #[test]
 fn incremental_snapshot_matches_a_full_rebuild() {
-    for seed in 0..300 {
+    for seed in seeds(0..300) {
         let mut rng = SmallRng::seed_from_u64(seed);
         let options = RingOptions { excluded_zones: vec!["out".into()], ..options(2, false) };
         let (mut desc, mut now) = (Desc::default(), 10_000_u64);

@@ -1,56 +1,30 @@
-//! The central store (Consul or etcd) and gossip, each holding one ring.
+//! Access to the ring in the central store and in gossip: outages, late responses, resets and packet loss.
 
-use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rand::RngExt as _;
 
-use super::{Fleet, Kind, Side, secs};
+use super::{Fleet, Kind, RING, Side, secs};
 use crate::kv::{Mergeable as _, StoreError, StoreKind};
+use crate::migration::tests::stores::{Snapshot, unavailable};
 use crate::ring::{Desc, merge_dskit};
 
-/// The number of past versions that stale reads and snapshot restores choose from.
-const HISTORY: usize = 12;
-
-pub(super) struct Central {
-    pub(super) kind: StoreKind,
-    pub(super) up: bool,
-    /// Whether some responses are late or stale.
-    pub(super) slow: bool,
-    pub(super) ring: Option<Desc>,
-    /// Changes with every write, wipe and restore.
-    pub(super) version: u64,
-    /// The number of wipes and restores.
-    pub(super) resets: u64,
-    /// Past versions, oldest first.
-    pub(super) history: VecDeque<Desc>,
-    /// The instances that a wipe or restore removed, changed or brought back.
-    pub(super) set_back: BTreeSet<Arc<str>>,
-}
-
-impl Central {
-    pub(super) fn new(kind: StoreKind) -> Self {
-        let (history, set_back) = (VecDeque::new(), BTreeSet::new());
-        Self { kind, up: true, slow: false, ring: None, version: 0, resets: 0, history, set_back }
-    }
-}
-
 impl Fleet {
-    pub(super) fn reachable(&mut self, n: usize, side: Side) -> Result<(), StoreError> {
+    pub(super) fn reachable(&self, n: usize, side: Side) -> Result<(), StoreError> {
         let (up, store) = match side {
-            Side::A => (self.central.up, self.central.kind),
-            Side::B => (!self.process(n).gossip_down, StoreKind::Memberlist),
+            Side::A => (self.central.up, self.central_kind),
+            Side::B => (!self.nodes[n].replica.down, StoreKind::Memberlist),
         };
-        if up { Ok(()) } else { Err(StoreError::Unavailable { store, reason: "down".into() }) }
+        if up { Ok(()) } else { Err(unavailable(store)) }
     }
 
     pub(super) fn answers_late(&mut self, side: Side) -> bool {
-        side == Side::A && self.central.slow && self.rng.random_bool(0.05)
+        side == Side::A && self.central_slow && self.rng.random_bool(0.05)
     }
 
     /// Returns the ring that Annulus node `n` would write to the central store to apply `delta`.
     pub(super) fn central_with(&self, n: usize, delta: &Desc) -> Desc {
-        let (mut ring, now) = (self.central.ring.clone().unwrap_or_default(), self.now(n));
+        let (mut ring, now) = (self.central.keys.get(RING).cloned().unwrap_or_default(), self.now(n));
         ring.join(delta, now);
         let keeps = self.nodes[n].spec.kind == Kind::Wired && self.keep_tombstones;
         ring.remove_tombstones(keeps.then(|| now.unix_secs() - 300));
@@ -58,31 +32,26 @@ impl Fleet {
     }
 
     pub(super) fn put_central(&mut self, ring: Desc) {
-        let central = &mut self.central;
-        central.history.extend(central.ring.replace(ring));
-        if central.history.len() > HISTORY {
-            central.history.pop_front();
-        }
-        central.version += 1;
+        self.central.put(&RING.into(), ring);
         self.notify_central();
     }
 
     /// Wipes the central store, or restores a snapshot of it.
     pub(super) fn reset_central(&mut self, wipe: bool) {
-        let central = &mut self.central;
-        let snapshot = std::mem::take(&mut central.history).pop_front().filter(|_| !wipe);
-        let before = std::mem::replace(&mut central.ring, snapshot);
-        let [before, after] = [before, central.ring.clone()].map(Option::unwrap_or_default);
+        let mut snapshot = Snapshot::default();
+        let oldest = self.central.past(RING).first().filter(|_| !wipe);
+        snapshot.keys.extend(oldest.map(|ring| (RING.into(), ring.clone())));
+        let [before, after] = [self.central.keys.get(RING), oldest].map(|ring| ring.cloned().unwrap_or_default());
         let changed = |id: &&Arc<str>| before.instances.get(*id) != after.instances.get(*id);
-        central.set_back.extend(before.instances.keys().chain(after.instances.keys()).filter(changed).cloned());
-        (central.version, central.resets) = (central.version + 1, central.resets + 1);
+        self.set_back.extend(before.instances.keys().chain(after.instances.keys()).filter(changed).cloned());
+        self.central.restore(snapshot, false);
         self.notify_central();
     }
 
     /// Returns whether a wipe or restore changed the entry of instance `id`, and the instance is not running and so
     /// cannot rewrite it.
     pub(super) fn is_kept_over_reset(&self, id: &str) -> bool {
-        self.central.set_back.contains(id) && self.running().all(|(n, _)| *self.nodes[n].id != *id)
+        self.set_back.contains(id) && self.running().all(|(n, _)| *self.nodes[n].id != *id)
     }
 
     pub(super) fn notify_central(&mut self) {
@@ -96,7 +65,7 @@ impl Fleet {
         let here = &self.nodes[n];
         let reaches = |peer: &usize| {
             let there = &self.nodes[*peer];
-            *peer != n && here.spec.kind.gossips() && there.spec.kind.gossips() && here.partition == there.partition
+            *peer != n && here.spec.kind.gossips() && there.spec.kind.gossips() && here.replica.hears(&there.replica)
         };
         self.running().map(|(peer, _)| peer).filter(reaches).collect()
     }
@@ -104,7 +73,7 @@ impl Fleet {
     /// Merges `delta` into node `n`'s gossip store and passes the change on.
     pub(super) fn merge_gossip(&mut self, n: usize, delta: &Desc) {
         let (now, go) = (self.now(n), self.nodes[n].spec.kind.is_go());
-        let replica = self.process(n).replica.get_or_insert_default();
+        let replica = self.nodes[n].replica.keys.entry(RING.into()).or_default();
         let change = if go { merge_dskit(replica, delta, false, now.unix_secs()) } else { replica.join(delta, now) };
         if let Some(change) = change {
             self.notify(n, Side::B);
@@ -138,7 +107,7 @@ impl Fleet {
         }
         let peer = peers[self.rng.random_range(0..peers.len())];
         for (from, to) in [(n, peer), (peer, n)] {
-            if let Some(ring) = self.process(from).replica.clone() {
+            if let Some(ring) = self.stored(from, Side::B).cloned() {
                 self.merge_gossip(to, &ring);
             }
         }

@@ -1,79 +1,20 @@
-//! Two fake stores. A test fills them with values, and they then execute the store tasks that a core requests.
+//! Fixtures for tests that run one core against [`Stores`].
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::super::*;
 use super::rules::Harness;
+use super::stores::Stores;
 use super::world::{mirror, secs};
 use crate::clock::Now;
 use crate::kv::Value;
-use crate::migration::values::Edit;
 use crate::ring::{Desc, Instance, InstanceState};
-
-/// The contents of the two stores.
-#[derive(Default)]
-pub(super) struct Stores(
-    pub(super) [BTreeMap<String, Value>; 2],
-    /// The side, if any, that drops tombstones and keys without live entries.
-    pub(super) Option<Side>,
-);
 
 /// A step limit that no terminating test reaches.
 const MAX_STEPS: usize = 2_000;
 
 impl Stores {
-    pub(super) fn put(&mut self, side: Side, key: &str, value: &Value) {
-        self.0[side.index()].insert(key.to_owned(), value.clone());
-    }
-
-    pub(super) fn answer(&mut self, side: Side, task: &Task, now: Now) -> TaskResult {
-        let forgets = self.1 == Some(side);
-        let store = &mut self.0[side.index()];
-        match task {
-            Task::List { prefix } => {
-                TaskResult::Keys(store.keys().filter(|key| key.starts_with(prefix)).cloned().collect())
-            }
-            Task::Get { key } => TaskResult::Value(store.get(&**key).cloned()),
-            Task::Exists { key } => TaskResult::Exists(store.contains_key(&**key)),
-            Task::Join { key, delta } | Task::Resend { key, delta, .. } => {
-                let before = store.get(&**key).cloned();
-                let joined = match &before {
-                    Some(value) => value.join(delta, now).unwrap().value,
-                    None => delta.clone(),
-                };
-                let joined = if forgets { joined.without_tombstones(None).0 } else { joined };
-                if !(forgets && joined.is_empty()) {
-                    store.insert(key.to_string(), joined);
-                }
-                before.map_or(TaskResult::Created, |before| TaskResult::Value(Some(before)))
-            }
-            Task::Restore { key, value } => {
-                let there = store.get(&**key).map(|there| there.join(value, now).unwrap().value);
-                store.insert(key.to_string(), there.unwrap_or_else(|| value.clone()));
-                TaskResult::Done
-            }
-            Task::Delete { key } => {
-                store.remove(&**key);
-                TaskResult::Done
-            }
-            Task::Overwrite { key, overwrite } => {
-                match overwrite.edit(store.get(&**key), now) {
-                    Edit::Join(value) | Edit::Replace(Some(value)) => _ = store.insert(key.to_string(), value),
-                    Edit::Replace(None) => _ = store.remove(&**key),
-                    Edit::Done | Edit::Outdated => {}
-                }
-                TaskResult::Done
-            }
-            Task::Record { key, update } => {
-                let record =
-                    update.apply(store.get(&**key).and_then(Value::downcast_ref).unwrap_or(&Record::default()));
-                TaskResult::Value(store.insert(key.to_string(), Value::new(record)))
-            }
-        }
-    }
-
     /// Completes tasks until none remain. Returns all outputs produced meanwhile.
     pub(super) fn work(&mut self, bench: &mut Harness) -> Vec<Output> {
         let mut said = std::mem::take(&mut bench.out);
