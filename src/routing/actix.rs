@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 use super::forward::{ForwardedBody, erase};
 use super::shards::{Admission, TableRouter};
 use super::{RouteLayer, Routed, Router, ShardLayer, ShardRouted};
-use crate::sharding::ShardGuard;
+use crate::sharding::{Location, ShardGuard};
 
 /// The number of body chunks buffered between the server and the client, which may run on different threads.
 const BUFFERED_CHUNKS: usize = 4;
@@ -130,14 +130,15 @@ where
         };
         let (router, inner) = (self.router.clone(), self.inner.clone());
         Box::pin(async move {
-            match router.locate(key).await {
-                Ok(guard) => serve(&*inner, Some(guard), request).await,
-                Err(owner) => {
+            let response = match router.locate(key).await {
+                Ok(Location::Local(guard)) => return serve(&*inner, Some(guard), request).await,
+                Ok(Location::Remote(owner)) => {
                     let body = erase(PipedBody::from(request.take_payload(), &head));
-                    let response = convert_response(router.respond(key, owner, head, body).await);
-                    Ok(request.into_response(response).map_into_right_body())
+                    router.respond(key, owner, head, body).await
                 }
-            }
+                Err(refusal) => router.refuse(refusal, &head),
+            };
+            Ok(request.into_response(convert_response(response)).map_into_right_body())
         })
     }
 }

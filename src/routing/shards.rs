@@ -129,33 +129,29 @@ impl TableRouter {
         Admission::Local(guard)
     }
 
-    /// Waits until some node runs the key's shard, and returns the shard's guard if that node is this one. Otherwise
-    /// returns `Err` with the remote owner or a refusal. Pass that value to [`Self::respond`].
-    pub(super) async fn locate(&self, key: u32) -> Result<ShardGuard, Result<Peer, Refusal>> {
-        match self.table.locate(key).await {
-            Ok(Location::Local(guard)) => {
-                self.table.ring().routed(RouteOutcome::Here);
-                Ok(guard)
-            }
-            Ok(Location::Remote(owner)) => Err(Ok(owner)),
-            Err(error) => Err(Err(self.refusal(&error))),
+    /// Waits until some node runs the key's shard.
+    pub(super) async fn locate(&self, key: u32) -> Result<Location, Refusal> {
+        let location = self.table.locate(key).await.map_err(|error| self.refusal(&error))?;
+        if let Location::Local(_) = location {
+            self.table.ring().routed(RouteOutcome::Here);
         }
+        Ok(location)
     }
 
-    /// Forwards the request to `owner`, or rejects it if there is none.
+    /// Forwards the request to `owner`, and returns the response for the client.
     pub(super) async fn respond(
         &self,
         key: u32,
-        owner: Result<Peer, Refusal>,
+        owner: Peer,
         head: Parts,
         body: ForwardedBody,
     ) -> Response<ForwardedBody> {
         let is_grpc = is_grpc(&head);
-        let forwarded = match owner {
-            Ok(owner) => self.forward(key, owner, head, body).await,
-            Err(refusal) => Err(refusal),
-        };
-        conclude(self.table.ring(), forwarded, is_grpc)
+        conclude(self.table.ring(), self.forward(key, owner, head, body).await, is_grpc)
+    }
+
+    pub(super) fn refuse(&self, refusal: Refusal, head: &Parts) -> Response<ForwardedBody> {
+        conclude(self.table.ring(), Err(refusal), is_grpc(head))
     }
 
     /// Forwards the request, and follows the shard to a new owner if the current one fails.
@@ -285,11 +281,14 @@ where
         self.inner = inner.clone();
         Box::pin(async move {
             match router.locate(key).await {
-                Ok(guard) => {
+                Ok(Location::Local(guard)) => {
                     poll_fn(|context| inner.poll_ready(context)).await?;
                     serve(&mut inner, Some(guard), head, body).await
                 }
-                Err(owner) => Ok(router.respond(key, owner, head, erase(body)).await.map(Either::Right)),
+                Ok(Location::Remote(owner)) => {
+                    Ok(router.respond(key, owner, head, erase(body)).await.map(Either::Right))
+                }
+                Err(refusal) => Ok(router.refuse(refusal, &head).map(Either::Right)),
             }
         })
     }
