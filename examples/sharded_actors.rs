@@ -7,15 +7,15 @@
 //! nodes: 1, actors: 64
 //! ```
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::{Actor, Context};
+use actix::{Actor, Context, Handler};
+use annulus::sharding::{Sharding, StopShard};
 use annulus::{Config, Node, config::StoreKind, stores::memory::Memory};
-use futures_util::StreamExt;
+use anyhow::Context as _;
 
-/// Does the work of one shard. It stops when its address is dropped.
+/// Does the work of one shard.
 struct Worker {
     _counted: Arc<()>,
 }
@@ -24,19 +24,22 @@ impl Actor for Worker {
     type Context = Context<Self>;
 }
 
+impl Handler<StopShard> for Worker {
+    type Result = ();
+
+    /// Save the shard's state here. The next owner starts afterwards.
+    fn handle(&mut self, _: StopShard, _: &mut Context<Self>) {}
+}
+
 async fn start(id: String, memory: &Memory, workers: &Arc<()>) -> anyhow::Result<Node> {
     let config = Config::builder(id).store(StoreKind::InMemory).address("127.0.0.1:80").ring("work").build()?;
     let node = Node::builder(config).memory_store(memory.clone()).start().await?;
-    let (mut shards, counted) =
-        (node.ring("work").expect("the ring is configured").shards(64), Arc::downgrade(workers));
-    actix_rt::spawn(async move {
-        let mut workers = BTreeMap::new();
-        while let Some(change) = shards.next().await {
-            workers.retain(|shard, _| !change.stopped.contains(shard));
-            let begin = |shard| Some((shard, Worker { _counted: counted.upgrade()? }.start()));
-            workers.extend(change.started.into_iter().filter_map(begin));
-        }
-    });
+    let (ring, workers) = (node.ring("work").expect("the ring is configured"), Arc::downgrade(workers));
+    let load = move |_shard| {
+        let worker = workers.upgrade().map(|counted| Worker { _counted: counted });
+        async { worker.context("the program is ending") }
+    };
+    Sharding::builder(&ring, "workers", 64).start_actors(load).await?.settled().await?;
     Ok(node)
 }
 
@@ -48,12 +51,7 @@ fn main() -> anyhow::Result<()> {
                 true => nodes.push(start(format!("node-{count}"), &memory, &workers).await?),
                 false => drop(nodes.remove(0).leave().await),
             }
-            nodes[0]
-                .ring("work")
-                .expect("the ring is configured")
-                .wait_until(|ring| ring.instances().len() == count)
-                .await?;
-            // Wait for exactly one actor per shard. While shards move, a shard may briefly run on two nodes or on none.
+            // A shard has no actor while it moves.
             while Arc::strong_count(&workers) != 1 + 64 {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }

@@ -61,6 +61,7 @@ pub use self::guide::{GuideError, GuideLog, GuideOrder, GuideStatus, GuidedMove}
 pub use self::metrics::{Exposition, MetricsFormat, NodeCollector};
 pub use self::migration::Preflight;
 pub use self::partition_ring::{PartitionRingHandle, PartitionRingStatus, PartitionStatus};
+#[allow(deprecated, reason = "released items stay exported")]
 pub use self::ring::{RingHandle, RingView, ShardChange, shard_of};
 pub use self::status::{ActorStatus, InstanceStatus, RingStatus};
 pub use self::verdict::{DeadInstance, Health, Notice, RingVerdict, Verdict};

@@ -14,6 +14,7 @@ use annulus_core::ring::{
 };
 use tokio::sync::watch;
 
+#[allow(deprecated, reason = "released items stay exported")]
 pub use self::shards::{ShardChange, shard_of};
 pub use self::view::RingView;
 use super::blocking;

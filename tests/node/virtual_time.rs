@@ -100,6 +100,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 /// Tracks each node's shards, as reported by its stream.
+#[expect(deprecated, reason = "released programs call these methods")]
 fn follow(cluster: &Cluster, numbers: &[usize]) -> Vec<Arc<Mutex<BTreeSet<u32>>>> {
     let follow = |number: &usize| {
         let (held, mut shards) =

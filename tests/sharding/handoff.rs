@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message, ResponseFuture};
 use annulus::migration::Stage;
-use annulus::node::{GuideOrder, shard_of};
+use annulus::node::GuideOrder;
 use annulus::sharding::{Location, Origin, ShardError, Sharding, ShardingEvent, StopReason, StopShard};
 use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Fault, RingHandle};
@@ -238,6 +238,7 @@ fn a_shard_that_never_stops_is_cancelled_and_its_successor_is_warned() {
 }
 
 #[test]
+#[expect(deprecated, reason = "released programs call these methods")]
 fn the_history_checker_finds_overlaps_in_the_shards_of_a_ring_handle() {
     let (history, began) = (Rc::new(RefCell::new(History::default())), Rc::new(std::cell::OnceCell::new()));
     let (recorded, clock) = (history.clone(), began.clone());
@@ -258,6 +259,6 @@ fn the_history_checker_finds_overlaps_in_the_shards_of_a_ring_handle() {
     for shard in history.borrow().held_by(1) {
         assert_eq!(&*ring.shard_owner(shard, SHARDS).unwrap().id, "node-1");
     }
-    assert!(ring.shard_owner(shard_of(u32::MAX, SHARDS) + 1, SHARDS).is_none());
+    assert!(ring.shard_owner(annulus::node::shard_of(u32::MAX, SHARDS) + 1, SHARDS).is_none());
     assert!(history.borrow_mut().check(cluster.elapsed()).unwrap_err().starts_with("overlap"));
 }

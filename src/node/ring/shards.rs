@@ -1,4 +1,6 @@
-//! Divides work into a fixed number of shards and assigns each shard to one node.
+//! Divides work into a fixed number of shards and assigns each shard to one node. Superseded by `crate::sharding`.
+
+#![allow(deprecated, reason = "the deprecated items use each other")]
 
 use std::sync::Arc;
 
@@ -10,6 +12,7 @@ use super::RingHandle;
 
 /// A change in the shards assigned to this node, yielded by [`RingHandle::shards`].
 #[derive(Clone, Debug)]
+#[deprecated(note = "use `sharding::Sharding`, which starts and stops shards itself")]
 pub struct ShardChange {
     /// Shards newly assigned to this node.
     pub started: Vec<u32>,
@@ -20,11 +23,7 @@ pub struct ShardChange {
 }
 
 /// Returns the shard that contains `key`, with the key space split into `shards` equal ranges numbered from 0.
-///
-/// ```
-/// use annulus::node::shard_of;
-/// assert_eq!([shard_of(0, 64), shard_of(u32::MAX, 64)], [0, 63]);
-/// ```
+#[deprecated(note = "use `ShardRouter::shard_of` with `sharding::Sharding`; it maps keys to different shards")]
 #[must_use]
 pub fn shard_of(key: u32, shards: u32) -> u32 {
     ((u64::from(key) * u64::from(shards.max(1))) >> 32) as u32
@@ -49,16 +48,14 @@ impl RingHandle {
     ///
     /// Send a request for `key` to `ring.shard_owner(shard_of(key, shards), shards)`. [`RingHandle::owner`] of the same
     /// key is often another instance.
+    #[deprecated(note = "use `ShardRouter::owner` with `sharding::Sharding`; it assigns different owners")]
     #[must_use]
     pub fn shard_owner(&self, shard: u32, shards: u32) -> Option<Owner> {
         (shard < shards).then(|| self.owner(key_of(shard, shards), Operation::WriteNoExtend))?
     }
 
     /// Splits the key space into `shards` parts (see [`shard_of`]) and returns a stream of changes to the parts
-    /// assigned to this node.
-    ///
-    /// Prefer the [`sharding`](crate::sharding) module, which balances shards, hands them over in order and routes
-    /// requests to them. With this method, route by [`RingHandle::shard_owner`].
+    /// assigned to this node. Route requests by [`RingHandle::shard_owner`].
     ///
     /// The first item lists the node's current shards, and is not yielded until it has at least one. When the node
     /// shuts down, a last item stops all of them.
@@ -69,20 +66,7 @@ impl RingHandle {
     ///
     /// An assignment is not a lock. Nodes see a change at different times, so a shard may briefly have two nodes or
     /// none. See the [embedding guide](crate::embedding#ownership-is-not-a-lock).
-    ///
-    /// ```no_run
-    /// # use annulus::RingHandle;
-    /// # use futures_util::StreamExt;
-    /// # fn begin(_: u32) {}
-    /// # fn end(_: u32) {}
-    /// # async fn example(ring: RingHandle) {
-    /// let mut shards = ring.shards(256);
-    /// while let Some(change) = shards.next().await {
-    ///     change.stopped.into_iter().for_each(end);
-    ///     change.started.into_iter().for_each(begin);
-    /// }
-    /// # }
-    /// ```
+    #[deprecated(note = "use `sharding::Sharding`, which hands shards over in order; it maps keys to different shards")]
     pub fn shards(&self, shards: u32) -> impl Stream<Item = ShardChange> + Send + Unpin + use<> {
         let own: Arc<str> = self.shared.own.as_deref().unwrap_or_default().into();
         let owned = move |ring: &Snapshot| -> Vec<u32> {
@@ -138,6 +122,7 @@ mod tests {
 
     #[test]
     fn each_shard_key_maps_back_to_its_shard() {
+        assert_eq!([shard_of(0, 64), shard_of(u32::MAX, 64)], [0, 63]);
         for shards in [1, 3, 64, 1000] {
             assert!((0..shards).all(|shard| shard_of(key_of(shard, shards), shards) == shard), "{shards}");
         }
