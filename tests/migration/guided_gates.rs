@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulus::JSON_PREFIX;
 use annulus::clock::Now;
 use annulus::config::StoreKind;
-use annulus::http::types::{GuideOrder, GuideStatus};
+use annulus::http::types::{GuideOrder, GuideStatus, Preflight};
 use annulus::kv::{CasAction, LwwMap, Value};
 use annulus::migration::{Objection, Stage};
 use annulus::ring::{Desc, Instance};
@@ -33,12 +33,19 @@ fn flip_despite(gates: &[&str]) -> GuideOrder {
     GuideOrder { overrides, ..GuideOrder::to(Stage::Flipped) }
 }
 
-/// Checks that no node flips for a minute, then returns the node's blocker for this gate.
+/// Checks that no node flips for a minute and that preflight names the same gates as the leader,
+/// then returns the node's blocker for this gate.
 fn held(cluster: &Cluster, node: &str, gate: &str) -> Objection {
     cluster.advance(60 * SECOND);
     let status = cluster.run(cluster.node(0).guide_status()).unwrap();
     assert!(cluster.nodes().all(|node| node.migration().unwrap().primary == StoreKind::InMemory), "{status:#?}");
     assert!(status.waits.iter().any(|wait| wait.starts_with(&format!("{node}: {gate}: "))), "{status:#?}");
+    let own = cluster.nodes().find(|one| one.id() == node).unwrap().preflight().unwrap();
+    let overrides: Vec<_> = status.epoch.iter().flat_map(|epoch| epoch.overrides.keys()).map(String::as_str).collect();
+    let blockers = Preflight::verdict(&[&own], &overrides).blockers;
+    let named: BTreeSet<_> = blockers.iter().filter(|one| one.node.is_some()).map(|one| &*one.gate).collect();
+    let awaited = status.waits.iter().filter_map(|wait| wait.strip_prefix(node)?.split(": ").nth(1));
+    assert_eq!(named, awaited.filter(|gate| *gate != "skew").collect(), "only the leader measures clocks");
     status.fleet.nodes[node].as_ref().unwrap().closed[gate].clone()
 }
 

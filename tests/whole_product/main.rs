@@ -18,6 +18,7 @@ mod real_servers;
 mod server;
 mod stories;
 mod values;
+mod verdict;
 mod world;
 
 use std::collections::BTreeMap;

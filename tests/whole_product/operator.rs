@@ -13,7 +13,7 @@ use crate::fleet::{Method, NODES, Neighbour, Setup, Stores, TOMBSTONE_LIFETIME};
 use crate::history::{Change, RECOVERY, TRANSIT};
 use crate::values::{COUNTER, Entries};
 use crate::world::{PATIENCE, World};
-use crate::{SECOND, faults};
+use crate::{SECOND, faults, verdict};
 
 /// Runs a whole migration.
 pub(crate) fn migrate(world: &mut World) -> Result<()> {
@@ -135,6 +135,7 @@ pub(crate) fn flip(world: &mut World) -> Result<()> {
         if world.setup.method == Method::Preflight {
             await_preflight(world)?;
         }
+        verdict::check(world)?;
         edit_files(world, true, world.setup.new)?;
     }
     world.tell(|oracle| oracle.gate_passed(began));
@@ -203,6 +204,9 @@ fn guide(world: &mut World, mut order: GuideOrder) -> Result<()> {
     }
     let (leader, mut next_order) = (world.rng.random_range(0..2), world.now());
     wait(world, &format!("the fleet is at {}", order.goal), |world| {
+        if order.goal == Stage::Flipped {
+            verdict::check(world)?;
+        }
         let node = world.node(leader).clone();
         let status = world.fleet.cluster.run(node.guide_status()).unwrap();
         let rests = status.epoch.is_some_and(|epoch| epoch.step == Step::Rest && epoch.stage == order.goal);

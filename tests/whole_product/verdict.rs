@@ -50,8 +50,16 @@ async fn compare(world: &World) -> Result<()> {
         step.extend(StepCheck { fleet, stores, names, overrides: &BTreeMap::new() }.preview(None, way).blockers);
     }
     let gates = |blockers: &[Blocker]| blockers.iter().map(|one| one.gate.clone()).collect::<BTreeSet<_>>();
-    let agree = if way[0] == Stage::Dual { gates(&step).is_subset(&gates(&preflight)) } else { gates(&step) == gates(&preflight) };
+    let agree = if way[0] == Stage::Dual {
+        gates(&step).is_subset(&gates(&preflight))
+    } else {
+        gates(&step) == gates(&preflight)
+    };
     ensure!(agree, "preflight is blocked by {preflight:?}, but the step by {step:?}");
-    world.oracle.lock().count(&format!("one verdict at {}: {}", way[0], if step.is_empty() { "safe" } else { "blocked" }));
+    world.oracle.lock().count(&format!(
+        "one verdict at {}: {}",
+        way[0],
+        if step.is_empty() { "safe" } else { "blocked" }
+    ));
     Ok(())
 }

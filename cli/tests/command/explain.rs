@@ -30,6 +30,9 @@ fn a_code_is_explained_without_a_node() {
         assert!(text.contains(part), "{part} is not in {text}");
     }
     assert_eq!(explain("ID-Taken").1, text);
+    for gate in annulus::node::Preflight::gate_names() {
+        assert!(explain(gate).1.starts_with(&format!("{gate} Open when")), "{gate}");
+    }
     let (_, runbook) = explain("AnnulusNodeDown");
     assert!(runbook.contains("systemctl start annulus") && !runbook.contains("```"), "{runbook}");
     assert!(runbook.contains("`annulus explain AnnulusInstanceUnhealthy`"), "{runbook}");
@@ -48,11 +51,12 @@ fn an_unknown_code_fails_with_similar_names() {
 #[test]
 fn every_code_and_alert_is_listed_and_refers_only_to_existing_texts() {
     let (all, (_, listed)) = (json_of(annulus("explain")), explain(""));
-    let entries: Vec<&Value> = ["problems", "alerts"].iter().flat_map(|kind| all[kind].as_array().unwrap()).collect();
+    let entries: Vec<&Value> =
+        ["problems", "alerts", "gates"].iter().flat_map(|kind| all[kind].as_array().unwrap()).collect();
     let names: Vec<&str> = entries.iter().map(|entry| entry["code"].as_str().unwrap()).collect();
     let rules = std::fs::read_to_string(root().join("deploy/prometheus/alerts.yaml")).unwrap();
     let alerts = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
-    for name in ProblemCode::ALL.iter().map(|code| code.as_str()).chain(alerts) {
+    for name in ProblemCode::ALL.iter().map(|code| code.as_str()).chain(alerts).chain(["steady", "readers"]) {
         assert!(names.contains(&name) && listed.contains(name), "{name} is not listed");
     }
     for entry in entries {

@@ -277,7 +277,10 @@ fn unreadable_source_is_unknown_with_its_reason() {
 
     let nothing = Inspection::new();
     assert_eq!(
-        (nothing.next_sample(world.now), nothing.report(crate::inspect::GATES).verdict),
+        (
+            nothing.next_sample(world.now),
+            nothing.report(&Vec::from_iter(crate::migration::gate_table::overridable())).verdict
+        ),
         (None, Verdict::Unknown)
     );
 }
