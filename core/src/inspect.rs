@@ -44,7 +44,7 @@ pub use self::label::{LabelReport, LabelRound};
 use self::observation::{RingLog, Timing};
 pub use self::ownership::{Movement, MovementStatus, Ownership, OwnershipError, RingMovement};
 pub use self::report::{
-    Change, ConfigFile, GateReport, ProcessReport, Report, RingReport, RollbackReport, Unchecked, Verdict,
+    Change, ConfigFile, GateReport, ProcessReport, Report, RingReport, RollbackReport, Safety, Unchecked,
 };
 pub use self::stage::{Stage, Step};
 use crate::clock::Now;

@@ -59,7 +59,8 @@ async fn read_only_primary_is_reported_and_marks_no_instance_unhealthy() {
         assert_eq!(problem.severity, Severity::Warning, "lookups still work: {problem}");
         let gate = gate(node, "primary");
         assert!(!gate.open && gate.reason.contains("Permission denied"), "{gate:?}");
-        assert!(!node.preflight().unwrap().safe);
+        let verdict = annulus::node::Preflight::verdict(&[&node.preflight().unwrap()], &[]);
+        assert!(verdict.blockers.iter().all(|one| one.gate != "primary"), "a failing primary is a reason to flip");
         assert!(matches!(node.migration().unwrap().rollback, Rollback::Stale { .. }), "rollback must be unsafe");
         node.ready().unwrap();
     }

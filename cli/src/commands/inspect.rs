@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use annulus::config::parse_duration;
 use annulus_core::clock::Now;
-use annulus_core::inspect::{Ownership, Verdict};
+use annulus_core::inspect::{Ownership, Safety};
 use serde_json::{Value, json};
 
 use self::access::{Access, AccessArgs};
@@ -212,9 +212,9 @@ impl Context<'_> {
         json["window_ms"] = json!(u64::try_from(window.as_millis()).unwrap_or(u64::MAX));
         json["overrides"] = overrides.iter().map(|(gate, reason)| (gate.clone(), json!(reason))).collect();
         let exit_code = match report.verdict {
-            Verdict::Safe => 0,
-            Verdict::Unsafe => EXIT_UNSAFE,
-            Verdict::Unknown => EXIT_UNKNOWN,
+            Safety::Safe => 0,
+            Safety::Unsafe => EXIT_UNSAFE,
+            Safety::Unknown => EXIT_UNKNOWN,
         };
         let compares = self.options.save.is_some() || self.options.against.is_some();
         let ownership = (compares && !report.rings.is_empty()).then(|| inspection.ownership(Now::read()));

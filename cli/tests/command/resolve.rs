@@ -1,4 +1,4 @@
-//! `annulus migrate resolve` and `parity` against a node whose two stores differ.
+//! `annulus migrate resolve`, `parity`, `preflight` and dry runs against a node whose two stores differ.
 
 use annulus::clock::Now;
 use annulus::config::{RingConfig, StoreName};
@@ -197,5 +197,38 @@ async fn an_observer_lists_keys_but_does_not_resolve_them() {
     stores.resolve("--all", 1, &["map/a: only in new"]);
     stores.resolve("--all --discard", 1, &["observer"]);
     assert_eq!(stores.entries("map/a").await, ["", "x"]);
+    stores.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn preflight_and_dry_runs_compare_the_stores_like_the_step() {
+    let stores = Stores::start(|config| {
+        config.migration.enabled = true;
+        (config.memberlist.bind_addr, config.memberlist.bind_port) = (vec!["127.0.0.1".parse().unwrap()], 0);
+    })
+    .await;
+    let run = |command: &str, code| {
+        stores.migrate(&format!("{command} --token-file {}", stores.token.path().display()), code).concat()
+    };
+    run("flip", 0);
+    run("rollback", 0);
+    until("every gate is open", async || stores.node.preflight().unwrap().safe).await;
+    run("abort --dry-run", 0);
+    stores.put(NEW, "map/a", "x").await;
+    for (command, gate) in [
+        ("preflight", "[parity: closed]"),
+        ("flip --dry-run", "[parity: closed]"),
+        ("abort --dry-run", "[leftovers: closed]"),
+        ("abort", "not aborted: leftovers"),
+    ] {
+        let text = run(command, 1);
+        assert!(text.contains(gate) && text.contains("map/a"), "{command}: {text}");
+    }
+    let page = annulus_testkit::http_client().build().unwrap().get(format!("{}/migration", stores.url));
+    let page = page.header("accept", "text/html").send().await.unwrap().text().await.unwrap();
+    assert_eq!(page.matches("<strong>parity</strong>").count(), 2, "in the guided panel and among the gates: {page}");
+    for command in ["preflight", "flip --dry-run", "flip"] {
+        run(&format!("{command} --override parity=test --override agreement=test"), 0);
+    }
     stores.node.stop().await;
 }

@@ -512,7 +512,7 @@ fn migrate_commands_drive_a_guided_migration_and_log_each_step() {
         "{GOOD}kv: {{ store: multi, multi: {{ primary: inmemory, secondary: memberlist }} }}\nmigration: {{ enabled: true, steady_for: 1s }}\n"
     );
     let agent = Agent::start(&config);
-    agent.eventually(&["migrate", "plan", "--output", "json"], |plan| plan["silent"] == json!([]));
+    agent.eventually(&["migrate", "plan", "--output", "json"], |plan| plan["blockers"] == json!([]));
     let planned = agent.text(&["migrate", "flip", "--dry-run"]);
     assert!(planned.contains("wired → dual → shadow → flipped") && planned.contains("n1"), "{planned}");
     assert!(
@@ -620,7 +620,13 @@ fn migrate_at_waits_until_its_time_and_dry_run_lists_blockers_unless_overridden(
     assert!(std::time::UNIX_EPOCH + Duration::from_millis(decided + 100) >= at);
 
     let objects = |plan: &Value| plan["objections"]["n1"]["steady"].is_object();
-    agent.eventually(&["migrate", "flip", "--dry-run", "--output", "json"], objects);
+    let is_only_steady =
+        |said: &Value| matches!(&said["blockers"].as_array().unwrap()[..], [one] if one["gate"] == "steady");
+    agent.eventually(&["migrate", "plan", "--output", "json"], |plan| objects(plan) && is_only_steady(plan));
+    for command in [&["flip", "--dry-run"][..], &["preflight"]] {
+        let blocked = agent.ask(&[&["migrate"], command, &["--output", "json"]].concat());
+        assert!(blocked.status.code() == Some(1) && is_only_steady(&json_of(&blocked)), "{blocked:?}");
+    }
     assert!(!objects(&agent.json(&["migrate", "flip", "--dry-run", "--override", "steady=a test"])));
     assert!(!objects(&agent.json(&["migrate", "abort", "--dry-run"])));
     let plan = agent.json(&["migrate", "plan"]);
@@ -703,7 +709,10 @@ fn preflight_treats_unchecked_members_as_blockers_unless_partial() {
     let first = Agent::start(&config);
     let address = first.json(&["members"])["members"][0]["address"].as_str().unwrap().to_owned();
     let joins = format!("bind_port: 0, join_members: ['{address}']");
-    let second = Agent::start(&config.replace("bind_port: 0", &joins).replace("n1", "n2"));
+    // Runtime files with equal content agree, whatever their paths.
+    let copy = RuntimeFile::new();
+    let second =
+        Agent::start(&copy.config("memberlist", "inmemory").replace("bind_port: 0", &joins).replace("n1", "n2"));
     // A member whose API cannot be queried, like a dskit member.
     let third = Agent::start(&GOOD.replace("bind_port: 0", &joins).replace("n1", "n3"));
     for agent in [&first, &second, &third] {
@@ -728,6 +737,7 @@ fn preflight_treats_unchecked_members_as_blockers_unless_partial() {
         assert!(in_the_way(&output).contains(&reason.to_owned()), "{output:?}");
     }
     runtime.write(MIRROR);
+    copy.write(MIRROR);
     let partial = ["migrate", "preflight", "--node", &both, "--partial", "--output", "json"];
     first.eventually(&[&partial[..], &overrides].concat(), |report| report["safe"] == true);
     let text = text_of(&run(&partial[..5]));

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::fleet::Fleet;
 use super::gates::{Check, LABEL, all_queried, gossiping, group, minority};
-use super::report::{GateReport, Verdict};
+use super::report::{GateReport, Safety};
 use super::stage::Stage;
 use crate::migration::GateState::Closed;
 
@@ -33,7 +33,7 @@ pub struct LabelReport {
     /// The label that most processes send, if any sends one.
     pub label: Option<String>,
     /// Whether the next round can start. `None` if the rollout is complete.
-    pub next_round: Option<Verdict>,
+    pub next_round: Option<Safety>,
 }
 
 /// The evaluation of the fleet's label settings.
@@ -131,17 +131,17 @@ impl Labels {
             }
         }
         let (next_round, target) = match current.next() {
-            _ if !has_one_label => (Some(Verdict::Unsafe), None),
-            _ if !is_uniform => (Some(Verdict::Unsafe), Some(current)),
+            _ if !has_one_label => (Some(Safety::Unsafe), None),
+            _ if !is_uniform => (Some(Safety::Unsafe), Some(current)),
             None => (None, None),
-            Some(next) if all_queried(fleet) => (Some(Verdict::Safe), Some(next)),
+            Some(next) if all_queried(fleet) => (Some(Safety::Safe), Some(next)),
             // The first round only widens what a process accepts, so it is safe whatever the others do.
-            Some(LabelRound::Accept) => (Some(Verdict::Safe), Some(LabelRound::Accept)),
+            Some(LabelRound::Accept) => (Some(Safety::Safe), Some(LabelRound::Accept)),
             Some(_) => {
                 let warning = "the next round is safe only if every member has completed this one. Add the URLs of \
                                all gossip members";
                 check.note(warning.to_owned());
-                (Some(Verdict::Unknown), None)
+                (Some(Safety::Unknown), None)
             }
         };
         let gate = check.finish(format!("every queried process verifies the label {:?}", label.unwrap_or_default()));

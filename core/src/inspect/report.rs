@@ -18,7 +18,7 @@ use crate::migration::{GateState, millis};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, strum::Display)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
-pub enum Verdict {
+pub enum Safety {
     /// Every gate is open or overridden.
     Safe,
     /// A gate is closed.
@@ -31,7 +31,7 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// Whether `step` is safe. Without a step, whether the migration is complete.
-    pub verdict: Verdict,
+    pub verdict: Safety,
     /// The lowest stage of any process, or `None` if it is not known.
     pub stage: Option<Stage>,
     /// The highest stage, if the fleet is between stages.
@@ -150,14 +150,14 @@ pub enum ConfigFile {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct RollbackReport {
     /// Whether a rollback is safe now.
-    pub verdict: Verdict,
+    pub verdict: Safety,
     /// The explanation of the verdict.
     pub reason: String,
     /// The configuration that rolls back. At the stage `sealed`, the configuration that resumes mirroring.
     pub changes: Vec<Change>,
 }
 
-impl Verdict {
+impl Safety {
     fn of<'a>(gates: impl Iterator<Item = &'a GateReport>) -> Self {
         match gates.filter(|gate| gate.blocks()).map(|gate| gate.state == GateState::Closed).max() {
             None => Self::Safe,
@@ -188,12 +188,12 @@ impl Report {
         let convergence = Convergence::of(fleet, &gates);
         gates.extend(gates::stages(fleet, &convergence).into_iter().map(with_override));
         gates.sort_by_key(gates::position);
-        let verdict = match Verdict::of(gates.iter()) {
+        let verdict = match Safety::of(gates.iter()) {
             // No override can make a step safe that is not known.
-            Verdict::Safe if fleet.stages.is_none() => Verdict::Unknown,
+            Safety::Safe if fleet.stages.is_none() => Safety::Unknown,
             verdict => verdict,
         };
-        let decisive = if verdict == Verdict::Unsafe { GateState::Closed } else { GateState::Unknown };
+        let decisive = if verdict == Safety::Unsafe { GateState::Closed } else { GateState::Unknown };
         let blame: BTreeSet<_> =
             gates.iter().filter(|gate| gate.blocks() && gate.state == decisive).flat_map(|gate| &gate.blame).collect();
         let step = convergence.goal.and_then(Stage::next_step);
@@ -252,15 +252,15 @@ fn processes(fleet: &Fleet<'_>) -> Vec<ProcessReport> {
     reports
 }
 
-fn summary(fleet: &Fleet<'_>, verdict: Verdict, step: Option<Step>) -> String {
+fn summary(fleet: &Fleet<'_>, verdict: Safety, step: Option<Step>) -> String {
     match (step.map(|step| step.describe(fleet.old_store_name())), verdict) {
         _ if fleet.stages.is_none() => "The stage of the fleet is not known.".to_owned(),
-        (Some(step), Verdict::Safe) => format!("It is safe to {step}."),
-        (Some(step), Verdict::Unsafe) => format!("It is not safe to {step}."),
-        (Some(step), Verdict::Unknown) => format!("It is not known whether it is safe to {step}."),
-        (None, Verdict::Safe) => "The migration is complete: these rings use only memberlist.".to_owned(),
-        (None, Verdict::Unsafe) => "The migration is not complete.".to_owned(),
-        (None, Verdict::Unknown) => "It is not known whether the migration is complete.".to_owned(),
+        (Some(step), Safety::Safe) => format!("It is safe to {step}."),
+        (Some(step), Safety::Unsafe) => format!("It is not safe to {step}."),
+        (Some(step), Safety::Unknown) => format!("It is not known whether it is safe to {step}."),
+        (None, Safety::Safe) => "The migration is complete: these rings use only memberlist.".to_owned(),
+        (None, Safety::Unsafe) => "The migration is not complete.".to_owned(),
+        (None, Safety::Unknown) => "It is not known whether the migration is complete.".to_owned(),
     }
 }
 
@@ -313,15 +313,15 @@ fn rollback(fleet: &Fleet<'_>, stage: Stage, gates: &[GateReport]) -> Option<Rol
             } else {
                 format!("the copy in {old} is not confirmed by these gates: {}", Vec::from_iter(blocking).join(", "))
             };
-            (Verdict::of(relevant), reason, return_to(Stage::Dual))
+            (Safety::of(relevant), reason, return_to(Stage::Dual))
         }
         Stage::Sealed => {
             let reason =
                 format!("writes are not mirrored to {old}. Resume mirroring and inspect again before a rollback");
-            (Verdict::Unsafe, reason, return_to(Stage::Flipped))
+            (Safety::Unsafe, reason, return_to(Stage::Flipped))
         }
         Stage::Finished => {
-            (Verdict::Unsafe, format!("{old} is not configured, so a return takes a new migration"), Vec::new())
+            (Safety::Unsafe, format!("{old} is not configured, so a return takes a new migration"), Vec::new())
         }
     };
     Some(RollbackReport { verdict, reason, changes })

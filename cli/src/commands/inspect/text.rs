@@ -3,7 +3,7 @@
 use std::fmt::{Display, Write as _};
 
 use annulus::migration::GateState;
-use annulus_core::inspect::{Change, ConfigFile, GateReport, Movement, Report, Verdict};
+use annulus_core::inspect::{Change, ConfigFile, GateReport, Movement, Report, Safety};
 use annulus_core::wording::{list, percent};
 
 use crate::output::table::{Highlight, Table, paint};
@@ -14,9 +14,9 @@ const MAX_NAMES: usize = 20;
 
 pub(super) fn report(report: &Report) -> String {
     let mark = match report.verdict {
-        Verdict::Safe => Highlight::Normal,
-        Verdict::Unknown => Highlight::Warning,
-        Verdict::Unsafe => Highlight::Bad,
+        Safety::Safe => Highlight::Normal,
+        Safety::Unknown => Highlight::Warning,
+        Safety::Unsafe => Highlight::Bad,
     };
     let mut out = paint((&format!("{}: {}", report.verdict, escape(&report.summary)), mark));
     let source = if report.inferred { " (inferred from the stores)" } else { "" };
@@ -29,7 +29,7 @@ pub(super) fn report(report: &Report) -> String {
         let _ = writeln!(out, "processes: {reached} of {} read", report.processes.len());
     }
     if !report.blame.is_empty() {
-        let heading = if report.verdict == Verdict::Unsafe { "to blame" } else { "to check" };
+        let heading = if report.verdict == Safety::Unsafe { "to blame" } else { "to check" };
         let _ = writeln!(out, "{heading}:  {}", names(&report.blame));
     }
     if let Some(rollback) = &report.rollback {
@@ -45,7 +45,7 @@ pub(super) fn report(report: &Report) -> String {
     }
     let _ = write!(out, "\n{}", gates(&report.gates));
 
-    if report.verdict == Verdict::Safe || report.remedy {
+    if report.verdict == Safety::Safe || report.remedy {
         out.extend(report.changes.iter().map(|one| change(one, if report.remedy { "To fix this" } else { "Next" })));
     }
     out

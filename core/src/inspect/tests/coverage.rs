@@ -2,7 +2,7 @@
 
 use super::model::World;
 use super::{gates, reasons};
-use crate::inspect::{MultiClient, Stage, Verdict};
+use crate::inspect::{MultiClient, Safety, Stage};
 use crate::kv::StoreKind;
 use crate::migration::GateState::{Closed, Unknown};
 
@@ -19,7 +19,7 @@ fn queried_process_without_known_rings_accounts_for_its_member_and_its_label() {
     for stage in [Stage::Dual, Stage::Flipped, Stage::Sealed, Stage::Finished] {
         let mut world = with_frontend(stage);
         let report = world.inspect();
-        assert_eq!(report.verdict, Verdict::Safe, "{stage}: {}", reasons(&report));
+        assert_eq!(report.verdict, Safety::Safe, "{stage}: {}", reasons(&report));
         world.members[3].verifies = false;
         assert_eq!(gates(&world.inspect(), Closed), ["label"], "{stage}");
     }
@@ -45,9 +45,9 @@ fn client_of_an_unknown_ring_is_unknown_while_it_is_behind() {
         inspection.record_metrics(&world.members[0].url(), Ok(metrics));
         inspection.report(&[])
     };
-    assert_eq!(inspect(StoreKind::Memberlist, true).verdict, Verdict::Safe);
+    assert_eq!(inspect(StoreKind::Memberlist, true).verdict, Safety::Safe);
     let behind = inspect(StoreKind::Consul, true);
-    assert_eq!((behind.verdict, &behind.blame[..]), (Verdict::Unknown, &["i0".to_owned()][..]));
+    assert_eq!((behind.verdict, &behind.blame[..]), (Safety::Unknown, &["i0".to_owned()][..]));
     assert!(reasons(&behind).contains("the store client \"ui\" of i0 is at stage dual"), "{}", reasons(&behind));
     assert!(reasons(&inspect(StoreKind::Memberlist, false)).contains("no multikv metrics for this ring"));
 }
@@ -64,7 +64,7 @@ fn seal_is_unknown_without_a_querier_and_the_limit_is_always_shown() {
         let inspection = world.inspect_during(|_, _| {});
         let report = inspection.report(&[]);
         assert_eq!(gates(&report, Unknown), if stage == Stage::Dual { vec![] } else { vec!["readers"] });
-        assert!(stage != Stage::Flipped || report.rollback.unwrap().verdict == Verdict::Safe);
-        assert_eq!(inspection.report(&["readers"]).verdict, Verdict::Safe);
+        assert!(stage != Stage::Flipped || report.rollback.unwrap().verdict == Safety::Safe);
+        assert_eq!(inspection.report(&["readers"]).verdict, Safety::Safe);
     }
 }

@@ -2,20 +2,20 @@
 
 use super::model::{World, secs};
 use super::{gates, reasons};
-use crate::inspect::{Inspection, LabelRound, Report, RuntimeFile, Stage, Step, Verdict};
+use crate::inspect::{Inspection, LabelRound, Report, RuntimeFile, Safety, Stage, Step};
 use crate::kv::StoreKind;
 use crate::migration::GateState::{Closed, Unknown};
 use crate::ring::Desc;
 
 #[track_caller]
 fn assert_unsafe(report: &Report, closed: &[&str], blame: &[&str]) {
-    assert_eq!((report.verdict, &gates(report, Closed)[..]), (Verdict::Unsafe, closed), "{}", reasons(report));
+    assert_eq!((report.verdict, &gates(report, Closed)[..]), (Safety::Unsafe, closed), "{}", reasons(report));
     assert_eq!(report.blame, blame, "{}", reasons(report));
 }
 
 #[track_caller]
 fn assert_unknown(report: &Report, gate: &str, reason: &str) {
-    assert_eq!(report.verdict, Verdict::Unknown, "{}", reasons(report));
+    assert_eq!(report.verdict, Safety::Unknown, "{}", reasons(report));
     assert!(gates(report, Unknown).contains(&gate) && reasons(report).contains(reason), "{}", reasons(report));
 }
 
@@ -37,7 +37,7 @@ fn unwired_process_is_blamed_with_or_without_its_url() {
 fn reader_is_checked_like_an_instance() {
     let mut world = World::at(Stage::Dual);
     world.join(Stage::Dual).registers = false;
-    assert_eq!(world.inspect().verdict, Verdict::Safe);
+    assert_eq!(world.inspect().verdict, Safety::Safe);
     world.members[3].is_given = false;
     assert_unknown(&world.inspect(), "others", "1 gossip member was not queried");
     (world.members[3].is_given, world.members[3].is_isolated) = (true, true);
@@ -53,7 +53,7 @@ fn heartbeats_that_others_copy_do_not_hide_a_process_that_does_not_mirror() {
     assert_unsafe(&world.inspect(), &["stage"], &["i2"]);
     world.members[2].is_given = false;
     let report = world.inspect();
-    assert_eq!((report.verdict, gates(&report, Unknown)), (Verdict::Unknown, vec!["others"]));
+    assert_eq!((report.verdict, gates(&report, Unknown)), (Safety::Unknown, vec!["others"]));
     assert_eq!(report.blame, ["i2"]);
 }
 
@@ -79,7 +79,7 @@ fn mirror_errors_block_only_if_they_continue() {
     world.members[0].failure_rate = 1.0;
     assert_unsafe(&world.inspect(), &["mirroring"], &["i0"]);
     world.members[0].failure_rate = 0.0;
-    assert_eq!(world.inspect().verdict, Verdict::Safe, "earlier errors do not count");
+    assert_eq!(world.inspect().verdict, Safety::Safe, "earlier errors do not count");
 
     let mut with_errors = |writes, errors| {
         let before = world.members[0].metrics();
@@ -92,7 +92,7 @@ fn mirror_errors_block_only_if_they_continue() {
     };
     assert_unknown(&with_errors(3, 2), "mirroring", "recent mirror writes of i0");
     let report = with_errors(3, 1);
-    assert_eq!(report.verdict, Verdict::Safe);
+    assert_eq!(report.verdict, Safety::Safe);
     assert!(report.gates.iter().any(|gate| gate.name == "mirroring" && gate.warning.is_some()));
 }
 
@@ -105,7 +105,7 @@ fn mirror_writes_that_fail_by_chance_do_not_block_a_large_fleet() {
     world.scrape(&mut inspection);
     assert_unknown(&inspection.report(&[]), "mirroring", "recent mirror writes");
     let report = world.inspect();
-    assert_eq!(report.verdict, Verdict::Safe, "{}", reasons(&report));
+    assert_eq!(report.verdict, Safety::Safe, "{}", reasons(&report));
     world.members[7].failure_rate = 1.0;
     assert_unsafe(&world.inspect(), &["mirroring"], &["i7"]);
 }
@@ -216,19 +216,19 @@ fn label_rollout_is_guided_round_by_round() {
         let report = world.inspect();
         assert_unsafe(&report, &["label"], &["i0", "i1", "i2"]);
         assert_eq!((report.remedy, &report.changes[0].yaml), (true, &next));
-        assert_eq!(report.label.map(|label| (label.round, label.next_round)), Some((round, Some(Verdict::Safe))));
+        assert_eq!(report.label.map(|label| (label.round, label.next_round)), Some((round, Some(Safety::Safe))));
     }
 
     world.members[2].is_given = false;
     let report = world.inspect();
-    assert_eq!((report.remedy, report.label.unwrap().next_round), (false, Some(Verdict::Unknown)));
+    assert_eq!((report.remedy, report.label.unwrap().next_round), (false, Some(Safety::Unknown)));
 
     (world.members[2].is_given, world.members[2].label) = (true, "");
     let report = world.inspect();
     assert_unsafe(&report, &["label"], &["i2"]);
     assert_eq!(
         (&report.changes[0].yaml, report.label.unwrap().next_round),
-        (&settings("prod", true), Some(Verdict::Unsafe))
+        (&settings("prod", true), Some(Safety::Unsafe))
     );
 
     world.members.iter_mut().for_each(|member| member.verifies = true);
@@ -259,7 +259,7 @@ fn empty_ring_that_the_processes_only_read_is_a_warning() {
     world.observe(&mut inspection, |world, _| world.stores[1].consul = Desc::default());
     world.scrape(&mut inspection);
     let report = inspection.report(&[]);
-    assert_eq!(report.verdict, Verdict::Safe, "{}", reasons(&report));
+    assert_eq!(report.verdict, Safety::Safe, "{}", reasons(&report));
     assert!(report.gates.iter().any(|gate| gate.name == "ring" && gate.warning.is_some()));
 }
 
@@ -271,7 +271,7 @@ fn unreadable_source_is_unknown_with_its_reason() {
     assert_unknown(&inspection.report(&[]), "sources", "http://down: /config is not YAML");
 
     let recovers = world.inspect_during(|world, round| world.gossip_fails = round % 2 == 0);
-    assert_eq!(recovers.report(&[]).verdict, Verdict::Safe);
+    assert_eq!(recovers.report(&[]).verdict, Safety::Safe);
     let fails = world.inspect_during(|world, round| world.gossip_fails = round > 1);
     assert_unknown(&fails.report(&[]), "sources", "memberlist could not be read: connection refused");
 
@@ -281,6 +281,6 @@ fn unreadable_source_is_unknown_with_its_reason() {
             nothing.next_sample(world.now),
             nothing.report(&Vec::from_iter(crate::migration::gate_table::overridable())).verdict
         ),
-        (None, Verdict::Unknown)
+        (None, Safety::Unknown)
     );
 }

@@ -6,7 +6,7 @@ use rand::RngExt;
 
 use super::model::{World, secs};
 use super::{STAGES, reasons};
-use crate::inspect::{Stage, Verdict};
+use crate::inspect::{Safety, Stage};
 use crate::test_support::seeds::seeds;
 
 /// Returns a healthy fleet with random size, timing and clock error.
@@ -23,7 +23,7 @@ fn random_fleet(seed: u64) -> (World, Stage) {
 fn healthy_fleet_is_always_safe() {
     for seed in seeds(0..210) {
         let report = random_fleet(seed).0.inspect();
-        assert_eq!(report.verdict, Verdict::Safe, "seed {seed}: {}", reasons(&report));
+        assert_eq!(report.verdict, Safety::Safe, "seed {seed}: {}", reasons(&report));
     }
 }
 
@@ -41,7 +41,7 @@ fn instances_that_join_and_leave_close_no_gate() {
             }
         });
         let report = inspection.report(&["others"]);
-        assert_eq!(report.verdict, Verdict::Safe, "seed {seed}: {}", reasons(&report));
+        assert_eq!(report.verdict, Safety::Safe, "seed {seed}: {}", reasons(&report));
     }
 }
 
@@ -54,8 +54,8 @@ fn process_at_another_stage_is_never_safe_from_the_flip_on() {
         if other != stage {
             (world.members[1].stages, world.members[1].is_given) = ([other; 2], is_given);
             let report = world.inspect();
-            assert_ne!(report.verdict, Verdict::Safe, "seed {seed}: {other} among {stage}");
-            assert!(!is_given || report.verdict == Verdict::Unsafe, "seed {seed}: {}", reasons(&report));
+            assert_ne!(report.verdict, Safety::Safe, "seed {seed}: {other} among {stage}");
+            assert!(!is_given || report.verdict == Safety::Unsafe, "seed {seed}: {}", reasons(&report));
         }
     }
 }
@@ -91,6 +91,6 @@ fn missing_evidence_is_never_safe() {
             _ => {}
         }
         let report = inspection.report(&[]);
-        assert_eq!(report.verdict, Verdict::Unknown, "seed {seed}, gap {gap}: {}", reasons(&report));
+        assert_eq!(report.verdict, Safety::Unknown, "seed {seed}, gap {gap}: {}", reasons(&report));
     }
 }

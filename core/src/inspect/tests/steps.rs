@@ -8,7 +8,7 @@ use serde_json::json;
 use super::model::{RINGS, World, secs};
 use super::{STAGES, gates, reasons};
 use crate::clock::Now;
-use crate::inspect::{Inspection, Program, Report, RingSpec, RingValue, Stage, Step, Verdict};
+use crate::inspect::{Inspection, Program, Report, RingSpec, RingValue, Safety, Stage, Step};
 use crate::kv::StoreKind;
 use crate::migration::GateState::Unknown;
 use crate::migration::{Peer, PeerKind};
@@ -22,7 +22,7 @@ fn healthy_fleet_is_safe_at_every_step_within_the_window() {
             let mut world = World::at(stage);
             world.program = program;
             let report = world.inspect();
-            assert_eq!(report.verdict, Verdict::Safe, "{program} {stage}: {}", reasons(&report));
+            assert_eq!(report.verdict, Safety::Safe, "{program} {stage}: {}", reasons(&report));
             assert_eq!((report.stage, report.moving_to, report.step), (Some(stage), None, stage.next_step()));
             assert_eq!((report.observed_ms, report.remedy, report.inferred), (11_000, false, false));
             assert_eq!(report.changes.is_empty(), stage == Stage::Finished);
@@ -33,14 +33,14 @@ fn healthy_fleet_is_safe_at_every_step_within_the_window() {
 #[test]
 fn rollback_is_safe_only_while_the_old_store_is_a_current_copy() {
     let rollback = |world: &mut World| world.inspect().rollback.map(|rollback| rollback.verdict);
-    let (safe, not_safe) = (Some(Verdict::Safe), Some(Verdict::Unsafe));
+    let (safe, not_safe) = (Some(Safety::Safe), Some(Safety::Unsafe));
     assert_eq!(STAGES.map(|stage| rollback(&mut World::at(stage))), [None, None, None, safe, not_safe, not_safe]);
 
     let mut world = World::at(Stage::Flipped);
     let yaml = world.inspect().rollback.unwrap().changes.remove(0).yaml;
     assert_eq!(yaml, "multi_kv_config:\n  primary: consul\n  mirror_enabled: true\n");
     world.consul_fails = true;
-    assert_eq!(rollback(&mut world), Some(Verdict::Unknown));
+    assert_eq!(rollback(&mut world), Some(Safety::Unknown));
     world.consul_fails = false;
     world.members.iter_mut().for_each(|member| member.failure_rate = 1.0);
     assert_eq!(rollback(&mut world), not_safe);
@@ -51,7 +51,7 @@ fn old_store_is_not_needed_after_the_seal() {
     for stage in [Stage::Sealed, Stage::Finished] {
         let mut world = World::at(stage);
         world.consul_fails = true;
-        assert_eq!(world.inspect().verdict, Verdict::Safe);
+        assert_eq!(world.inspect().verdict, Safety::Safe);
     }
 }
 
@@ -65,11 +65,11 @@ fn one_url_suffices_until_the_flip() {
         let unchecked: Vec<_> = inspection.unchecked().into_iter().map(|one| one.addr).collect();
         assert_eq!(unchecked, ["10.0.0.1:9095", "10.0.0.2:9095"]);
         if stage < Stage::Dual {
-            assert_eq!(report.verdict, Verdict::Safe, "{}", reasons(&report));
+            assert_eq!(report.verdict, Safety::Safe, "{}", reasons(&report));
         } else {
-            assert_eq!((report.verdict, gates(&report, Unknown)), (Verdict::Unknown, vec!["others"]));
+            assert_eq!((report.verdict, gates(&report, Unknown)), (Safety::Unknown, vec!["others"]));
             assert_eq!(report.blame, ["i1", "i2"]);
-            assert_eq!(inspection.report(&["others"]).verdict, Verdict::Safe);
+            assert_eq!(inspection.report(&["others"]).verdict, Safety::Safe);
         }
     }
 }
@@ -79,7 +79,7 @@ fn ring_that_is_already_on_memberlist_does_not_hold_back_the_others() {
     let mut world = World::at(Stage::Dual);
     world.members.iter_mut().for_each(|member| member.stages[1] = Stage::Finished);
     let report = world.inspect();
-    assert_eq!((report.verdict, report.stage, report.moving_to), (Verdict::Safe, Some(Stage::Dual), None));
+    assert_eq!((report.verdict, report.stage, report.moving_to), (Safety::Safe, Some(Stage::Dual), None));
     assert_eq!(report.changes[0].rings, ["collectors/ring"]);
 }
 
@@ -95,11 +95,11 @@ fn without_heartbeats_the_stores_must_still_be_equal() {
     let mut world = World::new(0, 3, Duration::ZERO).migrated_to(Stage::Dual);
     world.timeout = Duration::ZERO;
     let report = world.inspect();
-    assert_eq!(report.verdict, Verdict::Unsafe);
+    assert_eq!(report.verdict, Safety::Unsafe);
     assert!(reasons(&report).contains("memberlist lacks 3 entries: i0, i1, i2; 100 % of the ring would move"));
     world.write(0, true);
     world.run(secs(3600));
-    assert_eq!(world.inspect().verdict, Verdict::Safe);
+    assert_eq!(world.inspect().verdict, Safety::Safe);
 }
 
 fn inspect_stores(world: &mut World) -> Inspection {
@@ -119,13 +119,13 @@ fn stores_alone_give_the_stage_and_the_period_but_no_safe_verdict() {
     for (stage, inferred) in STAGES.into_iter().zip(inferred) {
         let inspection = inspect_stores(&mut World::at(stage));
         let report = inspection.report(&[]);
-        assert_eq!((report.verdict, report.stage), (Verdict::Unknown, inferred), "{stage}: {}", reasons(&report));
+        assert_eq!((report.verdict, report.stage), (Safety::Unknown, inferred), "{stage}: {}", reasons(&report));
         assert_eq!((report.inferred, inspection.window()), (inferred.is_some(), secs(11)));
-        assert_eq!(inspection.report(&["others"]).verdict == Verdict::Safe, inferred.is_some(), "{stage}");
+        assert_eq!(inspection.report(&["others"]).verdict == Safety::Safe, inferred.is_some(), "{stage}");
     }
     let mut world = World::at(Stage::Dual);
     world.members.iter_mut().for_each(|member| member.label = "");
-    assert_eq!(inspect_stores(&mut world).report(&[]).verdict, Verdict::Unsafe);
+    assert_eq!(inspect_stores(&mut world).report(&[]).verdict, Safety::Unsafe);
 }
 
 #[test]
@@ -162,9 +162,9 @@ fn partition_ring_must_have_been_copied() {
         inspection.report(&[])
     };
     let report = inspect(RingValue::Partitions(ring.clone()));
-    assert_eq!(report.verdict, Verdict::Safe, "{}", reasons(&report));
+    assert_eq!(report.verdict, Safety::Safe, "{}", reasons(&report));
     let report = inspect(RingValue::Absent);
-    assert_eq!((report.verdict, report.blame), (Verdict::Unsafe, vec!["partition-0".to_owned()]));
+    assert_eq!((report.verdict, report.blame), (Safety::Unsafe, vec!["partition-0".to_owned()]));
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn only_the_latest_sample_of_a_large_ring_is_kept() {
     let is_kept: Vec<_> = samples.iter().map(|tokens| tokens.strong_count() > 0).collect();
     assert_eq!(is_kept, [false, false, false, true]);
     let report = inspection.report(&["others"]);
-    assert_eq!((report.verdict, report.rings[0].instances), (Verdict::Safe, Some(1000)), "{}", reasons(&report));
+    assert_eq!((report.verdict, report.rings[0].instances), (Safety::Safe, Some(1000)), "{}", reasons(&report));
 }
 
 #[test]
