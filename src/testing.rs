@@ -37,7 +37,6 @@
 
 mod conformance;
 mod host;
-mod memory_backend;
 mod process;
 mod running;
 
@@ -65,7 +64,7 @@ use annulus_core::ring::Operation;
 use annulus_core::wire::message::MemberState;
 
 pub use self::conformance::{ConformanceError, Violation, check_backend};
-pub use self::memory_backend::MemoryBackend;
+pub use crate::stores::memory::backend::MemoryBackend;
 
 /// The name of the ring that every node joins by default.
 pub const RING: &str = "ring";

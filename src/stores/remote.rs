@@ -1,5 +1,5 @@
-//! The store on top of a backend (Consul, etcd or a custom one): conditional writes, and watches that never go back in
-//! time.
+//! The store on top of a backend (Consul, etcd, memory or a custom one): conditional writes, and watches that never go
+//! back in time.
 //!
 //! These servers store versioned bytes and cannot merge values. A compare-and-swap therefore reads the value, computes
 //! the new one, and writes it only if the version is unchanged.
@@ -41,7 +41,7 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    fn new(key: String, Versioned { value, version }: Versioned) -> Self {
+    pub(super) fn new(key: String, Versioned { value, version }: Versioned) -> Self {
         Self { key, value, version }
     }
 }

@@ -26,7 +26,14 @@ struct Locks {
 impl Writers {
     /// Waits for the turn to write `key`. Returns `None` if that takes longer than `timeout`.
     pub(crate) async fn turn(&self, key: &str, timeout: Duration) -> Option<Turn> {
-        let turn = tokio::time::timeout(timeout, self.of(key).lock_owned()).await.ok()?;
+        // Waiting needs a timer, and the in-process store also works without one.
+        if tokio::runtime::Handle::try_current().is_err() {
+            return Some(Turn::none());
+        }
+        let turn = match self.of(key).try_lock_owned() {
+            Ok(turn) => turn,
+            Err(_) => tokio::time::timeout(timeout, self.of(key).lock_owned()).await.ok()?,
+        };
         Some(Turn(Some(turn)))
     }
 

@@ -16,6 +16,7 @@ use annulus_testkit::faults::relay::{Relay, RelayMode};
 use annulus_testkit::faults::store_link::StoreLink;
 use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::wait_until;
+use futures_util::{FutureExt, StreamExt};
 
 fn config(host: String) -> EtcdOptions {
     EtcdOptions { endpoints: vec![host], ..EtcdOptions::default() }
@@ -484,6 +485,14 @@ async fn size_of_matches_the_enforced_size_limit() {
         let refused = store.join("key", of(largest + 100)).await;
         assert!(matches!(refused, Err(StoreError::TooLarge { size, .. }) if size == over.size), "{refused:?}");
     }
+}
+
+#[tokio::test]
+async fn a_watch_can_be_started_from_a_thread_without_a_runtime() {
+    let Some(etcd) = Etcd::start() else { return };
+    let mut watch = open(config(etcd.host())).watch_key("key");
+    std::thread::scope(|scope| _ = scope.spawn(|| watch.next().now_or_never()));
+    assert!(next(&mut watch).await.fresh);
 }
 
 #[tokio::test]

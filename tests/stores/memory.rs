@@ -7,7 +7,8 @@ use annulus::clock::Now;
 use annulus::kv::{CasAction, Codecs, KeyChange, Kv, LwwMap, SharedStore, StoreError, StoreKind, Value, Watch};
 use annulus::stores::memory::Memory;
 use annulus_testkit::checks::store_suite::{self, Map, codecs};
-use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
 
 #[tokio::test]
 async fn memory_store_passes_the_store_suite() {
@@ -47,6 +48,27 @@ async fn assert_silent(watch: &mut Watch) {
     })
     .await;
     assert!(silent, "unexpected watch event");
+}
+
+#[test]
+fn writes_retries_and_watches_need_no_runtime() {
+    let memory = Memory::new();
+    let store = memory.store(codecs());
+    let mut watch = store.watch_key("suite/k");
+    let mut latest = || value(&watch.next().now_or_never().unwrap().unwrap());
+    put(&store, "suite/k", 1).now_or_never().unwrap();
+    assert_eq!(latest(), Some(1));
+    let mut rival = memory.bytes("suite/k");
+    let decide = move |old: Option<Value>| -> BoxFuture<'static, CasAction> {
+        if let Some(bytes) = rival.take() {
+            memory.put_bytes("suite/k", bytes);
+        }
+        let mut map = old.unwrap().downcast_ref::<Map>().unwrap().clone();
+        map.insert(Now::read(), "x", 2);
+        Box::pin(async { CasAction::Write(Value::new(map)) })
+    };
+    store.cas_with("suite/k", Box::new(decide)).now_or_never().unwrap().unwrap();
+    assert_eq!(latest(), Some(2));
 }
 
 #[tokio::test]
@@ -175,12 +197,12 @@ async fn a_write_that_always_loses_the_race_is_a_conflict() {
         CasAction::Write(Value::new(map))
     };
     let error = store.cas("suite/k", Box::new(write)).await.unwrap_err();
-    assert!(matches!(error, StoreError::Conflict { attempts: 10, .. }), "{error}");
+    assert!(matches!(error, StoreError::Conflict { attempts: 100, .. }), "{error}");
     let (rival, mut lost) = (memory.clone(), 0);
     let write = move |old: Option<&Value>| {
         let mut map = old.unwrap().downcast_ref::<Map>().unwrap().clone();
         map.insert(Now::read(), "mine", lost);
-        if lost < 9 {
+        if lost < 99 {
             lost += 1;
             rival.put_bytes("suite/k", rival.bytes("suite/k").unwrap());
         }
@@ -188,7 +210,7 @@ async fn a_write_that_always_loses_the_race_is_a_conflict() {
     };
     store.cas("suite/k", Box::new(write)).await.unwrap();
     let entry = store.get("suite/k").await.unwrap().unwrap();
-    assert_eq!(entry.value.downcast_ref::<Map>().unwrap().get("mine"), Some(&9));
+    assert_eq!(entry.value.downcast_ref::<Map>().unwrap().get("mine"), Some(&99));
 }
 
 #[tokio::test]

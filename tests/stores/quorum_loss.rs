@@ -1,4 +1,4 @@
-//! Checks that a node that only reads a ring treats Consul or etcd without a leader as unreachable.
+//! Checks that a node that only reads a ring keeps serving lookups when its store loses the leader or resets streams.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use annulus::{Config, Node, Operation, key_hash};
 use annulus_testkit::PortLease;
 use annulus_testkit::cluster::fleet::{Fleet, RING, RING_KEY, config, is_complete, until, until_with_state};
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};
+use annulus_testkit::faults::relay::Relay;
 use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::{Etcd, VERSIONS};
 use serde_json::json;
@@ -110,4 +111,33 @@ async fn etcd_without_a_quorum_is_unreachable(version: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcd_of_each_version_is_unreachable_without_a_quorum() {
     tokio::join!(etcd_without_a_quorum_is_unreachable(VERSIONS[0]), etcd_without_a_quorum_is_unreachable(VERSIONS[1]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_lookup_fails_while_etcd_streams_are_reset_repeatedly() {
+    let Some(etcd) = Etcd::start() else { return };
+    // Count the requests for a stream, in which the tag of `start_revision` follows the key.
+    let relay = Relay::holding(etcd.addr(), &format!("{RING_KEY}\x18"), usize::MAX).await;
+    let hosts = [etcd.host(), relay.host()];
+    let (fleet, reader) = instance_and_reader(move |number, config| {
+        config.kv.store = StoreKind::Etcd;
+        config.kv.etcd.endpoints = vec![hosts[number - 1].clone()];
+        // Shorter than the watch's longest backoff.
+        config.rings[0].heartbeat_timeout = Duration::from_secs(4);
+    })
+    .await;
+
+    for _ in 0..28 {
+        // A round trip lets the stream open. A reset before that would be an ordinary failed request.
+        reader.store().get(RING_KEY).await.unwrap();
+        let streams = relay.occurrences();
+        relay.cut();
+        until("the reader opens another stream", async || {
+            reader.ring(RING).unwrap().get(key_hash("any"), Operation::Write).unwrap();
+            relay.occurrences() > streams
+        })
+        .await;
+    }
+    until("the ring is fresh", async || outage(&reader).is_none() && is_complete(&reader, 1)).await;
+    fleet.stop().await;
 }

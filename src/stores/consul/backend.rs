@@ -118,8 +118,14 @@ impl Backend for ConsulBackend {
 }
 
 impl Remote for ConsulBackend {
-    fn follow(&self, feed: Feed, idle_timeout: Duration) -> BoxFuture<'_, ()> {
+    fn follow<'a>(&'a self, feed: &'a Feed, idle_timeout: Duration) -> BoxFuture<'a, ()> {
         Box::pin(watch::run(self, feed, idle_timeout))
+    }
+
+    fn max_silence(&self, idle_timeout: Duration) -> Option<Duration> {
+        // The configured rate limit can delay every query.
+        let delay = self.options.watch_rate().map_or(0.0, |rate| rate.per_second.recip());
+        Some(Duration::try_from_secs_f64(2.0 * idle_timeout.as_secs_f64() + delay).unwrap_or(Duration::MAX))
     }
 
     fn value_limit(&self, _: &str, _: usize) -> Option<usize> {

@@ -11,7 +11,6 @@ use super::ConsulBackend;
 use super::client::{Block, Reply};
 use crate::stores::backend::Consistency;
 use crate::stores::remote::feed::Feed;
-use crate::stores::remote::pause;
 
 /// Maximum wait of a blocking query.
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -75,10 +74,7 @@ impl WatchPosition {
     }
 }
 
-/// The delays between a watch's queries.
-///
-/// While a watch pauses after a response, its values count as current although it sees no changes. The long delays of
-/// an outage must therefore not carry over to those pauses.
+/// The delays between a watch's queries. The long delays of an outage do not carry over to the pauses after responses.
 #[derive(Debug)]
 pub(super) struct Delays {
     after_failure: Backoff,
@@ -114,8 +110,8 @@ impl Delays {
     }
 }
 
-pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Duration) {
-    let (client, config, env, target) = (&backend.client, &backend.options, feed.env.clone(), feed.target.clone());
+pub(super) async fn run(backend: &ConsulBackend, feed: &Feed, patience: Duration) {
+    let (client, config) = (&backend.client, &backend.options);
     // Let each query block for at most half of `patience`, so that a lost leader is detected within `patience`.
     // Detection can take two queries, because Consul sets the leader headers before a query blocks.
     let wait = (config.http_client_timeout.min(patience) / 2).min(MAX_WAIT);
@@ -133,22 +129,22 @@ pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Durat
         let block = position.wait_for().map(|index| Block { index, wait });
         let blocked_since = block.is_some().then(Instant::now);
         // Consul adds up to 1/16 of the wait as jitter.
-        let patience = if block.is_some() { patience + wait + wait / 16 } else { patience };
-        let late = || StoreError::Timeout { store: StoreKind::Consul, after: patience };
-        let answer = tokio::time::timeout(patience, client.read(&target, consistency, block)).await;
+        let limit = if block.is_some() { patience + wait + wait / 16 } else { patience };
+        let late = || StoreError::Timeout { store: StoreKind::Consul, after: limit };
+        let answer = tokio::time::timeout(limit, client.read(&feed.target, consistency, block)).await;
         let Reply { index, pairs } = match answer.unwrap_or_else(|_| Err(late())) {
             Ok(reply) => reply,
             Err(error) => {
                 feed.failed(&error);
                 position.failed();
-                pause(&env, delays.failed()).await;
+                feed.pause(delays.failed(), patience).await;
                 continue;
             }
         };
         let progress = position.on_response(index);
         // A lower index alone does not prove a restore. A prefix's index includes the tombstones of deleted keys, and
         // decreases when Consul collects them. In that case the keys and their versions stay the same.
-        if progress == IndexChange::Back && !feed.view.is_unchanged(&pairs) {
+        if progress == IndexChange::Back && !feed.view().is_unchanged(&pairs) {
             feed.restored();
         }
         if progress != IndexChange::Behind {
@@ -157,7 +153,7 @@ pub(super) async fn run(backend: &ConsulBackend, mut feed: Feed, patience: Durat
         if let Some(backoff) = delays.responded(progress, blocked_since.map(|since| since.elapsed())) {
             // A restore ends a blocking query early, with its old result. Blocking again would hide the lower index.
             position.block = false;
-            pause(&env, backoff).await;
+            feed.pause(backoff, patience).await;
         }
     }
 }

@@ -74,7 +74,7 @@ impl Backend for EtcdBackend {
 }
 
 impl Remote for EtcdBackend {
-    fn follow(&self, feed: Feed, idle_timeout: Duration) -> BoxFuture<'_, ()> {
+    fn follow<'a>(&'a self, feed: &'a Feed, idle_timeout: Duration) -> BoxFuture<'a, ()> {
         Box::pin(watch::run(&self.client, feed, idle_timeout))
     }
 

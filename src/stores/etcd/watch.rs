@@ -11,7 +11,6 @@ use annulus_core::kv::{StoreError, StoreKind};
 
 use super::client::{Change, Client, Position, WatchUpdate};
 use crate::stores::remote::feed::Feed;
-use crate::stores::remote::pause;
 use crate::stores::target::Target;
 
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
@@ -21,7 +20,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 const COMPARE_PERIOD: Duration = Duration::from_secs(60);
 
 /// Runs one watch. It probes the server after `patience` without a response.
-pub(super) async fn run(client: &Client, feed: Feed, patience: Duration) {
+pub(super) async fn run(client: &Client, feed: &Feed, patience: Duration) {
     let backoff = Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF);
     Follower { client, feed, patience, place: WatchPosition::default(), backoff }.run().await;
 }
@@ -68,7 +67,7 @@ enum RestartReason {
 
 struct Follower<'a> {
     client: &'a Client,
-    feed: Feed,
+    feed: &'a Feed,
     patience: Duration,
     place: WatchPosition,
     backoff: Backoff,
@@ -88,7 +87,7 @@ impl Follower<'_> {
                 }
                 Err(RestartReason::Store(error)) => self.feed.failed(&error),
             }
-            pause(&self.feed.env, &mut self.backoff).await;
+            self.feed.pause(&mut self.backoff, self.patience).await;
         }
     }
 
@@ -102,17 +101,7 @@ impl Follower<'_> {
         loop {
             tokio::select! {
                 report = reports.next() => {
-                    let report = match report {
-                        Ok(report) => report,
-                        Err(error) => {
-                            // The stream may have ended because the server has no leader. The full read that follows a
-                            // restart would then hang for the whole request timeout, so probe first to detect the
-                            // outage sooner.
-                            self.probe(patience).await?;
-                            return Err(RestartReason::Stream(error.to_string()));
-                        }
-                    };
-                    match report {
+                    match report.map_err(|error| RestartReason::Stream(error.to_string()))? {
                         WatchUpdate::Compacted => return Err(RestartReason::History),
                         WatchUpdate::Cancelled(reason) => {
                             // Accounts or permissions may have changed.
@@ -138,22 +127,19 @@ impl Follower<'_> {
 
     /// Probes the server after an idle period. A stream from a hung server stays open far longer than the heartbeat
     /// timeout.
-    async fn probe(&mut self, patience: Duration) -> Result<(), RestartReason> {
+    async fn probe(&self, patience: Duration) -> Result<(), RestartReason> {
         let name = self.feed.target.name().clone();
         // etcd rejects an empty key, so probe a dummy key if the watched prefix is empty. It need not exist.
         let key = if name.is_empty() { "0" } else { &*name };
         let late = StoreError::Timeout { store: StoreKind::Etcd, after: patience };
         let answer = tokio::time::timeout(patience, self.client.revision_of(key)).await;
         let revision = answer.unwrap_or(Err(late)).map_err(RestartReason::Store)?.unwrap_or(0);
-        self.feed.responded();
-        match &self.feed.target {
-            // The key's revision differs from the last one seen, so the stream missed a write. This can happen if the
-            // probe reached a different server than the stream.
-            Target::Key(key) if self.feed.view.index_of(key) != revision => {
-                Err(RestartReason::Stream("the watch stream missed a change".to_owned()))
-            }
-            _ => Ok(()),
+        // The stream can miss a write if the probe reached a different server.
+        if matches!(&self.feed.target, Target::Key(key) if self.feed.view().index_of(key) != revision) {
+            return Err(RestartReason::Stream("the watch stream missed a change".to_owned()));
         }
+        self.feed.changed([]);
+        Ok(())
     }
 
     /// Reads the whole target and delivers any changes. Returns the revision of the read.
@@ -167,12 +153,10 @@ impl Follower<'_> {
     }
 
     fn changed(&mut self, changes: Vec<Change>) {
-        self.feed.responded();
-        for Change { key, pair, revision } in changes {
-            if self.place.follows(revision) {
-                self.feed.changed(&key, pair);
-            }
+        if !changes.is_empty() {
             self.backoff.reset();
         }
+        let unseen = changes.into_iter().filter(|change| self.place.follows(change.revision));
+        self.feed.changed(unseen.map(|change| (change.key, change.pair)));
     }
 }

@@ -20,7 +20,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct StoreOptions {
     /// The timeout for one call of the backend.
     pub(crate) request_timeout: Duration,
-    /// The longest interval between two polls of a watch, and also the timeout of a poll.
+    /// The longest interval between two polls of a watch. After twice this time its data is stale.
     pub(crate) watch_patience: Duration,
     /// Whether tombstones are written to the backend.
     pub(crate) keep_tombstones: bool,
@@ -53,7 +53,7 @@ pub(crate) fn open(
 }
 
 impl Remote for Guarded {
-    fn follow(&self, feed: Feed, idle_timeout: Duration) -> BoxFuture<'_, ()> {
+    fn follow<'a>(&'a self, feed: &'a Feed, idle_timeout: Duration) -> BoxFuture<'a, ()> {
         Box::pin(polling::follow(self, feed, idle_timeout))
     }
 

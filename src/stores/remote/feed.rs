@@ -1,28 +1,50 @@
 //! The interface through which a watch task reports its server's responses and failures.
+//!
+//! One rule decides for all stores when watched data is stale: after a failed request, or when the server has not
+//! confirmed the data for too long. The next confirmation makes it fresh again.
 
 use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use annulus_core::kv::{KeyChange, StoreKind, StoreName};
+use annulus_core::backoff::Backoff;
+use annulus_core::kv::{KeyChange, StoreError, StoreKind, StoreName};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
-use super::Pair;
 use super::mailbox::Sender;
 use super::view::WatchView;
+use super::{Pair, next_delay};
 use crate::env::Env;
 use crate::stores::target::Target;
+
+/// The number of steps in which a server's silence is measured. A suspension of this process counts as at most one
+/// step, so that it is not mistaken for an outage.
+const SILENCE_STEPS: u32 = 8;
 
 /// Converts the responses for one watch into changes, delivers them, and tracks outages.
 pub(in crate::stores) struct Feed {
     pub(in crate::stores) env: Env,
     pub(in crate::stores) target: Target,
-    pub(in crate::stores) view: WatchView,
+    view: Mutex<WatchView>,
     store: StoreName,
     reader: Sender,
-    unreachable: bool,
+    stale: AtomicBool,
+    confirmations: Notify,
 }
 
 impl Feed {
     pub(super) fn new(env: Env, store: StoreName, target: Target, view: WatchView, reader: Sender) -> Self {
-        Self { env, target, view, store, reader, unreachable: false }
+        Self { env, target, view: view.into(), store, reader, stale: false.into(), confirmations: Notify::new() }
+    }
+
+    pub(in crate::stores) fn view(&self) -> MutexGuard<'_, WatchView> {
+        self.view.lock()
+    }
+
+    pub(super) fn is_stale(&self) -> bool {
+        self.stale.load(Ordering::Relaxed)
     }
 
     /// Returns the store's name for log messages.
@@ -30,54 +52,79 @@ impl Feed {
         if self.store == StoreKind::Consul { "Consul" } else { self.store.as_str() }
     }
 
-    /// Records a response, whether or not it contained changes.
-    pub(in crate::stores) fn responded(&self) {
-        self.reader.record_response(self.env.now());
+    /// Marks the data as stale whenever `max_silence` passes after the last confirmation. Never returns.
+    pub(super) async fn expire_after(&self, max_silence: Duration) {
+        loop {
+            self.confirmations.notified().await;
+            let mut silent_steps = 0;
+            while silent_steps < SILENCE_STEPS {
+                let confirmed = timeout(max_silence / SILENCE_STEPS, self.confirmations.notified()).await.is_ok();
+                silent_steps = if confirmed { 0 } else { silent_steps + 1 };
+            }
+            self.failed(&StoreError::timeout(self.store, max_silence));
+        }
+    }
+
+    /// Waits before the next request. While the data is fresh, the pause leaves enough time to confirm it again.
+    pub(in crate::stores) async fn pause(&self, backoff: &mut Backoff, idle_timeout: Duration) {
+        let delay = next_delay(&self.env, backoff);
+        sleep(if self.is_stale() { delay } else { delay.min(idle_timeout / 2) }).await;
     }
 
     /// Records a failed request. The first one marks the last known values as not fresh.
-    pub(in crate::stores) fn failed(&mut self, error: &dyn Display) {
-        if !std::mem::replace(&mut self.unreachable, true) {
+    pub(in crate::stores) fn failed(&self, error: &dyn Display) {
+        if !self.stale.swap(true, Ordering::Relaxed) {
             tracing::warn!(target = &**self.target.name(), %error, "watch cannot reach {}; retrying", self.store());
-            self.deliver(self.view.out_of_reach());
+            self.deliver(|view| view.all(false));
         }
     }
 
     /// Records that the server has reverted to an earlier state, for example after a restore. Call this before passing
     /// the reverted data to `snapshot`.
-    pub(in crate::stores) fn restored(&mut self) {
+    pub(in crate::stores) fn restored(&self) {
         tracing::warn!(
             target = &**self.target.name(),
             "{} was restored or replaced; merging with the last known values",
             self.store()
         );
-        self.view.index_went_back(self.env.now());
+        self.view().index_went_back(self.env.now());
     }
 
     /// Applies a response that contains all keys of the target. The caller must have ruled out a lagging server.
-    pub(in crate::stores) fn snapshot(&mut self, pairs: Vec<Pair>) {
+    pub(in crate::stores) fn snapshot(&self, pairs: Vec<Pair>) {
         // A restore need not lower the index of the whole store.
-        if pairs.iter().any(|pair| pair.version < self.view.index_of(&pair.key)) {
+        if pairs.iter().any(|pair| pair.version < self.view().index_of(&pair.key)) {
             self.restored();
         }
-        self.responded();
-        let was_unreachable = std::mem::take(&mut self.unreachable);
-        if was_unreachable {
+        let was_stale = self.confirm();
+        self.deliver(|view| view.found(pairs, was_stale, self.env.now()));
+    }
+
+    /// Applies all changes since the last response, of which there may be none. A key without a pair was deleted.
+    #[cfg(feature = "etcd")]
+    pub(in crate::stores) fn changed(&self, changes: impl IntoIterator<Item = (String, Option<Pair>)>) {
+        for (key, pair) in changes {
+            self.deliver(|view| view.changed(&key, pair, self.env.now()));
+        }
+        if self.confirm() {
+            self.deliver(|view| view.all(true));
+        }
+    }
+
+    /// Records that the data is current. Returns whether it was stale.
+    fn confirm(&self) -> bool {
+        self.reader.record_response(self.env.now());
+        self.confirmations.notify_one();
+        let was_stale = self.stale.swap(false, Ordering::Relaxed);
+        if was_stale {
             tracing::info!(target = &**self.target.name(), "watch reconnected to {}", self.store());
         }
-        let changes = self.view.found(pairs, was_unreachable, self.env.now());
-        self.deliver(changes);
+        was_stale
     }
 
-    /// Applies a write to one key, or a deletion if `pair` is `None`.
-    #[cfg(feature = "etcd")]
-    pub(in crate::stores) fn changed(&mut self, key: &str, pair: Option<Pair>) {
-        let change = self.view.changed(key, pair, self.env.now());
-        self.deliver(change);
-    }
-
-    fn deliver(&self, changes: impl IntoIterator<Item = KeyChange>) {
-        changes.into_iter().for_each(|change| self.reader.send(change));
-        self.reader.retains(self.view.retained());
+    fn deliver<C: IntoIterator<Item = KeyChange>>(&self, update: impl FnOnce(&mut WatchView) -> C) {
+        let mut view = self.view();
+        update(&mut view).into_iter().for_each(|change| self.reader.send(change));
+        self.reader.retains(view.retained());
     }
 }

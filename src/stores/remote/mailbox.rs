@@ -13,11 +13,11 @@ use annulus_core::clock::Now;
 use annulus_core::kv::{KeyChange, Watch};
 use futures_core::Stream;
 use futures_util::task::AtomicWaker;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::env::Env;
 use crate::task;
 
 struct Mailbox {
@@ -75,24 +75,26 @@ impl Watches {
     }
 }
 
-/// Returns a stream that spawns its task when first polled and aborts it when dropped.
-pub(in crate::stores) fn watch_task<F>(
-    env: Env,
-    watches: Arc<Watches>,
-    run: impl FnOnce(Sender) -> F + Send + 'static,
-) -> Watch
-where
-    F: Future<Output = ()> + Send + 'static,
-{
-    let started = stream::once(async move {
-        let (sender, receiver) = watches.open(env.now());
-        let task = AbortOnDropHandle::new(task::spawn(run(sender)));
-        receiver.map(move |change| {
+impl Receiver {
+    /// Spawns `feed`, and returns a watch that aborts it when dropped.
+    pub(super) fn fed_by_task(self, runtime: &Handle, feed: impl Future<Output = ()> + Send + 'static) -> Watch {
+        let task = AbortOnDropHandle::new(task::spawn_on(runtime, feed));
+        Box::pin(self.map(move |change| {
             let _ends_with_the_stream = &task;
             change
-        })
-    });
-    Box::pin(started.flatten())
+        }))
+    }
+
+    /// Returns a watch that polls `feed` whenever it has no unread change.
+    pub(super) fn fed_inline(mut self, feed: impl Future<Output = ()> + Send + 'static) -> Watch {
+        let mut feed = Box::pin(feed.fuse());
+        Box::pin(stream::poll_fn(move |cx| {
+            if self.0.slots().order.is_empty() {
+                let _ = feed.poll_unpin(cx);
+            }
+            self.poll_next_unpin(cx)
+        }))
+    }
 }
 
 impl Mailbox {

@@ -14,8 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::feed::Feed;
 use super::{Pair, pause};
-use crate::env::Env;
-use crate::stores::backend::{Backend, BackendError, BackendFuture, Consistency, GuardError, Versioned};
+use crate::stores::backend::{Backend, BackendError, Consistency, Versioned};
 use crate::stores::target::Target;
 
 /// Minimum interval between two reads of a watch, and between two batches of notifications.
@@ -29,15 +28,15 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration
 /// The keys of a target, with their values and versions.
 type Snapshot = BTreeMap<String, Versioned>;
 
-/// Runs one watch. A hung server is detected within twice `idle_timeout`.
-pub(super) async fn follow(backend: &dyn Backend, feed: Feed, idle_timeout: Duration) {
-    let (env, target, store) = (feed.env.clone(), feed.target.clone(), feed.store().to_owned());
+/// Runs one watch.
+pub(super) async fn follow(backend: &dyn Backend, feed: &Feed, idle_timeout: Duration) {
     let changed = Notify::new();
-    join(listen(backend, &env, &store, &target, &changed), poll(backend, feed, idle_timeout, &changed)).await;
+    join(listen(backend, feed, &changed), poll(backend, feed, idle_timeout, &changed)).await;
 }
 
 /// Signals `changed` on each notification for the target. Returns if the backend has no notifications.
-async fn listen(backend: &dyn Backend, env: &Env, store: &str, target: &Target, changed: &Notify) {
+async fn listen(backend: &dyn Backend, feed: &Feed, changed: &Notify) {
+    let (store, target) = (feed.store(), &feed.target);
     let (mut backoff, mut warned) = (RETRY_BACKOFF, false);
     loop {
         match backend.watch(target.name()).await {
@@ -63,35 +62,31 @@ async fn listen(backend: &dyn Backend, env: &Env, store: &str, target: &Target, 
                 }
             }
         }
-        pause(env, &mut backoff).await;
+        pause(&feed.env, &mut backoff).await;
     }
 }
 
-async fn poll(backend: &dyn Backend, mut feed: Feed, idle_timeout: Duration, changed: &Notify) {
+async fn poll(backend: &dyn Backend, feed: &Feed, idle_timeout: Duration, changed: &Notify) {
     let interval = backend.capabilities().poll_interval.min(idle_timeout);
     let (mut last, mut backoff) = (Snapshot::new(), RETRY_BACKOFF);
-    // The timeout for each request of a read. It is `None` at the start and after a failure, because the read may then
-    // have to connect first. Only the request timeout applies in that case.
-    let mut limit = None;
     let mut reads = TokenBucket::default();
     loop {
-        let current = match read(backend, &feed.target, &last, limit).await {
+        let current = match read(backend, &feed.target, &last).await {
             Ok(current) => current,
             Err(error) => {
                 feed.failed(&error);
-                limit = None;
                 sleep(MIN_INTERVAL).await;
-                pause(&feed.env, &mut backoff).await;
+                feed.pause(&mut backoff, idle_timeout).await;
                 continue;
             }
         };
         // If the key vanished during an outage, assume that the server lost it in a restart, not that it was deleted.
-        let wiped = limit.is_none() && matches!(feed.target, Target::Key(_)) && current.len() < last.len();
+        let wiped = feed.is_stale() && matches!(feed.target, Target::Key(_)) && current.len() < last.len();
         if wiped || has_regressed(&last, &current) {
             feed.restored();
         }
         feed.snapshot(current.iter().map(|(key, stored)| Pair::new(key.clone(), stored.clone())).collect());
-        (last, limit) = (current, Some(idle_timeout));
+        last = current;
         backoff.reset();
         let delay = reads.acquire(Instant::now().into_std(), READ_RATE).min(interval).max(MIN_INTERVAL);
         sleep(delay).await;
@@ -99,33 +94,21 @@ async fn poll(backend: &dyn Backend, mut feed: Feed, idle_timeout: Duration, cha
     }
 }
 
-/// Reads the target. Reuses the values in `last` whose listed version is unchanged. `limit` applies to each request.
-async fn read(
-    backend: &dyn Backend,
-    target: &Target,
-    last: &Snapshot,
-    limit: Option<Duration>,
-) -> Result<Snapshot, BackendError> {
+/// Reads the target. Reuses the values in `last` whose listed version is unchanged.
+async fn read(backend: &dyn Backend, target: &Target, last: &Snapshot) -> Result<Snapshot, BackendError> {
     let keys = match target {
         Target::Key(key) => vec![(key.to_string(), None)],
-        Target::Prefix(prefix) => within(limit, backend.list(prefix, Consistency::Leader)).await?,
+        Target::Prefix(prefix) => backend.list(prefix, Consistency::Leader).await?,
     };
     let mut current = Snapshot::new();
     for (key, version) in keys {
         let stored = match last.get(&key) {
             Some(stored) if Some(stored.version) == version => Some(stored.clone()),
-            _ => within(limit, backend.get(&key, Consistency::Leader)).await?,
+            _ => backend.get(&key, Consistency::Leader).await?,
         };
         current.extend(stored.map(|stored| (key, stored)));
     }
     Ok(current)
-}
-
-async fn within<T>(limit: Option<Duration>, request: BackendFuture<'_, T>) -> Result<T, BackendError> {
-    match limit {
-        Some(limit) => timeout(limit, request).await.map_err(|_| GuardError::Timeout(limit))?,
-        None => request.await,
-    }
 }
 
 /// Returns whether a key has a lower version than before, or the same version with other bytes. Either means that the

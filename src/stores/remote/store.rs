@@ -10,9 +10,11 @@ use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, Store, StoreError, StoreKind, StoreName, Value,
     ValueSize, Watch,
 };
+use futures_util::{StreamExt as _, future, stream};
+use tokio::runtime::Handle;
 
 use super::feed::Feed;
-use super::mailbox::{Watches, watch_task};
+use super::mailbox::Watches;
 use super::view::WatchView;
 use super::{Prepared, StoreEdit, Tombstones, codec_for, decode, pause, stored_size};
 use crate::env::Env;
@@ -25,9 +27,20 @@ const INITIAL_CAS_BACKOFF: Duration = Duration::from_millis(20);
 
 /// A backend, and the parts of a store that depend on its server's protocol.
 pub(in crate::stores) trait Remote: Backend {
-    /// Reports the state of the feed's target and all later changes. Never returns. Detects a hung server within about
-    /// twice `idle_timeout`.
-    fn follow(&self, feed: Feed, idle_timeout: Duration) -> BoxFuture<'_, ()>;
+    /// Reports the state of the feed's target and all later changes. Never returns. Queries the server after at most
+    /// `idle_timeout` without a response.
+    fn follow<'a>(&'a self, feed: &'a Feed, idle_timeout: Duration) -> BoxFuture<'a, ()>;
+
+    /// Returns how long watched data stays fresh without a confirmation: by default, one idle period and as long again
+    /// for the response. `None` means that the data is in this process, so that watches need no task or timer.
+    fn max_silence(&self, idle_timeout: Duration) -> Option<Duration> {
+        Some(idle_timeout.saturating_mul(2))
+    }
+
+    /// Returns [`Store::watch_age`] if it does not depend on the responses to watches.
+    fn watch_age(&self, _: Now) -> Option<Duration> {
+        None
+    }
 
     /// Returns the size limit for a value of about `size` bytes under `key`, or `None` if there is no limit.
     fn value_limit(&self, key: &str, size: usize) -> Option<usize>;
@@ -155,20 +168,32 @@ impl RemoteStore {
             if let Some(version) = write.await.map_err(|error| self.error("write", &key, &error))? {
                 return Ok(CasOutcome::Written { delta, version });
             }
-            if attempt < attempts {
+            if attempt < attempts && !max_retry_delay.is_zero() {
                 pause(&self.env, &mut backoff).await;
             }
         }
         Err(StoreError::Conflict { key, attempts })
     }
 
+    /// Returns a watch that starts when it is first polled.
     fn watch(&self, target: Target) -> Watch {
         let Settings { name, tombstones, watch_idle_timeout, .. } = self.settings;
         let view = WatchView::new(name, target.clone(), self.codecs.clone(), tombstones.lifetime);
-        let (env, backend) = (self.env.clone(), self.backend.clone());
-        watch_task(self.env.clone(), self.watches.clone(), move |reader| async move {
-            backend.follow(Feed::new(env, name, target, view, reader), watch_idle_timeout).await;
-        })
+        let (env, backend, watches) = (self.env.clone(), self.backend.clone(), self.watches.clone());
+        let creator = Handle::try_current();
+        let start = async move {
+            let (sender, receiver) = watches.open(env.now());
+            let feed = Feed::new(env, name, target, view, sender);
+            let Some(max_silence) = backend.max_silence(watch_idle_timeout) else {
+                return receiver.fed_inline(async move { backend.follow(&feed, watch_idle_timeout).await });
+            };
+            // The reader may poll from a thread without a runtime.
+            let runtime = Handle::try_current().or(creator).unwrap_or_else(|_| Handle::current());
+            receiver.fed_by_task(&runtime, async move {
+                future::join(backend.follow(&feed, watch_idle_timeout), feed.expire_after(max_silence)).await;
+            })
+        };
+        Box::pin(stream::once(start).flatten())
     }
 }
 
@@ -255,7 +280,7 @@ impl Store for RemoteStore {
     }
 
     fn watch_age(&self, now: Now) -> Option<Duration> {
-        self.watches.age(now)
+        self.backend.watch_age(now).or_else(|| self.watches.age(now))
     }
 
     fn retains_lost_data(&self, key: &str) -> bool {

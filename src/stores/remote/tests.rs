@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use annulus_core::kv::{CodecError, Entry, KeyChange, Mergeable, StoreKind};
 use futures_util::{FutureExt as _, StreamExt as _};
 
+use super::feed::Feed;
 use super::mailbox::Watches;
 use super::view::WatchView;
 use super::*;
@@ -116,9 +117,9 @@ fn missing_key_is_delivered_once_and_again_on_creation_or_deletion() {
 #[test]
 fn cached_value_is_delivered_as_stale_on_outage_and_as_fresh_on_recovery() {
     let (mut view, now) = (one_key(), Now::read());
-    assert_eq!(shown(view.out_of_reach()), ["!key -"]);
+    assert_eq!(shown(view.all(false)), ["!key -"]);
     assert_eq!(shown(view.found(vec![pair("key", "a=1", 7)], true, now)), ["key a=1@7"]);
-    assert_eq!(shown(view.out_of_reach()), ["!key a=1@7"]);
+    assert_eq!(shown(view.all(false)), ["!key a=1@7"]);
     assert_eq!(shown(view.found(vec![pair("key", "a=1", 7)], true, now)), ["key a=1@7"]);
 }
 
@@ -182,6 +183,7 @@ fn a_value_that_does_not_decode_leaves_the_last_one_marked_as_not_fresh() {
     assert_eq!(shown(view.found(vec![pair("key", "a=1", 6)], false, now)), ["key a=1@6"]);
     assert_eq!(shown(view.found(vec![pair("key", "?", 7)], false, now)), ["!key a=1@6"]);
     assert!(view.found(vec![pair("key", "?", 8)], false, now).is_empty(), "reported once");
+    assert_eq!(shown(view.all(true)), ["!key a=1@6"]);
     assert_eq!(shown(view.found(vec![pair("key", "?", 8)], true, now)), ["!key a=1@6"]);
     assert_eq!(shown(view.found(vec![], false, now)), ["key -"]);
 }
@@ -190,11 +192,11 @@ fn a_value_that_does_not_decode_leaves_the_last_one_marked_as_not_fresh() {
 fn prefix_watch_delivers_its_keys_and_drops_deleted_ones() {
     let (mut view, now) = (view(Target::Prefix("k".into())), Now::read());
     assert!(view.found(vec![], false, now).is_empty());
-    assert_eq!(shown(view.out_of_reach()), ["!k -"]);
+    assert_eq!(shown(view.all(false)), ["!k -"]);
     assert_eq!(shown(view.found(vec![], true, now)), ["k -"]);
     let both = || vec![pair("ka", "a=1", 5), pair("kb", "b=1", 6)];
     assert_eq!(shown(view.found(both(), false, now)), ["ka a=1@5", "kb b=1@6"]);
-    assert_eq!(shown(view.out_of_reach()), ["!ka a=1@5", "!kb b=1@6"]);
+    assert_eq!(shown(view.all(false)), ["!ka a=1@5", "!kb b=1@6"]);
     assert_eq!(shown(view.found(vec![pair("kb", "b=1", 6)], false, now)), ["ka -"]);
     assert!(view.found(vec![pair("kb", "b=1", 6)], false, now).is_empty());
     assert_eq!(shown(view.found(both(), false, now)), ["ka a=1@5"]);
@@ -212,6 +214,41 @@ fn backoff_grows_to_its_limit_with_jitter() {
     backoff.reset();
     assert!(next_delay(&Env::default(), &mut backoff) <= Duration::from_millis(100));
     assert_eq!(next_delay(&Env::default(), &mut Backoff::new(longest, Duration::ZERO)), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn data_is_stale_only_while_the_server_has_not_confirmed_it() {
+    let (env, idle) = (Env::simulated(1, |_| Duration::ZERO), Duration::from_secs(2));
+    let (sender, mut reader) = Watches::default().open(env.now());
+    let feed = Arc::new(Feed::new(env, StoreKind::Etcd.into(), Target::Key("key".into()), one_key(), sender));
+    let expiring = feed.clone();
+    crate::task::spawn(async move { expiring.expire_after(2 * idle).await });
+    let mut delivered = || shown(reader.next().now_or_never().flatten().into_iter().collect());
+    let read = || feed.snapshot(vec![pair("key", "a=1", 7)]);
+    let mut backoff = Backoff::new(idle, 100 * idle);
+    for _ in 0..2 {
+        read();
+        assert_eq!(delivered(), ["key a=1@7"]);
+        for _ in 0..28 {
+            feed.pause(&mut backoff, idle).await;
+            read();
+        }
+        assert!(delivered().is_empty(), "pauses after lost streams end in time");
+        tokio::task::yield_now().await;
+        tokio::time::advance(100 * idle).await;
+        tokio::time::sleep(idle).await;
+        read();
+        assert!(delivered().is_empty(), "a suspension is not an outage");
+        tokio::time::sleep(idle * 19 / 10).await;
+        assert!(delivered().is_empty());
+        tokio::time::sleep(idle / 5).await;
+        assert_eq!(delivered(), ["!key a=1@7"]);
+    }
+    #[cfg(feature = "etcd")]
+    {
+        feed.changed([]);
+        assert_eq!(delivered(), ["key a=1@7"]);
+    }
 }
 
 #[test]

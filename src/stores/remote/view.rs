@@ -76,11 +76,6 @@ impl WatchView {
         self.keys.get(key)?.floor.is_some().then(|| key.clone())
     }
 
-    /// Returns the last known value of every key, marked as not fresh.
-    pub(in crate::stores) fn out_of_reach(&self) -> Vec<KeyChange> {
-        self.all(false)
-    }
-
     /// Records that the store's index decreased, for example after a restore. Later responses may be older than the
     /// values already delivered, so those values are retained for `self.keep`.
     pub(in crate::stores) fn index_went_back(&mut self, now: Now) {
@@ -162,10 +157,12 @@ impl WatchView {
 
     /// Returns the current state of every key as a change. If no key is known, returns one empty change named after the
     /// watched prefix.
-    fn all(&self, fresh: bool) -> Vec<KeyChange> {
+    pub(super) fn all(&self, fresh: bool) -> Vec<KeyChange> {
         if self.keys.is_empty() {
             return vec![KeyChange { key: self.target.name().clone(), entry: None, fresh }];
         }
+        let unreadable = matches!(self.target, Target::Key(_)) && self.keys.values().any(|shown| shown.unreadable);
+        let fresh = fresh && !unreadable;
         self.keys.iter().map(|(key, shown)| KeyChange { key: key.clone(), entry: shown.entry.clone(), fresh }).collect()
     }
 }
