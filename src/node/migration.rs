@@ -233,6 +233,13 @@ impl Node {
             self.live_instances()
         };
         let mut gates = status.gates.clone();
+        // The loader is locked during file I/O. Without this gate, the verdict uses the stricter `runtime_config_hash`.
+        if let Some(hash) =
+            self.system.runtime_config.as_ref().and_then(|shared| shared.loader.try_lock()?.content_hash())
+        {
+            let reason = format!("loaded content {hash}");
+            gates.push(Gate { name: RUNTIME.into(), open: true, reason, objection: None, warning: None });
+        }
         let stage = self.stage();
         if let Some((guide, _)) =
             self.system.guide.as_ref().filter(|_| stage < Some(Stage::Flipped) && !self.is_observer())

@@ -154,6 +154,11 @@ impl RuntimeLoader {
         self.error.as_ref()
     }
 
+    /// Returns a short hash of the last good files that does not depend on their paths.
+    pub(crate) fn content_hash(&self) -> Option<String> {
+        self.good.as_ref().map(|(digests, _)| hex(&Sha256::digest(digests.concat())[..8]))
+    }
+
     /// Returns the hexadecimal SHA-256 of the last good files, or an empty string before the first successful load.
     ///
     /// Nodes that loaded the same files from the same paths have the same hash (metric `runtime_config_hash`). As in
