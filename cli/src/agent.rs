@@ -131,16 +131,16 @@ impl Agent {
         }
         let node = builder.start().await?;
         if let Some(beside) = beside {
-            tokio::spawn(beside.wait_for_server(node.clone()));
+            crate::task::spawn(beside.wait_for_server(node.clone()));
         }
-        tokio::spawn(log.watch(node.clone()));
+        crate::task::spawn(log.watch(node.clone()));
         let systemd = Systemd::watch(&node);
         if let Some(address) = node.gossip_addr() {
             tracing::info!(%address, "gossip is listening");
         }
         let (stop, stopped) = oneshot::channel::<()>();
         let stopped = async move { drop(stopped.await) };
-        let mut http = tokio::spawn(serve_http(server, node.clone(), stopped));
+        let mut http = crate::task::spawn(serve_http(server, node.clone(), stopped));
 
         loop {
             tokio::select! {
@@ -161,7 +161,7 @@ impl Agent {
             }
         }
         tracing::info!("leaving; a second signal ends the process immediately");
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             while signals.next().await != Signal::End {}
             print_stderr("annulus: received a second signal; exiting before the node has finished leaving");
             log::finish();

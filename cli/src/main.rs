@@ -8,6 +8,7 @@
 //! | `input.rs` | reads files and standard input |
 //! | `output.rs`, `output/` | print text, tables, JSON and the log, and escape names that come from the network |
 //! | `signals.rs` | handles signals |
+//! | `task.rs` | spawns tasks |
 //!
 //! Exit codes: 0 for success, 1 for a refusal or failure (with the reason on standard error), 2 for a usage error.
 //! `inspect` exits with 3 if its verdict is unknown.
@@ -20,11 +21,13 @@ mod compatibility;
 mod input;
 mod output;
 mod signals;
+mod task;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
+use futures_util::FutureExt as _;
 
 use crate::client::NodeArgs;
 use crate::output::Format;
@@ -184,5 +187,6 @@ fn block_on(command: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result
 
 /// Like [`block_on`], for a command that chooses its own exit code.
 fn block_on_with_code(command: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
+    // Boxing lets all commands share one instantiation of the scheduler.
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command.boxed_local())
 }

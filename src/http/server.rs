@@ -168,8 +168,12 @@ impl Server {
     ///
     /// # Errors
     /// Returns a [`ServeError`] if the admin token cannot be loaded.
-    pub async fn run(self, node: Node, shutdown: impl Future<Output = ()> + Send + 'static) -> Result<(), ServeError> {
-        let admin = match self.admin {
+    pub async fn run(
+        mut self,
+        node: Node,
+        shutdown: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), ServeError> {
+        let admin = match self.admin.take() {
             Some(admin) => admin,
             None => Admin::from_config(&node.config().http)?,
         };
@@ -188,6 +192,16 @@ impl Server {
             std::future::pending::<()>().await;
         };
         let api = Api::with_admin(node, admin);
+        tokio::select! {
+            () = self.serve_connections(&api) => {}
+            () = monitor => {}
+            () = async { shutdown.await; api.close(); tokio::time::sleep(SHUTDOWN_GRACE).await } => {}
+        }
+        Ok(())
+    }
+
+    /// The non-generic part of [`Server::run`]. Inside `run`, hyper's server would be compiled again for each caller.
+    async fn serve_connections(self, api: &Api) {
         let (answering, listener) = (api.clone(), self.local.ip());
         let over_tls = self.security.is_enabled();
         let answer = move |client, mut request: Request<Incoming>| {
@@ -199,12 +213,7 @@ impl Server {
         let crowd = api.clone();
         let crowded = move || crowd.report_connection_limit();
         let (patience, closing) = (ServerLimits::default(), api.shared.streams.closing.clone());
-        tokio::select! {
-            () = connection::serve(self.listener, self.security, patience, closing, crowded, answer) => {}
-            () = monitor => {}
-            () = async { shutdown.await; api.close(); tokio::time::sleep(SHUTDOWN_GRACE).await } => {}
-        }
-        Ok(())
+        connection::serve(self.listener, self.security, patience, closing, crowded, answer).await;
     }
 }
 

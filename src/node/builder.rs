@@ -233,7 +233,7 @@ impl NodeBuilder {
     /// Returns [`StartError`] if the node cannot start. Nothing is left running.
     pub async fn start(self) -> Result<Node, StartError> {
         let (started, starting) = oneshot::channel();
-        self.spawn(move |result| drop(started.send(result)))?;
+        self.spawn(Box::new(move |result| drop(started.send(result))))?;
         starting.await.unwrap_or_else(|_| Err(died_at_start()))
     }
 
@@ -246,7 +246,7 @@ impl NodeBuilder {
     /// Returns [`StartError`] if the node cannot start. Nothing is left running.
     pub fn start_blocking(self) -> Result<Node, StartError> {
         let (started, starting) = std_mpsc::channel();
-        self.spawn(move |result| drop(started.send(result)))?;
+        self.spawn(Box::new(move |result| drop(started.send(result))))?;
         starting.recv().unwrap_or_else(|_| Err(died_at_start()))
     }
 
@@ -267,7 +267,7 @@ impl NodeBuilder {
         Ok(node)
     }
 
-    fn spawn(self, report: impl FnOnce(Result<Node, StartError>) + Send + 'static) -> Result<(), StartError> {
+    fn spawn(self, report: ReportStart) -> Result<(), StartError> {
         let (config, extras) = self.prepared()?;
         let name = format!("annulus-{}", config.node.id);
         std::thread::Builder::new()
@@ -314,12 +314,15 @@ impl NodeBuilder {
     }
 }
 
+/// Receives the result of a start. With a generic callback, each calling crate would compile the node's thread again.
+type ReportStart = Box<dyn FnOnce(Result<Node, StartError>) + Send>;
+
 fn died_at_start() -> StartError {
     StartError::Thread(std::io::Error::other("the node's thread died while it was starting"))
 }
 
 /// Runs the node's thread. It has its own current-thread runtime, so actors never share a thread with the application.
-fn run(mut config: Config, mut extras: StartOptions, report: impl FnOnce(Result<Node, StartError>)) {
+fn run(mut config: Config, mut extras: StartOptions, report: ReportStart) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return report(Err(StartError::Thread(error))),

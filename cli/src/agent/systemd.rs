@@ -55,7 +55,7 @@ impl Systemd {
         };
         let watchdog = sd_notify::watchdog_enabled().filter(|timeout| !timeout.is_zero());
         let manager = Arc::new(Manager { socket, watchdog, ready_sent: AtomicBool::new(false) });
-        tokio::spawn(manager.clone().watch(node.clone()));
+        crate::task::spawn(manager.clone().watch(node.clone()));
         Self(Some(manager))
     }
 
@@ -67,7 +67,7 @@ impl Systemd {
             return;
         };
         let node = node.clone();
-        tokio::spawn(async move {
+        crate::task::spawn(async move {
             // systemd uses the timestamp to distinguish one reload from the next.
             let mut states = vec![NotifyState::Reloading];
             states.extend(NotifyState::monotonic_usec_now().ok());

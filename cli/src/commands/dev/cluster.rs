@@ -139,7 +139,7 @@ impl Cluster {
         slot.identity.gossip = node.gossip_addr().unwrap_or(slot.identity.gossip);
 
         let watched = node.clone();
-        let server = tokio::spawn(server.run(node.clone(), async move { drop(watched.closed().await) }));
+        let server = crate::task::spawn(server.run(node.clone(), async move { drop(watched.closed().await) }));
         slot.running = Some(Running { node: node.clone(), server });
         Ok(node)
     }

@@ -91,7 +91,7 @@ pub(super) async fn serve(listener: TcpListener, cluster: &Arc<Mutex<Cluster>>) 
     loop {
         match listener.accept().await {
             // A detached task, so that a signal never interrupts a node that is starting.
-            Ok((stream, _)) => drop(tokio::spawn(handle(stream, cluster.clone()))),
+            Ok((stream, _)) => drop(crate::task::spawn(handle(stream, cluster.clone()))),
             Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
         }
     }

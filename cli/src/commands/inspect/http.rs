@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulus::config::format_duration;
 use anyhow::Context as _;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use memchr::{memchr, memrchr};
 use reqwest::header::{AUTHORIZATION, HeaderValue};
 use reqwest::{Method, Response, StatusCode};
@@ -163,7 +163,7 @@ impl Target {
             };
             Err(Failure { status: Some(status), reason: format!("the response is {status}{advice}") })
         };
-        let result = tokio::time::timeout(self.timeout, exchange).await.unwrap_or_else(|_| {
+        let result = tokio::time::timeout(self.timeout, exchange.boxed_local()).await.unwrap_or_else(|_| {
             Err(format!("no complete response within {} (--timeout)", format_duration(self.timeout)).into())
         });
         result.map_err(|Failure { status, reason }| Failure { status, reason: format!("GET {path}: {reason}") })
@@ -180,8 +180,11 @@ fn too_large(limit: usize) -> Failure {
 
 /// Runs a bounded number of futures at a time, and returns their results in order.
 pub(super) async fn concurrently<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<F::Output> {
-    let numbered = futures.into_iter().enumerate().map(|(index, future)| async move { (index, future.await) });
-    let mut results: Vec<_> = stream::iter(numbered).buffer_unordered(CONCURRENCY).collect().await;
-    results.sort_unstable_by_key(|(index, _)| *index);
-    results.into_iter().map(|(_, result)| result).collect()
+    let futures = Vec::from_iter(futures);
+    let mut results = Vec::from_iter(futures.iter().map(|_| None));
+    // With boxed futures that return nothing, all callers share one instantiation of the stream.
+    let tasks = futures.into_iter().zip(&mut results);
+    let tasks = Vec::from_iter(tasks.map(|(future, result)| async move { *result = Some(future.await) }.boxed_local()));
+    stream::iter(tasks).buffer_unordered(CONCURRENCY).collect::<()>().await;
+    results.into_iter().flatten().collect()
 }
