@@ -34,7 +34,7 @@ pub use client::{Changed, Kv, UpdateError};
 pub use codec::{Codec, CodecError, Codecs};
 pub use gossip::{GossipConfig, GossipStore};
 pub use local_cas::cas_here;
-pub use panic_guard::Panicked;
+pub use panic_guard::{Panicked, panic_text};
 pub use store::{
     BoxFuture, CasAction, CasFn, CasOutcome, Decide, Entry, FailedServer, InvalidStoreName, KeyChange, SharedStore,
     Store, StoreError, StoreKind, StoreName, StoreNames, ValueSize, Watch,

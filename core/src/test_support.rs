@@ -5,5 +5,6 @@
 pub mod fuzz;
 pub mod growth;
 pub mod label_step;
+pub mod members;
 pub mod seeds;
 pub mod shard_history;

@@ -79,7 +79,7 @@ fn takes_part(member: &Member) -> bool {
 #[cfg(test)]
 mod tests {
     use crate::swim::Trailer;
-    use crate::wire::message::{VSN, WireIp};
+    use crate::test_support::members::alive;
     use bytes::Bytes;
 
     use super::*;
@@ -88,18 +88,9 @@ mod tests {
     fn members(list: &[(&str, MemberState)]) -> Arc<[Arc<Member>]> {
         let trailer = Trailer { own_types: true, ..Trailer::default() };
         let member = |(name, state): &(&str, MemberState)| {
-            Arc::new(Member {
-                name: (*name).into(),
-                addr: WireIp::NONE,
-                port: 1,
-                meta: Bytes::new(),
-                // Members running Grafana's databases have no Annulus trailer in their metadata.
-                announced: if *name == "mimir" { Bytes::new() } else { trailer.around(&Bytes::new()) },
-                incarnation: 1,
-                state: *state,
-                vsn: VSN,
-                since: Now::read().mono,
-            })
+            // Members running Grafana's databases have no Annulus trailer in their metadata.
+            let announced = if *name == "mimir" { Bytes::new() } else { trailer.around(&Bytes::new()) };
+            Arc::new(Member { announced, state: *state, ..alive(name, Now::read().mono) })
         };
         list.iter().map(member).collect()
     }

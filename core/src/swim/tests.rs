@@ -14,3 +14,7 @@ mod properties;
 mod rules;
 mod size;
 mod zones;
+
+const fn secs(seconds: u64) -> std::time::Duration {
+    std::time::Duration::from_secs(seconds)
+}

@@ -95,27 +95,12 @@ mod tests {
     use std::borrow::Cow;
     use std::sync::Arc;
 
-    use bytes::Bytes;
-
     use super::*;
-    use annulus_core::swim::Member;
-    use annulus_core::wire::message::{MemberState, VSN, WireIp};
+    use annulus_core::test_support::members::alive_at;
 
     fn members(list: &[(&str, &str)]) -> Members {
-        let member = |(name, address): &(&str, &str)| {
-            let address: SocketAddr = address.parse().unwrap();
-            Arc::new(Member {
-                name: (*name).into(),
-                addr: WireIp::from(address.ip()),
-                port: address.port(),
-                meta: Bytes::new(),
-                announced: Bytes::new(),
-                incarnation: 1,
-                state: MemberState::Alive,
-                vsn: VSN,
-                since: Instant::now(),
-            })
-        };
+        let member =
+            |(name, address): &(&str, &str)| Arc::new(alive_at(name, address.parse().unwrap(), Instant::now()));
         Members { list: list.iter().map(member).collect(), ..Members::default() }
     }
 

@@ -89,24 +89,13 @@ mod tests {
     use std::sync::Arc;
 
     use annulus_core::swim::Member;
-    use annulus_core::wire::message::{MemberState, VSN, WireIp};
-    use bytes::Bytes;
+    use annulus_core::test_support::members::alive;
 
     use super::*;
 
     fn members(list: &[(&str, &str, NodeRole)]) -> Members {
         let member = |(name, zone, role): &(&str, &str, NodeRole)| {
-            Arc::new(Member {
-                name: (*name).into(),
-                addr: WireIp::NONE,
-                port: 1,
-                meta: Bytes::new(),
-                announced: Place { zone, role: *role }.encode().unwrap(),
-                incarnation: 1,
-                state: MemberState::Alive,
-                vsn: VSN,
-                since: Instant::now(),
-            })
+            Arc::new(Member { announced: Place { zone, role: *role }.encode().unwrap(), ..alive(name, Instant::now()) })
         };
         Members { list: list.iter().map(member).collect(), ..Members::default() }
     }

@@ -354,11 +354,7 @@ pub(crate) fn ignore_panic(log: impl FnOnce()) {
 }
 
 pub(crate) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
-    payload
-        .downcast_ref::<&str>()
-        .map(|text| (*text).to_owned())
-        .or_else(|| payload.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a message".to_owned())
+    annulus_core::kv::panic_text(payload).to_owned()
 }
 
 #[cfg(test)]

@@ -211,8 +211,7 @@ pub(crate) fn describe(error: &(dyn Error + 'static)) -> String {
 
 /// Returns the message of a panic, truncated and safe to log.
 pub(crate) fn panic_message(payload: &(dyn Any + Send)) -> String {
-    let text = payload.downcast_ref::<&str>().copied().or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-    printable(text.unwrap_or("no message"))
+    printable(annulus_core::kv::panic_text(payload))
 }
 
 fn panicked(method: &str, payload: &(dyn Any + Send)) -> BackendError {

@@ -15,7 +15,7 @@ use crate::kv::Mergeable as _;
 use crate::migration::tests::world::{Node, World, millis, secs};
 use crate::migration::{Input, Side};
 use crate::swim::{self, Trailer};
-use crate::wire::message::{MemberState, VSN, WireIp};
+use crate::test_support::members::alive;
 
 /// How often a node checks whether it has reached its target stage.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -172,15 +172,8 @@ impl Coordinators {
     fn member_list(&self, world: &World, n: usize) -> Arc<[Arc<swim::Member>]> {
         let trailer = Trailer { own_types: true, ..Trailer::default() }.around(&Bytes::new());
         let member = |node: usize| swim::Member {
-            name: name(node).as_str().into(),
-            addr: WireIp::NONE,
-            port: 1,
-            meta: Bytes::new(),
             announced: if world.nodes[node].go.is_some() { Bytes::new() } else { trailer.clone() },
-            incarnation: 1,
-            state: MemberState::Alive,
-            vsn: VSN,
-            since: world.now().mono,
+            ..alive(&name(node), world.now().mono)
         };
         let mut members: Vec<_> = self.seen(world, n).into_iter().map(member).map(Arc::new).collect();
         members.sort_by(|one, other| one.name.cmp(&other.name));

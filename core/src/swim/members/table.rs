@@ -159,25 +159,15 @@ pub(crate) fn sample_indexes(
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use rand::SeedableRng;
 
     use super::*;
     use crate::clock::Now;
-    use crate::wire::message::{MemberState, VSN, WireIp};
+    use crate::test_support::members::alive;
+    use crate::wire::message::MemberState;
 
     fn member(i: usize, state: MemberState, since: Instant) -> Arc<Member> {
-        Arc::new(Member {
-            name: NodeName::from(format!("n{i}")),
-            addr: WireIp::NONE,
-            port: 1,
-            meta: Bytes::new(),
-            announced: Bytes::new(),
-            incarnation: 1,
-            state,
-            vsn: VSN,
-            since,
-        })
+        Arc::new(Member { state, ..alive(&format!("n{i}"), since) })
     }
 
     #[test]

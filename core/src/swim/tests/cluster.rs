@@ -7,14 +7,11 @@ use rand::SeedableRng;
 use rand::rngs::{SmallRng, StdRng};
 
 use super::harness::Net;
+use super::secs;
 use crate::swim::members::trailer::Trailer;
 use crate::swim::{Input, LocalNode, MemberEvent, ProbeWay, Swim, SwimConfig};
 use crate::test_support::seeds::seeds;
 use crate::wire::message::MemberState;
-
-fn secs(n: u64) -> Duration {
-    Duration::from_secs(n)
-}
 
 fn failures(net: &Net) -> Vec<(Duration, String)> {
     net.nodes

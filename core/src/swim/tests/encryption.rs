@@ -6,15 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::harness::Net;
+use super::secs;
 use crate::swim::{Input, MemberEvent, SwimConfig};
 use crate::wire::message::{MemberState, Message};
 use crate::wire::{
     Compression, EncryptionVersion, Key, Keyring, PacketOptions, StreamDecoder, StreamSide, WireError, decode_packet,
 };
-
-fn secs(n: u64) -> Duration {
-    Duration::from_secs(n)
-}
 
 fn keyed(fill: u8) -> PacketOptions {
     PacketOptions {

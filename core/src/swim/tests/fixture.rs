@@ -9,8 +9,8 @@ use rand::rngs::{SmallRng, StdRng};
 
 use crate::clock::Now;
 use crate::swim::shared::Shared;
-use crate::swim::{LocalNode, Member, Output, SwimConfig};
-use crate::wire::message::{MemberState, VSN, WireIp};
+use crate::swim::{LocalNode, Output, SwimConfig};
+use crate::test_support::members::alive_at;
 
 pub(in crate::swim) fn addr(host: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, host], 7946))
@@ -22,17 +22,7 @@ pub(in crate::swim) fn shared(now: Now, hosts: u8) -> Shared {
     let (rng, nonces) = (SmallRng::seed_from_u64(1), StdRng::seed_from_u64(1));
     let mut shared = Shared::new(SwimConfig::lan(), local, rng, nonces);
     for host in 1..=hosts {
-        let member = Arc::new(Member {
-            name: format!("n{host}").into(),
-            addr: WireIp::from(addr(host).ip()),
-            port: 7946,
-            meta: Bytes::new(),
-            announced: Bytes::new(),
-            incarnation: 1,
-            state: MemberState::Alive,
-            vsn: VSN,
-            since: now.mono,
-        });
+        let member = Arc::new(alive_at(&format!("n{host}"), addr(host), now.mono));
         shared.members.insert(member, &mut shared.effects.rng);
     }
     shared

@@ -10,6 +10,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::harness::Net;
+use super::secs;
 use crate::swim::{Input, Member, MemberEvent, SwimConfig};
 use crate::test_support::label_step::Step;
 use crate::test_support::seeds::{assert_total, seeds};
@@ -30,10 +31,6 @@ const REJOIN: Duration = Duration::from_secs(5);
 
 /// How long a run waits for foreign members to appear, or checks that none do.
 const LONG: Duration = Duration::from_secs(25);
-
-fn secs(n: u64) -> Duration {
-    Duration::from_secs(n)
-}
 
 use Step::{AcceptAll, AcceptNamed, Before, SendAll, SendNamed, Verify};
 

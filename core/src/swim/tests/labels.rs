@@ -8,13 +8,10 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use super::harness::Net;
+use super::secs;
 use crate::swim::{Contact, ContactErrorKind, ForeignLabels, Input, MAX_FOREIGN_LABELS, SwimConfig};
 use crate::wire::message::{Message, Nack, Ping};
 use crate::wire::{Label, PacketOptions, WireError, encode_message, encode_packets};
-
-fn secs(n: u64) -> Duration {
-    Duration::from_secs(n)
-}
 
 fn label(text: &str) -> Label {
     Label::new(text).unwrap()

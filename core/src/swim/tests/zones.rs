@@ -8,6 +8,7 @@ use proptest::prelude::*;
 
 use super::fixture::{addr, shared};
 use super::harness::{Net, Node};
+use super::secs;
 use crate::clock::Now;
 use crate::swim::members::place::{NodeRole, Place};
 use crate::swim::members::trailer::Trailer;
@@ -17,10 +18,6 @@ use crate::test_support::seeds::seeds;
 use crate::wire::message::MemberState;
 
 use NodeRole::{Bridge, Member as Plain};
-
-fn secs(n: u64) -> Duration {
-    Duration::from_secs(n)
-}
 
 /// Returns the metadata of an Annulus node with this zone and role.
 fn at(zone: &str, role: NodeRole) -> Bytes {

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::swim::Member;
+use annulus_core::test_support::members::alive_at;
 use annulus_core::wire::Label;
-use annulus_core::wire::message::{MemberState, VSN, WireIp};
 
 use super::*;
 use crate::actors::membership::keys::WireOptions;
@@ -52,20 +51,7 @@ impl World {
     }
 
     fn members(&mut self, members: &[(&str, &str)]) {
-        let member = |(name, address): &(&str, &str)| {
-            let address: SocketAddr = address.parse().unwrap();
-            Arc::new(Member {
-                name: (*name).into(),
-                addr: WireIp::from(address.ip()),
-                port: address.port(),
-                meta: bytes::Bytes::new(),
-                announced: bytes::Bytes::new(),
-                incarnation: 1,
-                state: MemberState::Alive,
-                vsn: VSN,
-                since: self.now,
-            })
-        };
+        let member = |(name, address): &(&str, &str)| Arc::new(alive_at(name, address.parse().unwrap(), self.now));
         self.members.list = members.iter().map(member).collect();
     }
 
