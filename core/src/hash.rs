@@ -39,6 +39,6 @@ impl BuildHasher for HashKeys {
 }
 
 /// Returns a hash for noticing changes within one process. It must not be stored or sent.
-pub(crate) fn fingerprint(value: &impl std::hash::Hash) -> u64 {
+pub(crate) fn digest(value: &impl std::hash::Hash) -> u64 {
     HashKeys(0, 0).hash_one(value)
 }

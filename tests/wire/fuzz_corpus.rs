@@ -140,7 +140,7 @@ fn seeds() -> Result<Seeds> {
             _ => seeds.stream(name, &bytes, choice, StreamSide::Dialed, &options),
         }
     }
-    let beat = |date| Beat { fingerprint: 0x9e37_79b9_7f4a_7c15, timestamp: date };
+    let beat = |date| Beat { digest: 0x9e37_79b9_7f4a_7c15, timestamp: date };
     for (name, said) in [
         ("beats", CompactMessage::Beats(vec![beat(1_800_000_000), beat(1_799_999_990)])),
         ("beats-none", CompactMessage::Beats(Vec::new())),

@@ -6,12 +6,12 @@ use super::value::Value;
 use crate::wire::compact::Beat;
 
 /// Tracks a value whose entries each have one writer and a timestamp, such as a ring. Identifies each entry by a
-/// [fingerprint](crate::wire::compact): a hash of the key, the entry's name and all its fields except the timestamp.
+/// [digest](crate::wire::compact): a hash of the key, the entry's name and all its fields except the timestamp.
 ///
-/// Tombstones have no fingerprint and are always sent in full.
+/// Tombstones have no digest and are always sent in full.
 pub trait HeartbeatTracker: Send + Sync {
-    /// Updates the fingerprints to match `value`. The cost is proportional to the writes since the last call.
-    fn update(&mut self, value: &Value) -> FingerprintChanges;
+    /// Updates the digests to match `value`. The cost is proportional to the writes since the last call.
+    fn update(&mut self, value: &Value) -> DigestChanges;
 
     /// Returns the change as heartbeats, if it only advances the timestamps of known entries.
     fn beats(&self, change: &Value) -> Option<Vec<Beat>>;
@@ -20,7 +20,7 @@ pub trait HeartbeatTracker: Send + Sync {
     /// than the stored timestamp.
     fn change(&self, stored: &Value, beats: &[(Arc<str>, i64)]) -> Option<Value>;
 
-    /// Returns the fingerprint and timestamp of every tracked entry of `value`.
+    /// Returns the digest and timestamp of every tracked entry of `value`.
     fn timestamps(&self, value: &Value) -> Vec<Beat>;
 
     /// Returns a value with only the named entries, including tombstones.
@@ -34,11 +34,11 @@ pub trait HeartbeatTracker: Send + Sync {
     fn stalest(&self, value: &Value, now_unix_secs: i64, count: usize) -> Vec<Beat>;
 }
 
-/// The fingerprints that changed in a value.
+/// The digests that changed in a value.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FingerprintChanges {
-    /// Obsolete fingerprints, with their entry names.
+pub struct DigestChanges {
+    /// Obsolete digests, with their entry names.
     pub gone: Vec<(u64, Arc<str>)>,
-    /// New fingerprints, with their entry names.
+    /// New digests, with their entry names.
     pub new: Vec<(u64, Arc<str>)>,
 }

@@ -75,9 +75,9 @@ impl RecordState {
         self.known.stops
     }
 
-    /// See [`Record::fingerprint`].
-    pub(super) fn fingerprint(&self) -> u64 {
-        self.known.fingerprint()
+    /// See [`Record::digest`].
+    pub(super) fn digest(&self) -> u64 {
+        self.known.digest()
     }
 
     /// Merges a record that was read from either store.

@@ -7,7 +7,7 @@ use siphasher::sip128::SipHasher13;
 
 use super::desc::{Desc, Instance};
 use crate::kv::Value;
-use crate::kv::heartbeat_tracker::{FingerprintChanges, HeartbeatTracker};
+use crate::kv::heartbeat_tracker::{DigestChanges, HeartbeatTracker};
 use crate::kv::types::digest_map::digest_of;
 use crate::wire::compact::Beat;
 
@@ -17,12 +17,12 @@ const DEAD_AFTER_SECS: i64 = 300;
 /// See [`HeartbeatTracker`].
 #[derive(Debug)]
 pub(super) struct RingHeartbeatTracker {
-    /// The value that the ring's store key contributes to every fingerprint.
+    /// The value that the ring's store key contributes to every digest.
     key: u64,
     /// A cheap clone of the last ring seen.
     seen: Desc,
-    /// Instance fingerprints, keyed by the [`id_hash`] of their ids.
-    prints: BTreeMap<u128, u64>,
+    /// Instance digests, keyed by the [`id_hash`] of their ids.
+    digests: BTreeMap<u128, u64>,
     /// The estimated heartbeat period in sixteenths of a second, or 0 before the first heartbeat.
     period: i64,
 }
@@ -35,18 +35,18 @@ fn id_hash(id: &str) -> u128 {
 impl RingHeartbeatTracker {
     /// Creates a tracker for an empty ring under `key`.
     pub(super) fn new(key: &str) -> Self {
-        Self { key: digest_of([key.as_bytes()]) as u64, seen: Desc::default(), prints: BTreeMap::new(), period: 0 }
+        Self { key: digest_of([key.as_bytes()]) as u64, seen: Desc::default(), digests: BTreeMap::new(), period: 0 }
     }
 
-    fn fingerprint(&self, id: &str, instance: &Instance) -> u64 {
+    fn digest(&self, id: &str, instance: &Instance) -> u64 {
         self.key.wrapping_add(instance.digest(id) as u64)
     }
 }
 
 impl HeartbeatTracker for RingHeartbeatTracker {
-    fn update(&mut self, value: &Value) -> FingerprintChanges {
-        let (Some(ring), mut followed) = (value.downcast_ref::<Desc>(), FingerprintChanges::default()) else {
-            return FingerprintChanges::default();
+    fn update(&mut self, value: &Value) -> DigestChanges {
+        let (Some(ring), mut followed) = (value.downcast_ref::<Desc>(), DigestChanges::default()) else {
+            return DigestChanges::default();
         };
         for change in ring.changes_since(&self.seen) {
             let after = change.after.filter(|instance| !instance.state.is_left());
@@ -57,14 +57,14 @@ impl HeartbeatTracker for RingHeartbeatTracker {
                 self.period = if self.period == 0 { gap } else { (7 * self.period + gap) / 8 };
                 continue;
             }
-            let new = after.map(|instance| self.fingerprint(change.key, instance));
+            let new = after.map(|instance| self.digest(change.key, instance));
             let old = match new {
-                Some(new) => self.prints.insert(id_hash(change.key), new),
-                None => self.prints.remove(&id_hash(change.key)),
+                Some(new) => self.digests.insert(id_hash(change.key), new),
+                None => self.digests.remove(&id_hash(change.key)),
             };
             if old != new {
-                followed.gone.extend(old.map(|print| (print, change.key.clone())));
-                followed.new.extend(new.map(|print| (print, change.key.clone())));
+                followed.gone.extend(old.map(|digest| (digest, change.key.clone())));
+                followed.new.extend(new.map(|digest| (digest, change.key.clone())));
             }
         }
         self.seen = ring.clone();
@@ -74,11 +74,10 @@ impl HeartbeatTracker for RingHeartbeatTracker {
     fn beats(&self, change: &Value) -> Option<Vec<Beat>> {
         let change = change.downcast_ref::<Desc>().filter(|change| change.unknown == self.seen.unknown)?;
         let beat = |(id, instance): (&Arc<str>, &Instance)| {
-            // Fingerprints do not cover unknown fields, so an entry that has any is sent in full.
+            // Digests do not cover unknown fields, so an entry that has any is sent in full.
             let known = self.seen.instances.get(id).filter(|known| known.same_content(instance))?;
-            let print = self.prints.get(&id_hash(id)).filter(|_| instance.unknown.is_empty())?;
-            (known.timestamp < instance.timestamp)
-                .then_some(Beat { fingerprint: *print, timestamp: instance.timestamp })
+            let digest = self.digests.get(&id_hash(id)).filter(|_| instance.unknown.is_empty())?;
+            (known.timestamp < instance.timestamp).then_some(Beat { digest: *digest, timestamp: instance.timestamp })
         };
         change.instances.iter().map(beat).collect()
     }
@@ -97,7 +96,7 @@ impl HeartbeatTracker for RingHeartbeatTracker {
     fn timestamps(&self, value: &Value) -> Vec<Beat> {
         let Some(ring) = value.downcast_ref::<Desc>() else { return Vec::new() };
         let beat = |(id, instance): (&Arc<str>, &Instance)| {
-            Some(Beat { fingerprint: *self.prints.get(&id_hash(id))?, timestamp: instance.timestamp })
+            Some(Beat { digest: *self.digests.get(&id_hash(id))?, timestamp: instance.timestamp })
         };
         ring.live().filter_map(beat).collect()
     }
@@ -129,7 +128,7 @@ impl HeartbeatTracker for RingHeartbeatTracker {
             .live()
             .filter(|(_, instance)| lives(instance.timestamp))
             .filter_map(|(id, instance)| {
-                Some(Beat { fingerprint: *self.prints.get(&id_hash(id))?, timestamp: instance.timestamp })
+                Some(Beat { digest: *self.digests.get(&id_hash(id))?, timestamp: instance.timestamp })
             })
             .collect();
         if beats.len() > count {

@@ -4,18 +4,18 @@
 //! advertise support in their [`Trailer`](crate::swim::Trailer). dskit would parse one as protobuf and count it as
 //! invalid, because no protobuf message starts with [`MAGIC`].
 //!
-//! All numbers are little-endian. An entry of a value is identified by its **fingerprint**: a
+//! All numbers are little-endian. An entry of a value is identified by its **digest**: a
 //! 64-bit hash of the key, the entry's name and all of its content except the timestamp. A node that knows the
-//! fingerprint therefore already has the entry's content.
+//! digest therefore already has the entry's content.
 //!
 //! Every message starts with [`MAGIC`], the kind, and the length-prefixed name of the sender.
 //!
 //! | kind | body |
 //! |---|---|
-//! | 1 beats | a base timestamp; then per entry its fingerprint and its offset from the base (zigzag varint) |
-//! | 2 request | fingerprints, 8 bytes each |
+//! | 1 beats | a base timestamp; then per entry its digest and its offset from the base (zigzag varint) |
+//! | 2 request | digests, 8 bytes each |
 //! | 3 entries | 1 for a response, else 0; then key-value pairs as in the state of a push/pull |
-//! | 4 compare | the sum of all fingerprints; then the same as beats |
+//! | 4 compare | the sum of all digests; then the same as beats |
 //! | 5 sketch | symbols: sum (8 bytes), check (4 bytes), count (zigzag varint) |
 //! | 6 request sketch | the number of symbols requested (4 bytes) |
 //! | 7 store | a request ID (8 bytes); then key-value pairs as in the state of a push/pull |
@@ -33,14 +33,14 @@ pub const MAGIC: u8 = 0x07;
 /// message.
 pub const BEAT_LEN: usize = 10;
 
-/// One cell of a sketch, which summarizes a set of fingerprints. See [`kv::gossip`](crate::kv::gossip).
+/// One cell of a sketch, which summarizes a set of digests. See [`kv::gossip`](crate::kv::gossip).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Symbol {
-    /// The XOR of all fingerprints in this cell.
+    /// The XOR of all digests in this cell.
     pub sum: u64,
     /// The XOR of their checksums.
     pub check: u32,
-    /// The number of fingerprints in this cell.
+    /// The number of digests in this cell.
     pub count: i32,
 }
 
@@ -58,7 +58,7 @@ pub struct Compact {
 pub enum CompactMessage {
     /// Heartbeats: new timestamps for otherwise unchanged entries.
     Beats(Vec<Beat>),
-    /// Requests the entries with these fingerprints.
+    /// Requests the entries with these digests.
     Request(Vec<u64>),
     /// Delivers full entries.
     Entries {
@@ -69,7 +69,7 @@ pub enum CompactMessage {
     },
     /// Asks the receiver to compare its state with the sender's.
     Compare {
-        /// The sum of all the sender's fingerprints.
+        /// The sum of all the sender's digests.
         sum: u64,
         /// The entries that have gone longest without a heartbeat.
         stale: Vec<Beat>,
@@ -151,8 +151,8 @@ impl Compact {
         out.put_slice(name);
         match &self.body {
             CompactMessage::Beats(beats) => put_beats(&mut out, beats),
-            CompactMessage::Request(fingerprints) => {
-                fingerprints.iter().for_each(|fingerprint| out.put_u64_le(*fingerprint));
+            CompactMessage::Request(digests) => {
+                digests.iter().for_each(|digest| out.put_u64_le(*digest));
             }
             CompactMessage::Entries { is_response, pairs } => {
                 out.put_u8(u8::from(*is_response));
@@ -202,11 +202,11 @@ impl Compact {
         let body = match kind {
             1 => CompactMessage::Beats(get_beats(&mut bytes)?),
             2 => {
-                let mut fingerprints = Vec::with_capacity(bytes.len() / 8);
+                let mut digests = Vec::with_capacity(bytes.len() / 8);
                 while bytes.has_remaining() {
-                    fingerprints.push(bytes.try_get_u64_le().map_err(short)?);
+                    digests.push(bytes.try_get_u64_le().map_err(short)?);
                 }
-                CompactMessage::Request(fingerprints)
+                CompactMessage::Request(digests)
             }
             3 => CompactMessage::Entries {
                 is_response: bytes.try_get_u8().map_err(short)? != 0,
@@ -255,8 +255,8 @@ fn put_beats(out: &mut BytesMut, beats: &[Beat]) {
     let Some(first) = beats.first().map(|beat| beat.timestamp) else { return };
     out.reserve(8 + BEAT_LEN * beats.len());
     out.put_i64_le(first);
-    for Beat { fingerprint, timestamp } in beats {
-        out.put_u64_le(*fingerprint);
+    for Beat { digest, timestamp } in beats {
+        out.put_u64_le(*digest);
         put_signed(out, timestamp.wrapping_sub(first));
     }
 }
@@ -268,8 +268,8 @@ fn get_beats(bytes: &mut Bytes) -> Result<Vec<Beat>, CompactError> {
     let first = bytes.try_get_i64_le().map_err(|_| CompactError::Truncated)?;
     let mut beats = Vec::with_capacity(bytes.len() / 9);
     while bytes.has_remaining() {
-        let fingerprint = bytes.try_get_u64_le().map_err(|_| CompactError::Truncated)?;
-        beats.push(Beat { fingerprint, timestamp: first.wrapping_add(get_signed(bytes)?) });
+        let digest = bytes.try_get_u64_le().map_err(|_| CompactError::Truncated)?;
+        beats.push(Beat { digest, timestamp: first.wrapping_add(get_signed(bytes)?) });
     }
     Ok(beats)
 }
@@ -324,7 +324,7 @@ mod tests {
 
     fn beats() -> impl Strategy<Value = Vec<Beat>> {
         proptest::collection::vec(
-            (any::<u64>(), any::<i64>()).prop_map(|(fingerprint, timestamp)| Beat { fingerprint, timestamp }),
+            (any::<u64>(), any::<i64>()).prop_map(|(digest, timestamp)| Beat { digest, timestamp }),
             0..20,
         )
     }
@@ -366,7 +366,7 @@ mod tests {
     #[test]
     fn a_heartbeat_takes_ten_bytes() {
         let beat = |at: u64| Beat {
-            fingerprint: at.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            digest: at.wrapping_mul(0x9e37_79b9_7f4a_7c15),
             timestamp: 1_700_000_000 + at as i64 % 60,
         };
         let encoded = |beats| Compact { from: NodeName::from("n1"), body: CompactMessage::Beats(beats) }.encode();

@@ -281,7 +281,7 @@ pub struct UserBroadcast {
     pub payload: Bytes,
     /// The same change in the [`compact`](super::compact) encoding, if it consists only of heartbeats.
     pub beats: Vec<Beat>,
-    /// The fingerprints that the changed entries had before this change. Queued heartbeats with these fingerprints are
+    /// The digests that the changed entries had before this change. Queued heartbeats with these digests are
     /// obsolete.
     pub retires: Vec<u64>,
 }
@@ -368,8 +368,8 @@ pub enum StreamMessage {
 /// A heartbeat: a new timestamp for an otherwise unchanged entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Beat {
-    /// The entry's fingerprint, which identifies both the entry and its content.
-    pub fingerprint: u64,
+    /// The entry's digest, which identifies both the entry and its content.
+    pub digest: u64,
     /// The entry's timestamp, in seconds since the Unix epoch.
     pub timestamp: i64,
 }

@@ -97,6 +97,8 @@ mod tests {
 
     use super::*;
     use annulus_core::test_support::members::alive_at;
+    use annulus_core::wire::message::{VSN, WireIp};
+    use bytes::Bytes;
 
     fn members(list: &[(&str, &str)]) -> Members {
         let member =

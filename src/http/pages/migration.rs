@@ -131,7 +131,8 @@ fn progress_bar(status: &MigrationStatus, now: Stage, stores: StoreNames) -> Mar
         }
         @if let Some(flip) = &status.pending_flip {
             p.alert {
-                strong { "▲ The flip to " (stores.of(flip.to)) " has been blocked" } " for " (rounded_millis(flip.since_ms)) ": "
+                strong { "▲ The flip to " (stores.of(flip.to)) " has been blocked" }
+                " for " (rounded_millis(flip.since_ms)) ": "
                 (visible(&flip.reason))
             }
         }
@@ -245,7 +246,9 @@ fn figures(status: &MigrationStatus) -> Markup {
                 dt { "Mirror backlog" }
                 dd {
                     (count(status.outbox_len, "key"))
-                    @if status.outbox_len > 0 { ", the oldest queued for " (exact_millis(status.oldest_outbox_age_ms)) }
+                    @if status.outbox_len > 0 {
+                        ", the oldest queued for " (exact_millis(status.oldest_outbox_age_ms))
+                    }
                 }
                 dt { "Mirror lag" }
                 dd { (exact_millis(status.mirror_lag_ms)) }

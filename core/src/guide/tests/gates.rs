@@ -15,7 +15,7 @@ use crate::migration::tests::world::{Fault, secs};
 use crate::migration::{Gate, MigrationStatus, Rollback};
 use crate::ring::{Desc, Instance, RingOptions, Snapshot};
 use crate::swim::{Member, Trailer};
-use crate::wire::message::{MemberState, VSN, WireIp};
+use crate::test_support::members::alive;
 
 /// The ring gates of node `a`, in a ring of four instances that has not changed for a long time.
 struct Fixture {
@@ -62,17 +62,7 @@ impl Fixture {
 
     fn member(&self, name: &str) -> Arc<Member> {
         let trailer = Trailer { own_types: !name.starts_with("mimir"), ..Trailer::default() };
-        Arc::new(Member {
-            name: name.into(),
-            addr: WireIp::NONE,
-            port: 1,
-            meta: Bytes::new(),
-            announced: trailer.around(&Bytes::new()),
-            incarnation: 1,
-            state: MemberState::Alive,
-            vsn: VSN,
-            since: self.now.mono,
-        })
+        Arc::new(Member { announced: trailer.around(&Bytes::new()), ..alive(name, self.now.mono) })
     }
 }
 

@@ -46,9 +46,9 @@ const MAX_REPAIR_BYTES: usize = 1 << 20;
 /// Maximum number of overdue heartbeats listed in one comparison.
 const MAX_STALE_HEARTBEATS: usize = 8;
 
-/// Maximum total size of the values fingerprinted in one step, in bytes. If more values remain, the comparison is
+/// Maximum total size of the values hashed in one step, in bytes. If more values remain, the comparison is
 /// postponed.
-const MAX_FINGERPRINT_BYTES: usize = 4 << 20;
+const MAX_DIGEST_BYTES: usize = 4 << 20;
 
 /// Entry names and timestamps, grouped by key.
 type TimestampsByKey = BTreeMap<Arc<str>, Vec<(Arc<str>, i64)>>;
@@ -61,7 +61,7 @@ pub(super) struct ComparisonSchedule {
     pause: Duration,
     /// Random state for jitter, so that nodes started together compare at different times.
     jitter_state: u64,
-    /// For each requested fingerprint: when it was last requested, and how many times.
+    /// For each requested digest: when it was last requested, and how many times.
     asked: BTreeMap<u64, (Instant, u32)>,
 }
 
@@ -95,24 +95,24 @@ impl ComparisonSchedule {
         pause * 3 / 4 + pause.mul_f64((self.jitter_state >> 40) as f64 / f64::from(1 << 25))
     }
 
-    /// Selects the fingerprints that may be requested now, and records those requests. Also returns whether any of them
+    /// Selects the digests that may be requested now, and records those requests. Also returns whether any of them
     /// has now exceeded `MAX_REQUEST_ATTEMPTS`.
-    fn filter_requests(&mut self, now: Instant, prints: Vec<u64>) -> (Vec<u64>, bool) {
+    fn filter_requests(&mut self, now: Instant, digests: Vec<u64>) -> (Vec<u64>, bool) {
         if self.asked.len() > MAX_REQUESTED_ENTRIES.1 {
             self.asked.retain(|_, (at, _)| now.saturating_duration_since(*at) < REQUEST_RETRY_INTERVAL);
         }
         let (mut due, mut in_vain) = (Vec::new(), false);
-        for print in prints {
+        for digest in digests {
             if due.len() == MAX_REQUESTED_ENTRIES.0 || self.asked.len() > MAX_REQUESTED_ENTRIES.1 {
                 break;
             }
-            let (at, times) = self.asked.entry(print).or_insert((now, 0));
+            let (at, times) = self.asked.entry(digest).or_insert((now, 0));
             if *times > 0 && now.saturating_duration_since(*at) < REQUEST_RETRY_INTERVAL {
                 continue;
             }
             (*at, *times) = (now, *times + 1);
             in_vain |= *times > MAX_REQUEST_ATTEMPTS;
-            due.push(print);
+            due.push(digest);
         }
         (due, in_vain)
     }
@@ -131,7 +131,7 @@ impl GossipStore {
                 let unknown = self.apply_heartbeats(now, beats);
                 self.request_entries(now, &from, unknown);
             }
-            CompactMessage::Request(prints) => self.send_entries(now, &from, &prints, false),
+            CompactMessage::Request(digests) => self.send_entries(now, &from, &digests, false),
             CompactMessage::Entries { is_response: is_answer, pairs } => {
                 self.handle_entries(now, &from, pairs, is_answer);
             }
@@ -157,7 +157,7 @@ impl GossipStore {
         if self.comparison.at.is_none_or(|at| at > now.mono) {
             return;
         }
-        if !self.update_fingerprints() {
+        if !self.update_digests() {
             self.comparison.at = Some(now.mono + Duration::from_millis(20));
             return;
         }
@@ -171,9 +171,9 @@ impl GossipStore {
         self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
     }
 
-    /// Fingerprints the values that changed. Returns `false` if the work exceeds the budget for one step.
-    fn update_fingerprints(&mut self) -> bool {
-        let mut room = MAX_FINGERPRINT_BYTES;
+    /// Computes the digests of the values that changed. Returns `false` if the work exceeds the budget for one step.
+    fn update_digests(&mut self) -> bool {
+        let mut room = MAX_DIGEST_BYTES;
         while let Some(key) = self.prints.next_changed() {
             let Some(stored) = self.lookup(&key).filter(|stored| !stored.liveness.deleted) else {
                 self.prints.whole(&key, None);
@@ -188,11 +188,11 @@ impl GossipStore {
                 (alive, _) => stored.codec.encode(&alive).ok().map(Bytes::from),
             };
             let size = bytes.as_ref().map_or(0, Bytes::len);
-            let print = bytes.map(|bytes| digest_of([key.as_bytes(), stored.codec.id().as_bytes(), &bytes]) as u64);
+            let digest = bytes.map(|bytes| digest_of([key.as_bytes(), stored.codec.id().as_bytes(), &bytes]) as u64);
             // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
-            // Earlier versions do not know the cutoff, so their fingerprints would never match one that includes it.
+            // Earlier versions do not know the cutoff, so their digests would never match one that includes it.
             let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { stored.liveness.cutoff };
-            self.prints.whole(&key, print.map(|print| print.wrapping_add_signed(cutoff)));
+            self.prints.whole(&key, digest.map(|digest| digest.wrapping_add_signed(cutoff)));
             match room.checked_sub(size) {
                 Some(left) => room = left,
                 None => return false,
@@ -207,7 +207,7 @@ impl GossipStore {
             self.send_compact(from, CompactMessage::Beats(ours));
         }
         self.apply_heartbeats(now, stale);
-        if !self.update_fingerprints() {
+        if !self.update_digests() {
             return;
         }
         if sum == self.prints.sum {
@@ -226,7 +226,7 @@ impl GossipStore {
     }
 
     fn handle_sketch(&mut self, now: Now, from: &NodeName, theirs: &[Symbol]) {
-        if theirs.len() < FIRST_SYMBOLS || theirs.len() > MAX_SYMBOLS || !self.update_fingerprints() {
+        if theirs.len() < FIRST_SYMBOLS || theirs.len() > MAX_SYMBOLS || !self.update_digests() {
             return;
         }
         match self.prints.sketch(theirs.len()).differences(theirs) {
@@ -258,22 +258,22 @@ impl GossipStore {
             let names: Vec<Arc<str>> = beats.iter().map(|(name, _)| name.clone()).collect();
             let Some(part) = roll.part(&stored.value, &names) else { continue };
             fresher.extend(roll.timestamps(&part).into_iter().filter(|ours| {
-                beats.iter().any(|(name, date)| self.names(ours.fingerprint, &key, name) && *date < ours.timestamp)
+                beats.iter().any(|(name, date)| self.names(ours.digest, &key, name) && *date < ours.timestamp)
             }));
         }
         fresher
     }
 
-    fn names(&self, print: u64, key: &str, name: &str) -> bool {
-        let source = self.prints.source(print);
+    fn names(&self, digest: u64, key: &str, name: &str) -> bool {
+        let source = self.prints.source(digest);
         source.is_some_and(|source| *source.key == *key && source.entry.as_deref() == Some(name))
     }
 
-    /// Groups heartbeats by key and entry name. Also returns the fingerprints that match no local entry.
+    /// Groups heartbeats by key and entry name. Also returns the digests that match no local entry.
     fn by_key(&self, beats: &[Beat]) -> (TimestampsByKey, Vec<u64>) {
         let (mut keys, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
-        for Beat { fingerprint: print, timestamp: date } in beats {
-            match self.prints.source(*print) {
+        for Beat { digest, timestamp: date } in beats {
+            match self.prints.source(*digest) {
                 Some(source) => {
                     let Some(name) = &source.entry else { continue };
                     match keys.get_mut(&source.key) {
@@ -282,14 +282,14 @@ impl GossipStore {
                     }
                 }
                 // The sender has an outdated version of the entry.
-                None if self.prints.former(*print).is_some() => {}
-                None => unknown.push(*print),
+                None if self.prints.former(*digest).is_some() => {}
+                None => unknown.push(*digest),
             }
         }
         (keys, unknown)
     }
 
-    /// Applies the heartbeats that are newer than the stored ones. Returns the fingerprints that match no local entry.
+    /// Applies the heartbeats that are newer than the stored ones. Returns the digests that match no local entry.
     fn apply_heartbeats(&mut self, now: Now, mut beats: Vec<Beat>) -> Vec<u64> {
         beats.retain(|beat| !self.prints.duplicates.has(beat));
         let (keys, unknown) = self.by_key(&beats);
@@ -309,29 +309,29 @@ impl GossipStore {
         unknown
     }
 
-    fn request_entries(&mut self, now: Now, from: &NodeName, prints: Vec<u64>) {
-        let (prints, in_vain) = self.comparison.filter_requests(now.mono, prints);
+    fn request_entries(&mut self, now: Now, from: &NodeName, digests: Vec<u64>) {
+        let (digests, in_vain) = self.comparison.filter_requests(now.mono, digests);
         if in_vain {
             return self.request_push_pull();
         }
-        if !prints.is_empty() {
-            self.stats.asked += prints.len() as u64;
-            self.send_compact(from, CompactMessage::Request(prints));
+        if !digests.is_empty() {
+            self.stats.asked += digests.len() as u64;
+            self.send_compact(from, CompactMessage::Request(digests));
         }
     }
 
-    /// Sends the current version of the entries with these fingerprints.
-    fn send_entries(&mut self, now: Now, to: &NodeName, prints: &[u64], is_answer: bool) {
+    /// Sends the current version of the entries with these digests.
+    fn send_entries(&mut self, now: Now, to: &NodeName, digests: &[u64], is_answer: bool) {
         let mut keys = BTreeMap::<Arc<str>, Vec<Arc<str>>>::new();
-        for print in prints {
-            let Some(source) = self.prints.source(*print).or_else(|| self.prints.former(*print)) else { continue };
+        for digest in digests {
+            let Some(source) = self.prints.source(*digest).or_else(|| self.prints.former(*digest)) else { continue };
             keys.entry(source.key.clone()).or_default().extend(source.entry.clone());
         }
         let parts = keys.into_iter().filter_map(|(key, names)| self.part(&key, &names)).collect();
         self.send_pairs(now, to, parts, is_answer);
     }
 
-    /// Encodes the named entries of a value, or the whole value if it has no per-entry fingerprints.
+    /// Encodes the named entries of a value, or the whole value if it has no per-entry digests.
     fn part(&self, key: &str, names: &[Arc<str>]) -> Option<Bytes> {
         let stored = self.lookup(key)?;
         let value = match self.prints.roll(key).filter(|_| !stored.liveness.deleted) {

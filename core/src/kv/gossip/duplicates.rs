@@ -15,17 +15,17 @@ const WINDOW_SECS: i64 = 8;
 
 /// Returns the table entry for a whole message: its hash and approximate arrival time.
 pub(super) fn message_marker(message: &[u8], now: Now) -> Beat {
-    Beat { fingerprint: SipHasher13::new().hash(message), timestamp: now.unix_secs() / WINDOW_SECS }
+    Beat { digest: SipHasher13::new().hash(message), timestamp: now.unix_secs() / WINDOW_SECS }
 }
 
-/// Recently merged heartbeats, in slots chosen by fingerprint. A collision only causes a redundant merge.
+/// Recently merged heartbeats, in slots chosen by digest. A collision only causes a redundant merge.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateFilter(Vec<Option<Beat>>);
 
 impl DuplicateFilter {
     /// Returns `true` if exactly this heartbeat was merged.
     pub(super) fn has(&self, beat: &Beat) -> bool {
-        self.slot_index(beat.fingerprint).is_some_and(|place| self.0[place] == Some(*beat))
+        self.slot_index(beat.digest).is_some_and(|place| self.0[place] == Some(*beat))
     }
 
     /// Records a merged heartbeat. `entries` is the number of entries in the store, which sizes the table.
@@ -34,23 +34,23 @@ impl DuplicateFilter {
         if self.0.len() < places {
             self.0 = vec![None; places];
         }
-        self.set(beat.fingerprint, Some(beat));
+        self.set(beat.digest, Some(beat));
     }
 
     /// Clears the slot of a removed entry. If the entry is later recreated with an earlier timestamp, its heartbeats
     /// must not be mistaken for duplicates.
-    pub(super) fn forget(&mut self, print: u64) {
-        self.set(print, None);
+    pub(super) fn forget(&mut self, digest: u64) {
+        self.set(digest, None);
     }
 
-    fn set(&mut self, print: u64, beat: Option<Beat>) {
-        if let Some(place) = self.slot_index(print) {
+    fn set(&mut self, digest: u64, beat: Option<Beat>) {
+        if let Some(place) = self.slot_index(digest) {
             self.0[place] = beat;
         }
     }
 
-    fn slot_index(&self, print: u64) -> Option<usize> {
-        Some(print as usize & self.0.len().checked_sub(1)?)
+    fn slot_index(&self, digest: u64) -> Option<usize> {
+        Some(digest as usize & self.0.len().checked_sub(1)?)
     }
 }
 
@@ -59,13 +59,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_fingerprint_and_timestamp_is_a_duplicate() {
-        let (mut duplicates, beat) = (DuplicateFilter::default(), Beat { fingerprint: 5, timestamp: 100 });
+    fn only_the_same_digest_and_timestamp_is_a_duplicate() {
+        let (mut duplicates, beat) = (DuplicateFilter::default(), Beat { digest: 5, timestamp: 100 });
         assert!(!duplicates.has(&beat));
         duplicates.record(beat, 4);
         assert!(duplicates.has(&beat));
-        for (print, date) in [(5, 99), (5, 101), (9, 100)] {
-            assert!(!duplicates.has(&Beat { fingerprint: print, timestamp: date }));
+        for (digest, date) in [(5, 99), (5, 101), (9, 100)] {
+            assert!(!duplicates.has(&Beat { digest, timestamp: date }));
         }
         duplicates.forget(5);
         assert!(!duplicates.has(&beat));

@@ -1,7 +1,7 @@
-//! Fingerprints ("prints") of everything this node stores, for comparison with peers. See
+//! Digests of everything this node stores, for comparison with peers. See
 //! [`wire::compact`](crate::wire::compact).
 //!
-//! Each ring entry has its own fingerprint, updated on every change. Any other value has a single fingerprint, which
+//! Each ring entry has its own digest, updated on every change. Any other value has a single digest, which
 //! requires encoding the value and is therefore computed only when a comparison needs it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -11,14 +11,14 @@ use super::duplicates::DuplicateFilter;
 use super::sketch::{FIRST_SYMBOLS, Sketch};
 use super::state::Stored;
 use crate::kv::codec::{Codec as _, KeyCodec};
-use crate::kv::heartbeat_tracker::{FingerprintChanges, HeartbeatTracker};
+use crate::kv::heartbeat_tracker::{DigestChanges, HeartbeatTracker};
 use crate::kv::value::Value;
 use crate::wire::compact::Beat;
 
-/// Maximum number of outdated fingerprints remembered. Peers may still send or request them.
+/// Maximum number of outdated digests remembered. Peers may still send or request them.
 const MAX_OUTDATED: usize = 4096;
 
-/// The key, or the entry of a key, that a fingerprint identifies.
+/// The key, or the entry of a key, that a digest identifies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Source {
     pub(super) key: Arc<str>,
@@ -27,17 +27,17 @@ pub(super) struct Source {
 
 /// See the [module](self).
 pub(super) struct Fingerprints {
-    /// The sum of all fingerprints. Equal on nodes with equal state.
+    /// The sum of all digests. Equal on nodes with equal state.
     pub(super) sum: u64,
     pub(super) duplicates: DuplicateFilter,
     sketch: Sketch,
     sources: BTreeMap<u64, Source>,
     former: BTreeMap<u64, Source>,
     former_in_order: VecDeque<u64>,
-    /// Each key's tracker of per-entry fingerprints, or `None` if its value has only one fingerprint.
+    /// Each key's tracker of per-entry digests, or `None` if its value has only one digest.
     rolls: BTreeMap<Arc<str>, Option<Box<dyn HeartbeatTracker>>>,
     wholes: BTreeMap<Arc<str>, u64>,
-    /// Keys whose fingerprint is out of date.
+    /// Keys whose digest is out of date.
     changed: BTreeSet<Arc<str>>,
 }
 
@@ -67,7 +67,7 @@ impl Fingerprints {
         self.rolls.get(key)?.as_deref()
     }
 
-    /// Records that a key was written or deleted. Returns the fingerprints that became obsolete.
+    /// Records that a key was written or deleted. Returns the digests that became obsolete.
     pub(super) fn record_write(&mut self, key: &str, codec: &KeyCodec, value: &Value, deleted: bool) -> Vec<u64> {
         if !self.rolls.contains_key(key) {
             self.rolls.insert(key.into(), codec.roll(key));
@@ -82,19 +82,19 @@ impl Fingerprints {
             return Vec::new();
         };
         let empty = if deleted { codec.empty() } else { None };
-        let FingerprintChanges { gone, new } = roll.update(empty.as_ref().unwrap_or(value));
-        // The common case: a heartbeat changes no fingerprint.
+        let DigestChanges { gone, new } = roll.update(empty.as_ref().unwrap_or(value));
+        // The common case: a heartbeat changes no digest.
         if gone.is_empty() && new.is_empty() {
             return Vec::new();
         }
         let key: Arc<str> = key.into();
-        for (print, entry) in &gone {
-            self.remove(*print, Source { key: key.clone(), entry: Some(entry.clone()) });
+        for (digest, entry) in &gone {
+            self.remove(*digest, Source { key: key.clone(), entry: Some(entry.clone()) });
         }
-        for (print, entry) in new {
-            self.add(print, Source { key: key.clone(), entry: Some(entry) });
+        for (digest, entry) in new {
+            self.add(digest, Source { key: key.clone(), entry: Some(entry) });
         }
-        gone.into_iter().map(|(print, _)| print).collect()
+        gone.into_iter().map(|(digest, _)| digest).collect()
     }
 
     /// Removes a purged key.
@@ -104,53 +104,53 @@ impl Fingerprints {
         self.rolls.remove(key);
     }
 
-    /// Marks the fingerprint of a whole value as out of date.
+    /// Marks the digest of a whole value as out of date.
     pub(super) fn invalidate(&mut self, key: &Arc<str>) {
         if self.wholes.contains_key(key) {
             self.changed.insert(key.clone());
         }
     }
 
-    /// Removes and returns the next key whose fingerprint is out of date.
+    /// Removes and returns the next key whose digest is out of date.
     pub(super) fn next_changed(&mut self) -> Option<Arc<str>> {
         self.changed.pop_first()
     }
 
-    /// Sets or clears the fingerprint of a whole value.
-    pub(super) fn whole(&mut self, key: &str, print: Option<u64>) {
-        let old = match print {
-            Some(print) => self.wholes.insert(key.into(), print),
+    /// Sets or clears the digest of a whole value.
+    pub(super) fn whole(&mut self, key: &str, digest: Option<u64>) {
+        let old = match digest {
+            Some(digest) => self.wholes.insert(key.into(), digest),
             None => self.wholes.remove(key),
         };
-        if old == print {
+        if old == digest {
             return;
         }
         let source = || Source { key: key.into(), entry: None };
         if let Some(old) = old {
             self.remove(old, source());
         }
-        if let Some(print) = print {
-            self.add(print, source());
+        if let Some(digest) = digest {
+            self.add(digest, source());
         }
     }
 
-    fn add(&mut self, print: u64, source: Source) {
-        self.former.remove(&print);
-        if self.sources.insert(print, source).is_none() {
-            self.sum = self.sum.wrapping_add(print);
-            self.sketch.toggle(print, true);
+    fn add(&mut self, digest: u64, source: Source) {
+        self.former.remove(&digest);
+        if self.sources.insert(digest, source).is_none() {
+            self.sum = self.sum.wrapping_add(digest);
+            self.sketch.toggle(digest, true);
         }
     }
 
-    fn remove(&mut self, print: u64, source: Source) {
-        if self.sources.remove(&print).is_none() {
+    fn remove(&mut self, digest: u64, source: Source) {
+        if self.sources.remove(&digest).is_none() {
             return;
         }
-        self.duplicates.forget(print);
-        self.sum = self.sum.wrapping_sub(print);
-        self.sketch.toggle(print, false);
-        if self.former.insert(print, source).is_none() {
-            self.former_in_order.push_back(print);
+        self.duplicates.forget(digest);
+        self.sum = self.sum.wrapping_sub(digest);
+        self.sketch.toggle(digest, false);
+        if self.former.insert(digest, source).is_none() {
+            self.former_in_order.push_back(digest);
         }
         while self.former_in_order.len() > MAX_OUTDATED {
             if let Some(oldest) = self.former_in_order.pop_front() {
@@ -159,28 +159,28 @@ impl Fingerprints {
         }
     }
 
-    /// Returns the key or entry that currently has this fingerprint.
-    pub(super) fn source(&self, print: u64) -> Option<&Source> {
-        self.sources.get(&print)
+    /// Returns the key or entry that currently has this digest.
+    pub(super) fn source(&self, digest: u64) -> Option<&Source> {
+        self.sources.get(&digest)
     }
 
-    /// Returns the key or entry that had this fingerprint before it changed.
-    pub(super) fn former(&self, print: u64) -> Option<&Source> {
-        self.former.get(&print)
+    /// Returns the key or entry that had this digest before it changed.
+    pub(super) fn former(&self, digest: u64) -> Option<&Source> {
+        self.former.get(&digest)
     }
 
     pub(super) fn len(&self) -> usize {
         self.sources.len()
     }
 
-    /// Returns a sketch of all fingerprints with `symbols` symbols. The smallest sketch is kept up to date
-    /// incrementally. Building a larger one visits every fingerprint.
+    /// Returns a sketch of all digests with `symbols` symbols. The smallest sketch is kept up to date
+    /// incrementally. Building a larger one visits every digest.
     pub(super) fn sketch(&self, symbols: usize) -> Sketch {
         if symbols == FIRST_SYMBOLS {
             return self.sketch.clone();
         }
         let mut sketch = Sketch::new(symbols);
-        self.sources.keys().for_each(|print| sketch.toggle(*print, true));
+        self.sources.keys().for_each(|digest| sketch.toggle(*digest, true));
         sketch
     }
 

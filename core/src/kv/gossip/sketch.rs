@@ -1,8 +1,8 @@
-//! Set reconciliation for fingerprints. Costs a few bytes per difference and nothing for common elements.
+//! Set reconciliation for digests. Costs a few bytes per difference and nothing for common elements.
 //!
-//! Each fingerprint is added to the first symbol, and to later symbols with decreasing probability. Subtracting two
-//! sketches gives a sketch of the differences. A symbol that holds a single fingerprint reveals it, and removing that
-//! fingerprint from the other symbols reveals more. About 1.4 to 1.7 symbols per difference are enough. A node that
+//! Each digest is added to the first symbol, and to later symbols with decreasing probability. Subtracting two
+//! sketches gives a sketch of the differences. A symbol that holds a single digest reveals it, and removing that
+//! digest from the other symbols reveals more. About 1.4 to 1.7 symbols per difference are enough. A node that
 //! received too few requests more, so the number of differences need not be known in advance.
 //!
 //! Source: Yang, Gilad, Alizadeh: Practical Rateless Set Reconciliation, SIGCOMM 2024, §4 and §5.
@@ -16,7 +16,7 @@ pub(super) const FIRST_SYMBOLS: usize = 64;
 /// Maximum sketch size that a peer may request.
 pub(super) const MAX_SYMBOLS: usize = 4096;
 
-/// A compact summary of a set of fingerprints. Comparing two sketches reveals the fingerprints that only one set has.
+/// A compact summary of a set of digests. Comparing two sketches reveals the digests that only one set has.
 #[derive(Clone, Debug)]
 pub(super) struct Sketch(Vec<Symbol>);
 
@@ -30,18 +30,18 @@ impl Sketch {
         &self.0
     }
 
-    /// Adds or removes a fingerprint.
-    pub(super) fn toggle(&mut self, print: u64, is_added: bool) {
-        let (check, one) = (check(print), if is_added { 1 } else { -1 });
-        for place in symbol_indices(print, self.0.len()) {
+    /// Adds or removes a digest.
+    pub(super) fn toggle(&mut self, digest: u64, is_added: bool) {
+        let (check, one) = (check(digest), if is_added { 1 } else { -1 });
+        for place in symbol_indices(digest, self.0.len()) {
             let Some(symbol) = self.0.get_mut(place) else { continue };
-            symbol.sum ^= print;
+            symbol.sum ^= digest;
             symbol.check ^= check;
             symbol.count = symbol.count.wrapping_add(one);
         }
     }
 
-    /// Returns the fingerprints only in this sketch and those only in `other`, or `None` if there are too many to
+    /// Returns the digests only in this sketch and those only in `other`, or `None` if there are too many to
     /// resolve. Uses as many symbols as the shorter sketch has.
     pub(super) fn differences(&self, other: &[Symbol]) -> Option<(Vec<u64>, Vec<u64>)> {
         let minus = |(ours, theirs): (&Symbol, &Symbol)| Symbol {
@@ -70,15 +70,15 @@ impl Sketch {
     }
 }
 
-/// A checksum that distinguishes a single fingerprint from the XOR of several.
-fn check(print: u64) -> u32 {
-    (mix_bits(print ^ 0x6a09_e667_f3bc_c909) >> 32) as u32
+/// A checksum that distinguishes a single digest from the XOR of several.
+fn check(digest: u64) -> u32 {
+    (mix_bits(digest ^ 0x6a09_e667_f3bc_c909) >> 32) as u32
 }
 
-/// Iterates over the indices of the symbols that contain a fingerprint. Index 0 always does, and a later index `i` does
+/// Iterates over the indices of the symbols that contain a digest. Index 0 always does, and a later index `i` does
 /// with a probability of about `1 / (1 + i / 2)`.
-fn symbol_indices(print: u64, symbols: usize) -> impl Iterator<Item = usize> {
-    let (mut state, mut place) = (mix_bits(print) | 1, 0_usize);
+fn symbol_indices(digest: u64, symbols: usize) -> impl Iterator<Item = usize> {
+    let (mut state, mut place) = (mix_bits(digest) | 1, 0_usize);
     std::iter::from_fn(move || {
         let now = place;
         state = state.wrapping_mul(0xda94_2042_e4dd_58b5);
@@ -110,13 +110,13 @@ mod tests {
 
     use super::*;
 
-    fn of(prints: &[u64], symbols: usize) -> Sketch {
+    fn of(digests: &[u64], symbols: usize) -> Sketch {
         let mut sketch = Sketch::new(symbols);
-        prints.iter().for_each(|print| sketch.toggle(*print, true));
+        digests.iter().for_each(|digest| sketch.toggle(*digest, true));
         sketch
     }
 
-    /// Returns two sets with the given numbers of common and exclusive fingerprints.
+    /// Returns two sets with the given numbers of common and exclusive digests.
     fn sets(rng: &mut StdRng, common: usize, [ours, theirs]: [usize; 2]) -> [Vec<u64>; 2] {
         let common: Vec<u64> = (0..common).map(|_| rng.random()).collect();
         [ours, theirs].map(|alone| common.iter().copied().chain((0..alone).map(|_| rng.random())).collect())
@@ -133,7 +133,7 @@ mod tests {
                 let [ours, theirs] = sets(&mut rng, common, alone);
                 let difference = of(&ours, FIRST_SYMBOLS).differences(of(&theirs, FIRST_SYMBOLS).symbols());
                 let Some((annulus_only, only_theirs)) = difference else { continue };
-                let sorted = |prints: &[u64]| prints.iter().copied().collect::<BTreeSet<_>>();
+                let sorted = |digests: &[u64]| digests.iter().copied().collect::<BTreeSet<_>>();
                 assert_eq!(sorted(&annulus_only), sorted(&ours[common..]));
                 assert_eq!(sorted(&only_theirs), sorted(&theirs[common..]));
                 found += 1;
@@ -149,7 +149,7 @@ mod tests {
         let tells = |symbols| of(&ours, symbols).differences(of(&theirs, symbols).symbols()).is_some();
         assert_eq!([64, 256, 2048].map(tells), [false, false, true]);
         let mut same = of(&ours, 64);
-        ours.iter().for_each(|print| same.toggle(*print, false));
+        ours.iter().for_each(|digest| same.toggle(*digest, false));
         assert!(same.symbols().iter().all(|symbol| *symbol == Symbol::default()));
     }
 

@@ -194,7 +194,7 @@ impl<V: LwwValue> LwwMap<V> {
         changes.map(move |one| (&**one.key, value(one.before), value(one.after))).filter(|(_, old, new)| old != new)
     }
 
-    /// Returns a fingerprint of all entries and stamps, including tombstones. Equal maps have equal digests on every
+    /// Returns a digest of all entries and stamps, including tombstones. Equal maps have equal digests on every
     /// node. After the first call, the digest is maintained incrementally.
     #[must_use]
     pub fn digest(&self) -> u128 {

@@ -10,7 +10,7 @@ use super::objection::Objection;
 use super::peers::{Match, Peer, PeerKind, match_instances};
 use super::{GATES, HEARTBEATS, PREFIX, Rule, Source};
 use crate::clock::Now;
-use crate::hash::fingerprint;
+use crate::hash::digest;
 use crate::kv::StoreKind;
 use crate::migration::core::MultiCore;
 use crate::migration::shared::Shared;
@@ -39,7 +39,7 @@ impl EvidenceCache {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Circumstances {
     /// Covers the migration record, the live nodes, and the evidence that they mirror.
-    fingerprint: u64,
+    digest: u64,
     /// The number of live nodes.
     pub(crate) nodes: usize,
     /// See [`all_report`].
@@ -89,7 +89,7 @@ impl MultiCore {
         let names: Vec<_> = members.unwrap_or_default().iter().map(|peer| &peer.name).collect();
         let all_mirror = self.evidence_gate(HEARTBEATS, now).is_none_or(|gate| gate.open);
         Circumstances {
-            fingerprint: fingerprint(&(shared.durable.record.fingerprint(), &live, &names, all_mirror)),
+            digest: digest(&(shared.durable.record.digest(), &live, &names, all_mirror)),
             nodes: live.iter().map(|(_, instances)| instances.len()).fold(names.len().max(1), usize::max),
             all_report: all_report(shared, &self.heartbeats, members, now),
         }

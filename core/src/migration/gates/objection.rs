@@ -168,9 +168,9 @@ impl Objection {
             ),
             Self::BackfillNotVerified => "the backfill is not verified".to_owned(),
             Self::OutboxWaits { store, keys, oldest_ms } => format!(
-                "{} queued for {store}, the oldest for {} s",
+                "{} queued for {store}, the oldest for {}",
                 counted(keys, "key is", "keys are"),
-                oldest_ms / 1000,
+                rounded_millis(*oldest_ms),
                 store = names.of(*store)
             ),
             Self::MirrorLags { lag_ms, limit_ms } => format!("the mirror lags by {lag_ms} ms (limit {limit_ms} ms)"),
@@ -230,8 +230,8 @@ impl Objection {
                 primary = names.of(*primary)
             ),
             Self::OwnersDiffer { store, primary, since_ms, moved_ppm } => format!(
-                "{store} and {primary} have disagreed on owners for {} s: {}",
-                since_ms / 1000,
+                "{store} and {primary} have disagreed on owners for {}: {}",
+                rounded_millis(*since_ms),
                 would_move(*moved_ppm),
                 store = names.of(*store),
                 primary = names.of(*primary)
@@ -244,9 +244,9 @@ impl Objection {
                 primary = names.of(*primary)
             ),
             Self::WritesRefused { store, since_ms, error } => format!(
-                "this node's ring writes to {store} have been failing for {} s: {error}. This gate does not block a flip, but \
+                "this node's ring writes to {store} have been failing for {}: {error}. This gate does not block a flip, but \
                  a rollback to {store} would not be possible",
-                since_ms / 1000,
+                rounded_millis(*since_ms),
                 store = names.of(*store)
             ),
             Self::MembersUnknown => "the gossip members are not known yet".to_owned(),
@@ -323,7 +323,7 @@ impl Objection {
             }
             Self::NoBeacon => "no gossip beacon has arrived from another node yet".to_owned(),
             Self::BeaconsOverdue { since_ms } => {
-                format!("no gossip beacon has arrived from another node for {} s", since_ms / 1000)
+                format!("no gossip beacon has arrived from another node for {}", rounded_millis(*since_ms))
             }
             Self::SlowBeacons { worst_ms, limit_ms } => {
                 format!("gossip beacons take up to {worst_ms} ms (limit {limit_ms} ms)")
@@ -341,8 +341,8 @@ impl Objection {
                 if *instances == 1 { "is" } else { "are" }
             ),
             Self::RingChanges { ring, limit_ms } => format!(
-                "ring {ring} has changed, or this node has started, within the last {} (migration.steady_for)",
-                rounded_millis(*limit_ms)
+                "ring {ring} has changed, or this node has started, within the last {} s (migration.steady_for)",
+                limit_ms / 1000
             ),
             Self::LookupsDiffer { ring, mismatches } => {
                 format!("the two stores returned different owners for {} in ring {ring}", count(mismatches, "lookup"))

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use crate::clock::Now;
-use crate::hash::fingerprint;
+use crate::hash::digest;
 use crate::kv::{Mergeable, StoreKind, StoreName};
 
 /// How long a report lasts, in seconds. A node renews its own after a third of that.
@@ -73,9 +73,9 @@ impl Record {
     }
 
     /// Returns a number that changes with every recorded event that can make the stores differ.
-    pub(super) fn fingerprint(&self) -> u64 {
+    pub(super) fn digest(&self) -> u64 {
         let nodes: Vec<_> = self.nodes.iter().map(|(id, report)| (id, report.since)).collect();
-        fingerprint(&(nodes, self.stops, self.changes))
+        digest(&(nodes, self.stops, self.changes))
     }
 }
 

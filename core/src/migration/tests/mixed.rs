@@ -77,7 +77,7 @@ struct Fleet {
     trace: Option<BTreeMap<String, String>>,
 }
 
-/// Checks a property on `short` seeds, or on 5,000 in a soak, and returns the totals. Fails if any seed has a violation.
+/// Checks a property on `short` seeds, or on 5,000 in a soak, and returns the totals. Fails on any violation.
 fn check(name: &str, short: u64, property: impl Fn(u64, &mut Stats) -> Result<(), String>) -> Stats {
     let seeds: Vec<_> = seeds(0..if std::env::var_os("ANNULUS_SOAK").is_some() { 5000 } else { short }).collect();
     let (mut tally, count) = (Stats::default(), seeds.len());

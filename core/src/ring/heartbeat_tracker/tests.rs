@@ -21,7 +21,7 @@ fn only_a_timestamp_only_update_is_a_compact_heartbeat() {
     assert_eq!(roll.update(&Value::new(stored.clone())).new.len(), 2);
     let beat = Value::new(ring(&[("a", instance(15, &[1]))]));
     let beats = roll.beats(&beat).unwrap();
-    assert_eq!(beats, [Beat { fingerprint: roll.prints[&id_hash("a")], timestamp: 15 }]);
+    assert_eq!(beats, [Beat { digest: roll.digests[&id_hash("a")], timestamp: 15 }]);
     for other in [("a", instance(15, &[3])), ("c", instance(15, &[1])), ("a", instance(10, &[1]))] {
         assert_eq!(roll.beats(&Value::new(ring(&[other]))), None);
     }
@@ -30,15 +30,11 @@ fn only_a_timestamp_only_update_is_a_compact_heartbeat() {
     assert_eq!(heard.unwrap().downcast_ref::<Desc>(), beat.downcast_ref::<Desc>());
     let mut later = stored;
     later.instances.insert("a".into(), instance(15, &[1]));
-    assert_eq!(
-        roll.update(&Value::new(later)),
-        FingerprintChanges::default(),
-        "the fingerprint excludes the timestamp"
-    );
+    assert_eq!(roll.update(&Value::new(later)), DigestChanges::default(), "the digest excludes the timestamp");
 }
 
 #[test]
-fn fingerprints_track_entry_changes_and_differ_by_key() {
+fn digests_track_entry_changes_and_differ_by_key() {
     let (mut roll, mut other) = (RingHeartbeatTracker::new("a/ring"), RingHeartbeatTracker::new("b/ring"));
     let mut desc = ring(&[("a", instance(10, &[1])), ("b", instance(10, &[2]))]);
     let first = roll.update(&Value::new(desc.clone()));
@@ -47,7 +43,7 @@ fn fingerprints_track_entry_changes_and_differ_by_key() {
     desc.instances.insert("b".into(), instance(11, &[3]));
     let second = roll.update(&Value::new(desc.clone()));
     assert_eq!(second.gone, first.new);
-    assert_eq!(second.new.len(), 1, "a left instance has no fingerprint");
+    assert_eq!(second.new.len(), 1, "a left instance has no digest");
     let newer =
         roll.newer(&Value::new(desc), &Value::new(ring(&[("a", instance(10, &[1])), ("b", instance(12, &[2]))])));
     assert_eq!(newer, [Arc::from("a")]);

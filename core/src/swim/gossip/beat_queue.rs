@@ -10,7 +10,7 @@ const MAX_BEATS: usize = 65_536;
 /// Send order: fewest transmissions first, then oldest first.
 type Rank = (u32, u64);
 
-/// Queued beats, keyed by their entry's fingerprint. A beat with a later timestamp replaces the queued one.
+/// Queued beats, keyed by their entry's digest. A beat with a later timestamp replaces the queued one.
 #[derive(Debug, Default)]
 pub(crate) struct BeatQueue {
     waiting: BTreeMap<u64, (i64, Rank)>,
@@ -23,15 +23,15 @@ impl BeatQueue {
         self.waiting.len()
     }
 
-    pub(crate) fn push(&mut self, Beat { fingerprint, timestamp }: Beat) {
-        if self.waiting.get(&fingerprint).is_some_and(|(known, _)| *known >= timestamp) {
+    pub(crate) fn push(&mut self, Beat { digest, timestamp }: Beat) {
+        if self.waiting.get(&digest).is_some_and(|(known, _)| *known >= timestamp) {
             return;
         }
-        self.retire(fingerprint);
+        self.retire(digest);
         let rank = (0, self.next);
         self.next += 1;
-        self.waiting.insert(fingerprint, (timestamp, rank));
-        self.order.insert((rank, fingerprint));
+        self.waiting.insert(digest, (timestamp, rank));
+        self.order.insert((rank, digest));
         if self.waiting.len() > MAX_BEATS
             && let Some((_, most_said)) = self.order.last().copied()
         {
@@ -39,10 +39,10 @@ impl BeatQueue {
         }
     }
 
-    /// Removes the beat with this fingerprint.
-    pub(crate) fn retire(&mut self, fingerprint: u64) {
-        if let Some((_, rank)) = self.waiting.remove(&fingerprint) {
-            self.order.remove(&(rank, fingerprint));
+    /// Removes the beat with this digest.
+    pub(crate) fn retire(&mut self, digest: u64) {
+        if let Some((_, rank)) = self.waiting.remove(&digest) {
+            self.order.remove(&(rank, digest));
         }
     }
 
@@ -50,15 +50,15 @@ impl BeatQueue {
     pub(crate) fn fetch(&mut self, count: usize, times: u32, limit: u32) -> Vec<Beat> {
         let taken: Vec<(Rank, u64)> = self.order.iter().take(count).copied().collect();
         let mut beats = Vec::with_capacity(taken.len());
-        for (rank, fingerprint) in taken {
-            self.order.remove(&(rank, fingerprint));
-            let Some((timestamp, known)) = self.waiting.get_mut(&fingerprint) else { continue };
-            beats.push(Beat { fingerprint, timestamp: *timestamp });
+        for (rank, digest) in taken {
+            self.order.remove(&(rank, digest));
+            let Some((timestamp, known)) = self.waiting.get_mut(&digest) else { continue };
+            beats.push(Beat { digest, timestamp: *timestamp });
             if rank.0 + times < limit {
                 *known = (rank.0 + times, rank.1);
-                self.order.insert((*known, fingerprint));
+                self.order.insert((*known, digest));
             } else {
-                self.waiting.remove(&fingerprint);
+                self.waiting.remove(&digest);
             }
         }
         beats
@@ -72,26 +72,26 @@ mod tests {
     #[test]
     fn only_the_latest_heartbeat_is_sent_up_to_the_retransmit_limit() {
         let mut queue = BeatQueue::default();
-        for fingerprint in 0..10 {
-            queue.push(Beat { fingerprint, timestamp: 5 });
+        for digest in 0..10 {
+            queue.push(Beat { digest, timestamp: 5 });
         }
-        queue.push(Beat { fingerprint: 3, timestamp: 4 });
-        queue.push(Beat { fingerprint: 4, timestamp: 6 });
+        queue.push(Beat { digest: 3, timestamp: 4 });
+        queue.push(Beat { digest: 4, timestamp: 6 });
         queue.retire(9);
         let mut said = BTreeMap::<(u64, i64), u32>::new();
         while queue.len() > 0 {
-            for Beat { fingerprint, timestamp } in queue.fetch(4, 3, 12) {
-                *said.entry((fingerprint, timestamp)).or_default() += 3;
+            for Beat { digest, timestamp } in queue.fetch(4, 3, 12) {
+                *said.entry((digest, timestamp)).or_default() += 3;
             }
         }
-        let expected = (0..9).map(|fingerprint| ((fingerprint, if fingerprint == 4 { 6 } else { 5 }), 12)).collect();
+        let expected = (0..9).map(|digest| ((digest, if digest == 4 { 6 } else { 5 }), 12)).collect();
         assert_eq!(said, expected);
     }
 
     #[test]
     fn queue_length_is_bounded() {
         let mut queue = BeatQueue::default();
-        (0..=MAX_BEATS as u64).for_each(|fingerprint| queue.push(Beat { fingerprint, timestamp: 0 }));
+        (0..=MAX_BEATS as u64).for_each(|digest| queue.push(Beat { digest, timestamp: 0 }));
         assert_eq!((queue.len(), queue.order.len()), (MAX_BEATS, MAX_BEATS));
     }
 }

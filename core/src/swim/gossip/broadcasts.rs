@@ -247,7 +247,7 @@ impl Broadcasts {
     /// Queues a user broadcast for `audience`. Returns the number of broadcasts evicted from a full queue.
     pub(crate) fn push_user(&mut self, broadcast: UserBroadcast, audience: Audience) -> usize {
         let UserBroadcast { key, content, version, local, annulus_only, payload, beats, retires } = broadcast;
-        retires.into_iter().for_each(|print| self.beats.retire(print));
+        retires.into_iter().for_each(|digest| self.beats.retire(digest));
         let is_beat = !beats.is_empty();
         if local {
             self.wrote_beats = Some(is_beat && self.wrote_beats != Some(false));

@@ -192,7 +192,7 @@ fn annulus_only_broadcasts_go_only_to_annulus_peers() {
 
 /// Returns a heartbeat of `len` bytes.
 fn heartbeat(local: bool, len: usize) -> UserBroadcast {
-    UserBroadcast { local, beats: vec![Beat { fingerprint: 1, timestamp: 1 }], ..user("ring", &["a"], 1, len) }
+    UserBroadcast { local, beats: vec![Beat { digest: 1, timestamp: 1 }], ..user("ring", &["a"], 1, len) }
 }
 
 #[test]

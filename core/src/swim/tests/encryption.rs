@@ -1,7 +1,6 @@
 //! Clusters that encrypt, in virtual time.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 

@@ -1,7 +1,6 @@
 //! Labels keep two clusters apart, and a cluster can check whether it is ready for a new label.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
 use rand::SeedableRng;

@@ -86,7 +86,8 @@ fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
                     Step::Commit { next, only: None } => { "All nodes are moving to " strong { (next) } "." },
                     Step::Commit { next, only: Some(only) } => {
                         "Canaries at " strong { (next) } ": " (canaries(only)) ", since " (decided(epoch))
-                        ". The other nodes follow once the canaries have been healthy for " (exact_millis(epoch.soak_ms)) "."
+                        ". The other nodes follow once the canaries have been healthy for "
+                        (exact_millis(epoch.soak_ms)) "."
                     },
                     Step::Return => {
                         "A node did not complete the step, so all nodes are returning to " strong { (epoch.stage) } "."
@@ -102,7 +103,9 @@ fn now(epoch: Option<&Epoch>, stage: Stage, is_decided: bool) -> Markup {
 fn countdown(left: Countdown) -> Markup {
     html! {
         p role="timer" {
-            @if let Some(ms) = left.steady_ms { "If the ring does not change, it is steady in " (rounded_millis(ms)) ". " }
+            @if let Some(ms) = left.steady_ms {
+                "If the ring does not change, it is steady in " (rounded_millis(ms)) ". "
+            }
             @match left.soak_ms {
                 Some(ms) => { "The soak time ends in " (rounded_millis(ms)) "." },
                 None => { "The step times out in " (rounded_millis(left.timeout_ms)) "." },
