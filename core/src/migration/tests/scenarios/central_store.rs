@@ -176,7 +176,7 @@ pub(super) fn etcd_compacts_while_it_is_watched() {
         world.run_until(secs(FLIP + 24));
         ends(world, Side::A)
     });
-    assert_eq!(all.count("watches that lost their place"), 3 * all.runs);
+    assert_total!(all.count("watches that lost their place") == 3 * all.runs, "{all:?}");
     assert_total!(all.count("change missed by a watch that lost its place") > 1000, "{all:?}");
 }
 
