@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use annulus::http::types::{Failure, Index, MemberState, MembershipStatus};
+use annulus::kv::{StoreKind, StoreName, StoreNames};
 use anyhow::{Context, bail};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::CONTENT_TYPE;
@@ -79,8 +80,13 @@ pub(crate) struct ApiResponse<T> {
 }
 
 impl<T> ApiResponse<T> {
+    /// Returns the name of the store that this response reports as `kind`.
+    pub(crate) fn store_name(&self, kind: StoreKind) -> StoreName {
+        self.store_names().of(kind)
+    }
+
     /// Returns the table that maps this response's placeholder `StoreKind` values to the names of custom stores.
-    pub(crate) fn store_names(&self) -> annulus::kv::StoreNames {
+    pub(crate) fn store_names(&self) -> StoreNames {
         self.store_names_in("")
     }
 
@@ -90,7 +96,7 @@ impl<T> ApiResponse<T> {
     }
 
     /// Like [`Self::store_names`], for the object at a JSON pointer.
-    pub(crate) fn store_names_in(&self, pointer: &str) -> annulus::kv::StoreNames {
+    pub(crate) fn store_names_in(&self, pointer: &str) -> StoreNames {
         let names = self.json.pointer(&format!("{pointer}/store_names"));
         names.and_then(|names| serde_json::from_value(names.clone()).ok()).unwrap_or_default()
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use actix::{
     Actor, ActorFutureExt, AsyncContext, Context, Handler, Recipient, ResponseActFuture, Supervised, WrapFuture,
 };
-use annulus_core::kv::{StoreKind, StoreName, StoreNames};
+use annulus_core::kv::{StoreName, StoreNames};
 use annulus_core::migration::RuntimeMulti;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -156,8 +156,8 @@ impl ConfigWatcher {
     /// Raises `runtime_primary_gone` and returns its text if `named` differs from the primary in the static
     /// configuration. `named` is the primary that the runtime configuration selected before this node restarted. Called
     /// when the first runtime configuration after the restart names no primary.
-    fn primary_gone(&self, named: Option<StoreKind>) -> Option<String> {
-        let (last, primary) = (self.shared.names.of(named?), self.shared.static_primary?);
+    fn primary_gone(&self, named: Option<StoreName>) -> Option<String> {
+        let (last, primary) = (named?, self.shared.static_primary?);
         if last == primary {
             return None;
         }
@@ -232,7 +232,7 @@ struct PollResult {
     /// The copy cached by an earlier run. Loaded only if the files are unusable and no configuration is in effect yet.
     cached_config: Option<Result<CachedConfig, CacheError>>,
     /// The primary store that a runtime configuration last named, according to the on-disk cache before this poll.
-    named: Option<StoreKind>,
+    named: Option<StoreName>,
     /// A warning about ignored keys in the file that look like misspelled settings for this node.
     misnamed: Option<String>,
 }

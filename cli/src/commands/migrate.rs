@@ -14,7 +14,6 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use annulus::http::types::{GuidedMove, Migration, Progress, RestoreBegun, ShadowStatus};
-use annulus::kv::StoreNames;
 use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
 use annulus::migration::{Fields, Heartbeats, Ids, RingParity, Sides};
 use clap::Subcommand;
@@ -133,18 +132,14 @@ impl MigrateCommand {
             Self::Status => {
                 let client = target.client()?;
                 let answer: ApiResponse<Migration> = client.get("/api/v1/migration").await?;
-                output.print(&with_next_steps(&client, &answer, output).await, || {
-                    status(&answer, answer.store_names())
-                })?;
+                output.print(&with_next_steps(&client, &answer, output).await, || status(&answer))?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Plan { goal } => guided::plan(&target.client()?, goal, output).await,
             Self::Parity => {
                 let client = target.client()?;
                 let report: ApiResponse<Parity> = client.get(PARITY).await?;
-                output.print(&with_next_steps(&client, &report, output).await, || {
-                    parity(&report, report.store_names())
-                })?;
+                output.print(&with_next_steps(&client, &report, output).await, || parity(&report))?;
                 Ok(if report.compared.equal && report.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }
             Self::Restore => {
@@ -169,23 +164,23 @@ impl MigrateCommand {
     }
 }
 
-fn status(answer: &Migration, names: StoreNames) -> String {
+fn status(answer: &ApiResponse<Migration>) -> String {
     let mut rows = match (&answer.progress, &answer.guided) {
         // After the seal the old store is expected to go stale, so its lag and parity are not shown.
-        (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided, names),
+        (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided, answer),
         (Progress::Multi(status), _) => {
             let stage =
                 answer.stage.map_or_else(|| status.phase.as_str().to_owned(), |at| format!("{at}: {}", at.about()));
             let mut rows = Rows::new("stage", &stage);
             rows.add("store", answer.store);
-            rows.add("primary", names.of(status.primary));
-            add_store_rows(&mut rows, status, answer, names);
+            rows.add("primary", answer.store_name(status.primary));
+            add_store_rows(&mut rows, status, answer);
             rows
         }
         (Progress::Solo { primary, .. }, _) => {
             let mut rows = Rows::new("stage", "solo: this node has one store, so there is nothing to migrate");
-            rows.add("store", names.of(answer.store));
-            rows.add("primary", names.of(*primary));
+            rows.add("store", answer.store_name(answer.store));
+            rows.add("primary", answer.store_name(*primary));
             rows
         }
     };
@@ -202,20 +197,21 @@ fn status(answer: &Migration, names: StoreNames) -> String {
 }
 
 /// Returns the status of a sealed or finished migration: since when, and the remaining steps.
-fn completed_rows(guided: &GuidedMove, names: StoreNames) -> Rows {
+fn completed_rows(guided: &GuidedMove, answer: &ApiResponse<Migration>) -> Rows {
     let means = match guided.stage {
         Stage::Clean => "the migration is over",
         _ => "rollback is no longer possible, and one step remains",
     };
     let mut rows = Rows::new("stage", &format!("{} since {} UTC: {means}", guided.stage, date(guided.since_unix_ms)));
-    rows.add("store", names.of(guided.to));
-    rows.add("old store", format!("{}, no longer read or written", names.of(guided.from)));
+    rows.add("store", answer.store_name(guided.to));
+    rows.add("old store", format!("{}, no longer read or written", answer.store_name(guided.from)));
     guided.next_steps.iter().for_each(|step| rows.add("left to do", step));
     rows
 }
 
-fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &Migration, names: StoreNames) {
-    rows.add("secondary", names.of(status.secondary));
+fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &ApiResponse<Migration>) {
+    let secondary = answer.store_name(status.secondary);
+    rows.add("secondary", secondary);
     let mirror = if status.mirror_enabled { "on" } else { "off" };
     if status.gates.iter().any(annulus::migration::Gate::marks_observer) {
         rows.add(
@@ -236,17 +232,16 @@ fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &Migration,
         rows.add(format!("{} gate", gate.state()), format!("{}: {}", gate.name, gate.reason));
     }
     for LargeValue { key, size, limit } in &status.large_values {
-        rows.add("large value", format!("{key}: {size} of at most {limit} bytes in {}", names.of(status.secondary)));
+        rows.add("large value", format!("{key}: {size} of at most {limit} bytes in {secondary}"));
     }
     for ShadowStatus { ring, compared, mismatched, .. } in &answer.shadow_lookups {
         rows.add("shadow lookups", format!("{ring}: {compared} compared, {mismatched} mismatched"));
     }
     if let Some(PendingFlip { to, since_ms, reason }) = &status.pending_flip {
-        rows.add("pending flip", format!("to {}, for {}: {reason}", names.of(*to), millis(*since_ms)));
+        rows.add("pending flip", format!("to {}, for {}: {reason}", answer.store_name(*to), millis(*since_ms)));
     }
     if let Some(restore) = &status.restore {
-        let progress =
-            format!("{} of {} of {}", restore.joined, count(restore.keys, "key"), names.of(status.secondary));
+        let progress = format!("{} of {} of {secondary}", restore.joined, count(restore.keys, "key"));
         let holds = if restore.holds { "; reads and writes wait for the restore" } else { "" };
         rows.add("restore", format!("{progress}, for {}{holds}", millis(restore.since_ms)));
         if let Some(error) = &restore.last_error {
@@ -334,16 +329,16 @@ impl Parity {
     }
 }
 
-fn parity(parity: &Parity, names: StoreNames) -> String {
-    let Parity { compared: report, not_compared, not_compared_error, .. } = parity;
+fn parity(parity: &ApiResponse<Parity>) -> String {
+    let Parity { compared: report, not_compared, not_compared_error, .. } = &**parity;
     let verdict = match (report.equal, parity.is_complete()) {
         (true, true) => "equal",
         (true, false) => "equal in the compared keys, UNKNOWN for the others",
         (false, _) => "DIFFERENT",
     };
     let mut rows = Rows::new("verdict", verdict);
-    rows.add("primary", names.of(report.primary));
-    rows.add("secondary", names.of(report.secondary));
+    rows.add("primary", parity.store_name(report.primary));
+    rows.add("secondary", parity.store_name(report.secondary));
     let (owners, replicas) = (percent(report.ownership_delta), percent(report.replica_set_delta));
     rows.add("a flip moves", format!("{owners} of the ring, replica sets {replicas}"));
     rows.add("keys", format_sides(report.keys));

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use annulus::ProblemCode;
 use annulus::http::types::{Fleet, Health, Problem, Verdict};
-use annulus::kv::StoreNames;
 use annulus_core::ring::health::verdict::rounded_duration;
 
 use crate::client::{ApiResponse, NodeArgs};
@@ -19,8 +18,7 @@ const MAX_DEAD_ROWS: usize = 20;
 pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<ExitCode> {
     let response: ApiResponse<WithVerdict<Fleet>> = target.client()?.get("/api/v1/fleet").await?;
     let (fleet, verdict) = (&response.body, response.verdict.as_ref());
-    let names = |index: usize| response.store_names_in(&format!("/nodes/{index}/summary"));
-    output.try_print(&response, || text(fleet, verdict, view, names, |name| response.lists_observer(name)))?;
+    output.try_print(&response, || text(&response, view))?;
     // Older nodes send no verdict. For those, use their counts of healthy instances.
     let all_are_fine = || {
         fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).all(|node| {
@@ -56,20 +54,16 @@ fn repeats(problem: &Problem, verdict: &Verdict) -> bool {
     verdict.rings.iter().any(|ring| ring.ring == problem.subject && ring.health == health && ring.dead_instances > 0)
 }
 
-fn text(
-    fleet: &Fleet,
-    verdict: Option<&Verdict>,
-    view: &View,
-    names: impl Fn(usize) -> StoreNames,
-    is_observer: impl Fn(&str) -> bool,
-) -> anyhow::Result<String> {
+fn text(response: &ApiResponse<WithVerdict<Fleet>>, view: &View) -> anyhow::Result<String> {
+    let (fleet, verdict) = (&response.body, response.verdict.as_ref());
     let mut table = Table::new(&["NODE", "STATE", "RINGS (HEALTHY/ALL)", "STORE", "PROBLEMS", "VERSION"]);
     let unlisted = verdict.map_or(0, |verdict| add_dead(&mut table, verdict));
     for (index, node) in fleet.nodes.iter().enumerate() {
+        let is_observer = response.lists_observer(&node.name);
         let Some(said) = &node.summary else {
             let unknown = match node.api {
                 Some(_) => "silent",
-                None if is_observer(&node.name) => "observer",
+                None if is_observer => "observer",
                 None => "another program",
             };
             let cells = [cell(&node.name), cell(unknown), cell("-"), cell("-"), cell("-"), cell("-")];
@@ -77,6 +71,7 @@ fn text(
             continue;
         };
         let rings = said.rings.iter().map(|ring| format!("{} {}/{}", ring.name, ring.healthy, ring.instances));
+        let store = response.store_names_in(&format!("/nodes/{index}/summary")).of(said.store);
         let stage = said.preflight.as_ref().map_or(String::new(), |preflight| format!(" ({})", stage(preflight)));
         let mark = match said.problems.is_empty() {
             _ if said.state != "ready" => Highlight::Bad,
@@ -87,9 +82,9 @@ fn text(
             mark,
             [
                 cell(&node.name),
-                cell(if is_observer(&node.name) { format!("{} (observer)", said.state) } else { said.state.clone() }),
+                cell(if is_observer { format!("{} (observer)", said.state) } else { said.state.clone() }),
                 cell(rings.collect::<Vec<_>>().join(", ")),
-                cell(format!("{}{stage}", names(index).of(said.store))),
+                cell(format!("{store}{stage}")),
                 cell(said.problems.len()),
                 cell(&said.version),
             ],

@@ -6,11 +6,10 @@ use std::time::{Duration, Instant};
 
 use annulus::config::{StoreKind, StoreName, parse_duration};
 use annulus::http::types::{MemberState, MembershipStatus, Summary};
-use annulus::kv::StoreNames;
 use clap::Args;
 use serde::Serialize;
 
-use crate::client::{Client, NodeArgs};
+use crate::client::{ApiResponse, Client, NodeArgs};
 use crate::output::log::print_stderr;
 use crate::output::{Format, escape};
 
@@ -64,7 +63,7 @@ impl FromStr for Condition {
 
 impl Condition {
     /// Returns the reason that the condition does not hold, or `None` if it holds.
-    fn missing(&self, node: &Summary, members: &MembershipStatus, names: StoreNames) -> Option<String> {
+    fn missing(&self, node: &ApiResponse<Summary>, members: &MembershipStatus) -> Option<String> {
         let count =
             |have: usize, wanted: usize, what: &str| (have < wanted).then(|| format!("{have} of {wanted} {what}"));
         match self {
@@ -83,7 +82,8 @@ impl Condition {
                 Some(preflight) => preflight.gates.iter().find(|gate| !gate.open).map(|gate| gate.reason.clone()),
             },
             Self::Primary(wanted) => {
-                let primary = names.of(node.preflight.as_ref().map_or(node.store, |preflight| preflight.primary));
+                let primary =
+                    node.store_name(node.preflight.as_ref().map_or(node.store, |preflight| preflight.primary));
                 (primary != *wanted).then(|| format!("it reads {primary}"))
             }
         }
@@ -157,8 +157,7 @@ impl Wait {
     async fn missing_at(&self, client: &Client) -> anyhow::Result<Vec<String>> {
         let node = client.get::<Summary>("/api/v1/summary").await?;
         let members = client.get::<MembershipStatus>("/api/v1/members").await?;
-        let missing =
-            self.conditions.iter().filter_map(|condition| condition.missing(&node, &members, node.store_names()));
+        let missing = self.conditions.iter().filter_map(|condition| condition.missing(&node, &members));
         Ok(missing.map(|missing| format!("{}: {missing}", node.node)).collect())
     }
 }

@@ -165,7 +165,7 @@ impl Parity {
 
         let had_all = self.last.as_ref().map(|(_, last)| last.secondary_has_all);
         if had_all != Some(report.secondary_has_all) && shared.durable.mirror {
-            let store = shared.config.names.of(report.secondary);
+            let store = shared.config.name(run.primary.other());
             shared.event(if report.secondary_has_all {
                 MigrationEvent::ParityRegained { store }
             } else {

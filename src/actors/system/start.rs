@@ -106,7 +106,7 @@ impl System {
         if let Some((name, own)) = extras.advertised_name.zip(own) {
             task::spawn_local(host_name_check::run_checks(name, own.ip(), events.clone(), spawner.tree.exit()));
         }
-        for (_, store) in others.iter().filter(|(kind, _)| *kind == StoreKind::Etcd) {
+        for (_, store) in others.iter().filter(|(name, _)| *name == StoreKind::Etcd) {
             let (store, exit) = (store.clone(), spawner.tree.exit());
             task::spawn_local(run_checks(store, events.clone(), exit));
         }
@@ -245,18 +245,17 @@ fn check_no_unfinished_migration(config: &Config, events: &EventHub) -> Result<(
         return Ok(());
     }
     let follower = GuideShared::load_follower(GuideShared::state_file(config).as_deref(), events);
-    let (names, (primary, _)) = (config.kv.store_names(), config.kv.reported_pair());
-    let is_over = |epoch: &Epoch| epoch.is_released() || (epoch.stage == Stage::Clean && primary == epoch.to);
+    let (names, [primary, _]) = (config.kv.store_names(), config.kv.multi.names());
+    let is_over = |epoch: &Epoch| epoch.is_released() || (epoch.stage == Stage::Clean && primary == names.of(epoch.to));
     match follower.persisted().filter(|memory| !is_over(&memory.epoch)) {
         None => Ok(()),
         Some(memory) => Err(StartError::config(
             "migration.enabled",
             format!(
-                "is off, but this node is part of a guided migration that is at {}. The node would read {} while \
-                 other nodes may read the other store. Keep migration.enabled on until the migration is aborted or \
-                 complete; after completion, configure {} as the primary or the only store",
+                "is off, but this node is part of a guided migration that is at {}. The node would read {primary} \
+                 while other nodes may read the other store. Keep migration.enabled on until the migration is aborted \
+                 or complete; after completion, configure {} as the primary or the only store",
                 memory.epoch.stage,
-                names.of(primary),
                 names.of(memory.epoch.to)
             ),
         )),
@@ -285,7 +284,7 @@ impl Stores<'_> {
         if let (Some(StoreKind::Memberlist), Some(gossip)) = (wanted.built_in(), self.gossip) {
             return Ok(gossip.client.clone());
         }
-        let found = self.others.iter().find(|(kind, _)| *kind == wanted);
+        let found = self.others.iter().find(|(name, _)| *name == wanted);
         found
             .map(|(_, store)| store.clone())
             .ok_or_else(|| StartError::config("kv.store", format!("{wanted} was not set up")))

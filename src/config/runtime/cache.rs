@@ -11,12 +11,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use annulus_core::kv::StoreNames;
+use annulus_core::kv::{StoreKind, StoreName, StoreNames};
 use sha2::{Digest, Sha256};
 
 use super::loader::hex;
 use super::{RuntimeConfig, RuntimeError};
-use crate::config::StoreKind;
 use crate::config::state_file;
 use crate::config::text::{self, FileError};
 
@@ -90,7 +89,7 @@ pub(crate) fn save_last_good_with(dir: &Path, config: &RuntimeConfig, names: Sto
         // Ignore an earlier file that is unreadable or damaged.
         && let Ok(Some(primary)) = last_named_primary_with(dir, names)
     {
-        body.push_str(&format!("{LAST_PRIMARY_PREFIX}{}\n", names.of(primary)));
+        body.push_str(&format!("{LAST_PRIMARY_PREFIX}{primary}\n"));
     }
     // Skip the write if the file is current, so that a full disk does not invalidate a correct copy.
     if load(&file).is_ok_and(|saved| saved.as_deref() == Some(body.as_bytes())) {
@@ -115,10 +114,7 @@ pub fn load_last_good(dir: &Path) -> Result<Option<RuntimeConfig>, CacheError> {
 /// Like [`load_last_good`], for a node that may have custom stores.
 pub(crate) fn load_last_good_with(dir: &Path, names: StoreNames) -> Result<Option<RuntimeConfig>, CacheError> {
     let file = dir.join(CACHE_FILE);
-    match load(&file)? {
-        Some(body) => Ok(Some(RuntimeConfig::parse_with(&body, &file, names)?)),
-        None => Ok(None),
-    }
+    Ok(load(&file)?.map(|body| RuntimeConfig::parse_with(&body, &file, names)).transpose()?)
 }
 
 /// Returns the primary store named by the cached configuration, or else by the last configuration that named one.
@@ -128,18 +124,19 @@ pub(crate) fn load_last_good_with(dir: &Path, names: StoreNames) -> Result<Optio
 ///
 /// Returns a [`CacheError`] if the cache is unreadable, damaged or stale.
 pub fn last_named_primary(dir: &Path) -> Result<Option<StoreKind>, CacheError> {
-    last_named_primary_with(dir, StoreNames::default())
+    Ok(last_named_primary_with(dir, StoreNames::default())?.and_then(StoreName::built_in))
 }
 
 /// Like [`last_named_primary`], for a node that may have custom stores.
-pub(crate) fn last_named_primary_with(dir: &Path, names: StoreNames) -> Result<Option<StoreKind>, CacheError> {
+pub(crate) fn last_named_primary_with(dir: &Path, names: StoreNames) -> Result<Option<StoreName>, CacheError> {
     let file = dir.join(CACHE_FILE);
     let Some(body) = load(&file)? else { return Ok(None) };
     if let Some(primary) = RuntimeConfig::parse_with(&body, &file, names)?.multi_kv_config.primary {
-        return Ok(Some(primary));
+        return Ok(Some(names.of(primary)));
     }
     let text = String::from_utf8_lossy(&body);
-    Ok(text.lines().find_map(|line| names.reported_as(line.strip_prefix(LAST_PRIMARY_PREFIX)?.parse().ok()?)))
+    let last = text.lines().find_map(|line| line.strip_prefix(LAST_PRIMARY_PREFIX)?.parse().ok());
+    Ok(last.filter(|name| names.reported_as(*name).is_some()))
 }
 
 /// Reads the file, verifies its checksum and returns the content before the checksum line.

@@ -185,16 +185,14 @@ pub(super) fn writes_held(shared: &HeartbeatShared, status: &MigrationStatus) {
     shared.events.clear(ProblemCode::PrimaryRefusesWrites, &shared.ring);
     // Raise this problem only if the writes are waiting for the runtime file. A wait for a restore has its own problem,
     // and a wait for a guided migration's decisions is short.
-    if status.restore.is_some() || !shared.has_runtime_file {
+    let Some(mirror) = shared.mirror.as_ref().filter(|_| shared.has_runtime_file && status.restore.is_none()) else {
         return shared.events.clear(ProblemCode::RuntimeFileAwaited, &shared.ring);
-    }
-    let names = shared.mirror.as_ref().map(|mirror| mirror.config.names).unwrap_or_default();
+    };
+    let [one, other] = mirror.sides.each_ref().map(|store| store.name());
     let text = format!(
-        "this node is waiting for its runtime file, which selects {} or {} as the primary store. Until the file \
-         loads, the node writes nothing and its instance is not in the ring. The stores are not at fault. Copy the \
-         other nodes' runtime file to the path in runtime_config.file; the node then continues automatically",
-        names.of(status.primary),
-        names.of(status.secondary)
+        "this node is waiting for its runtime file, which selects {one} or {other} as the primary store. Until the \
+         file loads, the node writes nothing and its instance is not in the ring. The stores are not at fault. Copy \
+         the other nodes' runtime file to the path in runtime_config.file; the node then continues automatically"
     );
     shared.events.raise(ProblemCode::RuntimeFileAwaited, &shared.ring, Severity::NotReady, text);
 }

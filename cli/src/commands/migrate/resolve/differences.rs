@@ -35,7 +35,7 @@ impl Differences {
     /// Compares the stores. Unless `named` is empty, the result covers only those keys.
     pub(super) async fn read(client: &Client, named: &BTreeSet<String>) -> anyhow::Result<Self> {
         let parity: ApiResponse<Parity> = client.get(PARITY).await?;
-        let (report, names) = (&parity.compared, parity.store_names());
+        let report = &parity.compared;
         let entries = report.values.iter().map(|(key, entries)| (key.clone(), Difference::Entries(entries.clone())));
         let (mut keys, mut unlisted): (BTreeMap<_, _>, usize) = (entries.collect(), 0);
         let mut add = |Ids { count, ids }: &Ids, difference: Difference| {
@@ -55,7 +55,7 @@ impl Differences {
             keys.retain(|key, _| named.contains(key));
             unlisted = unlisted.min(named.len() - keys.len());
         }
-        let [primary, secondary] = [report.primary, report.secondary].map(|store| names.of(store).to_string());
+        let [primary, secondary] = [report.primary, report.secondary].map(|store| parity.store_name(store).to_string());
         Ok(Self { primary, secondary, keys, unlisted })
     }
 
