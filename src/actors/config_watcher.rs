@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use super::diagnostics::events::{EventHub, NodeEvent};
 use super::diagnostics::problem_code::ProblemCode;
 use super::diagnostics::problems::Severity;
-use super::protocol::{ReloadConfig, Runtime, drillable};
+use super::protocol::{ReloadConfig, RuntimeReloaded, drillable};
 use crate::config::runtime::{
     CACHE_FILE, CacheError, MultiKvConfig, Poll, RuntimeConfig, RuntimeLoader, last_named_primary_with,
     load_last_good_with, save_last_good_with,
@@ -55,7 +55,7 @@ pub(crate) struct ConfigShared {
     pub(crate) view: ArcSwap<RuntimeView>,
     pub(crate) events: EventHub,
     /// Receives the runtime configuration, if the node has two stores.
-    pub(crate) mirror: Option<Recipient<Runtime>>,
+    pub(crate) mirror: Option<Recipient<RuntimeReloaded>>,
     /// The primary in the static configuration, if the node has two stores.
     pub(crate) static_primary: Option<StoreName>,
     /// Maps placeholder `StoreKind` values to the names of custom stores.
@@ -115,7 +115,7 @@ impl ConfigWatcher {
                 if view.last_error.as_ref() != Some(&reason) {
                     self.shared.events.publish(NodeEvent::RuntimeConfigRefused { reason: reason.clone() });
                     if let Some(mirror) = &self.shared.mirror {
-                        mirror.do_send(Runtime(Err(reason.clone())));
+                        mirror.do_send(RuntimeReloaded(Err(reason.clone())));
                     }
                 }
                 view.healthy = false;
@@ -217,7 +217,7 @@ impl ConfigWatcher {
         let view = self.shared.view.load();
         // The last good configuration stays in effect even if the file has since become unusable.
         if !view.hash.is_empty() {
-            mirror.do_send(Runtime(Ok(runtime_multi(&view.config))));
+            mirror.do_send(RuntimeReloaded(Ok(runtime_multi(&view.config))));
         }
     }
 }

@@ -257,10 +257,10 @@ pub(crate) struct CompleteRead {
 message!(CompleteRead => Option<Value>);
 
 /// The current runtime configuration, or the reason why it is unusable.
-pub(crate) struct Runtime(pub(crate) Result<RuntimeMulti, String>);
-message!(Runtime => ());
+pub(crate) struct RuntimeReloaded(pub(crate) Result<RuntimeMulti, String>);
+message!(RuntimeReloaded => ());
 
-/// The mirror's settings. On a node with guided migrations enabled, this message replaces [`Runtime`].
+/// The mirror's settings. On a node with guided migrations enabled, this message replaces [`RuntimeReloaded`].
 pub(crate) struct GuidedSettings(pub(crate) annulus_core::guide::MirrorSettings);
 message!(GuidedSettings => ());
 

@@ -5,7 +5,7 @@
 //! because exactly one actor owns the store.
 //!
 //! Values change only by [`join`](crate::kv::Mergeable::join). A compare-and-swap is converted to the delta between the
-//! callback's input and output, with removed entries as tombstones, and that delta is joined. Replicas that have seen
+//! callback's input and output, with removed entries as tombstones, and that delta is merged. Replicas that have seen
 //! the same changes therefore hold the same value, regardless of order. The exception is a key that is deleted and
 //! created again, or [replaced](GossipStore::replace): its old content is discarded.
 //!
@@ -211,7 +211,7 @@ impl GossipStore {
             CasAction::Keep => Ok(CasOutcome::Unchanged),
             CasAction::Abort(reason) => Err(StoreError::Aborted(reason)),
             CasAction::Write(new) => self.write(now, key, codec, stored, &new, merge::replaced),
-            CasAction::Join(delta) => self.write(now, key, codec, stored, &delta, merge::joined),
+            CasAction::Join(delta) => self.write(now, key, codec, stored, &delta, merge::merged),
         }
     }
 
@@ -243,7 +243,7 @@ impl GossipStore {
     pub fn join(&mut self, now: Now, key: &str, delta: &Value) -> Result<CasOutcome, StoreError> {
         let codec = self.codec(key, "a join")?;
         let stored = self.lookup(key);
-        self.write(now, key, codec, stored, delta, merge::joined)
+        self.write(now, key, codec, stored, delta, merge::merged)
     }
 
     /// Deletes a key. The delete is broadcast even if the key is unknown here, because another node may have just

@@ -289,7 +289,7 @@ impl Backfill {
             }
             return;
         }
-        let all = found.and_then(|found| crate::ring::merge::future_timestamps::join(&found, &wanted, now).ok());
+        let all = found.and_then(|found| crate::ring::merge::future_timestamps::merge(&found, &wanted, now).ok());
         let all = all.map_or_else(|| wanted.clone(), |all| all.value);
         let too_large = sizes.too_large(shared, key, &all);
         // A value's tombstones are sent once. A writer must see them to create their entries again in both stores.

@@ -20,7 +20,7 @@ use super::requests::schedule::Sample;
 use super::restore::Restore;
 use super::restore::after_crash::AfterCrash;
 use super::shared::durable::{Durable, RestoreStage};
-use super::shared::merge::joined;
+use super::shared::merge::merged;
 use super::shared::view::View;
 use super::shared::{Shared, Signal};
 use super::status::LargeValue;
@@ -186,7 +186,7 @@ impl MultiCore {
     pub fn read(&mut self, now: Now, key: &Arc<str>, side: Side, found: Option<Value>) -> Option<Value> {
         let found = found.or_else(|| self.shared.queued_for_primary(key, side, now));
         let value = found.map(|found| match self.shared.durable.known.get(key) {
-            Some(known) => joined(known, &found, now),
+            Some(known) => merged(known, &found, now),
             None => found,
         });
         let value = value.map(|value| self.shared.durable.corrections.applied(key, &value).unwrap_or(value));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::config::side::Side;
 use super::removals::Corrections;
-use super::shared::merge::{PRUNE_INTERVAL, joined, without_expired_tombstones};
+use super::shared::merge::{PRUNE_INTERVAL, merged, without_expired_tombstones};
 use super::shared::view::View;
 use super::values::is_membership;
 use crate::clock::Now;
@@ -158,7 +158,7 @@ impl ReadJoin {
             Some(value) => {
                 self.shown_here |= current;
                 self.seen = Some(match self.seen.take() {
-                    Some(seen) => joined(&seen, &value, now),
+                    Some(seen) => merged(&seen, &value, now),
                     None => value,
                 });
             }
@@ -177,7 +177,7 @@ impl ReadJoin {
     #[must_use]
     pub fn lost(&self, last: Option<Value>, now: Now) -> Option<Value> {
         match (&self.seen, last) {
-            (Some(seen), Some(last)) => Some(joined(seen, &last, now)),
+            (Some(seen), Some(last)) => Some(merged(seen, &last, now)),
             (seen, last) => last.or_else(|| seen.clone()),
         }
     }

@@ -34,7 +34,7 @@ use super::config::side::Side;
 use super::gates::objection::Objection;
 use super::message::{Output, Task, TaskResult};
 use super::requests::job::{Job, RemovalsJob};
-use super::shared::merge::joined;
+use super::shared::merge::merged;
 use super::shared::{Shared, Signal};
 use super::status::MAX_LISTED_KEYS;
 use super::write_path::outbox::Reason;
@@ -451,7 +451,7 @@ impl Absences {
     pub(super) fn carried_into(&self, key: &str, found: Option<&Value>, now: Now) -> Option<Value> {
         let shown = self.0.iter().filter(|((of, _), absence)| **of == *key && absence.shown_until.is_some());
         let entries = shown.map(|((_, id), absence)| Ring::with_only(id, absence.last.clone()).into_value());
-        let carried = entries.reduce(|all, entry| joined(&all, &entry, now))?;
-        Some(found.map_or_else(|| carried.clone(), |found| joined(found, &carried, now)))
+        let carried = entries.reduce(|all, entry| merged(&all, &entry, now))?;
+        Some(found.map_or_else(|| carried.clone(), |found| merged(found, &carried, now)))
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::shared::merge::{joined, without_expired_tombstones};
+use super::shared::merge::{merged, without_expired_tombstones};
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::ring::Desc;
@@ -36,7 +36,7 @@ pub(super) fn live(value: Option<&Value>, now: Now) -> Option<Value> {
 pub(super) fn minus(value: Option<&Value>, other: Option<&Value>, now: Now) -> Option<Value> {
     let value = value?;
     match other.map(|other| other.join(value, now)) {
-        Some(Ok(joined)) => joined.change,
+        Some(Ok(merged)) => merged.change,
         Some(Err(_)) | None => Some(value.clone()),
     }
 }
@@ -48,7 +48,7 @@ pub(super) fn within(value: Option<&Value>, other: Option<&Value>, now: Now) -> 
 
 /// Returns the merge of the values that exist.
 pub(super) fn union(one: Option<&Value>, other: Option<&Value>, now: Now) -> Option<Value> {
-    one.zip(other).map(|(one, other)| joined(one, other, now)).or_else(|| one.or(other).cloned())
+    one.zip(other).map(|(one, other)| merged(one, other, now)).or_else(|| one.or(other).cloned())
 }
 
 /// The live entries in which a copy differs from its original.
@@ -131,8 +131,8 @@ impl Overwrite {
     /// writer saw would otherwise lose the entry in the slower store.
     #[must_use]
     pub fn past_expired(found: &Value, delta: &Value, ttl: Duration, now: Now) -> Option<Self> {
-        let with = joined(&without_expired_tombstones(found, ttl, now)?, delta, now);
-        let seen = joined(found, delta, now);
+        let with = merged(&without_expired_tombstones(found, ttl, now)?, delta, now);
+        let seen = merged(found, delta, now);
         (!Difference::between(Some(&with), Some(&seen), now).is_empty()).then_some(Self { seen, with: Some(with) })
     }
 
@@ -163,7 +163,7 @@ impl Overwrite {
         let is_wanted = |value: &Value| Difference::between(Some(&wanted), Some(value), now).is_empty();
         if is_wanted(current) {
             Edit::Done
-        } else if is_wanted(&joined(current, &wanted, now)) {
+        } else if is_wanted(&merged(current, &wanted, now)) {
             Edit::Join(wanted)
         } else {
             Edit::Replace(Some(wanted))

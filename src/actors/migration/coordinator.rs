@@ -25,7 +25,7 @@ use self::gates::CHECK_INTERVAL;
 use self::shared::GuideShared;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::actors::protocol::{GuidedSettings, Runtime, SetGoal, drillable};
+use crate::actors::protocol::{GuidedSettings, RuntimeReloaded, SetGoal, drillable};
 use crate::actors::supervision::ask::{Deferred, deferred};
 
 /// Interval between cleanups of acknowledgements left by nodes that are gone.
@@ -199,16 +199,16 @@ impl StreamHandler<KeyChange> for Guide {
 }
 
 /// Receives the settings from the runtime file.
-impl Handler<Runtime> for Guide {
+impl Handler<RuntimeReloaded> for Guide {
     type Result = ();
 
-    fn handle(&mut self, Runtime(runtime): Runtime, _: &mut Self::Context) {
+    fn handle(&mut self, RuntimeReloaded(runtime): RuntimeReloaded, _: &mut Self::Context) {
         match runtime {
             Ok(plain) => {
                 self.shared.state.lock().set_file(plain);
                 self.apply();
             }
-            Err(reason) => self.shared.mirror_actor.do_send(Runtime(Err(reason))),
+            Err(reason) => self.shared.mirror_actor.do_send(RuntimeReloaded(Err(reason))),
         }
     }
 }

@@ -6,8 +6,8 @@
 
 mod evidence;
 pub(crate) mod history;
-mod join;
 mod log;
+mod merge;
 mod operation;
 pub(crate) mod overwrite;
 pub(crate) mod shared;
@@ -33,7 +33,7 @@ use crate::actors::diagnostics::problem_code::{ProblemCode, migration_code};
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{
-    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, Resolved, RestoreNow, Runtime,
+    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, Resolved, RestoreNow, RuntimeReloaded,
     SharedDecide, UserWrite, WriteIntent, WriteRequest, drillable,
 };
 use crate::actors::supervision::ask::{Deferred, PendingReplies, deferred};
@@ -357,10 +357,10 @@ impl Handler<CompleteRead> for Mirror {
     }
 }
 
-impl Handler<Runtime> for Mirror {
+impl Handler<RuntimeReloaded> for Mirror {
     type Result = ();
 
-    fn handle(&mut self, Runtime(runtime): Runtime, ctx: &mut Self::Context) {
+    fn handle(&mut self, RuntimeReloaded(runtime): RuntimeReloaded, ctx: &mut Self::Context) {
         let input = match runtime {
             Ok(runtime) => Input::Runtime(runtime),
             Err(reason) => Input::RuntimeInvalid(reason),

@@ -46,7 +46,7 @@ impl MultiStore {
 
     /// Merges `found`, the value read from the store `side`, with the version that readers have already seen if it is
     /// a ring.
-    async fn joined_with_known(
+    async fn merged_with_known(
         &self,
         key: &Arc<str>,
         side: Side,
@@ -249,7 +249,7 @@ impl Store for MultiStore {
                 // Right after a flip, the new primary may lack this node's latest writes, and the ring that it has
                 // seen.
                 let value = queued.applied_to(found.map(|entry| entry.value), self.shared.env.now());
-                let value = self.joined_with_known(&key, side, value).await?;
+                let value = self.merged_with_known(&key, side, value).await?;
                 return Ok(value.map(|value| Entry { value, version }));
             }
         })

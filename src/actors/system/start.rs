@@ -37,7 +37,7 @@ use crate::actors::gossip::propagation::Propagation;
 use crate::actors::membership::members::Members;
 use crate::actors::migration::coordinator::shared::GuideShared;
 use crate::actors::migration::mirror::shared::MirrorLinks;
-use crate::actors::protocol::{ReloadConfig, Runtime};
+use crate::actors::protocol::{ReloadConfig, RuntimeReloaded};
 use crate::actors::sharding::registry::{Registry, board_codec};
 use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
@@ -174,7 +174,7 @@ impl System {
             task::spawn_local(look);
         }
         let runtime_recipient = match (&guide, &two_stores) {
-            (Some((_, guide)), _) => Some(Recipient::<Runtime>::from(guide.clone())),
+            (Some((_, guide)), _) => Some(Recipient::<RuntimeReloaded>::from(guide.clone())),
             (None, Some(two_stores)) => Some(two_stores.mirror.clone().into()),
             (None, None) => None,
         };
@@ -295,7 +295,7 @@ fn start_config_watcher(
     spawner: &Spawner,
     config: &Config,
     events: &EventHub,
-    mirror: Option<Recipient<Runtime>>,
+    mirror: Option<Recipient<RuntimeReloaded>>,
 ) -> Option<(Arc<ConfigShared>, Addr<ConfigWatcher>)> {
     let runtime = &config.runtime_config;
     if runtime.file.is_empty() {

@@ -71,7 +71,7 @@ impl Liveness {
     }
 
     /// Returns the later event, with the last delete that either side knows as its cutoff.
-    pub(super) fn join(self, other: Self, codec: &dyn Codec) -> Self {
+    pub(super) fn merge(self, other: Self, codec: &dyn Codec) -> Self {
         let last_delete = |side: Self| if side.deleted { side.millis } else { side.cutoff };
         self.max(other).with_cutoff(last_delete(self).max(last_delete(other)), codec)
     }

@@ -23,21 +23,21 @@ pub(super) fn first(codec: &dyn Codec, incoming: &Value, now: Now) -> Result<Opt
     Ok(codec.delta(incoming, None, now)?.map(|value| Merged { change: value.clone(), value }))
 }
 
-/// Joins `incoming` into the stored value. Returns `None` if nothing changes.
-pub(super) fn joined(
+/// Merges `incoming` into the stored value. Returns `None` if nothing changes.
+pub(super) fn merged(
     codec: &dyn Codec,
     stored: &Value,
     incoming: &Value,
     now: Now,
 ) -> Result<Option<Merged>, ValueError> {
-    let joined = codec.join(stored, incoming, now)?;
-    Ok(joined.change.map(|change| Merged { value: joined.value, change }))
+    let merged = codec.join(stored, incoming, now)?;
+    Ok(merged.change.map(|change| Merged { value: merged.value, change }))
 }
 
 /// Replaces the stored value with `new`, turning missing entries into tombstones. Returns `None` if they are equal.
 pub(super) fn replaced(codec: &dyn Codec, stored: &Value, new: &Value, now: Now) -> Result<Option<Merged>, ValueError> {
     match codec.delta(new, Some(stored), now)? {
-        Some(delta) => joined(codec, stored, &delta, now),
+        Some(delta) => merged(codec, stored, &delta, now),
         None => Ok(None),
     }
 }

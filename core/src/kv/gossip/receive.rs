@@ -106,10 +106,10 @@ impl GossipStore {
     fn covers(&self, now: Now, pair: &ExtendedPair) -> bool {
         let Some(stored) = self.lookup(&pair.key) else { return false };
         let Ok(sent) = Liveness::of(pair, &*stored.codec) else { return false };
-        let adds_nothing = |sent: Value| matches!(merge::joined(&*stored.codec, &stored.value, &sent, now), Ok(None));
+        let adds_nothing = |sent: Value| matches!(merge::merged(&*stored.codec, &stored.value, &sent, now), Ok(None));
         stored.codec.id() == pair.codec
             && !self.codecs.faults().in_quarantine(&pair.key, now.mono)
-            && stored.liveness.join(sent, &*stored.codec) == stored.liveness
+            && stored.liveness.merge(sent, &*stored.codec) == stored.liveness
             && (stored.liveness.ignores(sent)
                 || decode(&*stored.codec, &pair.value, Some(&stored.value)).is_ok_and(adds_nothing))
     }
@@ -134,7 +134,7 @@ impl GossipStore {
             return Ok(());
         }
         let value = decode(&*codec, &pair.value, stored.as_ref().map(|stored| &stored.value))?;
-        let kept = stored.as_ref().filter(|stored| !stored.liveness.join(liveness, &*codec).discards(stored.liveness));
+        let kept = stored.as_ref().filter(|stored| !stored.liveness.merge(liveness, &*codec).discards(stored.liveness));
         let admitted = self.admitted(now, &pair.key, &codec, value.clone(), liveness, kept)?;
         let Some(admitted) = admitted else { return Ok(()) };
         let bytes = Some(&pair.value).filter(|_| admitted.is_same(&value));
@@ -166,7 +166,7 @@ impl GossipStore {
         stored.is_some() || !liveness.deleted
     }
 
-    /// Returns the part of a peer's value that may be joined, or `None` if nothing remains.
+    /// Returns the part of a peer's value that may be merged, or `None` if nothing remains.
     pub(super) fn admitted(
         &mut self,
         now: Now,
@@ -228,16 +228,16 @@ impl GossipStore {
     ) -> Result<(), Rejection> {
         let Update { value: incoming, bytes, liveness } = update;
         let left_timeout = self.config.left_timeout;
-        let latest = stored.as_ref().map_or(liveness, |stored| stored.liveness.join(liveness, &*codec));
+        let latest = stored.as_ref().map_or(liveness, |stored| stored.liveness.merge(liveness, &*codec));
         let (next, merged, origin) = match stored {
             Some(mut stored) if !latest.discards(stored.liveness) => {
-                let joined =
-                    if latest.ignores(liveness) { None } else { merge::joined(&*codec, &stored.value, incoming, now)? };
-                let joined = joined.and_then(|joined| joined.without_expired(Some(&stored.value), now, left_timeout));
+                let merged =
+                    if latest.ignores(liveness) { None } else { merge::merged(&*codec, &stored.value, incoming, now)? };
+                let merged = merged.and_then(|merged| merged.without_expired(Some(&stored.value), now, left_timeout));
                 let turned = latest != stored.liveness;
                 stored.liveness = latest;
                 stored.codec = codec;
-                let merged = match joined {
+                let merged = match merged {
                     Some(merged) => merged,
                     None if turned => Merged::whole(stored.value.clone()),
                     None => return Ok(()),

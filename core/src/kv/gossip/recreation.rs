@@ -81,7 +81,7 @@ impl Stored {
     /// Returns the value to send in order to repeat an earlier `change`. If the change was discarded since, that is the
     /// current value, because the change would pass for new content.
     pub(super) fn repeatable<'a>(&'a self, change: &'a Value) -> &'a Value {
-        let is_held = |now| matches!(merge::joined(&*self.codec, &self.value, change, now), Ok(None));
+        let is_held = |now| matches!(merge::merged(&*self.codec, &self.value, change, now), Ok(None));
         if self.discarded_at.is_none_or(is_held) { change } else { &self.value }
     }
 }

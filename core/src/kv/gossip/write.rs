@@ -65,7 +65,7 @@ impl GossipStore {
                 merge::first(&*rules, incoming, now)
             }
             Some(stored) if stored.liveness.deleted => {
-                next.liveness = stored.liveness.created(now).join(stored.liveness, &*rules);
+                next.liveness = stored.liveness.created(now).merge(stored.liveness, &*rules);
                 if self.all_discard(&rules) {
                     next = next.restarted(next.liveness, now);
                     merge::first(&*rules, incoming, now)
@@ -248,7 +248,7 @@ pub(super) fn empty_entry(codecs: &Codecs, key: &str) -> Option<Stored> {
     Some(new_key(codec, value, Liveness::default()))
 }
 
-/// Joins `change` into `known`, this node's recent changes to the key. Discards `known` if it is older than
+/// Merges `change` into `known`, this node's recent changes to the key. Discards `known` if it is older than
 /// `OWN_CHANGE_LIFETIME`.
 fn own_change(known: Option<OwnChange>, change: &Value, now: Now) -> OwnChange {
     let recent = known.filter(|own| now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME);

@@ -138,7 +138,7 @@ impl<V: MergeValue> MergeMap<V> {
         true
     }
 
-    fn joined(&mut self, name: &Arc<str>, news: &Generation<V>, now: Now) {
+    fn merge_entry(&mut self, name: &Arc<str>, news: &Generation<V>, now: Now) {
         let mut life = news.clone();
         if let Some(known) = self.entries.get(name).filter(|known| known.since == news.since)
             && let (Some(mine), Some(theirs)) = (&known.value, &news.value)
@@ -163,7 +163,7 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
             }
         }
         for (name, news) in change.iter_shared() {
-            self.joined(name, news, now);
+            self.merge_entry(name, news, now);
         }
         (!change.is_empty()).then_some(Self { entries: change })
     }

@@ -26,8 +26,8 @@ pub(crate) fn missing(found: Option<&Value>, wanted: &Value, now: Now) -> Option
     let wanted = &crate::ring::merge::future_timestamps::without(wanted, now);
     let all = || Missing { delta: wanted.clone(), seen: live_names(wanted) };
     let Some(found) = found else { return live(Some(wanted), now).map(|_| all()) };
-    let delta = match crate::ring::merge::future_timestamps::join(found, wanted, now) {
-        Ok(joined) => joined.change?,
+    let delta = match crate::ring::merge::future_timestamps::merge(found, wanted, now) {
+        Ok(merged) => merged.change?,
         // The values have different types, which a codec should prevent. Prefer the primary's value, because readers
         // see that one.
         Err(_) => return Some(all()),

@@ -66,14 +66,14 @@ impl Shared {
         let corrections = &self.durable.corrections;
         let visible = corrections.without_hidden(key, value);
         let value = visible.as_ref().unwrap_or(value);
-        let joined = match self.durable.known.get(key) {
+        let merged = match self.durable.known.get(key) {
             None => Some((value.clone(), value.clone())),
-            Some(known) => match future_timestamps::join(known, value, now) {
-                Ok(joined) => joined.change.map(|change| (joined.value, change)),
+            Some(known) => match future_timestamps::merge(known, value, now) {
+                Ok(merged) => merged.change.map(|change| (merged.value, change)),
                 Err(_) => Some((value.clone(), value.clone())),
             },
         };
-        let (all, new) = joined?;
+        let (all, new) = merged?;
         let all = corrections.applied(key, &all).unwrap_or(all);
         self.durable.known.insert(key.clone(), all);
         Some(new)

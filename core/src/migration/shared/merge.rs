@@ -19,8 +19,8 @@ pub(crate) fn without_expired_tombstones(value: &Value, ttl: Duration, now: Now)
     (forgotten > 0).then_some(pruned)
 }
 
-/// Returns the join of `a` and `b`. If an entry's timestamp is in the future in `a` but not in `b`, the entry from `b`
+/// Returns `a` merged with `b`. If an entry's timestamp is in the future in `a` but not in `b`, the entry from `b`
 /// wins. Returns `b` if the types differ, which should not happen because a key's codec fixes its type.
-pub(crate) fn joined(a: &Value, b: &Value, now: Now) -> Value {
-    future_timestamps::join(a, b, now).map_or_else(|_| b.clone(), |joined| joined.value)
+pub(crate) fn merged(a: &Value, b: &Value, now: Now) -> Value {
+    future_timestamps::merge(a, b, now).map_or_else(|_| b.clone(), |merged| merged.value)
 }

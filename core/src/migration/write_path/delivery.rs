@@ -106,8 +106,8 @@ fn task_for(shared: &mut Shared, side: Side, key: Arc<str>, work: Work, waited: 
     let is_new = waited < shared.config.retry_min / 2 && !shared.durable.outbox[side.index()].copies(&key);
     match work {
         Work::Delete(deletion) => deletion.task(key),
-        Work::Join(delta) if is_membership(&delta) || is_new => Task::Join { key, delta },
-        Work::Join(delta) => {
+        Work::Merge(delta) if is_membership(&delta) || is_new => Task::Join { key, delta },
+        Work::Merge(delta) => {
             let is_old = !shared.config.tombstone_ttl.is_zero() && waited >= shared.config.tombstone_ttl;
             let is_needed = side == shared.durable.primary || shared.carry_over_to == Some(side);
             if is_old && is_needed {

@@ -44,7 +44,7 @@ enum State {
     OnCached { failed: Side, error: StoreError },
     /// The write reached the old primary after a flip. The operation now waits until the outbox has delivered it to the
     /// new primary. `position` is the write's position in the outbox.
-    Joining { wrote: Side, into: Side, position: u64 },
+    Merging { wrote: Side, into: Side, position: u64 },
 }
 
 /// Returns whether a failed write may have been applied, or should be mirrored despite the primary's failure. Returns
@@ -204,7 +204,7 @@ impl Ops {
             Ok(OpEffect::Written(delta)) => {
                 unconfirmed::settled(shared, &key);
                 shared.remember(&key, &delta, now);
-                self.acknowledged(shared, id, side, &key, Work::Join(delta), now);
+                self.acknowledged(shared, id, side, &key, Work::Merge(delta), now);
             }
             Ok(OpEffect::Deleted) => {
                 unconfirmed::settled(shared, &key);
@@ -244,14 +244,14 @@ impl Ops {
         }
         let deletes = matches!(change, Work::Delete(_));
         let position = match change {
-            Work::Join(delta) => shared.enqueue(other, key, &delta, Reason::Owed, now),
+            Work::Merge(delta) => shared.enqueue(other, key, &delta, Reason::Owed, now),
             Work::Delete(deletion) => shared.enqueue_delete(other, key, deletion, now),
         };
         // If the other store cannot hold the key, no delete is sent to it, so do not wait for one. Such a key was
         // written before it was known to be unstorable.
         let unstorable = deletes && shared.config.keys.refusal(other, key).is_some();
         match self.0.get_mut(&id) {
-            Some(op) if left_behind && !unstorable => op.state = State::Joining { wrote: side, into: other, position },
+            Some(op) if left_behind && !unstorable => op.state = State::Merging { wrote: side, into: other, position },
             _ => self.reply(shared, id, Verdict::Done),
         }
     }
@@ -329,7 +329,7 @@ impl Ops {
         error: Option<&StoreError>,
     ) {
         let waiting = self.0.iter().filter(|(_, op)| match op.state {
-            State::Joining { into, position, .. } => into == side && position <= up_to && op.key == *key,
+            State::Merging { into, position, .. } => into == side && position <= up_to && op.key == *key,
             _ => false,
         });
         for id in waiting.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -347,7 +347,7 @@ impl Ops {
         for (id, op) in &mut self.0 {
             match &mut op.state {
                 State::Running { side, rerun_at, .. } => *rerun_at = (*side != primary).then_some(deadline),
-                State::Joining { wrote, .. } if *wrote == primary => answered.push(*id),
+                State::Merging { wrote, .. } if *wrote == primary => answered.push(*id),
                 _ => {}
             }
         }
@@ -422,7 +422,7 @@ pub(crate) fn outcome_unknown(shared: &mut Shared, intent: &Intent, now: Now) {
     let change = match (deletes, is_membership(&delta)) {
         (true, true) => Work::Delete(Deletion::Key),
         (true, false) => Work::Delete(Deletion::Entries(delta)),
-        (false, false) => Work::Join(delta),
+        (false, false) => Work::Merge(delta),
         (false, true) => {
             shared.enqueue(side.other(), &key, &delta, Reason::Owed, now);
             return;

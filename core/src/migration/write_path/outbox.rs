@@ -18,7 +18,7 @@ use crate::clock::Now;
 use crate::kv::{StoreError, Value};
 use crate::migration::message::TaskId;
 use crate::migration::requests::backoff::RetryDelays;
-use crate::migration::shared::merge::joined;
+use crate::migration::shared::merge::merged;
 use crate::migration::values::{is_membership, union};
 use crate::shared_map::SharedMap;
 
@@ -171,7 +171,7 @@ impl Outbox {
     pub(crate) fn pending(&self, key: &str, now: Now) -> Option<Value> {
         let entry = self.entries.get(key)?;
         let flying = entry.flight.as_ref().and_then(|flight| match &flight.work {
-            Work::Join(value) => Some(value.clone()),
+            Work::Merge(value) => Some(value.clone()),
             Work::Delete(_) => None,
         });
         union(flying.as_ref(), entry.delta.as_ref(), now)
@@ -183,10 +183,10 @@ impl Outbox {
         let all = [
             entry.flight.as_ref().map(|flight| flight.work.clone()),
             entry.delete.clone().map(|(_, deletion)| Work::Delete(deletion)),
-            entry.delta.clone().map(Work::Join),
+            entry.delta.clone().map(Work::Merge),
         ];
         let is_value = |work: &Work| match work {
-            Work::Join(value) | Work::Delete(Deletion::Entries(value)) => !is_membership(value),
+            Work::Merge(value) | Work::Delete(Deletion::Entries(value)) => !is_membership(value),
             Work::Delete(Deletion::Key) => false,
         };
         Queued(all.into_iter().flatten().filter(is_value).collect())
@@ -207,7 +207,7 @@ impl Outbox {
     pub(crate) fn push_delta(&mut self, key: &Arc<str>, delta: &Value, stamp: Stamp, reason: Reason, now: Now) {
         self.change(key, |entry| {
             entry.delta = Some(match entry.delta.take() {
-                Some(waiting) => joined(&waiting, delta, now),
+                Some(waiting) => merged(&waiting, delta, now),
                 None => delta.clone(),
             });
             entry.put(stamp, reason);
@@ -295,7 +295,7 @@ impl Outbox {
                     entry.delta = delta;
                     (Work::Delete(deletion), seq)
                 }
-                (None, Some(delta)) => (Work::Join(delta), entry.newest),
+                (None, Some(delta)) => (Work::Merge(delta), entry.newest),
                 (None, None) => return None,
             };
             entry.flight = Some(InFlight { task, work: work.clone(), oldest, newest });
@@ -467,7 +467,7 @@ impl Entry {
     fn requeue(&mut self, flight: InFlight, now: Now) {
         match flight.work {
             Work::Delete(deletion) => self.add_delete(flight.newest, deletion, now),
-            Work::Join(value) => {
+            Work::Merge(value) => {
                 let left = match &self.delete {
                     Some((_, later)) => later.spares(Some(&value), now),
                     None => Some(value),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::migration::message::Task;
-use crate::migration::shared::merge::joined;
+use crate::migration::shared::merge::merged;
 use crate::migration::values::{Overwrite, live, minus, union};
 
 /// A queued delete of a key.
@@ -21,7 +21,7 @@ impl Deletion {
     /// Returns the deletion that has the effect of both.
     pub(crate) fn and(self, other: Option<Self>, now: Now) -> Self {
         match (self, other) {
-            (Self::Entries(one), Some(Self::Entries(other))) => Self::Entries(joined(&one, &other, now)),
+            (Self::Entries(one), Some(Self::Entries(other))) => Self::Entries(merged(&one, &other, now)),
             (_, Some(_)) => Self::Key,
             (only, None) => only,
         }
@@ -47,7 +47,7 @@ impl Deletion {
 #[derive(Clone, Debug)]
 pub(crate) enum Work {
     Delete(Deletion),
-    Join(Value),
+    Merge(Value),
 }
 
 /// The changes of an application value that this node has acknowledged and not yet delivered to a store, in order. The
@@ -61,7 +61,7 @@ impl Queued {
     pub fn applied_to(&self, found: Option<Value>, now: Now) -> Option<Value> {
         self.0.iter().fold(found, |value, work| match work {
             Work::Delete(deletion) => live(deletion.spares(value.as_ref(), now).as_ref(), now),
-            Work::Join(delta) => union(value.as_ref(), Some(delta), now),
+            Work::Merge(delta) => union(value.as_ref(), Some(delta), now),
         })
     }
 }

@@ -25,7 +25,7 @@ pub(crate) fn unanswered(shared: &mut Shared, key: &Arc<str>, side: Side, change
     let earlier = shared.durable.unconfirmed.get(key).filter(|earlier| earlier.side == side).cloned();
     let (mut written, mut deleted) = earlier.map_or((None, None), |earlier| (earlier.written, earlier.deleted));
     match change {
-        Work::Join(delta) => written = union(written.as_ref(), Some(&delta), now),
+        Work::Merge(delta) => written = union(written.as_ref(), Some(&delta), now),
         Work::Delete(deletion) => deleted = Some(deletion.and(deleted, now)),
     }
     let due = now.mono + shared.backoff.delay(1);

@@ -1,9 +1,9 @@
 //! Handling of entries whose timestamp is further in the future than the allowed clock skew.
 //!
-//! The entry with the newer heartbeat wins a join. A clock that is briefly a year ahead would leave an entry that
+//! The entry with the newer heartbeat wins a merge. A clock that is briefly a year ahead would leave an entry that
 //! appears alive for a year and that its owner cannot replace in any store. Such a timestamp therefore does not count
-//! as a sign of life ([`crate::ring::lookup::snapshot`]) and is not copied between stores. Before a join, future
-//! entries are removed from the update, and also from the stored ring if the update has a valid replacement. The join
+//! as a sign of life ([`crate::ring::lookup::snapshot`]) and is not copied between stores. Before a merge, future
+//! entries are removed from the update, and also from the stored ring if the update has a valid replacement. The merge
 //! itself does not depend on clocks.
 //!
 //! These checks use the local clock, which may itself be wrong. They are skipped if most entries of a ring appear to be
@@ -112,12 +112,12 @@ pub fn without_superseded_future_entries(stored: &Desc, update: &Desc, clock: i6
     Some(kept)
 }
 
-/// Joins two values of a key from different stores. For rings, valid entries replace stored entries that are in the
+/// Merges two values of a key from different stores. For rings, valid entries replace stored entries that are in the
 /// future.
 ///
 /// # Errors
 /// Returns [`ValueError`] if the values have different types or the type's code panicked.
-pub fn join(stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
+pub fn merge(stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueError> {
     let rings = stored.downcast_ref::<Desc>().zip(update.downcast_ref::<Desc>());
     match rings
         .and_then(|(stored, update)| without_superseded_future_entries(stored, update, now.unix_secs(), MAX_CLOCK_SKEW))
@@ -127,10 +127,10 @@ pub fn join(stored: &Value, update: &Value, now: Now) -> Result<Joined, ValueErr
     }
 }
 
-/// Returns the value that [`join`] must merge into `base` to obtain `new`.
+/// Returns the value that [`merge`] must apply to `base` to obtain `new`.
 ///
 /// # Errors
-/// As [`join`].
+/// As [`merge`].
 pub fn delta(new: &Value, base: Option<&Value>, now: Now) -> Result<Option<Value>, ValueError> {
     let rings = base.and_then(|base| base.downcast_ref::<Desc>().zip(new.downcast_ref::<Desc>()));
     match rings.and_then(|(base, new)| without_superseded_future_entries(base, new, now.unix_secs(), MAX_CLOCK_SKEW)) {

@@ -23,7 +23,7 @@ const MAX_FORGOTTEN: usize = 10_000;
 
 impl Mergeable for Desc {
     fn join(&mut self, other: &Self, _now: Now) -> Option<Self> {
-        if let Some(change) = join_beats(self, other, i64::MAX) {
+        if let Some(change) = merge_beats(self, other, i64::MAX) {
             return Some(change);
         }
         let unknown = self.unknown.join(&other.unknown);
@@ -116,7 +116,7 @@ impl Mergeable for Desc {
 /// Fast path for heartbeats: joins an update whose entries are all newer than the stored ones and no later than
 /// `latest`. Each entry is looked up once, and the change is the update itself. For any other update, changes nothing
 /// and returns `None`.
-pub(crate) fn join_beats(ring: &mut Desc, update: &Desc, latest: i64) -> Option<Desc> {
+pub(crate) fn merge_beats(ring: &mut Desc, update: &Desc, latest: i64) -> Option<Desc> {
     if update.instances.is_empty() || !update.unknown.is_empty() {
         return None;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::admission::admit;
 use super::dskit::merge_dskit;
 use super::future_timestamps;
-use super::lattice::join_beats;
+use super::lattice::merge_beats;
 use super::rules::{MergeStrategy, RingRules};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
@@ -44,11 +44,11 @@ impl RingRules {
         let known = stored.downcast_ref::<Desc>().ok_or(TypeMismatch)?;
         let update = update.downcast_ref::<Desc>().ok_or(TypeMismatch)?;
         // Fast path: if the update is newer and not in the future, the stored entries are not in the future either.
-        let (mut joined, latest) = (known.clone(), future_timestamps::latest(theirs, self.max_clock_skew));
+        let (mut merged, latest) = (known.clone(), future_timestamps::latest(theirs, self.max_clock_skew));
         if self.merge == MergeStrategy::Lattice
-            && let Some(change) = join_beats(&mut joined, update, latest)
+            && let Some(change) = merge_beats(&mut merged, update, latest)
         {
-            return Ok(Joined { value: Value::new(joined), change: Some(Value::new(change)) });
+            return Ok(Joined { value: Value::new(merged), change: Some(Value::new(change)) });
         }
         // Local heartbeats use the uncorrected clock, so accept timestamps up to the later of the two times.
         let latest = theirs.max(now.unix_secs());
@@ -57,10 +57,10 @@ impl RingRules {
         if let Some(rest) =
             future_timestamps::without_superseded_future_entries(known, update, theirs, self.max_clock_skew)
         {
-            joined = rest;
+            merged = rest;
         }
-        Ok(match self.merge(&mut joined, update, now) {
-            Some(change) => Joined { value: Value::new(joined), change: Some(Value::new(change)) },
+        Ok(match self.merge(&mut merged, update, now) {
+            Some(change) => Joined { value: Value::new(merged), change: Some(Value::new(change)) },
             None => Joined { value: stored.clone(), change: None },
         })
     }

@@ -31,24 +31,24 @@ impl TieBreak {
         }
     }
 
-    /// Returns the joined partition, or `None` if it equals `ours`.
+    /// Returns the merged partition, or `None` if it equals `ours`.
     fn partition(self, ours: &Partition, theirs: &Partition) -> Option<Partition> {
         let state = |one: &Partition| (one.state_timestamp, one.is_deleted(), one.state);
         let lock = |one: &Partition| (one.state_change_locked_timestamp, false, one.state_change_locked);
-        let mut joined = ours.clone();
+        let mut merged = ours.clone();
         if self.replaces(state(theirs), state(ours)) {
-            (joined.state, joined.state_timestamp) = (theirs.state, theirs.state_timestamp);
+            (merged.state, merged.state_timestamp) = (theirs.state, theirs.state_timestamp);
         }
         if self.replaces(lock(theirs), lock(ours)) {
-            joined.state_change_locked = theirs.state_change_locked;
-            joined.state_change_locked_timestamp = theirs.state_change_locked_timestamp;
+            merged.state_change_locked = theirs.state_change_locked;
+            merged.state_change_locked_timestamp = theirs.state_change_locked_timestamp;
         }
         if self == Self::Greater {
             // Tokens never change, so they differ only if a partition was created by hand.
-            joined.tokens = ours.tokens.clone().max(theirs.tokens.clone());
-            joined.unknown.join(&theirs.unknown);
+            merged.tokens = ours.tokens.clone().max(theirs.tokens.clone());
+            merged.unknown.join(&theirs.unknown);
         }
-        (joined != *ours).then_some(joined)
+        (merged != *ours).then_some(merged)
     }
 
     fn owner(self, ours: &PartitionOwner, theirs: &PartitionOwner) -> bool {
@@ -58,14 +58,14 @@ impl TieBreak {
         )
     }
 
-    /// Joins `theirs` into `ours` and returns the changed entries.
-    fn join(self, ours: &mut PartitionRingDesc, theirs: &PartitionRingDesc) -> PartitionRingDesc {
+    /// Merges `theirs` into `ours` and returns the changed entries.
+    fn merge(self, ours: &mut PartitionRingDesc, theirs: &PartitionRingDesc) -> PartitionRingDesc {
         let mut change = PartitionRingDesc::default();
         for Change { key, before, after } in theirs.partitions.changes_since(&ours.partitions) {
             let Some(theirs) = after else { continue };
-            let joined = before.map_or_else(|| Some(theirs.clone()), |ours| self.partition(ours, theirs));
-            if let Some(joined) = joined {
-                change.partitions.insert(*key, joined);
+            let merged = before.map_or_else(|| Some(theirs.clone()), |ours| self.partition(ours, theirs));
+            if let Some(merged) = merged {
+                change.partitions.insert(*key, merged);
             }
         }
         for Change { key, before, after } in theirs.owners.changes_since(&ours.owners) {
@@ -99,7 +99,7 @@ pub fn merge_partitions_dskit(
     local_cas: bool,
     now: i64,
 ) -> Option<PartitionRingDesc> {
-    let mut change = TieBreak::Dskit.join(this, other);
+    let mut change = TieBreak::Dskit.merge(this, other);
     if local_cas {
         let gone: Vec<i32> =
             this.live().map(|(key, _)| key).filter(|key| !other.partitions.contains_key(key)).collect();
@@ -123,7 +123,7 @@ pub fn merge_partitions_dskit(
 
 impl Mergeable for PartitionRingDesc {
     fn join(&mut self, other: &Self, _: Now) -> Option<Self> {
-        let change = TieBreak::Greater.join(self, other);
+        let change = TieBreak::Greater.merge(self, other);
         (!Mergeable::is_empty(&change)).then_some(change)
     }
 

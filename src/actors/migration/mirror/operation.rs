@@ -135,7 +135,7 @@ pub(super) fn intended_delta(action: &CasAction, current: Option<&Value>, now: N
     match action {
         CasAction::Write(value) => future_timestamps::delta(value, current, now).ok().flatten(),
         CasAction::Join(delta) => match current {
-            Some(current) => future_timestamps::join(current, delta, now).ok()?.change,
+            Some(current) => future_timestamps::merge(current, delta, now).ok()?.change,
             None => Some(delta.clone()),
         },
         CasAction::Keep | CasAction::Abort(_) => None,

@@ -7,7 +7,7 @@ use annulus_core::migration::{Record, RecordUpdate, Side, Task, TaskResult};
 use parking_lot::Mutex;
 
 use super::shared::MirrorShared;
-use super::{join, overwrite};
+use super::{merge, overwrite};
 
 /// Runs `task` on the store `side`, within the mirror timeout.
 pub(super) async fn run(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskResult, StoreError> {
@@ -19,9 +19,9 @@ pub(super) async fn run(task: Task, shared: &MirrorShared, side: Side) -> Result
 async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskResult, StoreError> {
     let store = &*shared.side(side);
     Ok(match task {
-        Task::Join { key, delta } => join::send(shared, side, &key, delta, true).await?,
+        Task::Join { key, delta } => merge::send(shared, side, &key, delta, true).await?,
         Task::Resend { key, delta, is_old, must_check } => {
-            join::resend(shared, side, &key, delta, is_old, must_check).await?
+            merge::resend(shared, side, &key, delta, is_old, must_check).await?
         }
         Task::Overwrite { key, overwrite } => {
             overwrite::run(store, &key, &overwrite, &shared.env).await?;

@@ -140,7 +140,7 @@ impl Bench {
 
     async fn flip(&self, to: StoreKind) {
         let runtime = RuntimeMulti { primary: Some(to), mirror_enabled: None };
-        self.mirror.send(Runtime(Ok(runtime))).await.unwrap();
+        self.mirror.send(RuntimeReloaded(Ok(runtime))).await.unwrap();
         self.shared.views.subscribe().wait_for(|view| view.primary_kind == to).await.unwrap();
     }
 

@@ -48,7 +48,7 @@ pub(super) async fn send(
     is_recent: bool,
 ) -> Result<TaskResult, StoreError> {
     let (store, env, is_value) = (&*shared.side(side), &shared.env, !is_membership(&delta));
-    if let Some(found) = join_if_exists(store, key, &delta).await? {
+    if let Some(found) = merge_if_exists(store, key, &delta).await? {
         if is_value
             && is_recent
             && let Some(overwrite) = Overwrite::past_expired(&found, &delta, shared.config.tombstone_ttl, env.now())
@@ -80,13 +80,13 @@ pub(super) async fn send(
 }
 
 /// Merges `delta` into the key if it exists. Returns the value that it had before.
-async fn join_if_exists(store: &dyn Store, key: &str, delta: &Value) -> Result<Option<Value>, StoreError> {
+async fn merge_if_exists(store: &dyn Store, key: &str, delta: &Value) -> Result<Option<Value>, StoreError> {
     let before = Arc::new(Mutex::new(None));
     let (seen, delta) = (before.clone(), delta.clone());
-    let join = move |found: Option<&Value>| {
+    let merge = move |found: Option<&Value>| {
         *seen.lock() = found.cloned();
         found.map_or(CasAction::Keep, |_| CasAction::Join(delta.clone()))
     };
-    store.cas(key, Box::new(join)).await?;
+    store.cas(key, Box::new(merge)).await?;
     Ok(before.lock().take())
 }
