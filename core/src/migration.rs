@@ -1,7 +1,7 @@
 //! The multi store, which moves a ring from one store to another while every node keeps serving.
 //!
 //! Two stores hold replicas of the same mergeable values. The multi store reads one of them, the primary, and mirrors
-//! the change (δ) made by each operation to the other, the secondary. Mirroring merges (joins), and never removes an
+//! the change (δ) made by each operation to the other, the secondary. Mirroring merges, and never removes an
 //! entry merely because the other store lacks it. Any mix of nodes that read the old store and nodes that read the new
 //! one therefore converges.
 //!
@@ -12,8 +12,8 @@
 //!
 //! ```text
 //! Op ──► RunOp(primary) ──► Intent(δ) ──► OpDone(Written δ) ──► Reply, and at the same time
-//!                                                               outbox[other] ⊔= δ ──► Task Join(δ), with retries
-//! Runtime(primary: other) ──► Task Join(known rings) into it ──► View(generation + 1)
+//!                                                               outbox[other] ⊔= δ ──► Task Merge(δ), with retries
+//! RuntimeLoaded(primary: other) ──► Task Merge(known rings) into it ──► View(generation + 1)
 //! ```
 //!
 //! # Layout
@@ -33,7 +33,7 @@
 //! - `removals`: applies removals that left no tombstone in the primary
 //! - `gates`: the table of gates, and whether a flip or rollback is safe, on this node and for the fleet
 //! - `status`: the migration's status, events and problems
-//! - `read`: [`WatchJoin`], which keeps watches monotonic
+//! - `read`: [`MonotonicWatch`], which keeps watches monotonic
 //! - `config`, `message`: settings, inputs and outputs
 //!
 //! # Guarantees
@@ -84,7 +84,7 @@ pub use self::gates::verdict::{Blocker, FlipVerdict, minor_version, verdict_of};
 pub use self::message::{Input, OpEffect, OpId, OpKind, Output, Task, TaskId, TaskResult, Verdict};
 pub use self::parity::comparison::{ParityReport, ValueParity};
 pub use self::read::catch_up::CatchUp;
-pub use self::read::{Read, ReadJoin, WatchJoin};
+pub use self::read::{MonotonicRead, MonotonicWatch, Read};
 pub use self::removals::Corrections;
 pub use self::repair::record::{Record, RecordUpdate};
 pub use self::shared::durable::Durable;

@@ -210,7 +210,7 @@ impl MultiCore {
         }
         match input {
             Input::Tick => {}
-            Input::Runtime(runtime) => self.receive_runtime(now, runtime),
+            Input::RuntimeLoaded(runtime) => self.receive_runtime(now, runtime),
             Input::RuntimeInvalid(reason) => shared.event(MigrationEvent::RuntimeRefused { reason }),
             Input::Op { id, key, kind } => self.ops.begin(shared, id, key, kind, now),
             Input::OpDropped { id } => self.ops.dropped(shared, id, now),

@@ -57,9 +57,9 @@ pub enum OpEffect {
 /// The result of a successful task.
 #[derive(Clone, Debug)]
 pub enum TaskResult {
-    /// A join or a delete was acknowledged.
+    /// A merge or a delete was acknowledged.
     Done,
-    /// A join created the key.
+    /// A merge created the key.
     Created,
     /// The key's value, or `None` if the key does not exist.
     Value(Option<Value>),
@@ -75,7 +75,7 @@ pub enum Input {
     /// The time returned by [`super::MultiCore::next_deadline`] was reached.
     Tick,
     /// A runtime configuration arrived. It may be the first, a changed one or a repeat.
-    Runtime(RuntimeMulti),
+    RuntimeLoaded(RuntimeMulti),
     /// A runtime configuration was unreadable or named an unknown store. Nothing changes. A node that is waiting for
     /// its first configuration keeps waiting, because it still does not know the primary.
     RuntimeInvalid(String),
@@ -183,13 +183,13 @@ pub enum Task {
     /// key, nothing is written and the task fails with the check's error.
     ///
     /// The result is [`TaskResult::Value`] with the value before the merge, or [`TaskResult::Created`].
-    Join {
+    Merge {
         /// The key.
         key: Arc<str>,
         /// The change to merge.
         delta: Value,
     },
-    /// Like [`Task::Join`], for a delayed write of an application value. Only the part that is
+    /// Like [`Task::Merge`], for a delayed write of an application value. Only the part that is
     /// [still valid](super::values::still_valid) according to the other store is merged.
     Resend {
         /// The key.

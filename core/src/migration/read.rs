@@ -17,16 +17,16 @@ use crate::kv::Value;
 /// The state of a user's watch, which follows the primary. It selects the store to watch and converts that store's
 /// updates into values for the user.
 #[derive(Debug)]
-pub struct WatchJoin {
+pub struct MonotonicWatch {
     view: View,
     tombstone_ttl: Duration,
     /// The delivered rings and shard claims, by key.
-    seen: BTreeMap<Arc<str>, ReadJoin>,
+    seen: BTreeMap<Arc<str>, MonotonicRead>,
     corrections: Corrections,
 }
 
-impl WatchJoin {
-    /// Creates a watch that has delivered nothing. For `tombstone_ttl`, see [`ReadJoin::new`].
+impl MonotonicWatch {
+    /// Creates a watch that has delivered nothing. For `tombstone_ttl`, see [`MonotonicRead::new`].
     #[must_use]
     pub fn new(view: View, tombstone_ttl: Duration) -> Self {
         Self { view, tombstone_ttl, seen: BTreeMap::new(), corrections: Corrections::default() }
@@ -64,7 +64,7 @@ impl WatchJoin {
         if incoming.as_ref().is_some_and(|value| !is_membership(value)) {
             return incoming;
         }
-        let seen = self.seen.entry(key.clone()).or_insert_with(|| ReadJoin::new(self.tombstone_ttl));
+        let seen = self.seen.entry(key.clone()).or_insert_with(|| MonotonicRead::new(self.tombstone_ttl));
         let shown = seen.deliver(self.view.generation, incoming, now).into_value();
         let shown = seen.correct(key, &self.corrections).or(shown);
         if shown.is_none() {
@@ -105,7 +105,7 @@ impl WatchJoin {
 /// As a result, a key that is deleted between the flip and the new primary's first response stays visible to this
 /// reader until it is written or deleted again.
 #[derive(Clone, Debug)]
-pub struct ReadJoin {
+pub struct MonotonicRead {
     seen: Option<Value>,
     generation: u64,
     shown_here: bool,
@@ -133,7 +133,7 @@ impl Read {
     }
 }
 
-impl ReadJoin {
+impl MonotonicRead {
     /// Creates the state for a key with no deliveries. Entry tombstones are kept for `tombstone_ttl`, or forever if it
     /// is zero. See [`super::MultiConfig::tombstone_ttl`].
     #[must_use]

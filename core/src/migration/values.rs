@@ -119,7 +119,7 @@ pub enum Edit {
     /// Entries were removed since they were seen, so the replacement may be outdated. Nothing is written.
     Outdated,
     /// Merge this value into the key.
-    Join(Value),
+    Merge(Value),
     /// Replace or delete the key, unless it has changed.
     Replace(Option<Value>),
 }
@@ -164,7 +164,7 @@ impl Overwrite {
         if is_wanted(current) {
             Edit::Done
         } else if is_wanted(&merged(current, &wanted, now)) {
-            Edit::Join(wanted)
+            Edit::Merge(wanted)
         } else {
             Edit::Replace(Some(wanted))
         }

@@ -362,7 +362,7 @@ impl Handler<RuntimeReloaded> for Mirror {
 
     fn handle(&mut self, RuntimeReloaded(runtime): RuntimeReloaded, ctx: &mut Self::Context) {
         let input = match runtime {
-            Ok(runtime) => Input::Runtime(runtime),
+            Ok(runtime) => Input::RuntimeLoaded(runtime),
             Err(reason) => Input::RuntimeInvalid(reason),
         };
         self.input(input, ctx);
@@ -375,7 +375,7 @@ impl Handler<GuidedSettings> for Mirror {
     fn handle(&mut self, GuidedSettings(settings): GuidedSettings, ctx: &mut Self::Context) {
         self.core.set_guided(settings.guided);
         self.core.set_retired(settings.retired);
-        self.input(Input::Runtime(settings.runtime), ctx);
+        self.input(Input::RuntimeLoaded(settings.runtime), ctx);
     }
 }
 

@@ -7,7 +7,7 @@ use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Decide, Entry, KeyChange, Store, StoreError, StoreKind, Value, ValueSize, Watch,
 };
-use annulus_core::migration::{CatchUp, Corrections, Side, View, WatchJoin};
+use annulus_core::migration::{CatchUp, Corrections, MonotonicWatch, Side, View};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -82,7 +82,7 @@ impl MultiStore {
             corrections,
             rings: BTreeMap::new(),
             corrected: Vec::new(),
-            join: WatchJoin::new(view, self.shared.config.tombstone_ttl),
+            seen: MonotonicWatch::new(view, self.shared.config.tombstone_ttl),
             catch_up: CatchUp::default(),
             release_at: None,
             inner: None,
@@ -106,7 +106,7 @@ pub(crate) struct PrimaryWatch {
     /// Corrected values that the reader has not received yet.
     corrected: Vec<(Arc<str>, Value)>,
     /// Tracks the watched store and the delivered rings, so that a reader never sees an older ring after a flip.
-    join: WatchJoin,
+    seen: MonotonicWatch,
     catch_up: CatchUp,
     /// When to stop waiting for the new primary to catch up.
     release_at: Option<Instant>,
@@ -118,7 +118,7 @@ impl PrimaryWatch {
     /// Returns the number of keys whose delivered values are tracked.
     #[cfg(test)]
     pub(crate) fn remembered(&self) -> usize {
-        self.join.remembered() + self.catch_up.remembered()
+        self.seen.remembered() + self.catch_up.remembered()
     }
 
     pub(crate) async fn next(&mut self) -> Option<KeyChange> {
@@ -127,8 +127,8 @@ impl PrimaryWatch {
                 let (version, fresh) = self.rings.get(&key).copied().unwrap_or((0, true));
                 return Some(KeyChange { key, entry: Some(Entry { value, version }), fresh });
             }
-            if self.inner.is_none() && !self.join.is_held() {
-                self.inner = Some((self.open)(&*self.shared.side(self.join.side())));
+            if self.inner.is_none() && !self.seen.is_held() {
+                self.inner = Some((self.open)(&*self.shared.side(self.seen.side())));
             }
             let release_at = self.release_at;
             tokio::select! {
@@ -141,7 +141,7 @@ impl PrimaryWatch {
                 }
                 changed = self.corrections.changed() => {
                     changed.ok()?;
-                    self.corrected = self.join.correct(self.corrections.borrow_and_update().clone());
+                    self.corrected = self.seen.correct(self.corrections.borrow_and_update().clone());
                 }
                 () = async { sleep_until(release_at.unwrap_or_else(Instant::now)).await }, if release_at.is_some() => {
                     if let Some(change) = self.release().await {
@@ -165,7 +165,7 @@ impl PrimaryWatch {
         };
         let change = match withheld {
             Some(change) => change,
-            None => match self.shared.side(self.join.side()).get_latest(&key).await {
+            None => match self.shared.side(self.seen.side()).get_latest(&key).await {
                 Ok(entry) => KeyChange { key, entry, fresh: true },
                 Err(StoreError::Unavailable { .. } | StoreError::Timeout { .. }) => {
                     self.wait_for_catch_up();
@@ -187,13 +187,13 @@ impl PrimaryWatch {
     /// Closes the watch after a flip. It is reopened on the new primary, which immediately delivers its current value.
     fn follow(&mut self) {
         let view = *self.views.borrow_and_update();
-        if self.join.follow(view) {
+        if self.seen.follow(view) {
             self.inner = None;
             self.catch_up.flipped();
             self.wait_for_catch_up();
             if self.shared.config.observer {
                 // An observer carries nothing over, so it shows only what the new primary has.
-                self.join = WatchJoin::new(view, self.shared.config.tombstone_ttl);
+                self.seen = MonotonicWatch::new(view, self.shared.config.tombstone_ttl);
                 self.corrections.mark_changed();
             }
         }
@@ -203,11 +203,11 @@ impl PrimaryWatch {
         let version = change.entry.as_ref().map_or(0, |entry| entry.version);
         let reported = change.entry.take().map(|entry| entry.value);
         let shown = if change.fresh {
-            let (key, side) = (change.key.clone(), self.join.side());
+            let (key, side) = (change.key.clone(), self.seen.side());
             self.deliveries.do_send(Delivered { key, side, value: reported.clone() });
-            self.join.deliver(&change.key, reported, self.shared.env.now())
+            self.seen.deliver(&change.key, reported, self.shared.env.now())
         } else {
-            self.join.lost(&change.key, reported, self.shared.env.now())
+            self.seen.lost(&change.key, reported, self.shared.env.now())
         };
         if shown.as_ref().is_some_and(Corrections::can_affect) {
             self.rings.insert(change.key.clone(), (version, change.fresh));

@@ -12,7 +12,7 @@ const MAX_PER_RING: usize = 1024;
 /// The ring entries for which the primary's current state overrules a merge, by key. Cloning is cheap.
 ///
 /// The core publishes each change as [`Output::Corrections`](crate::migration::Output::Corrections), for
-/// [`WatchJoin::correct`](crate::migration::WatchJoin::correct).
+/// [`MonotonicWatch::correct`](crate::migration::MonotonicWatch::correct).
 #[derive(Clone, Debug, Default)]
 pub struct Corrections {
     rings: Arc<BTreeMap<Arc<str>, BTreeMap<Id, Correction>>>,

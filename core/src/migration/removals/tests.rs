@@ -11,8 +11,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::{
-    Input, MultiConfig, MultiCore, Objection, OpEffect, OpId, OpKind, Output, RuntimeMulti, Side, Task, TaskResult,
-    WatchJoin,
+    Input, MonotonicWatch, MultiConfig, MultiCore, Objection, OpEffect, OpId, OpKind, Output, RuntimeMulti, Side, Task,
+    TaskResult,
 };
 use crate::ring::InstanceState::{self, Active, Leaving, Left};
 use crate::ring::partition::{PartitionOwner, PartitionRingDesc};
@@ -24,7 +24,7 @@ const TIMEOUT: u64 = 60;
 
 struct Fixture {
     core: MultiCore,
-    watch: WatchJoin,
+    watch: MonotonicWatch,
     now: Now,
     /// Consul, which keeps no tombstones, and gossip.
     stores: [Option<Value>; 2],
@@ -37,7 +37,7 @@ impl Fixture {
     fn new(mirror_enabled: bool) -> Self {
         let (config, now) = (MultiConfig { mirror_enabled, ..MultiConfig::default() }, Now::read());
         let core = MultiCore::new(config.clone(), now);
-        let watch = WatchJoin::new(core.view(), config.tombstone_ttl);
+        let watch = MonotonicWatch::new(core.view(), config.tombstone_ttl);
         let stores = [Some(Value::new(Desc::default())), None];
         Self { core, watch, now, stores, down: [false; 2], shown: None, primary_reads: 0 }
     }
@@ -77,7 +77,7 @@ impl Fixture {
                 TaskResult::Value(stored.clone())
             }
             Task::List { .. } => TaskResult::Keys(stored.iter().map(|_| KEY.to_owned()).collect()),
-            Task::Join { delta, .. } => {
+            Task::Merge { delta, .. } => {
                 let joined = stored.as_ref().map_or(delta.clone(), |old| old.join(&delta, self.now).unwrap().value);
                 *stored = Some(if side == Side::A { joined.without_tombstones(None).0 } else { joined });
                 TaskResult::Done
@@ -125,7 +125,7 @@ impl Fixture {
     }
 
     fn switch(&mut self, primary: StoreKind, mirror: bool) {
-        self.input(Input::Runtime(RuntimeMulti { primary: Some(primary), mirror_enabled: Some(mirror) }));
+        self.input(Input::RuntimeLoaded(RuntimeMulti { primary: Some(primary), mirror_enabled: Some(mirror) }));
         assert_eq!(self.core.view().primary_kind, primary);
     }
 

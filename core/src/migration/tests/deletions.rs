@@ -190,13 +190,13 @@ impl Simulation {
         }
         let stamp = u64::try_from(self.at.as_micros()).unwrap();
         let delta = Map::one(&format!("node-{n}"), stamp, Some(stamp));
-        self.stores.answer(side, &Task::Join { key, delta: delta.value() }, self.start + self.at);
+        self.stores.answer(side, &Task::Merge { key, delta: delta.value() }, self.start + self.at);
         Ok(OpEffect::Written(delta.value()))
     }
 
     fn perform(&mut self, side: Side, task: &Task) -> Result<TaskResult, StoreError> {
         self.check_available(side)?;
-        if let Task::Join { key, .. } = task {
+        if let Task::Merge { key, .. } = task {
             let gone = self.up[side.other().index()] && self.stores.sides.iter().all(|store| !store.contains_key(key));
             if gone && !self.creates {
                 return Err(StoreError::Absent { key: key.to_string() });
@@ -232,7 +232,7 @@ impl Simulation {
         let begin = self.at;
         for n in 0..NODES {
             let at = begin + millis(self.rng.random_range(0..20_000));
-            self.plan(at, move |moves| moves.input(n, Input::Runtime(to(primary))));
+            self.plan(at, move |moves| moves.input(n, Input::RuntimeLoaded(to(primary))));
         }
         self.run_until(begin + secs(25));
     }
@@ -319,7 +319,7 @@ fn key_only_in_the_new_primary_is_copied_back_only_if_it_persists() {
     bench.task_done(again.0, Ok(TaskResult::Value(Some(value))));
     let check = bench.tasks().pop().unwrap().0;
     bench.task_done(check, Ok(TaskResult::Value(None)));
-    assert!(matches!(&bench.tasks()[..], [(_, Side::A, Task::Join { .. })]));
+    assert!(matches!(&bench.tasks()[..], [(_, Side::A, Task::Merge { .. })]));
 }
 
 /// Sets up a flip to gossip, with a key that only gossip has. The node has read the key, but has not yet copied it to
@@ -341,7 +341,7 @@ fn answer(bench: &mut Harness) -> bool {
             Task::List { .. } => TaskResult::Keys((side == Side::B).then(|| "ring".into()).into_iter().collect()),
             Task::Get { .. } => TaskResult::Value((side == Side::B).then(|| Map::one("a", 1, Some(1)).value())),
             Task::Exists { .. } => TaskResult::Exists(side == Side::B),
-            Task::Join { .. } | Task::Restore { .. } | Task::Delete { .. } => {
+            Task::Merge { .. } | Task::Restore { .. } | Task::Delete { .. } => {
                 created |= side == Side::A;
                 continue;
             }

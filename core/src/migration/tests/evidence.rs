@@ -217,7 +217,7 @@ fn require_parity_waits_for_heartbeats_but_not_for_gates_that_need_an_override()
     let mut scenario = Scenario::new(config);
     scenario.set_kind_of_c(Some(PeerKind::Foreign));
     scenario.writers[1].pop();
-    scenario.input(Input::Runtime(to(StoreKind::Memberlist)));
+    scenario.input(Input::RuntimeLoaded(to(StoreKind::Memberlist)));
     scenario.run(60);
     assert_eq!(scenario.bench.view().primary, Side::A);
     scenario.writers[1].push("c");

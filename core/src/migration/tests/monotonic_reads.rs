@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use super::super::{Read, ReadJoin};
+use super::super::{MonotonicRead, Read};
 use super::map::Map;
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::ring::{Desc, Instance};
 
-fn watch() -> ReadJoin {
-    ReadJoin::new(Duration::from_secs(300))
+fn watch() -> MonotonicRead {
+    MonotonicRead::new(Duration::from_secs(300))
 }
 
-fn deliver(watch: &mut ReadJoin, generation: u64, incoming: Option<Map>) -> Option<Map> {
+fn deliver(watch: &mut MonotonicRead, generation: u64, incoming: Option<Map>) -> Option<Map> {
     let incoming = incoming.map(|map| map.value());
     watch.deliver(generation, incoming, Now::read()).into_value().map(|value| Map::of(&value).clone())
 }

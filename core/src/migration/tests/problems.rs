@@ -101,7 +101,7 @@ fn refusing(bench: &mut Harness, stores: &mut Stores, refuses: Side) {
     let mut tasks = bench.tasks();
     while let Some((id, side, asked)) = tasks.pop() {
         let result = match &asked {
-            Task::Join { key, .. } | Task::Delete { key } if side == refuses => Err(StoreError::Refused {
+            Task::Merge { key, .. } | Task::Delete { key } if side == refuses => Err(StoreError::Refused {
                 store,
                 operation: "write",
                 key: key.to_string(),
@@ -248,7 +248,7 @@ fn a_key_that_alone_fails_with_status_500_is_named_and_does_not_delay_other_keys
         tasks.extend(bench.tasks());
         while let Some((id, side, asked)) = tasks.pop() {
             let result = match &asked {
-                Task::Join { key, .. } if failing && &**key == "bad" => {
+                Task::Merge { key, .. } if failing && &**key == "bad" => {
                     Err(StoreError::Unavailable { store: StoreKind::Consul, reason: "status 500".into() })
                 }
                 asked => Ok(stores.answer(side, asked, bench.now)),

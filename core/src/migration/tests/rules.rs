@@ -81,7 +81,7 @@ impl Harness {
     }
 
     pub(super) fn runtime(&mut self, runtime: RuntimeMulti) {
-        self.input(Input::Runtime(runtime));
+        self.input(Input::RuntimeLoaded(runtime));
     }
 
     pub(super) fn task_done(&mut self, id: TaskId, result: Result<TaskResult, StoreError>) {
@@ -116,7 +116,7 @@ impl Harness {
     /// Returns the ID, side and delta of the only task, which must be a join.
     fn join(&self) -> (TaskId, Side, Map) {
         match &self.tasks()[..] {
-            [(id, side, Task::Join { delta, .. })] => (*id, *side, Map::of(delta).clone()),
+            [(id, side, Task::Merge { delta, .. })] => (*id, *side, Map::of(delta).clone()),
             other => panic!("expected exactly one join: {other:?}"),
         }
     }

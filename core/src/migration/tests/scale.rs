@@ -27,7 +27,7 @@ fn copied(size: usize) {
     let mut most = 0;
     loop {
         for (id, side, task) in bench.tasks() {
-            let queue = if matches!(task, Task::Join { .. }) { &mut writes } else { &mut reads };
+            let queue = if matches!(task, Task::Merge { .. }) { &mut writes } else { &mut reads };
             queue.push_back((id, side, task));
         }
         let Some((id, side, task)) = reads.pop_front().or_else(|| writes.pop_front()) else { break };
@@ -38,7 +38,7 @@ fn copied(size: usize) {
                 TaskResult::Keys(keys.map(ToString::to_string).collect())
             }
             Task::Get { key } => TaskResult::Value(held.get(&key).cloned()),
-            Task::Join { key, delta } => {
+            Task::Merge { key, delta } => {
                 there.insert(key, delta);
                 TaskResult::Done
             }

@@ -43,7 +43,7 @@ fn serve(bench: &mut Harness, primary: &[(&str, u64)], secondary: &[(&str, u64)]
             Task::Get { key } => {
                 TaskResult::Value(held.iter().find(|(held, _)| *held == &*key).map(|(_, count)| entries(*count)))
             }
-            Task::Join { key, .. } => {
+            Task::Merge { key, .. } => {
                 // After the merge, the secondary holds the same value as the primary.
                 secondary.retain(|(held, _)| *held != &*key);
                 secondary.extend(primary.iter().filter(|(held, _)| *held == &*key));
@@ -161,7 +161,7 @@ fn write_rejected_as_too_large_stays_queued_and_is_reported_once() {
     bench.op(OpKind::Cas);
     bench.done(Side::A, Ok(OpEffect::Written(entries(7))));
     let refuse = |bench: &mut Harness| {
-        let (id, ..) = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::Join { .. })).unwrap();
+        let (id, ..) = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::Merge { .. })).unwrap();
         // The server is configured with a lower limit than the default.
         let error = StoreError::TooLarge { store: StoreKind::Consul, key: "ring".into(), size: 700, limit: 600 };
         bench.task_done(id, Err(error));
@@ -172,7 +172,7 @@ fn write_rejected_as_too_large_stays_queued_and_is_reported_once() {
     let mut joins = 0;
     for _ in 0..29 {
         bench.wait(secs(10));
-        joins += bench.tasks().iter().filter(|(.., task)| matches!(task, Task::Join { .. })).count();
+        joins += bench.tasks().iter().filter(|(.., task)| matches!(task, Task::Merge { .. })).count();
     }
     assert_eq!(joins, 0, "no repeated retries");
     assert_eq!(bench.core.outbox_len(), 1, "the write stays queued");
@@ -194,7 +194,7 @@ fn learned_size_limit_resets_after_a_larger_write_or_a_mirror_restart() {
     let refused = |bench: &mut Harness| {
         bench.op(OpKind::Cas);
         bench.done(Side::A, Ok(OpEffect::Written(entries(7))));
-        let (id, ..) = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::Join { .. })).unwrap();
+        let (id, ..) = bench.tasks().into_iter().find(|(.., task)| matches!(task, Task::Merge { .. })).unwrap();
         let error = StoreError::TooLarge { store: StoreKind::Consul, key: "ring".into(), size: 700, limit: 600 };
         bench.task_done(id, Err(error));
     };

@@ -201,7 +201,7 @@ impl Stores {
         let store = &mut self[side];
         match task {
             Task::List { .. } | Task::Get { .. } | Task::Exists { .. } => read(store, task, |value| value),
-            Task::Join { key, delta } | Task::Resend { key, delta, .. } => {
+            Task::Merge { key, delta } | Task::Resend { key, delta, .. } => {
                 let before = store.get(key).cloned();
                 let joined = match &before {
                     Some(value) => value.join(delta, now).unwrap().value,
@@ -224,7 +224,7 @@ impl Stores {
             }
             Task::Overwrite { key, overwrite } => {
                 match overwrite.edit(store.get(key), now) {
-                    Edit::Join(value) | Edit::Replace(Some(value)) => _ = store.insert(key.clone(), value),
+                    Edit::Merge(value) | Edit::Replace(Some(value)) => _ = store.insert(key.clone(), value),
                     Edit::Replace(None) => _ = store.remove(key),
                     Edit::Done | Edit::Outdated => {}
                 }

@@ -53,7 +53,7 @@ fn serve(bench: &mut Harness) -> Vec<Arc<str>> {
             Task::Get { .. } => TaskResult::Value(None),
             Task::Exists { .. } => TaskResult::Exists(side == Side::A),
             Task::Delete { .. } => TaskResult::Done,
-            Task::Join { key, .. } | Task::Restore { key, .. } => {
+            Task::Merge { key, .. } | Task::Restore { key, .. } => {
                 joined.push(key);
                 TaskResult::Done
             }
@@ -135,7 +135,7 @@ fn write_definitely_rejected_by_the_primary_is_not_mirrored_except_for_rings() {
         assert!(matches!(answer(&bench), Some(Err(_))), "{error}");
         assert_eq!(waiting(&bench), usize::from(appears), "{key}: {error}");
         assert_eq!(
-            bench.tasks().iter().any(|(_, _, task)| matches!(task, Task::Join { .. })),
+            bench.tasks().iter().any(|(_, _, task)| matches!(task, Task::Merge { .. })),
             appears,
             "{key}: {error}"
         );

@@ -46,7 +46,7 @@ proptest! {
         for overwrite in [overwrite.clone().by_tombstones(now), overwrite] {
             let result = match overwrite.edit(Some(&current), now) {
                 Edit::Done | Edit::Outdated => Some(current.clone()),
-                Edit::Join(delta) => Some(current.join(&delta, now).unwrap().value),
+                Edit::Merge(delta) => Some(current.join(&delta, now).unwrap().value),
                 Edit::Replace(value) => value,
             };
             prop_assert!(Difference::between(Some(&wanted), result.as_ref(), now).is_empty(), "{wanted:?} {result:?}");

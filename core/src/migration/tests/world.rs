@@ -278,7 +278,7 @@ impl World {
             SimEvent::Join(n) => self.join_gossip(n),
             SimEvent::Reload(n, life) => {
                 if self.nodes[n].life == life {
-                    self.input(n, Input::Runtime(self.nodes[n].file));
+                    self.input(n, Input::RuntimeLoaded(self.nodes[n].file));
                 }
             }
             SimEvent::Watch { node, generation, side, key, value } => {

@@ -50,7 +50,7 @@ impl Deliveries {
                 shared.durable.last_task = id.0;
                 let task = task_for(shared, side, key.clone(), work, now.mono.saturating_duration_since(since));
                 let is_value = match &task {
-                    Task::Join { delta, .. } => !is_membership(delta),
+                    Task::Merge { delta, .. } => !is_membership(delta),
                     task => !matches!(task, Task::Delete { .. }),
                 };
                 self.0.insert(id, (side, key, is_value));
@@ -106,7 +106,7 @@ fn task_for(shared: &mut Shared, side: Side, key: Arc<str>, work: Work, waited: 
     let is_new = waited < shared.config.retry_min / 2 && !shared.durable.outbox[side.index()].copies(&key);
     match work {
         Work::Delete(deletion) => deletion.task(key),
-        Work::Merge(delta) if is_membership(&delta) || is_new => Task::Join { key, delta },
+        Work::Merge(delta) if is_membership(&delta) || is_new => Task::Merge { key, delta },
         Work::Merge(delta) => {
             let is_old = !shared.config.tombstone_ttl.is_zero() && waited >= shared.config.tombstone_ttl;
             let is_needed = side == shared.durable.primary || shared.carry_over_to == Some(side);

@@ -19,7 +19,7 @@ pub(crate) async fn run(store: &dyn Store, key: &str, overwrite: &Overwrite, env
         match overwrite.edit(value.as_ref(), env.now()) {
             Edit::Done => return Ok(()),
             Edit::Outdated => return conflict(attempt),
-            Edit::Join(value) => return store.join(key, value).await.map(drop),
+            Edit::Merge(value) => return store.join(key, value).await.map(drop),
             Edit::Replace(value) => {
                 if store.replace(key, version.unwrap_or_default(), value).await? {
                     return Ok(());

@@ -19,7 +19,7 @@ pub(super) async fn run(task: Task, shared: &MirrorShared, side: Side) -> Result
 async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskResult, StoreError> {
     let store = &*shared.side(side);
     Ok(match task {
-        Task::Join { key, delta } => merge::send(shared, side, &key, delta, true).await?,
+        Task::Merge { key, delta } => merge::send(shared, side, &key, delta, true).await?,
         Task::Resend { key, delta, is_old, must_check } => {
             merge::resend(shared, side, &key, delta, is_old, must_check).await?
         }

@@ -159,7 +159,7 @@ impl Fleet {
         let spec = self.nodes[n].spec;
         let file = if spec.follows { self.file } else { RuntimeMulti::default() };
         match spec.kind {
-            Kind::Wired => self.input(n, Input::Runtime(file)),
+            Kind::Wired => self.input(n, Input::RuntimeLoaded(file)),
             Kind::GoWired => {
                 let process = self.process(n);
                 process.mirror = file.mirror_enabled == Some(true);

@@ -8,7 +8,7 @@ use rand::RngExt as _;
 use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, RING, Side, millis, read, secs};
 use crate::kv::{Mergeable as _, StoreError, StoreKind, Value};
 use crate::migration::{
-    Input, MultiConfig, MultiCore, Output, Peer, PeerKind, Task, TaskId, TaskResult, Verdict, View, WatchJoin,
+    Input, MonotonicWatch, MultiConfig, MultiCore, Output, Peer, PeerKind, Task, TaskId, TaskResult, Verdict, View,
 };
 use crate::ring::{self, Desc, RingOptions};
 use crate::swim::Mirroring;
@@ -20,7 +20,7 @@ pub(super) struct Wired {
     pub(super) core: MultiCore,
     view: View,
     tick_at: Option<Duration>,
-    join: WatchJoin,
+    join: MonotonicWatch,
     watch: StoreWatch,
     /// Whether the watch on the central store is missing changes, as after an etcd compaction.
     pub(super) blind: bool,
@@ -68,7 +68,7 @@ impl Fleet {
         };
         let core = MultiCore::new(config, self.now(n));
         let view = core.view();
-        let (join, watch) = (WatchJoin::new(view, RETENTION), StoreWatch::default());
+        let (join, watch) = (MonotonicWatch::new(view, RETENTION), StoreWatch::default());
         Wired { core, view, tick_at: None, join, watch, blind: false, shown: None }
     }
 
@@ -154,10 +154,10 @@ impl Fleet {
     fn perform(&mut self, n: usize, side: Side, task: Task) -> Result<TaskResult, StoreError> {
         let exists = self.stored(n, side).is_some();
         let gone = !exists && self.stored(n, side.other()).is_none() && self.reachable(n, side.other()).is_ok();
-        let before = self.stored(n, side).filter(|_| matches!(task, Task::Join { .. })).cloned().map(Value::new);
+        let before = self.stored(n, side).filter(|_| matches!(task, Task::Merge { .. })).cloned().map(Value::new);
         Ok(match task {
-            Task::Join { key, .. } if gone => return Err(StoreError::Absent { key: key.to_string() }),
-            Task::Join { delta, .. } | Task::Restore { value: delta, .. } => {
+            Task::Merge { key, .. } if gone => return Err(StoreError::Absent { key: key.to_string() }),
+            Task::Merge { delta, .. } | Task::Restore { value: delta, .. } => {
                 if side == Side::B {
                     self.merge_gossip(n, ring_of(&delta));
                 } else {

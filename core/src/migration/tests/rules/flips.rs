@@ -66,7 +66,7 @@ fn keys_deleted_by_other_nodes_are_not_carried_over() {
     let (mut bench, id) = surveying();
     bench.task_done(id, Ok(TaskResult::Keys(vec!["other".to_owned()])));
     assert_eq!(bench.view().primary, Side::B);
-    assert!(!bench.tasks().iter().any(|(_, _, task)| matches!(task, Task::Join { .. })), "{:?}", bench.tasks());
+    assert!(!bench.tasks().iter().any(|(_, _, task)| matches!(task, Task::Merge { .. })), "{:?}", bench.tasks());
     assert_eq!(Map::of(&bench.read(Some(delta("b"))).unwrap()), &map("b"));
 }
 

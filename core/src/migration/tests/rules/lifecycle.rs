@@ -72,7 +72,7 @@ fn intent_of_unknown_outcome_is_in_the_outbox_after_an_actor_restart() {
     bench.out.clear();
     bench.collect();
     let tasks = bench.tasks();
-    assert!(tasks.iter().any(|(_, side, task)| *side == Side::B && matches!(task, Task::Join { .. })), "{tasks:?}");
+    assert!(tasks.iter().any(|(_, side, task)| *side == Side::B && matches!(task, Task::Merge { .. })), "{tasks:?}");
     assert!(tasks.iter().any(|(_, _, task)| matches!(task, Task::List { .. })), "the backfill restarts");
     assert!(bench.view().mirror_enabled);
 }

@@ -48,11 +48,11 @@ fn bad_file(world: &mut World, n: usize, kind: u32) {
         1 if world.nodes[n].view.waiting_for_runtime => return,
         1 => {
             world.tally.fault("runtime file empty");
-            Input::Runtime(RuntimeMulti::default())
+            Input::RuntimeLoaded(RuntimeMulti::default())
         }
         _ => {
             world.tally.fault("runtime file names another store");
-            Input::Runtime(RuntimeMulti { primary: Some(Etcd), mirror_enabled: Some(false) })
+            Input::RuntimeLoaded(RuntimeMulti { primary: Some(Etcd), mirror_enabled: Some(false) })
         }
     };
     let before = world.nodes[n].core.view();

@@ -11,8 +11,8 @@ use super::{Call, Entry, Fault, Go, Map, RING, Side, SimEvent, World, millis};
 use crate::kv::{Mergeable as _, StoreKind};
 use crate::migration::tests::stores::Replica;
 use crate::migration::{
-    Input, MigrationEvent, MultiConfig, MultiCore, OpId, OpKind, Output, ParityReport, RuntimeMulti, Verdict, View,
-    WatchJoin,
+    Input, MigrationEvent, MonotonicWatch, MultiConfig, MultiCore, OpId, OpKind, Output, ParityReport, RuntimeMulti,
+    Verdict, View,
 };
 
 pub(crate) struct Node {
@@ -39,7 +39,7 @@ pub(crate) struct Node {
     /// The core's incarnation number. Results of requests from an earlier incarnation are discarded.
     pub(crate) life: u64,
     pub(super) ops: BTreeMap<OpId, User>,
-    pub(super) watch: BTreeMap<Arc<str>, WatchJoin>,
+    pub(super) watch: BTreeMap<Arc<str>, MonotonicWatch>,
     /// The last value that watchers on this node saw, per key.
     pub(super) seen: BTreeMap<Arc<str>, Map>,
     /// The last value that a one-off read returned, per key.
@@ -135,13 +135,13 @@ impl World {
         if self.nodes[n].go.is_some() {
             return self.go_runtime(n, runtime);
         }
-        self.input(n, Input::Runtime(runtime));
+        self.input(n, Input::RuntimeLoaded(runtime));
     }
 
     /// Removes the multi store's section from the node's runtime file.
     pub(crate) fn remove_runtime_section(&mut self, n: usize) {
         self.nodes[n].file = RuntimeMulti::default();
-        self.input(n, Input::Runtime(RuntimeMulti::default()));
+        self.input(n, Input::RuntimeLoaded(RuntimeMulti::default()));
     }
 
     pub(crate) fn runtime_all(&mut self, runtime: RuntimeMulti) {

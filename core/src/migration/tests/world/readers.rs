@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::{Entry, Input, Map, Side, SimEvent, View, WatchJoin, World, millis, secs};
+use super::{Entry, Input, Map, MonotonicWatch, Side, SimEvent, View, World, millis, secs};
 
 impl World {
     /// Makes a caller on node `n` watch the key, now and after each restart.
     pub(crate) fn watch(&mut self, n: usize, key: &str) {
         let key: Arc<str> = key.into();
         let view = self.nodes[n].view;
-        self.nodes[n].watch.insert(key.clone(), WatchJoin::new(view, secs(300)));
+        self.nodes[n].watch.insert(key.clone(), MonotonicWatch::new(view, secs(300)));
         let View { primary: side, generation, waiting_for_runtime, .. } = self.nodes[n].view;
         // The watch opens once the primary store is known.
         if !waiting_for_runtime {
