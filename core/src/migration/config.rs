@@ -16,11 +16,9 @@ use crate::ring::{Placement, RingOptions};
 #[derive(Clone, Debug)]
 pub struct MultiConfig {
     /// The store on side A. It is the primary until the runtime configuration selects the other store. Default: Consul.
-    pub primary: StoreKind,
+    pub primary: StoreName,
     /// The store on side B. Must differ from `primary`. Default: memberlist.
-    pub secondary: StoreKind,
-    /// The names of the custom stores for which `primary` and `secondary` hold placeholders. Default: none.
-    pub names: StoreNames,
+    pub secondary: StoreName,
     /// Whether writes are mirrored from startup. Default: false; the runtime configuration usually turns it on.
     pub mirror_enabled: bool,
     /// The timeout for three waits. Default: 2 s, which also applies if this is zero.
@@ -89,9 +87,8 @@ pub struct MultiConfig {
 impl Default for MultiConfig {
     fn default() -> Self {
         Self {
-            primary: StoreKind::Consul,
-            secondary: StoreKind::Memberlist,
-            names: StoreNames::default(),
+            primary: StoreKind::Consul.into(),
+            secondary: StoreKind::Memberlist.into(),
             mirror_enabled: false,
             mirror_timeout: DEFAULT_MIRROR_TIMEOUT,
             prefixes: vec![String::new()],
@@ -125,24 +122,23 @@ const DEFAULT_MIRROR_TIMEOUT: Duration = Duration::from_secs(2);
 impl MultiConfig {
     /// Returns the name of the store on `side`.
     #[must_use]
-    pub fn name(&self, side: Side) -> StoreName {
-        self.names.of(self.kind(side))
-    }
-
-    /// Returns the `StoreKind` that status types use for the store on `side`. For a custom store, this is a
-    /// placeholder.
-    #[must_use]
-    pub const fn kind(&self, side: Side) -> StoreKind {
+    pub const fn name(&self, side: Side) -> StoreName {
         match side {
             Side::A => self.primary,
             Side::B => self.secondary,
         }
     }
 
-    /// Returns the side that has this kind of store, if any.
+    /// Returns the table that translates the `StoreKind`s in released types.
     #[must_use]
-    pub fn side_of(&self, kind: StoreKind) -> Option<Side> {
-        [Side::A, Side::B].into_iter().find(|side| self.kind(*side) == kind)
+    pub fn names(&self) -> StoreNames {
+        StoreNames::new(&[self.primary, self.secondary])
+    }
+
+    /// Returns the `StoreKind` that released types hold for the store on `side`: a placeholder if the store is custom.
+    #[must_use]
+    pub fn kind(&self, side: Side) -> StoreKind {
+        self.names().reported_as(self.name(side)).unwrap_or(StoreKind::Multi)
     }
 
     /// Returns `mirror_timeout`, or its default if it is zero. In the configuration zero means "no limit", but the

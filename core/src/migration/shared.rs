@@ -121,7 +121,7 @@ impl Shared {
 
     /// Creates a gate whose reason names this node's stores.
     pub(super) fn gate(&self, name: &'static str, state: Result<String, Objection>) -> Gate {
-        Gate::new(name, state, self.config.names)
+        Gate::new(name, state, self.config.names())
     }
 
     /// Returns the `StoreKind` that status types use for the primary. For a custom store, this is a placeholder.
@@ -154,7 +154,6 @@ impl Shared {
         };
         View {
             primary: durable.primary,
-            primary_kind: self.primary_kind(),
             mirror_enabled: durable.mirror,
             generation: durable.generation,
             phase,

@@ -268,7 +268,7 @@ impl Mirror {
         self.log.write(&event);
         if let MigrationEvent::Flipped { from, to, took, .. } = &event {
             let [from, to] =
-                [from, to].map(|name| self.shared.config.names.reported_as(*name).unwrap_or_else(|| name.kind()));
+                [from, to].map(|name| self.shared.config.names().reported_as(*name).unwrap_or_else(|| name.kind()));
             self.shared.events.publish_unlogged(NodeEvent::Flipped { from, to, took: *took });
         }
         let (step, what) = (event.name(), event.to_string());

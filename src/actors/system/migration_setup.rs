@@ -48,15 +48,13 @@ pub(super) fn start_mirror(
     let defaults = MultiConfig::default();
     let timeouts = config.rings.iter().map(|ring| ring.heartbeat_timeout);
     let heartbeat_timeout = timeouts.min().unwrap_or(defaults.heartbeat_timeout);
-    let (primary, secondary) = config.kv.reported_pair();
-    let [one, other] = multi.names();
-    let record_key = config.kv.full_key(&format!("annulus-migration/{}.{}/record", one.min(other), one.max(other)));
+    let [primary, secondary] = multi.names();
+    let record_key = config.kv.full_key(&format!("annulus-migration/{}/record", multi.pair_name()));
     codecs.register_apart(&record_key, Arc::new(CborCodec::<Record>::new("annulus.migration.record")));
     let settings = MultiConfig {
         record_key: (!config.node.observer).then(|| record_key.into()),
         primary,
         secondary,
-        names: config.kv.store_names(),
         mirror_enabled: multi.mirror_enabled,
         mirror_timeout: multi.mirror_timeout,
         prefixes: codecs.prefixes(),

@@ -119,8 +119,7 @@ impl KvConfig {
     /// acknowledge the decisions. Any other node, including one of an earlier release, never acknowledges them and so
     /// blocks the migration.
     pub(crate) fn migration_scope(&self) -> Option<String> {
-        let [one, other] = self.multi.names();
-        (one.is_custom() || other.is_custom()).then(|| format!("{}.{}", one.min(other), one.max(other)))
+        self.multi.names().into_iter().any(StoreName::is_custom).then(|| self.multi.pair_name())
     }
 
     /// Returns `true` if one of the stores is gossip.
@@ -266,6 +265,12 @@ impl TwoStores {
     #[must_use]
     pub fn names(&self) -> [StoreName; 2] {
         [joined(self.primary, self.custom[0]), joined(self.secondary, self.custom[1])]
+    }
+
+    /// Returns both names in alphabetical order, such as `consul.memberlist`, for use in keys and file names.
+    pub(crate) fn pair_name(&self) -> String {
+        let [one, other] = self.names();
+        format!("{}.{}", one.min(other), one.max(other))
     }
 }
 

@@ -3,8 +3,8 @@
 use super::Swap;
 use crate::clock::Now;
 use crate::migration::config::RuntimeMulti;
+use crate::migration::config::side::Side;
 use crate::migration::core::MultiCore;
-
 use crate::migration::requests::job::Requester;
 use crate::migration::status::event::MigrationEvent;
 use crate::migration::write_path::unconfirmed;
@@ -14,12 +14,13 @@ impl MultiCore {
     /// Applies a runtime configuration. `is_held` means that the fleet is known to be waiting for the same flip.
     pub(super) fn runtime(&mut self, now: Now, runtime: RuntimeMulti, is_held: bool) {
         let config = &self.shared.config;
-        let wanted = match runtime.primary.map(|kind| (kind, config.side_of(kind))) {
+        let (a, b) = (config.primary, config.secondary);
+        let wanted = match runtime.primary.map(|kind| config.names().of(kind)) {
             None => None,
-            Some((_, Some(side))) => Some(side),
-            Some((kind, None)) => {
-                let [kind, a, b] = [kind, config.primary, config.secondary].map(|kind| config.names.of(kind));
-                let reason = format!("primary store {kind} is neither {a} nor {b}: nothing was changed");
+            Some(name) if name == a => Some(Side::A),
+            Some(name) if name == b => Some(Side::B),
+            Some(name) => {
+                let reason = format!("primary store {name} is neither {a} nor {b}: nothing was changed");
                 return self.shared.event(MigrationEvent::RuntimeRefused { reason });
             }
         };

@@ -94,11 +94,7 @@ impl Parity {
             Some(since) if since >= shared.grace() => {
                 Err(Objection::OwnersDiffer { store, primary, since_ms: millis(since), moved_ppm })
             }
-            _ => Ok(format!(
-                "{store} has all the data, {}",
-                would_move(moved_ppm),
-                store = shared.config.names.of(store)
-            )),
+            _ => Ok(format!("{} has all the data, {}", shared.config.names().of(store), would_move(moved_ppm))),
         }
     }
 

@@ -126,7 +126,7 @@ impl Fixture {
 
     fn switch(&mut self, primary: StoreKind, mirror: bool) {
         self.input(Input::RuntimeLoaded(RuntimeMulti { primary: Some(primary), mirror_enabled: Some(mirror) }));
-        assert_eq!(self.core.view().primary_kind, primary);
+        assert_eq!(self.core.shared.primary_name(), primary);
     }
 
     fn shown(&self) -> Vec<String> {

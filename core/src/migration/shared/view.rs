@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::kv::StoreKind;
 use crate::migration::config::side::Side;
 
 /// How a node currently uses its two stores, as reported in metrics and the API.
@@ -44,8 +43,6 @@ impl Phase {
 pub struct View {
     /// The side to read from.
     pub primary: Side,
-    /// The kind of the primary store.
-    pub primary_kind: StoreKind,
     /// Whether writes are mirrored to the secondary.
     pub mirror_enabled: bool,
     /// The number of flips so far.

@@ -21,7 +21,7 @@ impl MultiCore {
         let (durable, totals) = (&shared.durable, &shared.durable.totals);
         MigrationStatus {
             phase: view.phase,
-            primary: view.primary_kind,
+            primary: shared.primary_kind(),
             secondary: shared.other_kind(),
             mirror_enabled: view.mirror_enabled,
             generation: view.generation,

@@ -72,7 +72,7 @@ impl MultiCore {
             .sweep
             .undecided(&self.shared)
             .filter(|_| !self.restore.is_running())?
-            .describe(self.shared.config.names);
+            .describe(self.shared.config.names());
         Some(MigrationProblem {
             code: MigrationFault::ValuesDiffer,
             subject: self.shared.other_name().to_string(),
@@ -132,7 +132,7 @@ impl MultiCore {
             )
         });
         let unstorable = shared.keys_gate().map(|gate| gate.reason);
-        let too_large = self.sizes.too_large_for(shared).map(|objection| objection.describe(shared.config.names));
+        let too_large = self.sizes.too_large_for(shared).map(|objection| objection.describe(shared.config.names()));
         let lacks: Vec<_> = [waiting, too_large, unstorable].into_iter().flatten().collect();
         if lacks.is_empty() {
             return None;

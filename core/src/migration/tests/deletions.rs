@@ -60,8 +60,8 @@ impl Simulation {
     fn new(seed: u64, creates: bool) -> Self {
         let start = Now::read();
         let config = |n| MultiConfig {
-            primary: StoreKind::Consul,
-            secondary: StoreKind::Etcd,
+            primary: StoreKind::Consul.into(),
+            secondary: StoreKind::Etcd.into(),
             mirror_enabled: true,
             seed: seed.wrapping_add(n),
             ..MultiConfig::default()

@@ -229,7 +229,7 @@ fn require_parity_waits_for_heartbeats_but_not_for_gates_that_need_an_override()
 
 #[test]
 fn without_gossip_heartbeats_are_the_only_evidence() {
-    let mut scenario = Scenario::new(MultiConfig { secondary: StoreKind::Etcd, ..MultiConfig::default() });
+    let mut scenario = Scenario::new(MultiConfig { secondary: StoreKind::Etcd.into(), ..MultiConfig::default() });
     scenario.input(Input::Members(Vec::new()));
     assert_eq!(scenario.blocking(), "heartbeats unknown");
     scenario.run(15);
@@ -239,8 +239,12 @@ fn without_gossip_heartbeats_are_the_only_evidence() {
 #[test]
 fn mirrored_writes_replace_samples_of_a_server_and_still_reveal_a_stalled_instance() {
     let rings = [("ring".to_owned(), crate::ring::RingOptions::default())].into();
-    let config =
-        MultiConfig { secondary: StoreKind::Etcd, rings, parity_period: secs(100_000), ..MultiConfig::default() };
+    let config = MultiConfig {
+        secondary: StoreKind::Etcd.into(),
+        rings,
+        parity_period: secs(100_000),
+        ..MultiConfig::default()
+    };
     let mut scenario = Scenario::new(config);
     scenario.run(15);
     // Runs for a minute, optionally with a write by this node every second. Returns the reads of the secondary.
@@ -291,7 +295,7 @@ fn a_foreign_instance_blocks_steadily_although_it_is_usually_marked_as_left() {
 
 #[test]
 fn a_foreign_instance_expires_while_the_secondary_is_down() {
-    let mut scenario = Scenario::new(MultiConfig { secondary: StoreKind::Etcd, ..MultiConfig::default() });
+    let mut scenario = Scenario::new(MultiConfig { secondary: StoreKind::Etcd.into(), ..MultiConfig::default() });
     let is_reported = |scenario: &Scenario| {
         scenario.bench.core.problems(scenario.bench.now).iter().any(|one| one.code == MigrationFault::ForeignInstances)
     };
@@ -307,8 +311,12 @@ fn a_foreign_instance_expires_while_the_secondary_is_down() {
 #[test]
 fn a_slow_sample_does_not_replace_a_newer_one() {
     let rings = [("ring".to_owned(), crate::ring::RingOptions::default())].into();
-    let config =
-        MultiConfig { secondary: StoreKind::Etcd, rings, parity_period: secs(100_000), ..MultiConfig::default() };
+    let config = MultiConfig {
+        secondary: StoreKind::Etcd.into(),
+        rings,
+        parity_period: secs(100_000),
+        ..MultiConfig::default()
+    };
     let mut scenario = Scenario::new(config);
     scenario.run(15);
     scenario.bench.wait(secs(5));

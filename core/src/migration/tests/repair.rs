@@ -16,7 +16,7 @@ struct Pair {
 
 fn node(own: &str, now: Now) -> Harness {
     let (own, prefixes, record_key) = (own.to_owned(), vec!["k".to_owned()], Some("record".into()));
-    let config = MultiConfig { secondary: Etcd, own, prefixes, record_key, ..MultiConfig::default() };
+    let config = MultiConfig { secondary: Etcd.into(), own, prefixes, record_key, ..MultiConfig::default() };
     let mut node = Harness::comparing(config, now);
     node.runtime(mirror(true));
     node

@@ -16,7 +16,12 @@ fn sized() -> MultiConfig {
         assert_eq!(side, Side::B);
         Some(ValueSize { size: 100 * Map::of(value).0.len(), limit: 1000 })
     });
-    MultiConfig { primary: StoreKind::Etcd, secondary: StoreKind::Consul, sizer, ..MultiConfig::default() }
+    MultiConfig {
+        primary: StoreKind::Etcd.into(),
+        secondary: StoreKind::Consul.into(),
+        sizer,
+        ..MultiConfig::default()
+    }
 }
 
 fn entries(count: u64) -> Value {

@@ -16,7 +16,12 @@ const GOOD: &str = "values/a";
 fn config() -> MultiConfig {
     let keys =
         KeyCheck::new(|side, key| (side == Side::B && key.contains("//")).then(|| "it has an empty part".to_owned()));
-    MultiConfig { primary: StoreKind::Memberlist, secondary: StoreKind::Consul, keys, ..MultiConfig::default() }
+    MultiConfig {
+        primary: StoreKind::Memberlist.into(),
+        secondary: StoreKind::Consul.into(),
+        keys,
+        ..MultiConfig::default()
+    }
 }
 
 fn value() -> crate::kv::Value {
@@ -67,9 +72,10 @@ fn serve(bench: &mut Harness) -> Vec<Arc<str>> {
 
 #[test]
 fn a_key_that_one_store_cannot_hold_is_refused_before_anything_is_written() {
-    for configuration in
-        [config(), MultiConfig { primary: StoreKind::Consul, secondary: StoreKind::Memberlist, ..config() }]
-    {
+    for configuration in [
+        config(),
+        MultiConfig { primary: StoreKind::Consul.into(), secondary: StoreKind::Memberlist.into(), ..config() },
+    ] {
         let mut bench = Harness::with(configuration);
         for kind in [OpKind::Cas, OpKind::Join(value())] {
             op(&mut bench, BAD, kind);

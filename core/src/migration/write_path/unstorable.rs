@@ -80,7 +80,7 @@ impl Shared {
     pub(crate) fn describe_unstorable(&self, side: Side) -> Option<String> {
         let is_used = |key: &str| self.is_membership(key) || self.durable.unstorable_in_use.contains_key(key);
         let found = self.unstorable[side.index()].iter().filter(|(key, _)| is_used(key));
-        self.unstorable_objection(side, found.collect()).map(|objection| objection.describe(self.config.names))
+        self.unstorable_objection(side, found.collect()).map(|objection| objection.describe(self.config.names()))
     }
 
     /// Returns the `keys` gate, which exists only while it is closed.

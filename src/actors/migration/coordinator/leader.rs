@@ -61,7 +61,7 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
         shared.state.lock().confirm_lead().ok().filter(|(current, _)| *current == id)?;
         proposal = shared.state.lock().step((&id, &latest), &fleet, shared.env.instant())?;
         let (compared, status) = (compared.as_deref().map_err(String::as_str), shared.mirror.status.load_full());
-        proposal = proposal.compared(compared, &status.gates, shared.mirror.config.names)?;
+        proposal = proposal.compared(compared, &status.gates, shared.mirror.config.names())?;
     }
     match issue(&shared, proposal).await {
         Ok(chain) => Some(chain),

@@ -136,7 +136,7 @@ impl GuideShared {
     pub(super) async fn store_decisions(&self) {
         let chain = self.state.lock().chain().clone();
         let new =
-            chain.latest().filter(|_| !self.is_observer()).map(|(_, latest)| self.mirror.config.names.of(latest.to));
+            chain.latest().filter(|_| !self.is_observer()).map(|(_, latest)| self.mirror.config.names().of(latest.to));
         if let Some(store) = self.servers.iter().find(|store| Some(store.name()) == new) {
             let _ = tokio::time::timeout(STORE_TIMEOUT, store.join(&self.key, Value::new(chain))).await;
         }

@@ -141,7 +141,7 @@ impl Bench {
     async fn flip(&self, to: StoreKind) {
         let runtime = RuntimeMulti { primary: Some(to), mirror_enabled: None };
         self.mirror.send(RuntimeReloaded(Ok(runtime))).await.unwrap();
-        self.shared.views.subscribe().wait_for(|view| view.primary_kind == to).await.unwrap();
+        self.shared.views.subscribe().wait_for(|view| self.shared.config.name(view.primary) == to).await.unwrap();
     }
 
     /// Starts a compare-and-swap and cancels its caller once the request has reached Consul.

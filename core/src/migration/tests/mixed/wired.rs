@@ -54,7 +54,7 @@ fn ring_of(value: &Value) -> &Desc {
 impl Fleet {
     pub(super) fn wire(&mut self, n: usize) -> Wired {
         let config = MultiConfig {
-            primary: self.central_kind,
+            primary: self.central_kind.into(),
             wait_for_runtime: true,
             own: self.nodes[n].id.to_string(),
             joins: self.nodes[n].spec.joins.then(|| RING.to_owned()).into_iter().collect(),

@@ -155,7 +155,7 @@ pub(super) fn migration_survives_a_consul_index_reset() {
 #[test]
 pub(super) fn etcd_compacts_while_it_is_watched() {
     let all = seeds("etcd compacts while it is watched", |seed| {
-        let etcd = MultiConfig { primary: Etcd, ..config() };
+        let etcd = MultiConfig { primary: Etcd.into(), ..config() };
         let mut world = fleet_with(seed, 3, FAULT.get(), &etcd, secs(5));
         moves(&mut world, 6000);
         // The times, in seconds, at which a node's watches start missing changes. The seed selects how many of them are
