@@ -81,7 +81,7 @@ pub(crate) use self::gates::peers::{Match, match_instances};
 pub use self::gates::peers::{Peer, PeerKind};
 pub use self::gates::table as gate_table;
 pub use self::gates::verdict::{Blocker, FlipVerdict, minor_version, verdict_of};
-pub use self::message::{Input, OpEffect, OpId, OpKind, Output, Task, TaskId, TaskResult, Verdict};
+pub use self::message::{Input, OpEffect, OpId, OpKind, OpOutcome, Output, Task, TaskId, TaskResult};
 pub use self::parity::comparison::{ParityReport, ValueParity};
 pub use self::read::catch_up::CatchUp;
 pub use self::read::{MonotonicRead, MonotonicWatch, Read};

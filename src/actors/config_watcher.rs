@@ -53,6 +53,8 @@ pub(crate) struct ConfigShared {
     pub(crate) period: Duration,
     pub(crate) loader: Mutex<RuntimeLoader>,
     pub(crate) view: ArcSwap<RuntimeView>,
+    /// See `RuntimeLoader::content_hash`. Readers must not wait for the loader, which is locked during file I/O.
+    pub(crate) content_hash: Mutex<Option<String>>,
     pub(crate) events: EventHub,
     /// Receives the runtime configuration, if the node has two stores.
     pub(crate) mirror: Option<Recipient<RuntimeReloaded>>,
@@ -261,6 +263,7 @@ async fn poll_files(shared: Arc<ConfigShared>) -> Option<PollResult> {
     let reading = env.spawn_blocking(move || {
         let mut loader = shared.loader.lock();
         let poll = loader.poll();
+        *shared.content_hash.lock() = loader.content_hash();
         let cache = shared.cache.as_deref().filter(|_| shared.view.load().hash.is_empty());
         let cached_config = cache
             .filter(|_| matches!(poll, Poll::Failed(_)))

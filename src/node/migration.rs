@@ -233,10 +233,7 @@ impl Node {
             self.live_instances()
         };
         let mut gates = status.gates.clone();
-        // The loader is locked during file I/O. Without this gate, the verdict uses the stricter `runtime_config_hash`.
-        if let Some(hash) =
-            self.system.runtime_config.as_ref().and_then(|shared| shared.loader.try_lock()?.content_hash())
-        {
+        if let Some(hash) = self.system.runtime_config.as_ref().and_then(|shared| shared.content_hash.lock().clone()) {
             let reason = format!("loaded content {hash}");
             gates.push(Gate { name: RUNTIME.into(), open: true, reason, objection: None, warning: None });
         }

@@ -16,6 +16,7 @@ use std::process::ExitCode;
 use annulus::http::types::{GuidedMove, Migration, Progress, RestoreBegun, ShadowStatus};
 use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
 use annulus::migration::{Fields, Heartbeats, Ids, RingParity, Sides};
+use annulus_core::migration::gate_table;
 use clap::Subcommand;
 use reqwest::Method;
 
@@ -300,7 +301,12 @@ fn parity_summary(status: &MigrationStatus) -> String {
             )
         }
     };
-    state + &error.unwrap_or_default()
+    // The gate also knows whether the stores may have changed since that comparison.
+    let gate =
+        status.gates.iter().find(|gate| gate.name == gate_table::PARITY && !gate.open && status.parity.is_some());
+    gate.map(|gate| format!("gate {}; last result: ", gate.state())).unwrap_or_default()
+        + &state
+        + &error.unwrap_or_default()
 }
 
 fn percent(share: f64) -> String {
@@ -337,6 +343,7 @@ fn parity(parity: &ApiResponse<Parity>) -> String {
         (false, _) => "DIFFERENT",
     };
     let mut rows = Rows::new("verdict", verdict);
+    rows.add("scope", "the data only, including writes in flight; `annulus migrate preflight` judges a flip");
     rows.add("primary", parity.store_name(report.primary));
     rows.add("secondary", parity.store_name(report.secondary));
     let (owners, replicas) = (percent(report.ownership_delta), percent(report.replica_set_delta));

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use annulus::config::{StoreKind, StoreName, parse_duration};
 use annulus::http::types::{MemberState, MembershipStatus, Summary};
+use annulus_core::migration::gate_table::blocks_flip;
 use clap::Args;
 use serde::Serialize;
 
@@ -79,7 +80,9 @@ impl Condition {
             },
             Self::FlipSafe => match &node.preflight {
                 None => Some("the node has no second store to flip to".to_owned()),
-                Some(preflight) => preflight.gates.iter().find(|gate| !gate.open).map(|gate| gate.reason.clone()),
+                Some(preflight) => {
+                    preflight.gates.iter().find(|gate| blocks_flip(gate)).map(|gate| gate.reason.clone())
+                }
             },
             Self::Primary(wanted) => {
                 let primary =

@@ -166,7 +166,7 @@ pub enum Input {
 
 /// The outcome of an operation for its caller.
 #[derive(Clone, Debug)]
-pub enum Verdict {
+pub enum OpOutcome {
     /// The operation succeeded. The caller gets the result of the last attempt.
     Done,
     /// The operation failed with this error.
@@ -271,7 +271,7 @@ pub enum Output {
         /// The operation's ID.
         id: OpId,
         /// The outcome.
-        verdict: Verdict,
+        verdict: OpOutcome,
     },
     /// Run a background task, limiting each attempt to the mirror timeout.
     Task {

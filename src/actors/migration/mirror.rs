@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, Supervised, WrapFuture};
 use annulus_core::kv::{CasOutcome, StoreError, Value};
 use annulus_core::migration::{
-    Input, MigrationEvent, MultiConfig, MultiCore, OpId, OpKind, Output, Side, Task, TaskId, Verdict,
+    Input, MigrationEvent, MultiConfig, MultiCore, OpId, OpKind, OpOutcome, Output, Side, Task, TaskId,
 };
 use tokio::sync::oneshot;
 
@@ -247,11 +247,11 @@ impl Mirror {
         self.set_run(id, run, ctx);
     }
 
-    fn reply(&mut self, id: OpId, verdict: Verdict) {
+    fn reply(&mut self, id: OpId, verdict: OpOutcome) {
         let Some(pending) = self.pending.remove(&id) else { return };
         let answer = match verdict {
-            Verdict::Done => pending.last.unwrap_or(Ok(CasOutcome::Unchanged)),
-            Verdict::Failed(error) => Err(error),
+            OpOutcome::Done => pending.last.unwrap_or(Ok(CasOutcome::Unchanged)),
+            OpOutcome::Failed(error) => Err(error),
         };
         let _ = pending.reply.send(answer);
     }

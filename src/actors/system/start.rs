@@ -314,6 +314,7 @@ fn start_config_watcher(
         names: config.kv.store_names(),
         cache: (!config.node.data_dir.is_empty()).then(|| PathBuf::from(&config.node.data_dir)),
         unsaved: AtomicBool::new(false),
+        content_hash: Mutex::default(),
         readings: AtomicU64::new(0),
     });
     let watcher = spawner.spawn("config-watcher", ConfigWatcher::new(shared.clone()));

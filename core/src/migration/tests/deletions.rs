@@ -123,7 +123,7 @@ impl Simulation {
                 Output::Reply { id, verdict } => {
                     self.unanswered.remove(&id);
                     let (n, key, want) = self.ops[&id].clone();
-                    if !matches!(verdict, Verdict::Done) && !self.lost.contains(&id) {
+                    if !matches!(verdict, OpOutcome::Done) && !self.lost.contains(&id) {
                         self.push(secs(1), SimEvent::Do(Box::new(move |moves| moves.user(n, &key, want))));
                     }
                 }

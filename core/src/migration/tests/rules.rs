@@ -124,7 +124,7 @@ impl Harness {
     /// Returns whether the operation succeeded, or `None` if the core has not replied.
     fn reply(&self) -> Option<bool> {
         self.out.iter().find_map(|output| match output {
-            Output::Reply { verdict, .. } => Some(matches!(verdict, Verdict::Done)),
+            Output::Reply { verdict, .. } => Some(matches!(verdict, OpOutcome::Done)),
             _ => None,
         })
     }

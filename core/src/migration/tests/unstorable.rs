@@ -34,8 +34,8 @@ fn op(bench: &mut Harness, key: &str, kind: OpKind) {
 
 fn answer(bench: &Harness) -> Option<Result<(), StoreError>> {
     bench.out.iter().find_map(|output| match output {
-        Output::Reply { verdict: Verdict::Done, .. } => Some(Ok(())),
-        Output::Reply { verdict: Verdict::Failed(error), .. } => Some(Err(error.clone())),
+        Output::Reply { verdict: OpOutcome::Done, .. } => Some(Ok(())),
+        Output::Reply { verdict: OpOutcome::Failed(error), .. } => Some(Err(error.clone())),
         _ => None,
     })
 }

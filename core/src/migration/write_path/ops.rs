@@ -10,7 +10,7 @@ use super::unconfirmed;
 use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::config::side::Side;
-use crate::migration::message::{OpEffect, OpId, OpKind, Output, Verdict};
+use crate::migration::message::{OpEffect, OpId, OpKind, OpOutcome, Output};
 use crate::migration::shared::durable::Intent;
 use crate::migration::shared::{Shared, Signal};
 use crate::migration::values::is_membership;
@@ -78,7 +78,7 @@ impl Ops {
             && !shared.config.rings.contains_key(&*key)
             && let Some(error) = shared.unstorable_error(&key)
         {
-            return self.reply(shared, id, Verdict::Failed(error));
+            return self.reply(shared, id, OpOutcome::Failed(error));
         }
         self.0.insert(id, Op { key, kind, state: State::Held });
         if !shared.holds_ops() {
@@ -126,7 +126,7 @@ impl Ops {
 
     /// Fails an operation because the multi store is closed.
     pub(crate) fn refuse(&mut self, shared: &mut Shared, id: OpId) {
-        self.reply(shared, id, Verdict::Failed(StoreError::Closed(StoreKind::Multi)));
+        self.reply(shared, id, OpOutcome::Failed(StoreError::Closed(StoreKind::Multi)));
     }
 
     pub(crate) fn fail_held(&mut self, shared: &mut Shared) {
@@ -145,7 +145,7 @@ impl Ops {
         self.0.iter().filter(|(_, op)| matches!(op.state, State::Held)).map(|(id, _)| *id).collect()
     }
 
-    fn reply(&mut self, shared: &mut Shared, id: OpId, verdict: Verdict) {
+    fn reply(&mut self, shared: &mut Shared, id: OpId, verdict: OpOutcome) {
         self.0.remove(&id);
         take_intent(shared, id);
         shared.effects.push_back(Output::Reply { id, verdict });
@@ -224,13 +224,13 @@ impl Ops {
                     Some(_) => shared.signal(Signal::Recheck(key)),
                     None => {}
                 }
-                self.reply(shared, id, Verdict::Done);
+                self.reply(shared, id, OpOutcome::Done);
             }
-            Ok(OpEffect::Read) => self.reply(shared, id, Verdict::Done),
+            Ok(OpEffect::Read) => self.reply(shared, id, OpOutcome::Done),
             Err(error) if at_primary && shared.durable.mirror => {
                 self.failed_at_primary(shared, id, (key, kind), intent, error, now);
             }
-            Err(error) => self.reply(shared, id, Verdict::Failed(error)),
+            Err(error) => self.reply(shared, id, OpOutcome::Failed(error)),
         }
     }
 
@@ -240,7 +240,7 @@ impl Ops {
         let other = side.other();
         let left_behind = side != shared.durable.primary && shared.policy.carries_over();
         if !left_behind && !shared.mirrors_to(other) {
-            return self.reply(shared, id, Verdict::Done);
+            return self.reply(shared, id, OpOutcome::Done);
         }
         let deletes = matches!(change, Work::Delete(_));
         let position = match change {
@@ -252,7 +252,7 @@ impl Ops {
         let unstorable = deletes && shared.config.keys.refusal(other, key).is_some();
         match self.0.get_mut(&id) {
             Some(op) if left_behind && !unstorable => op.state = State::Merging { wrote: side, into: other, position },
-            _ => self.reply(shared, id, Verdict::Done),
+            _ => self.reply(shared, id, OpOutcome::Done),
         }
     }
 
@@ -268,7 +268,7 @@ impl Ops {
         now: Now,
     ) {
         if !shared.policy.mirrors_unacknowledged() {
-            return self.reply(shared, id, Verdict::Failed(error));
+            return self.reply(shared, id, OpOutcome::Failed(error));
         }
         let (primary, other) = (shared.durable.primary, shared.other());
         let (had_intent, deletes) = (intent.is_some(), matches!(kind, OpKind::Delete));
@@ -300,7 +300,7 @@ impl Ops {
             }
             _ => {}
         }
-        self.reply(shared, id, Verdict::Failed(error));
+        self.reply(shared, id, OpOutcome::Failed(error));
     }
 
     /// Handles the delta from running a CAS callback on the last known value after the primary failed.
@@ -316,7 +316,7 @@ impl Ops {
             // Send it to the side that did not fail, even if a flip has made that side primary.
             shared.enqueue(failed.other(), &key, &delta, Reason::Owed, now);
         }
-        self.reply(shared, id, Verdict::Failed(error));
+        self.reply(shared, id, OpOutcome::Failed(error));
     }
 
     /// Replies to the operations that waited for delivery of `key` to `side` up to position `up_to`.
@@ -335,7 +335,7 @@ impl Ops {
         for id in waiting.map(|(id, _)| *id).collect::<Vec<_>>() {
             // If the delivery failed, return its error. The write is then in the old primary and the outbox, but is not
             // yet visible in the new primary.
-            self.reply(shared, id, error.cloned().map_or(Verdict::Done, Verdict::Failed));
+            self.reply(shared, id, error.cloned().map_or(OpOutcome::Done, OpOutcome::Failed));
         }
     }
 
@@ -352,7 +352,7 @@ impl Ops {
             }
         }
         for id in answered {
-            self.reply(shared, id, Verdict::Done);
+            self.reply(shared, id, OpOutcome::Done);
         }
     }
 
@@ -392,7 +392,7 @@ impl Ops {
                 let error =
                     StoreError::timeout(shared.primary_name(), shared.config.request_timeout() * BEHIND_TIMEOUTS);
                 self.dropped(shared, id, now);
-                self.reply(shared, id, Verdict::Failed(error));
+                self.reply(shared, id, OpOutcome::Failed(error));
             }
         }
     }

@@ -8,7 +8,7 @@ use rand::RngExt as _;
 use super::{Fleet, HEARTBEAT_TIMEOUT, Kind, RING, Side, millis, read, secs};
 use crate::kv::{Mergeable as _, StoreError, StoreKind, Value};
 use crate::migration::{
-    Input, MonotonicWatch, MultiConfig, MultiCore, Output, Peer, PeerKind, Task, TaskId, TaskResult, Verdict, View,
+    Input, MonotonicWatch, MultiConfig, MultiCore, OpOutcome, Output, Peer, PeerKind, Task, TaskId, TaskResult, View,
 };
 use crate::ring::{self, Desc, RingOptions};
 use crate::swim::Mirroring;
@@ -107,8 +107,8 @@ impl Fleet {
                     let delta = self.edit(n, id, base).and_then(|ring| ring.delta(base, now)).map(Value::new);
                     self.wired(n).core.handle(now, Input::OpOnCachedDone { id, delta });
                 }
-                Output::Reply { id, verdict: Verdict::Done } => self.reply(n, id, Ok(())),
-                Output::Reply { id, verdict: Verdict::Failed(error) } => self.reply(n, id, Err(error.to_string())),
+                Output::Reply { id, verdict: OpOutcome::Done } => self.reply(n, id, Ok(())),
+                Output::Reply { id, verdict: OpOutcome::Failed(error) } => self.reply(n, id, Err(error.to_string())),
                 Output::Task { id, side, task } => {
                     let delay = self.delay(1..20);
                     self.in_process(n, delay, move |fleet| fleet.run_task(n, id, side, task));

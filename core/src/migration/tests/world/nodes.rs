@@ -11,8 +11,8 @@ use super::{Call, Entry, Fault, Go, Map, RING, Side, SimEvent, World, millis};
 use crate::kv::{Mergeable as _, StoreKind};
 use crate::migration::tests::stores::Replica;
 use crate::migration::{
-    Input, MigrationEvent, MonotonicWatch, MultiConfig, MultiCore, OpId, OpKind, Output, ParityReport, RuntimeMulti,
-    Verdict, View,
+    Input, MigrationEvent, MonotonicWatch, MultiConfig, MultiCore, OpId, OpKind, OpOutcome, Output, ParityReport,
+    RuntimeMulti, View,
 };
 
 pub(crate) struct Node {
@@ -236,7 +236,7 @@ impl World {
         match input {
             Input::Op { id, .. } => self.run_op(n, id, Side::B),
             Input::OpDone { id, result, .. } => {
-                let verdict = result.map_or_else(Verdict::Failed, |_| Verdict::Done);
+                let verdict = result.map_or_else(OpOutcome::Failed, |_| OpOutcome::Done);
                 self.answered(n, id, &verdict);
             }
             _ => {}
@@ -318,13 +318,13 @@ impl World {
         }
     }
 
-    fn answered(&mut self, n: usize, id: OpId, verdict: &Verdict) {
+    fn answered(&mut self, n: usize, id: OpId, verdict: &OpOutcome) {
         let Some(op) = self.nodes[n].ops.remove(&id) else {
             return self.violations.push(format!("node {n}: {id:?} was answered twice"));
         };
         match verdict {
-            Verdict::Failed(_) => self.nodes[n].failed += 1,
-            Verdict::Done => {
+            OpOutcome::Failed(_) => self.nodes[n].failed += 1,
+            OpOutcome::Done => {
                 self.nodes[n].acked += 1;
                 if let UserOp::Delete = op.want {
                     self.acked.remove(&op.key);
