@@ -17,6 +17,7 @@ use annulus::http::types::{GuidedMove, Migration, Progress, RestoreBegun, Shadow
 use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
 use annulus::migration::{Fields, Heartbeats, Ids, RingParity, Sides};
 use annulus_core::migration::gate_table;
+use annulus_core::wording::percent;
 use clap::Subcommand;
 use reqwest::Method;
 
@@ -307,10 +308,6 @@ fn parity_summary(status: &MigrationStatus) -> String {
     gate.map(|gate| format!("gate {}; last result: ", gate.state())).unwrap_or_default()
         + &state
         + &error.unwrap_or_default()
-}
-
-fn percent(share: f64) -> String {
-    format!("{:.2} %", 100.0 * share)
 }
 
 /// The response of the parity route.
