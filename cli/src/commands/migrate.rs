@@ -18,6 +18,7 @@ use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityRepo
 use annulus::migration::{Fields, Heartbeats, Ids, RingParity, Sides};
 use annulus_core::migration::gate_table;
 use annulus_core::wording::percent;
+use annulus_core::wording::{and_more, percent, rounded_millis};
 use clap::Subcommand;
 use reqwest::Method;
 
@@ -240,12 +241,12 @@ fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &ApiRespons
         rows.add("shadow lookups", format!("{ring}: {compared} compared, {mismatched} mismatched"));
     }
     if let Some(PendingFlip { to, since_ms, reason }) = &status.pending_flip {
-        rows.add("pending flip", format!("to {}, for {}: {reason}", answer.store_name(*to), millis(*since_ms)));
+        rows.add("pending flip", format!("to {}, for {}: {reason}", answer.store_name(*to), rounded_millis(*since_ms)));
     }
     if let Some(restore) = &status.restore {
         let progress = format!("{} of {} of {secondary}", restore.joined, count(restore.keys, "key"));
         let holds = if restore.holds { "; reads and writes wait for the restore" } else { "" };
-        rows.add("restore", format!("{progress}, for {}{holds}", millis(restore.since_ms)));
+        rows.add("restore", format!("{progress}, for {}{holds}", rounded_millis(restore.since_ms)));
         if let Some(error) = &restore.last_error {
             rows.add("restore error", error);
         }
@@ -298,7 +299,7 @@ fn parity_summary(status: &MigrationStatus) -> String {
             format!(
                 "{state}, {} would move in a flip, compared {} ago",
                 percent(parity.ownership_delta),
-                millis(parity.age_ms)
+                rounded_millis(parity.age_ms)
             )
         }
     };
@@ -397,6 +398,6 @@ fn format_sides(sides: Sides<usize>) -> String {
 
 /// Formats a count and its ids as `3: a, b, c`, or `0`.
 fn ids(Ids { count, ids }: &Ids) -> String {
-    let more = if *count > ids.len() { ", …" } else { "" };
+    let more = and_more(count.saturating_sub(ids.len()));
     if *count == 0 { "0".to_owned() } else { format!("{count}: {}{more}", ids.join(", ")) }
 }

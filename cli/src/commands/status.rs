@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulus::ProblemCode;
 use annulus::http::types::{Fleet, Health, Problem, Verdict};
-use annulus_core::ring::health::verdict::rounded_duration;
+use annulus_core::wording::rounded_duration;
 
 use crate::client::{ApiResponse, NodeArgs};
 use crate::output::table::{Highlight, Table, View};

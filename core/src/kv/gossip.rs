@@ -30,8 +30,8 @@
 //! ```
 
 mod compact;
+mod digests;
 mod duplicates;
-mod fingerprints;
 mod history;
 mod liveness;
 mod merge;
@@ -52,8 +52,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use self::compact::ComparisonSchedule;
+use self::digests::Digests;
 use self::duplicates::DuplicateFilter;
-use self::fingerprints::Fingerprints;
 use self::history::Direction;
 pub use self::history::{MessageWay, RecordedMessage, RecordedMessages};
 use self::merge::Merged;
@@ -78,7 +78,7 @@ pub struct GossipStore {
     codecs: Arc<Codecs>,
     contents: Contents,
     stats: GossipStats,
-    prints: Fingerprints,
+    digests: Digests,
     comparison: ComparisonSchedule,
     /// Recently merged broadcasts, for skipping duplicates.
     duplicates: DuplicateFilter,
@@ -106,7 +106,7 @@ impl GossipStore {
             codecs,
             contents,
             stats,
-            prints: Fingerprints::default(),
+            digests: Digests::default(),
             comparison,
             duplicates: DuplicateFilter::default(),
             full_encoding_needed: true,
@@ -115,7 +115,7 @@ impl GossipStore {
         let known: Vec<_> =
             store.contents.lock().entries.iter().map(|(key, stored)| (key.clone(), stored.clone())).collect();
         for (key, stored) in known {
-            store.prints.record_write(&key, &stored.codec, &stored.value, stored.liveness.deleted);
+            store.digests.record_write(&key, &stored.codec, &stored.value, stored.liveness.deleted);
         }
         store
     }

@@ -164,19 +164,19 @@ impl GossipStore {
         self.comparison.schedule_next(now.mono);
         let stale = {
             let state = self.contents.lock();
-            self.prints.stalest(|key| state.entries.get(key), now.unix_secs(), MAX_STALE_HEARTBEATS)
+            self.digests.stalest(|key| state.entries.get(key), now.unix_secs(), MAX_STALE_HEARTBEATS)
         };
         let Some(from) = self.config.node.clone() else { return };
-        let message = Compact { from, body: CompactMessage::Compare { sum: self.prints.sum, stale } }.encode();
+        let message = Compact { from, body: CompactMessage::Compare { sum: self.digests.sum, stale } }.encode();
         self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
     }
 
     /// Computes the digests of the values that changed. Returns `false` if the work exceeds the budget for one step.
     fn update_digests(&mut self) -> bool {
         let mut room = MAX_DIGEST_BYTES;
-        while let Some(key) = self.prints.next_changed() {
+        while let Some(key) = self.digests.next_changed() {
             let Some(stored) = self.lookup(&key).filter(|stored| !stored.liveness.deleted) else {
-                self.prints.whole(&key, None);
+                self.digests.whole(&key, None);
                 continue;
             };
             // Exclude tombstones, because nodes expire them at different times.
@@ -192,7 +192,7 @@ impl GossipStore {
             // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
             // Earlier versions do not know the cutoff, so their digests would never match one that includes it.
             let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { stored.liveness.cutoff };
-            self.prints.whole(&key, digest.map(|digest| digest.wrapping_add_signed(cutoff)));
+            self.digests.whole(&key, digest.map(|digest| digest.wrapping_add_signed(cutoff)));
             match room.checked_sub(size) {
                 Some(left) => room = left,
                 None => return false,
@@ -210,7 +210,7 @@ impl GossipStore {
         if !self.update_digests() {
             return;
         }
-        if sum == self.prints.sum {
+        if sum == self.digests.sum {
             self.stats.compared_equal += 1;
             self.comparison.asked.clear();
         } else {
@@ -221,7 +221,7 @@ impl GossipStore {
     }
 
     fn send_sketch(&mut self, to: &NodeName, symbols: usize) {
-        let sketch = self.prints.sketch(symbols);
+        let sketch = self.digests.sketch(symbols);
         self.send_compact(to, CompactMessage::Sketch(sketch.symbols().to_vec()));
     }
 
@@ -229,14 +229,14 @@ impl GossipStore {
         if theirs.len() < FIRST_SYMBOLS || theirs.len() > MAX_SYMBOLS || !self.update_digests() {
             return;
         }
-        match self.prints.sketch(theirs.len()).differences(theirs) {
+        match self.digests.sketch(theirs.len()).differences(theirs) {
             Some((annulus_only, only_theirs)) => {
                 self.send_entries(now, from, &annulus_only, false);
                 self.request_entries(now, from, only_theirs);
             }
             // The sketch was too small, so request a larger one. Stop growing at twice as many symbols as there are
             // entries, which is enough to resolve every difference.
-            None if theirs.len() * 4 <= MAX_SYMBOLS && theirs.len() < 2 * self.prints.len().max(FIRST_SYMBOLS) => {
+            None if theirs.len() * 4 <= MAX_SYMBOLS && theirs.len() < 2 * self.digests.len().max(FIRST_SYMBOLS) => {
                 self.send_compact(from, CompactMessage::RequestSketch((theirs.len() * 4) as u32));
             }
             None => self.request_push_pull(),
@@ -254,7 +254,7 @@ impl GossipStore {
     fn newer_heartbeats(&self, beats: &[Beat]) -> Vec<Beat> {
         let mut fresher = Vec::new();
         for (key, beats) in self.by_key(beats).0 {
-            let Some((stored, roll)) = self.lookup(&key).zip(self.prints.roll(&key)) else { continue };
+            let Some((stored, roll)) = self.lookup(&key).zip(self.digests.roll(&key)) else { continue };
             let names: Vec<Arc<str>> = beats.iter().map(|(name, _)| name.clone()).collect();
             let Some(part) = roll.part(&stored.value, &names) else { continue };
             fresher.extend(roll.timestamps(&part).into_iter().filter(|ours| {
@@ -265,7 +265,7 @@ impl GossipStore {
     }
 
     fn names(&self, digest: u64, key: &str, name: &str) -> bool {
-        let source = self.prints.source(digest);
+        let source = self.digests.source(digest);
         source.is_some_and(|source| *source.key == *key && source.entry.as_deref() == Some(name))
     }
 
@@ -273,7 +273,7 @@ impl GossipStore {
     fn by_key(&self, beats: &[Beat]) -> (TimestampsByKey, Vec<u64>) {
         let (mut keys, mut unknown) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for Beat { digest, timestamp: date } in beats {
-            match self.prints.source(*digest) {
+            match self.digests.source(*digest) {
                 Some(source) => {
                     let Some(name) = &source.entry else { continue };
                     match keys.get_mut(&source.key) {
@@ -282,7 +282,7 @@ impl GossipStore {
                     }
                 }
                 // The sender has an outdated version of the entry.
-                None if self.prints.former(*digest).is_some() => {}
+                None if self.digests.former(*digest).is_some() => {}
                 None => unknown.push(*digest),
             }
         }
@@ -291,11 +291,11 @@ impl GossipStore {
 
     /// Applies the heartbeats that are newer than the stored ones. Returns the digests that match no local entry.
     fn apply_heartbeats(&mut self, now: Now, mut beats: Vec<Beat>) -> Vec<u64> {
-        beats.retain(|beat| !self.prints.duplicates.has(beat));
+        beats.retain(|beat| !self.digests.duplicates.has(beat));
         let (keys, unknown) = self.by_key(&beats);
         for (key, beats) in keys {
             let Some(stored) = self.lookup(&key).filter(|stored| !stored.liveness.deleted) else { continue };
-            let change = self.prints.roll(&key).and_then(|roll| roll.change(&stored.value, &beats));
+            let change = self.digests.roll(&key).and_then(|roll| roll.change(&stored.value, &beats));
             let Some(change) = change else { continue };
             let (codec, liveness, version) = (stored.codec.clone(), stored.liveness, stored.version);
             let admitted = self.admitted(now, &key, &codec, change, liveness, Some(&stored));
@@ -324,7 +324,7 @@ impl GossipStore {
     fn send_entries(&mut self, now: Now, to: &NodeName, digests: &[u64], is_answer: bool) {
         let mut keys = BTreeMap::<Arc<str>, Vec<Arc<str>>>::new();
         for digest in digests {
-            let Some(source) = self.prints.source(*digest).or_else(|| self.prints.former(*digest)) else { continue };
+            let Some(source) = self.digests.source(*digest).or_else(|| self.digests.former(*digest)) else { continue };
             keys.entry(source.key.clone()).or_default().extend(source.entry.clone());
         }
         let parts = keys.into_iter().filter_map(|(key, names)| self.part(&key, &names)).collect();
@@ -334,7 +334,7 @@ impl GossipStore {
     /// Encodes the named entries of a value, or the whole value if it has no per-entry digests.
     fn part(&self, key: &str, names: &[Arc<str>]) -> Option<Bytes> {
         let stored = self.lookup(key)?;
-        let value = match self.prints.roll(key).filter(|_| !stored.liveness.deleted) {
+        let value = match self.digests.roll(key).filter(|_| !stored.liveness.deleted) {
             Some(roll) => roll.part(&stored.value, names)?,
             None => stored.value.clone(),
         };
@@ -370,7 +370,7 @@ impl GossipStore {
 
     fn newer_than(&self, theirs: &ExtendedPair) -> Option<Bytes> {
         let stored = self.lookup(&theirs.key)?;
-        let Some(roll) = self.prints.roll(&theirs.key).filter(|_| !stored.liveness.deleted) else {
+        let Some(roll) = self.digests.roll(&theirs.key).filter(|_| !stored.liveness.deleted) else {
             let ours = self.encoded(&theirs.key.as_str().into(), &stored)?;
             return (ExtendedPair::from_bytes(ours.clone()).ok()? != *theirs).then_some(ours);
         };

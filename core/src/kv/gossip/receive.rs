@@ -58,7 +58,7 @@ impl GossipStore {
         self.merge_pair(now, ExtendedPair::from_bytes(message), Origin::Remote, MessageWay::Broadcast);
         // Do not mark a refused update as a duplicate, because it may be accepted next time.
         if self.contents.lock().last_version != version && self.stats.entries_refused == refused {
-            self.duplicates.record(mark, self.prints.len());
+            self.duplicates.record(mark, self.digests.len());
         }
     }
 

@@ -37,7 +37,7 @@ impl GossipStore {
         if std::mem::replace(&mut self.merging_peers, peers) != peers {
             let state = self.contents.lock();
             let recreated = state.entries.iter().filter(|(_, stored)| stored.liveness.cutoff > 0);
-            recreated.for_each(|(key, _)| self.prints.invalidate(key));
+            recreated.for_each(|(key, _)| self.digests.invalidate(key));
         }
     }
 

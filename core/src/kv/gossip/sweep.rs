@@ -56,7 +56,7 @@ impl GossipStore {
                 let _purged = state.purge(&key);
                 state.stats = self.stats;
                 drop(state);
-                self.prints.forget(&key);
+                self.digests.forget(&key);
                 continue;
             }
             let to_purge = stored.liveness.deleted && !self.config.obsolete_timeout.is_zero();

@@ -113,7 +113,7 @@ impl GossipStore {
         origin: Origin,
     ) -> Result<u64, CommitError> {
         let Merged { value, change } = merged;
-        let beats = self.prints.beats(key, &change).filter(|_| !next.liveness.deleted);
+        let beats = self.digests.beats(key, &change).filter(|_| !next.liveness.deleted);
         // A change that has only heartbeats is sent in the compact encoding. Skip the full encoding unless a member
         // needs it.
         let in_short = beats.is_some() && !self.full_encoding_needed;
@@ -152,12 +152,12 @@ impl GossipStore {
             true => (MessageWay::Heartbeats, change.content()),
             false => (MessageWay::Broadcast, content.clone()),
         });
-        let retires = self.prints.record_write(key, &next.codec, &next.value, next.liveness.deleted);
+        let retires = self.digests.record_write(key, &next.codec, &next.value, next.liveness.deleted);
         if beats.is_none() && self.config.node.is_some() {
             self.comparison.schedule_early(now.mono);
         }
-        let (beats, entries) = (beats.unwrap_or_default(), self.prints.len());
-        beats.iter().for_each(|beat| self.prints.duplicates.record(*beat, entries));
+        let (beats, entries) = (beats.unwrap_or_default(), self.digests.len());
+        beats.iter().for_each(|beat| self.digests.duplicates.record(*beat, entries));
 
         // Declared first, so that the old value's `Drop` (application code) runs after the lock is released.
         #[allow(clippy::needless_late_init, reason = "the place of a declaration decides when it is dropped")]

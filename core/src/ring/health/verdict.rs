@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Now;
 use crate::ring::{Heartbeat, InstanceState, MemberVerdict, Operation, Placement, RingInstance, Snapshot};
-pub use crate::wording::rounded_duration;
 
 /// Maximum entries in [`RingVerdict::dead`].
 const MAX_LISTED_DEAD: usize = 100;

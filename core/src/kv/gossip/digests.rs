@@ -26,7 +26,7 @@ pub(super) struct Source {
 }
 
 /// See the [module](self).
-pub(super) struct Fingerprints {
+pub(super) struct Digests {
     /// The sum of all digests. Equal on nodes with equal state.
     pub(super) sum: u64,
     pub(super) duplicates: DuplicateFilter,
@@ -41,7 +41,7 @@ pub(super) struct Fingerprints {
     changed: BTreeSet<Arc<str>>,
 }
 
-impl Default for Fingerprints {
+impl Default for Digests {
     fn default() -> Self {
         Self {
             sum: 0,
@@ -57,7 +57,7 @@ impl Default for Fingerprints {
     }
 }
 
-impl Fingerprints {
+impl Digests {
     /// Returns the change as heartbeats, if it contains nothing else.
     pub(super) fn beats(&self, key: &str, change: &Value) -> Option<Vec<Beat>> {
         self.roll(key)?.beats(change)
