@@ -35,7 +35,8 @@ impl ShardingBuilder {
     /// Joins the table, and runs one actix actor for each shard that this node gets.
     ///
     /// `load` creates the actor, and requests wait until it has finished. If it fails, or the actor stops or panics, the
-    /// shard starts again after a second. The actors run on the calling thread.
+    /// shard starts again after a second. Repeated failures to load lengthen that delay to 30 s. The actors run on the
+    /// calling thread.
     ///
     /// # Errors
     /// As [`ShardingBuilder::start`].

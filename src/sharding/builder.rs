@@ -99,7 +99,8 @@ impl ShardingBuilder {
     /// Requests do not wait for the task to load its state. Use [`ShardingBuilder::start_with`] if they must.
     ///
     /// The task should wait for [`OwnedShard::stopping`], save its state and return. If it ends earlier or panics, it
-    /// starts again after a second. Shards begin to arrive about a second after this call; see [`ShardRouter::settled`].
+    /// starts again after a second. Shards begin to arrive about a second after this call, or after five if the node is
+    /// alone in gossip and has no leases; see [`ShardRouter::settled`].
     ///
     /// # Errors
     /// Returns [`ShardingError`] if a setting is invalid or conflicts with the other instances.
@@ -117,7 +118,7 @@ impl ShardingBuilder {
     /// handle, such as the sender of a channel, and the shard's task.
     ///
     /// Requests wait until `load` has finished, and then get the handle from [`Sharding::local`]. If `load` fails, the
-    /// shard starts again after a second.
+    /// shard starts again after a second, and then at growing intervals of up to 30 s.
     ///
     /// # Errors
     /// As [`ShardingBuilder::start`].

@@ -1,4 +1,7 @@
-//! The state that each participant publishes. This is a wire format: add only fields with a default.
+//! The state that each participant publishes. This is a wire format.
+//!
+//! Do not add fields to [`Claim`]. Older nodes drop unknown fields when they relay a claim, so their boards would never
+//! equal those of newer nodes. Add a [`Note`] instead.
 
 use std::time::Duration;
 
@@ -32,11 +35,11 @@ pub struct Claim {
     /// The participant's view of the membership. `None` while it is still waiting to learn of other participants.
     pub(super) view: Option<View>,
     /// Whether the participant is waiting for shards and its peers agree on `view`. If so, it can start those shards as
-    /// soon as they are released. Unused with leases, which need no agreement.
+    /// soon as they are released. With leases, the peers need not agree.
     pub(super) ready: bool,
     /// The shards that the participant runs or is stopping, in order.
     pub(super) held: Vec<Held>,
-    /// The shards whose last run on this participant ended without an orderly stop, in order.
+    /// The shards whose last run on this participant ended without an orderly stop, in order, and then its [`Note`]s.
     pub(super) unclean: Vec<u32>,
     pub(super) session: Option<Session>,
     /// The sum of the epochs in the latest lease table that the participant accepted. A new process uses it to detect
@@ -46,6 +49,25 @@ pub struct Claim {
     pub(super) revoked: Vec<u64>,
 }
 
+/// A fact about a participant. It travels in [`Claim::unclean`] as a number above all shards, which nodes that do not
+/// know it relay and ignore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u32)]
+pub(super) enum Note {
+    /// With leases, the participant hands a shard over as soon as its target is ready, whatever the others' views.
+    Pairwise = 1 << 16,
+    /// The participant's previous process crashed a short time ago.
+    Recovering,
+    /// The participant's latest attempts to load shards have all failed.
+    Failing,
+}
+
+impl Claim {
+    pub(super) fn has(&self, note: Note) -> bool {
+        self.unclean.binary_search(&(note as u32)).is_ok()
+    }
+}
+
 /// A participant's view of the live participants and their weights.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct View {
@@ -53,6 +75,13 @@ pub(super) struct View {
     /// agreement when the membership returns to an earlier state.
     pub(super) term: u64,
     pub(super) digest: u64,
+}
+
+impl View {
+    /// Returns `true` if two views differ at most in their terms.
+    pub(super) fn same_members(one: Option<Self>, other: Option<Self>) -> bool {
+        one.map(|view| view.digest) == other.map(|view| view.digest)
+    }
 }
 
 /// A shard that a participant runs. Encoded as an array, because a claim can hold thousands.

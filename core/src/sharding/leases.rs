@@ -10,6 +10,7 @@
 
 mod record;
 mod session;
+mod sweep;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -18,6 +19,7 @@ use std::time::Duration;
 use self::record::{Content, LeaseTable, SessionRecord};
 pub use self::record::{Lane, Operation, Record, Request, Response};
 use self::session::Own;
+use self::sweep::Sweep;
 use self::watch::Watch;
 use super::claim::Session;
 use super::placement::mix;
@@ -25,6 +27,9 @@ use super::rules::{Rule, Rules};
 
 /// The maximum interval between reads of a watched session or of the table.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest delay before a write of the table is retried after a conflict.
+const MAX_CONFLICT_DELAY: Duration = Duration::from_secs(1);
 
 /// The state that the caller wants to reach.
 #[derive(Debug, Default)]
@@ -34,7 +39,9 @@ pub(super) struct Goal {
     /// The shards that are running or stopping. All others are released.
     pub(super) keep: BTreeSet<u32>,
     /// Sessions to watch, in addition to the owners of the shards to start.
-    pub(super) watch: BTreeSet<Session>,
+    pub(super) neighbours: BTreeSet<Session>,
+    /// The sessions of all live peers, by id.
+    pub(super) live: BTreeMap<u64, Session>,
     /// The highest epoch sum that a live peer has published. A stored table with a lower sum is outdated.
     pub(super) floor: u64,
     /// Whether to renew the session. `false` if this node is not taking part yet, or the application is unresponsive.
@@ -48,8 +55,8 @@ pub(super) struct Goal {
 pub(super) enum LeaseEvent {
     /// The shard may start with this epoch, if the session is still valid.
     Granted { shard: u32, epoch: u64, session: Session },
-    /// The session was revoked and its shards are free.
-    Revoked(Session),
+    /// The session with this id was revoked, and its shards are free.
+    Revoked(u64),
 }
 
 /// The stage of a read-modify-write of the table.
@@ -68,6 +75,7 @@ enum Transaction {
     Writing {
         table: LeaseTable,
         grants: Vec<LeaseEvent>,
+        sent: Duration,
     },
 }
 
@@ -77,10 +85,15 @@ pub(super) struct Leases {
     instance: String,
     lease: Duration,
     pub(super) rules: Rules,
+    /// The ids of this process's sessions count up from `seed` to `last_id`.
+    seed: u64,
     last_id: u64,
     own: Option<Own>,
     create_at: Duration,
-    watches: BTreeMap<Session, Watch>,
+    watches: BTreeMap<u64, Watch>,
+    sweep: Sweep,
+    /// Whether the store has shown an open session of an earlier process of this instance.
+    pub(super) found_predecessor: bool,
     /// The latest table that was read or written.
     table: LeaseTable,
     transaction: Transaction,
@@ -98,8 +111,10 @@ pub(super) struct Leases {
     pub(super) checked: bool,
     /// The reason why the stored table cannot be used.
     pub(super) refusal: Option<String>,
-    /// The last error of a session request and of a table request. Each is cleared when a later request succeeds.
-    errors: [Option<String>; 2],
+    /// The last error since the session was written. A read does not clear it, because a full store still serves reads.
+    session_error: Option<String>,
+    /// The last error since a read-modify-write of the table was completed.
+    table_error: Option<String>,
     pub(super) requests: VecDeque<Request>,
     pub(super) events: VecDeque<LeaseEvent>,
 }
@@ -111,10 +126,13 @@ impl Leases {
             instance: instance.to_owned(),
             lease,
             rules: Rules::default(),
+            seed,
             last_id: seed,
             own: None,
             create_at: Duration::ZERO,
             watches: BTreeMap::new(),
+            sweep: Sweep::default(),
+            found_predecessor: false,
             table: LeaseTable::empty(shards),
             transaction: Transaction::Idle,
             dirty: true,
@@ -125,7 +143,8 @@ impl Leases {
             cleanups: 0,
             checked: false,
             refusal: None,
-            errors: [None, None],
+            session_error: None,
+            table_error: None,
             requests: VecDeque::new(),
             events: VecDeque::new(),
         }
@@ -157,7 +176,7 @@ impl Leases {
     }
 
     pub(super) fn error(&self) -> Option<&str> {
-        self.errors.iter().flatten().next().map(String::as_str)
+        self.session_error.as_deref().or(self.table_error.as_deref())
     }
 
     /// Stops renewing the session. Peers revoke it after one lease, and this node creates a new one.
@@ -172,17 +191,16 @@ impl Leases {
 
     /// Records a response. Call [`Leases::step`] afterwards.
     pub(super) fn on_response(&mut self, now: Duration, lane: Lane, response: Response) {
-        if matches!(lane, Lane::Own(_) | Lane::Table) {
-            self.errors[usize::from(lane == Lane::Table)] = match &response {
-                Response::Failed(reason) => Some(reason.clone()),
-                _ => None,
-            };
+        match (lane, &response) {
+            (Lane::Own(_), Response::Failed(reason)) => self.session_error = Some(reason.clone()),
+            (Lane::Table, Response::Failed(reason)) => self.table_error = Some(reason.clone()),
+            _ => {}
         }
         match lane {
             Lane::Table => self.on_table_response(now, response),
             Lane::Own(id) => self.on_session_response(now, id, response),
             Lane::Watch(id) => self.on_watch_response(now, id, response),
-            Lane::Cleanup(_) => self.cleanups = self.cleanups.saturating_sub(1),
+            Lane::Cleanup(_) | Lane::Sessions => self.on_sweep_response(now, lane, response),
         }
     }
 
@@ -191,21 +209,26 @@ impl Leases {
     pub(super) fn step(&mut self, now: Duration, goal: &Goal) {
         self.step_table(now, goal);
         self.step_session(now, goal);
-        let own = self.own.as_ref().map(|own| own.session);
-        let owners = goal.acquire.iter().filter_map(|shard| *self.table.owners.get(*shard as usize)?);
-        let wanted: BTreeSet<_> =
-            owners.chain(goal.watch.iter().copied()).filter(|session| Some(*session) != own).collect();
-        self.step_watches(now, &wanted);
+        self.step_sweep(now, goal);
+        self.step_watches(now, goal);
     }
 
     /// Returns the next time after `now` at which a request may be due or the lease ends.
     pub(super) fn next_deadline(&self, now: Duration) -> Option<Duration> {
         let own = self.own.iter().flat_map(|own| [Some(own.next), own.valid_until]).flatten();
-        let watches = self.watches.values().map(|watch| watch.next);
+        let watches = self.watches.values().map(|watch| watch.next).chain(self.sweep.due);
         own.chain(watches).chain([self.create_at, self.retry_at, self.poll_at]).filter(|at| *at > now).min()
     }
 
-    fn poll_interval(&self) -> Duration {
+    fn own_id(&self) -> Option<u64> {
+        self.own.as_ref().map(|own| own.session.id)
+    }
+
+    const fn has_created(&self, session: u64) -> bool {
+        session.wrapping_sub(self.seed) <= self.last_id.wrapping_sub(self.seed)
+    }
+
+    pub(super) fn poll_interval(&self) -> Duration {
         (self.lease / 4).min(MAX_POLL_INTERVAL)
     }
 
@@ -232,7 +255,7 @@ impl Leases {
         self.transaction == Transaction::Idle && !self.dirty && self.owned().next().is_none()
     }
 
-    fn is_revoked(&self, session: Session) -> bool {
+    fn is_revoked(&self, session: u64) -> bool {
         self.watches.get(&session).is_some_and(|watch| watch.revoked)
     }
 
@@ -260,7 +283,7 @@ impl Leases {
         let (mut table, mut grants) = (self.table.clone(), Vec::new());
         for (shard, owner) in (0..).zip(&mut table.owners) {
             let released = self.owns(shard) && !goal.keep.contains(&shard);
-            if released || owner.is_some_and(|owner| self.is_revoked(owner)) {
+            if released || owner.is_some_and(|owner| self.is_revoked(owner.id)) {
                 *owner = None;
             }
         }
@@ -279,7 +302,7 @@ impl Leases {
             return self.finish_transaction();
         }
         self.send(Lane::Table, Operation::Write { record: Record(Content::Table(table.clone())), expected: version });
-        self.transaction = Transaction::Writing { table, grants };
+        self.transaction = Transaction::Writing { table, grants, sent: now };
     }
 
     fn on_table_response(&mut self, now: Duration, response: Response) {
@@ -291,18 +314,17 @@ impl Leases {
             (Transaction::Reading { floor }, Response::Absent) => {
                 self.accept_table(now, LeaseTable::empty(self.table.epochs.len() as u32), None, floor);
             }
-            (Transaction::Writing { table, grants }, Response::Written(_)) => {
+            (Transaction::Writing { table, grants, .. }, Response::Written(_)) => {
                 self.table = table;
                 self.events.extend(grants);
                 self.finish_transaction();
             }
-            (_, Response::Conflict) => {
-                // Keep the random retry delay short. One of the competing nodes succeeds in each round, and shards stay
-                // paused until the last node has succeeded. The delay starts at zero and doubles only with every second
-                // conflict, up to 1 s.
-                let window = 1 << (self.conflicts / 2).min(10);
-                let delay = mix(self.last_id ^ now.as_nanos() as u64) % window;
-                (self.dirty, self.retry_at) = (true, now + Duration::from_millis(delay));
+            (Transaction::Writing { sent, .. }, Response::Conflict) => {
+                // Each attempt transfers the whole table twice, and only one of the competing nodes succeeds. Spread
+                // their retries over a time that doubles with each conflict, starting at the duration of an attempt.
+                let window = (now.saturating_sub(sent) * (2 << self.conflicts.min(10))).min(MAX_CONFLICT_DELAY);
+                let thousandths = (mix(self.last_id ^ now.as_nanos() as u64) % 1000) as u32;
+                (self.dirty, self.retry_at) = (true, now + window * thousandths / 1000);
                 self.conflicts = self.conflicts.saturating_add(1);
             }
             (transaction, _) => {
@@ -348,11 +370,11 @@ impl Leases {
 
     /// Deletes the revoked sessions that no longer own any shard.
     fn finish_transaction(&mut self) {
-        (self.transaction, self.conflicts) = (Transaction::Idle, 0);
-        let is_done = |session: &Session| self.is_revoked(*session) && !self.table.owners.contains(&Some(*session));
+        (self.transaction, self.conflicts, self.table_error) = (Transaction::Idle, 0, None);
+        let is_done = |id: &u64| self.is_revoked(*id) && self.table.owners.iter().flatten().all(|one| one.id != *id);
         for session in self.watches.keys().copied().filter(is_done).collect::<Vec<_>>() {
             self.watches.remove(&session);
-            self.send(Lane::Cleanup(session.id), Operation::Delete);
+            self.send(Lane::Cleanup(session), Operation::Delete);
             self.events.push_back(LeaseEvent::Revoked(session));
         }
     }

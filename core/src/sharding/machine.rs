@@ -14,15 +14,18 @@ mod handoff;
 mod message;
 mod publish;
 mod report;
+mod standby;
+mod turns;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use self::handoff::Slot;
 pub use self::message::{Input, Origin, Output, ShardingEvent, StopReason, Summary};
 use self::publish::Publisher;
-use super::claim::{Claim, Session, View};
+use self::standby::Standby;
+use super::claim::{Claim, Note, Session, View};
 use super::leases::Leases;
 use super::placement::{hash_name, mix, place};
 use super::roster::{Agreement, Roster};
@@ -33,6 +36,10 @@ use super::table::{Peer, ShardTable};
 /// How long a node waits before starting shards, after publishing its first claim and after a process pause. Nodes that
 /// start at the same time learn of each other during this wait.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// How long a node without leases waits instead if it knows no other member. If it is its peers' seed and has just
+/// restarted, they find it within this time.
+const LONE_SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// The interval at which timeouts are checked while shards are moving. `IDLE_TICK` applies otherwise.
 const BUSY_TICK: Duration = Duration::from_millis(100);
@@ -95,6 +102,12 @@ pub struct ShardMachine {
     roster: Roster,
     leases: Option<Leases>,
     publisher: Publisher,
+    standby: Standby,
+    /// When this node may stop the shards that move to each peer under the current view.
+    turns: BTreeMap<Arc<str>, Duration>,
+    /// Whether the table has leases and all live peers have published [`Note::Pairwise`]. Only the two sides of a
+    /// handoff then need to publish their views.
+    pairwise: bool,
     slots: Vec<Slot>,
     table: Arc<ShardTable>,
     view: Option<View>,
@@ -128,6 +141,9 @@ impl ShardMachine {
             roster: Roster::default(),
             leases: config.lease.map(leases),
             publisher: Publisher::default(),
+            standby: Standby::default(),
+            turns: BTreeMap::new(),
+            pairwise: false,
             slots: (0..config.shards).map(|_| Slot::default()).collect(),
             table: Arc::new(ShardTable::empty(config.shards)),
             view: None,
@@ -173,11 +189,8 @@ impl ShardMachine {
                 }
             }
             Input::Stopped { shard, clean } => self.on_stopped(now, shard, clean),
-            Input::Serving(shard) => {
-                if let Some(run) = self.slots.get_mut(shard as usize).and_then(|slot| slot.run.as_mut()) {
-                    run.serving_since = Some(now);
-                }
-            }
+            Input::Serving(shard) => self.on_serving(now, shard),
+            Input::Failed(shard, error) => self.on_failed(now, shard, error),
             Input::Alive => self.alive_at = now,
             Input::Drain(draining) => self.draining = draining,
             Input::Leave => _ = self.leaving_since.get_or_insert(now),
@@ -193,7 +206,8 @@ impl ShardMachine {
         self.roster.evaluate(now, own, self.config.handoff_timeout, |claim| self.config.is_compatible(claim));
         self.update_stage(now);
         self.update_minority();
-        self.update_view();
+        self.update_standby(now);
+        self.update_view(now);
         self.update_agreement(now);
         for shard in self.read_claims() {
             self.lose(now, shard);
@@ -219,7 +233,8 @@ impl ShardMachine {
         }
         let is_busy = self.takes_part() && (self.agreement != Agreement::Full || self.is_moving());
         let tick = self.now + if is_busy { BUSY_TICK } else { IDLE_TICK };
-        leases.and_then(|leases| leases.next_deadline(self.now)).map_or(tick, |deadline| deadline.min(tick))
+        let turns = self.turns.values().copied().filter(|at| *at > self.now);
+        turns.chain(leases.and_then(|leases| leases.next_deadline(self.now))).fold(tick, Duration::min)
     }
 
     const fn takes_part(&self) -> bool {
@@ -236,6 +251,7 @@ impl ShardMachine {
             || self.leaving_since.is_some()
             || (self.minority && self.config.stop_in_minority)
             || (self.leases.is_some() && self.session().is_none())
+            || self.is_on_standby()
             || self.is_stuck();
         self.config.weight.filter(|_| !declines).unwrap_or(0)
     }
@@ -276,12 +292,15 @@ impl ShardMachine {
         });
         let is_eligible = self.config.weight.is_some() && self.board_loaded && self.roster.ring.joined;
         let settle_time = if self.rules.has(Rule::Settle) { SETTLE_TIME } else { Duration::ZERO };
+        let may_be_found =
+            self.leases.is_none() && self.roster.ring.alone && now + SETTLE_TIME <= self.began + LONE_SETTLE_TIME;
         self.stage = match self.stage {
             Stage::Waiting if is_eligible && self.conflict.is_none() && self.leaving_since.is_none() => {
                 Stage::Settling(None)
             }
             Stage::Settling(_) if must_yield => Stage::Waiting,
             Stage::Settling(None) if self.echo().is_some_and(|echo| !echo.left) => Stage::Settling(Some(now)),
+            Stage::Settling(Some(_)) if may_be_found => Stage::Settling(Some(now)),
             Stage::Settling(Some(since)) if now >= since + settle_time => Stage::Active,
             stage => stage,
         };
@@ -296,7 +315,7 @@ impl ShardMachine {
     }
 
     /// Recomputes the view, and the placement if the view has changed.
-    fn update_view(&mut self) {
+    fn update_view(&mut self, now: Duration) {
         let mut live: Vec<(&Peer, u64, u32)> =
             self.roster.live().map(|member| (&member.peer, member.claim.incarnation, member.claim.weight)).collect();
         if self.takes_part() && !self.session().is_some_and(|session| self.roster.revoked.contains(&session.id)) {
@@ -318,22 +337,36 @@ impl ShardMachine {
         for (slot, target) in self.slots.iter_mut().zip(place(&self.config.name, self.config.shards, &weights)) {
             slot.target = target.map(|index| live[index].0.clone());
         }
-        let awaits_lease = |slot: &Slot| slot.waiting_since.is_some() && slot.run.is_none();
-        if let Some(leases) = self.leases.as_mut().filter(|_| self.slots.iter().any(awaits_lease)) {
+        self.turns.clear();
+        // Any change may have left a session behind. The first participant looks for those, unless it may crash again.
+        let own = (self.is_recovering(), &self.config.own.id);
+        let is_first =
+            self.takes_part() && self.roster.live().all(|one| own < (one.claim.has(Note::Recovering), &one.peer.id));
+        let Some(leases) = &mut self.leases else { return };
+        if is_first {
+            leases.sweep_by(now + leases.poll_interval());
+        }
+        if self.slots.iter().any(|slot| slot.waiting_since.is_some() && slot.run.is_none() && slot.holder.is_none()) {
             leases.refresh();
         }
     }
 
     fn update_agreement(&mut self, now: Duration) {
         self.agreement = Agreement::Pending;
+        self.pairwise = self.leases.is_some() && self.roster.live().all(|member| member.claim.has(Note::Pairwise));
         if !self.board_available || self.publisher.error.is_some() {
             // This node cannot read or publish claims, so it cannot see whether peers agree. Restart the peers'
             // deadlines for agreeing on the view.
             return self.restart_deadlines();
         }
         let Some(view) = self.view.filter(|_| self.stage == Stage::Active) else { return };
-        let agreement = self.roster.agreement(now, view, self.config.agreement_timeout());
-        if self.echo().is_some_and(|echo| echo.view == self.view) {
+        let pairwise = self.pairwise;
+        let agrees = |claim: &Claim| match pairwise {
+            true => claim.view.is_some() || claim.weight == 0,
+            false => claim.view == Some(view),
+        };
+        let agreement = self.roster.agreement(now, agrees, self.config.agreement_timeout());
+        if self.echo().is_some_and(agrees) {
             self.agreement = agreement;
         }
         if self.agreement == Agreement::Full && !self.minority {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::claim::{Board, Claim, Session, View};
+use super::claim::{Board, Claim, Note, Session};
 use super::table::Peer;
 
 /// A participant republishes its claim each time it has sent this many ring heartbeats.
@@ -19,7 +19,7 @@ const STALE_BEATS: u32 = 6;
 const RETENTION: Duration = Duration::from_secs(600);
 
 /// The number of sessions that each participant watches for expiry.
-const WATCHED_SESSIONS: usize = 2;
+pub(super) const WATCHED_SESSIONS: usize = 2;
 
 /// The facts about a ring that sharding depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +28,8 @@ pub struct RingView {
     pub instances: BTreeMap<Arc<str>, Pulse>,
     /// Whether this node has joined the cluster and its instance is ACTIVE.
     pub joined: bool,
+    /// Whether the ring is in gossip and this node knows no other member. Peers may exist that have yet to find it.
+    pub alone: bool,
     /// Whether this node's instance is read-only.
     pub read_only: bool,
 }
@@ -52,6 +54,8 @@ pub(super) struct Member {
     pub(super) present: bool,
     /// The number of heartbeats since the claim last changed.
     pub(super) beats: u32,
+    /// Whether this node has seen the member's process recover from a crash.
+    pub(super) restarted: bool,
     changed_at: Duration,
     /// Set when a live member is declared dead. Only a new claim revives it, because its instance may return without
     /// running the table.
@@ -91,7 +95,8 @@ impl Roster {
                 self.members.remove(id);
                 continue;
             };
-            let known = self.members.get(id).filter(|known| known.claim.incarnation == claim.incarnation);
+            let previous = self.members.get(id);
+            let known = previous.filter(|known| known.claim.incarnation == claim.incarnation);
             if known.is_some_and(|known| known.claim.sequence >= claim.sequence) {
                 continue;
             }
@@ -101,11 +106,13 @@ impl Roster {
                 live: false,
                 present: false,
                 beats: 0,
+                restarted: claim.has(Note::Recovering) || known.is_some_and(|known| known.restarted),
                 changed_at: now,
                 declared_dead: false,
                 stale: false,
                 gone_since: None,
-                disagrees_since: known.filter(|known| known.claim.view == claim.view).and_then(|m| m.disagrees_since),
+                // A restart does not extend the deadline, or a crash loop would block all moves.
+                disagrees_since: previous.filter(|m| m.claim.view == claim.view).and_then(|m| m.disagrees_since),
             };
             self.members.insert(member.peer.id.clone(), member);
         }
@@ -157,11 +164,16 @@ impl Roster {
         self.members.values().filter(|member| member.live)
     }
 
-    /// Compares the live members' views with `view`. A member whose view has differed for `timeout` is overdue.
-    pub(super) fn agreement(&mut self, now: Duration, view: View, timeout: Duration) -> Agreement {
+    /// Returns the live members that accept shards.
+    pub(super) fn accepting(&self) -> impl Iterator<Item = &Member> {
+        self.live().filter(|member| member.claim.weight > 0)
+    }
+
+    /// Checks the live members' claims with `agrees`. A member that has not agreed for `timeout` is overdue.
+    pub(super) fn agreement(&mut self, now: Duration, agrees: impl Fn(&Claim) -> bool, timeout: Duration) -> Agreement {
         let mut agreement = Agreement::Full;
         for member in self.members.values_mut() {
-            let differs = member.live && member.claim.view != Some(view);
+            let differs = member.live && !agrees(&member.claim);
             member.disagrees_since = differs.then(|| member.disagrees_since.unwrap_or(now));
             if let Some(since) = member.disagrees_since {
                 agreement = agreement.min(if now >= since + timeout { Agreement::Overdue } else { Agreement::Pending });

@@ -3,8 +3,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod histories;
+mod loads;
 mod model;
 mod placement;
+mod restarts;
 mod scenarios;
 mod terms;
 mod world;
@@ -29,6 +31,9 @@ impl Store {
                 Response::Written(version)
             }
             (Operation::Write { .. }, _) => Response::Conflict,
+            (Operation::List, _) => {
+                Response::Listed(self.0.keys().filter_map(|one| one.strip_prefix(&key)?.parse().ok()).collect())
+            }
             (Operation::Delete, _) => {
                 self.0.remove(&key);
                 Response::Absent

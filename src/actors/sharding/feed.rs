@@ -44,7 +44,7 @@ async fn watch_ring(registry: &Registry, table: &Table) {
     loop {
         published.mark_unchanged();
         has_cluster = has_cluster || has_found_cluster(registry);
-        let ring = read_ring(table, has_cluster);
+        let ring = read_ring(registry, table, has_cluster);
         if ring != last {
             last.clone_from(&ring);
             table.send(Input::Ring(ring));
@@ -54,7 +54,7 @@ async fn watch_ring(registry: &Registry, table: &Table) {
     }
 }
 
-fn read_ring(table: &Table, has_cluster: bool) -> RingView {
+fn read_ring(registry: &Registry, table: &Table, has_cluster: bool) -> RingView {
     let snapshot = table.ring.snapshot.load();
     let own = snapshot.instance(&table.own_id);
     let pulses = snapshot.heartbeats().map(|(instance, heartbeat)| {
@@ -63,6 +63,7 @@ fn read_ring(table: &Table, has_cluster: bool) -> RingView {
     RingView {
         instances: pulses.collect(),
         joined: has_cluster && own.is_some_and(|own| own.state == InstanceState::Active),
+        alone: registry.primary_gossip().is_some() && !has_peer(registry),
         read_only: own.is_some_and(|own| own.read_only),
     }
 }
@@ -73,7 +74,11 @@ fn has_found_cluster(registry: &Registry) -> bool {
     let Some((_, membership)) = registry.primary_gossip() else { return true };
     let seeds = membership.seed_status();
     registry.config.memberlist.join_members.is_empty()
-        || registry.members.load().list.iter().filter(|member| member.is_live()).count() > 1
+        || has_peer(registry)
         || seeds.iter().any(|seed| matches!(&*seed.outcome, "member" | "answered"))
         || (!seeds.is_empty() && seeds.iter().all(|seed| seed.outcome == "ourselves"))
+}
+
+fn has_peer(registry: &Registry) -> bool {
+    registry.members.load().list.iter().filter(|member| member.is_live()).nth(1).is_some()
 }

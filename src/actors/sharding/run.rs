@@ -151,6 +151,7 @@ impl Ticket {
             result = held_work => result,
             () = limit_requests => None,
         };
+        let has_failed = result.is_some();
         let error = match result {
             Some(Ok(Ok(()))) => return true,
             Some(Ok(Err(error))) => error,
@@ -158,6 +159,9 @@ impl Ticket {
             None => "cancelled, because it was lost or did not stop in time".to_owned(),
         };
         tracing::warn!(table = %self.table.name, shard = run.shard, %error, "a shard ended without an orderly stop");
+        if has_failed {
+            self.table.send(Input::Failed(run.shard, error));
+        }
         false
     }
 

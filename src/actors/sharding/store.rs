@@ -63,6 +63,10 @@ async fn perform(backend: &Guarded, key: &str, request: Request) -> Result<Respo
         Operation::Write { record, expected } => {
             backend.write(key, record.encode(), expected).await?.map_or(Response::Conflict, Response::Written)
         }
+        Operation::List => {
+            let keys = backend.list(key, Consistency::Linearizable).await?;
+            Response::Listed(keys.iter().filter_map(|(one, _)| one.strip_prefix(key)?.parse().ok()).collect())
+        }
         Operation::Delete => {
             backend.delete(key).await?;
             Response::Absent

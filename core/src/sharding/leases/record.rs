@@ -16,8 +16,10 @@ pub enum Lane {
     Own(u64),
     /// The session with this id, which is being watched for expiry.
     Watch(u64),
-    /// The deletion of the session with this id. Its result does not matter.
+    /// The deletion of the session with this id.
     Cleanup(u64),
+    /// The list of all sessions. Its key is their common prefix.
+    Sessions,
 }
 
 impl Lane {
@@ -26,6 +28,7 @@ impl Lane {
     pub fn key(self) -> String {
         match self {
             Self::Table => "table".to_owned(),
+            Self::Sessions => "sessions/".to_owned(),
             Self::Own(id) | Self::Watch(id) | Self::Cleanup(id) => format!("sessions/{id}"),
         }
     }
@@ -54,6 +57,8 @@ pub enum Operation {
     },
     /// An unconditional delete.
     Delete,
+    /// A listing of the numbers that follow the key in other keys.
+    List,
 }
 
 /// The result of an [`Operation`].
@@ -67,6 +72,8 @@ pub enum Response {
     Written(u64),
     /// The key did not have the expected version.
     Conflict,
+    /// The sessions with these ids exist.
+    Listed(Vec<u64>),
     /// The request failed for this reason. A write may have been applied, or may be applied later.
     Failed(String),
 }

@@ -51,6 +51,7 @@ impl Leases {
         let Some(sent) = own.sent.take() else { return };
         match response {
             Response::Written(version) => {
+                self.session_error = None;
                 let (lease, rules) = (own.session.lease(), self.rules);
                 let from = if rules.has(Rule::CountFromSend) { sent } else { now };
                 let usable = if rules.has(Rule::ClockMargin) { lease / 10 * 9 } else { lease };
@@ -61,6 +62,7 @@ impl Leases {
             _ if own.valid_until.is_none() => {
                 self.delete_session();
                 self.create_at = retry;
+                self.sweep_by(now + self.lease);
             }
             Response::Found(record, version) if matches!(&record.0, Content::Session(found) if !found.revoked) => {
                 own.version = Some(version);
@@ -74,7 +76,7 @@ impl Leases {
                 own.version = None;
                 self.refresh();
             }
-            Response::Failed(_) => (own.version, own.next) = (None, retry),
+            Response::Failed(_) | Response::Listed(_) => (own.version, own.next) = (None, retry),
         }
     }
 

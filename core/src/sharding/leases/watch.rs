@@ -1,11 +1,16 @@
 //! Watches other sessions, and revokes those that have not been renewed for a whole lease.
+//!
+//! A healthy node watches only its *neighbours*, the participants just before it. If two of them miss a renewal, the
+//! sessions that those two watched may have no watcher left, so the node watches all. A watch ends only when the session
+//! is gone, or is seen to be renewed by a live participant.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Leases;
 use super::record::{Content, Lane, Operation, Record, Response};
+use super::{Goal, Leases};
 use crate::sharding::claim::Session;
+use crate::sharding::roster::WATCHED_SESSIONS;
 use crate::sharding::rules::Rule;
 
 /// The observation of one session.
@@ -13,48 +18,78 @@ use crate::sharding::rules::Rule;
 pub(super) struct Watch {
     pub(super) next: Duration,
     pub(super) revoked: bool,
+    /// The longest lease that a claim, the table or the session's record has stated.
+    lease: Duration,
     /// The record's last seen version (`None` if the record was absent), and when that version was first seen.
     seen: Option<(Option<u64>, Duration)>,
+    /// Whether the session is or was a neighbour's. Other sessions are read less often.
+    near: bool,
+    /// Whether the last read found a renewal.
+    renewed: bool,
+    /// Whether the session has missed a renewal.
+    late: bool,
     in_flight: bool,
 }
 
 impl Leases {
-    pub(super) fn step_watches(&mut self, now: Duration, wanted: &BTreeSet<Session>) {
-        self.watches.retain(|session, watch| watch.in_flight || watch.revoked || wanted.contains(session));
-        for session in wanted {
-            let watch = self.watches.entry(*session).or_default();
+    pub(super) fn step_watches(&mut self, now: Duration, goal: &Goal) {
+        let is_alarmed = self.watches.values().filter(|watch| watch.near && watch.late).count() >= WATCHED_SESSIONS;
+        let owners = goal.acquire.iter().filter_map(|shard| self.table.owners.get(*shard as usize)?.as_ref());
+        let wanted: BTreeMap<u64, Session> = (goal.live.values().filter(|_| is_alarmed))
+            .chain(&goal.neighbours)
+            .chain(owners)
+            .filter(|session| Some(session.id) != self.own_id())
+            .map(|session| (session.id, *session))
+            .collect();
+        self.watches.retain(|id, watch| {
+            let is_over = matches!(watch.seen, Some((None, _))) || (watch.renewed && goal.live.contains_key(id));
+            watch.in_flight || watch.revoked || wanted.contains_key(id) || !is_over
+        });
+        for (id, session) in wanted {
+            let watch = self.watches.entry(id).or_default();
+            watch.lease = watch.lease.max(session.lease());
+            watch.near |= goal.neighbours.contains(&session);
+        }
+        let mut due = Vec::new();
+        for (id, watch) in &mut self.watches {
             if !watch.in_flight && !watch.revoked && now >= watch.next {
                 watch.in_flight = true;
-                self.send(Lane::Watch(session.id), Operation::Read);
+                due.push(*id);
             }
         }
+        due.into_iter().for_each(|id| self.send(Lane::Watch(id), Operation::Read));
     }
 
     pub(super) fn on_watch_response(&mut self, now: Duration, id: u64, response: Response) {
-        let (poll, rules) = (now + self.poll_interval(), self.rules);
-        let found = self.watches.iter_mut().find(|(session, watch)| session.id == id && watch.in_flight);
-        let Some((session, watch)) = found else { return };
-        watch.in_flight = false;
-        let (version, lease) = match response {
+        let (poll, rules, is_foreign) = (self.poll_interval(), self.rules, !self.has_created(id));
+        let Some(watch) = self.watches.get_mut(&id).filter(|watch| watch.in_flight) else { return };
+        (watch.in_flight, watch.next) = (false, now + if watch.near { poll } else { self.lease / 3 });
+        let version = match response {
             Response::Found(Record(Content::Session(found)), version) if !found.revoked => {
-                (Some(version), session.lease().max(Duration::from_millis(found.lease_ms.into())))
+                self.found_predecessor |= is_foreign && found.writer == self.instance;
+                watch.lease = watch.lease.max(Duration::from_millis(found.lease_ms.into()));
+                Some(version)
             }
+            // The session is known only from a listing, so its lease is unknown.
+            Response::Absent if watch.lease.is_zero() => return drop(self.watches.remove(&id)),
             // The record may have been deleted by hand. Its owner still considers the lease valid until it expires, so
             // wait that long.
-            Response::Absent => (None, session.lease()),
+            Response::Absent => None,
             Response::Found(..) | Response::Written(_) => {
                 watch.revoked = true;
                 return;
             }
             // Restart the observation, so that the owner gets a whole lease period to renew after an outage.
-            Response::Conflict | Response::Failed(_) => {
-                (watch.seen, watch.next) = (None, poll);
+            Response::Conflict | Response::Failed(_) | Response::Listed(_) => {
+                (watch.seen, watch.late, watch.next) = (None, false, now + poll);
                 return;
             }
         };
-        let since = watch.seen.filter(|(seen, _)| *seen == version).map_or(now, |(_, since)| since);
-        let expiry = since + if rules.has(Rule::WaitOutLease) { lease } else { lease / 2 };
-        (watch.seen, watch.next) = (Some((version, since)), poll.min(expiry));
+        watch.renewed = watch.seen.is_some_and(|(seen, _)| seen != version);
+        let since = watch.seen.filter(|_| !watch.renewed).map_or(now, |(_, since)| since);
+        let expiry = since + if rules.has(Rule::WaitOutLease) { watch.lease } else { watch.lease / 2 };
+        (watch.seen, watch.next) = (Some((version, since)), watch.next.min(expiry));
+        watch.late = now >= since + watch.lease / 3 + poll / 4;
         if now < expiry {
             return;
         }

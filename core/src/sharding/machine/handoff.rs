@@ -3,15 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::standby::FailedLoads;
 use super::{Origin, Output, ShardMachine, ShardingEvent, Stage, StopReason};
-use crate::sharding::claim::{Held, Session};
+use crate::sharding::claim::{Held, Session, View};
 use crate::sharding::leases::{Goal, LeaseEvent};
 use crate::sharding::roster::Agreement;
 use crate::sharding::rules::Rule;
 use crate::sharding::table::Peer;
 
 /// The delay before a shard that ended by itself starts again.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
+pub(super) const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// This node's knowledge of one shard.
 #[derive(Debug, Default)]
@@ -33,7 +34,8 @@ pub(super) struct Slot {
     /// The last time at which the shard was running on any node. Time spent loading does not count, and neither does a
     /// run on this node that failed soon after starting.
     pub(super) served_at: Duration,
-    restart_at: Duration,
+    pub(super) restart_at: Duration,
+    pub(super) failed: Option<Box<FailedLoads>>,
 }
 
 /// A shard's task on this node.
@@ -41,6 +43,7 @@ pub(super) struct Slot {
 pub(super) struct Run {
     pub(super) held: Held,
     pub(super) phase: Phase,
+    pub(super) began: Duration,
     /// When the task began to accept requests.
     pub(super) serving_since: Option<Duration>,
     session: Option<Session>,
@@ -138,7 +141,7 @@ impl ShardMachine {
         slot.unclean = is_last && !(clean && matches!(run.phase, Phase::Running | Phase::Stopping(_)));
         slot.waiting_since = None;
         if run.phase == Phase::Running {
-            slot.restart_at = now + RESTART_DELAY;
+            slot.restart_at = slot.restart_at.max(now + RESTART_DELAY);
         }
         self.counters.stopped += 1;
     }
@@ -155,6 +158,9 @@ impl ShardMachine {
                 slot.served_at = now;
             }
             let is_target = slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
+            if !is_target && slot.holder.is_some() {
+                slot.failed = None;
+            }
             let is_waiting = is_target != slot.run.is_some() && self.stage == Stage::Active;
             slot.waiting_since = is_waiting.then(|| slot.waiting_since.unwrap_or(now));
             let overdue = slot.waiting_since.is_some_and(|since| now >= since + timeout);
@@ -185,23 +191,28 @@ impl ShardMachine {
     }
 
     /// Returns the reason to stop a running shard whose target is not this node, or `None` to keep it for now.
-    fn stop_reason(&self, now: Duration, shard: u32, overdue: bool) -> Option<StopReason> {
+    fn stop_reason(&mut self, now: Duration, shard: u32, overdue: bool) -> Option<StopReason> {
         if self.minority && self.config.stop_in_minority {
             return Some(StopReason::Minority);
         }
         let slot = &self.slots[shard as usize];
-        let Some(target) = &slot.target else { return self.leaving_since.map(|_| StopReason::Shutdown) };
+        let Some(target) = slot.target.clone() else { return self.leaving_since.map(|_| StopReason::Shutdown) };
         // Wait until the target can start the shard. Stopping earlier would only leave the shard without an owner for
         // longer.
-        let target_agrees = self.roster.members.get(&target.id).is_some_and(|member| {
-            member.claim.view == self.view && (member.claim.ready || self.leases.is_some() || overdue)
-        });
+        let target_agrees =
+            self.roster.members.get(&target.id).map(|member| &member.claim).is_some_and(|claim| match self.pairwise {
+                true => claim.ready && View::same_members(claim.view, self.view),
+                false => claim.view == self.view && (claim.ready || self.leases.is_some() || overdue),
+            });
         // If a peer still claims the shard, keep this node's claim until that peer has seen it. Otherwise the peer
         // would keep running the shard with outdated state.
         let is_sole_owner = slot.holder.is_none() || overdue;
-        let is_due = self.agreement > Agreement::Pending && target_agrees && is_sole_owner;
+        let is_due = self.agreement > Agreement::Pending
+            && target_agrees
+            && is_sole_owner
+            && (self.leases.is_none() || self.has_turn(now, &target));
         let must_leave = self.leaving_since.is_some_and(|since| now >= since + self.config.agreement_timeout());
-        (is_due || must_leave).then(|| StopReason::Handoff(target.clone()))
+        (is_due || must_leave).then_some(StopReason::Handoff(target))
     }
 
     /// Handles a task that ignores its cancellation. With leases, abandons the session, so that other nodes can take
@@ -238,7 +249,7 @@ impl ShardMachine {
                         self.start(shard, epoch, valid);
                     }
                 }
-                LeaseEvent::Revoked(session) => _ = self.roster.revoked.insert(session.id),
+                LeaseEvent::Revoked(session) => _ = self.roster.revoked.insert(session),
             }
         }
     }
@@ -253,13 +264,14 @@ impl ShardMachine {
         let mut goal = Goal {
             acquire: wanted.into_iter().collect(),
             keep: runs.filter(|run| is_kept(run)).map(|run| run.held.shard).collect(),
+            live: self.roster.live().filter_map(|member| member.claim.session).map(|one| (one.id, one)).collect(),
             floor: self.roster.live().map(|member| member.claim.epoch_sum).max().unwrap_or(0),
             renew: self.stage != Stage::Waiting && now <= self.alive_at + lease / 3,
             close: self.leaving_since.is_some(),
             ..Goal::default()
         };
         if self.stage == Stage::Active {
-            goal.watch = self.roster.sessions_to_watch(&self.config.own.id);
+            goal.neighbours = self.roster.sessions_to_watch(&self.config.own.id);
         }
         leases.step(now, &goal);
         self.outputs.extend(leases.requests.drain(..).map(Output::Store));
@@ -275,6 +287,7 @@ impl ShardMachine {
         slot.run = Some(Run {
             held: Held { shard, moves: slot.moves, epoch },
             phase: Phase::Running,
+            began: self.now,
             serving_since: None,
             session,
         });

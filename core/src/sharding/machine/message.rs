@@ -23,6 +23,8 @@ pub enum Input {
     Store(Lane, Response),
     /// A shard's task has loaded its state and accepts requests.
     Serving(u32),
+    /// A shard's task failed or panicked, and is about to end. The text completes the sentence "The shard …".
+    Failed(u32, String),
     /// A shard's task has ended.
     Stopped {
         /// The shard.

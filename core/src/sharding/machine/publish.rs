@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use super::handoff::Slot;
+use super::standby::doubled;
 use super::{Output, ShardMachine, Stage};
-use crate::sharding::claim::{Claim, Held, Publication};
+use crate::sharding::claim::{Claim, Held, Note, Publication, View};
 use crate::sharding::leases::Leases;
 use crate::sharding::roster::{Agreement, REFRESH_BEATS};
 
@@ -12,6 +13,9 @@ use crate::sharding::roster::{Agreement, REFRESH_BEATS};
 /// these repeats, a peer that missed a broadcast would have to wait for the next full state exchange.
 const FIRST_REPEAT: Duration = Duration::from_millis(500);
 const LONGEST_REPEAT: Duration = Duration::from_secs(8);
+
+/// In a large fleet, claims take longer to spread, and the first repeat waits this long for each participant.
+const REPEAT_PER_PEER: Duration = Duration::from_millis(50);
 
 /// The state of this node's publications.
 #[derive(Debug, Default)]
@@ -50,12 +54,15 @@ impl ShardMachine {
         };
         let needs_refresh = !is_absent && is_echoed && own.is_some_and(|own| own.beats >= REFRESH_BEATS);
         let holders: Vec<_> = self.awaited().filter_map(|slot| Some(slot.holder.as_ref()?.id.clone())).collect();
+        let is_changed = self.publisher.claim.as_ref().is_none_or(|published| self.is_news(published, &claim));
+        let first_repeat = (REPEAT_PER_PEER * self.roster.live().count() as u32)
+            .min(self.config.agreement_timeout() / 4)
+            .max(FIRST_REPEAT);
         let publisher = &mut self.publisher;
         if is_calm {
             (publisher.quiet_since, publisher.repeats) = (now, 0);
         }
-        let is_changed = publisher.claim.as_ref() != Some(&claim);
-        let repeat_at = publisher.quiet_since + (FIRST_REPEAT * (1 << publisher.repeats.min(8))).min(LONGEST_REPEAT);
+        let repeat_at = publisher.quiet_since + doubled(first_repeat, publisher.repeats, LONGEST_REPEAT);
         if publisher.in_flight || !(is_changed || needs_refresh || now >= repeat_at) {
             return;
         }
@@ -80,6 +87,21 @@ impl ShardMachine {
         })));
     }
 
+    /// Returns `true` if a peer needs to learn of the difference between two of this node's claims. Each claim travels
+    /// to all nodes, so other differences wait for the next publication.
+    fn is_news(&self, old: &Claim, new: &Claim) -> bool {
+        if !self.pairwise {
+            return old != new;
+        }
+        let is_known =
+            |id: &u64| old.revoked.contains(id) || self.roster.live().any(|one| one.claim.revoked.contains(id));
+        (old.weight, old.left, old.session, old.view.is_some())
+            != (new.weight, new.left, new.session, new.view.is_some())
+            || (&old.held, &old.unclean) != (&new.held, &new.unclean)
+            || (new.ready && !(old.ready && View::same_members(old.view, new.view)))
+            || !new.revoked.iter().all(is_known)
+    }
+
     /// Returns the shards that should run on this node but do not.
     fn awaited(&self) -> impl Iterator<Item = &Slot> {
         let is_target = |slot: &Slot| slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
@@ -98,6 +120,12 @@ impl ShardMachine {
                 epoch: slot.epoch,
             }),
         });
+        let unclean = (0..).zip(&self.slots).filter(|(_, slot)| slot.unclean).map(|(shard, _)| shard);
+        let notes = [
+            (Note::Pairwise, self.leases.is_some()),
+            (Note::Recovering, self.is_recovering()),
+            (Note::Failing, self.is_failing()),
+        ];
         Claim {
             incarnation: self.config.incarnation,
             sequence: self.publisher.claim.as_ref().map_or(0, |claim| claim.sequence),
@@ -107,9 +135,11 @@ impl ShardMachine {
             weight: self.weight(),
             left,
             view: self.view.filter(|_| self.stage == Stage::Active),
-            ready: self.leases.is_none() && self.agreement > Agreement::Pending && self.awaited().next().is_some(),
+            ready: self.agreement > Agreement::Pending && self.awaited().next().is_some(),
             held: held.collect(),
-            unclean: (0..).zip(&self.slots).filter(|(_, slot)| slot.unclean).map(|(shard, _)| shard).collect(),
+            unclean: unclean
+                .chain(notes.into_iter().filter_map(|(note, holds)| holds.then_some(note as u32)))
+                .collect(),
             session: self.session(),
             epoch_sum: self.leases.as_ref().map_or(0, Leases::epoch_sum),
             revoked: if left { Vec::new() } else { self.roster.revoked.iter().copied().collect() },

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use super::handoff::{Phase, Slot};
 use super::{Output, ShardMachine, Stage, Summary};
+use crate::sharding::claim::Note;
 use crate::sharding::roster::Agreement;
 use crate::sharding::status::{InstanceShards, ShardStatus, ShardingStatus};
 use crate::sharding::table::{Peer, ShardTable};
 
 impl ShardMachine {
-    fn owner<'a>(&'a self, slot: &'a Slot) -> Option<&'a Peer> {
+    pub(super) fn owner<'a>(&'a self, slot: &'a Slot) -> Option<&'a Peer> {
         if slot.is_held() { Some(&self.config.own) } else { slot.holder.as_ref() }
     }
 
@@ -68,7 +69,10 @@ impl ShardMachine {
             settled: is_placed && (is_router || self.stage == Stage::Left || self.agreement == Agreement::Full),
             draining: self.draining,
             drained: self.is_drained(),
-            has_successor: self.roster.live().any(|member| member.claim.weight > 0),
+            has_successor: self
+                .roster
+                .live()
+                .any(|member| member.claim.weight > 0 || member.claim.has(Note::Recovering)),
             left: (self.stage == Stage::Left && (is_published || self.leave_overdue)).then_some(!self.leave_overdue),
         }
     }
@@ -122,6 +126,9 @@ impl ShardMachine {
                 )
             });
         }
+        if let Some(problem) = self.load_problem() {
+            return Some(problem);
+        }
         let is_overdue = |slot: &Slot| self.now >= slot.served_at + self.config.handoff_timeout;
         if let Some(shard) = self.slots.iter().position(is_overdue).filter(|_| self.stage == Stage::Active) {
             return Some(format!(
@@ -130,7 +137,12 @@ impl ShardMachine {
                  its lease"
             ));
         }
-        self.conflict.clone()
+        self.conflict.clone().or_else(|| {
+            let error = self.leases.as_ref()?.sweep_error()?;
+            Some(format!(
+                "old sessions cannot be removed from the lease store: {error}. Allow this node to list and delete keys"
+            ))
+        })
     }
 
     /// Returns the status. The caller fills in the ring's name and the number of waiting requests.

@@ -10,7 +10,7 @@ const NODES: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Faults {
-    /// Joins, leaves, drains and crashes. No node is wrongly declared dead.
+    /// Joins, leaves, drains, crashes and restarts. No node is wrongly declared dead.
     Planned,
     /// The planned faults, plus pauses, partitions, clock drift, and lost or late requests.
     All,
@@ -20,6 +20,9 @@ enum Faults {
 fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result<u64, String> {
     let mut world = World::new(seed, NODES, leases);
     (world.removed, world.unreliable) = (removed, faults == Faults::All);
+    if seed % 5 == 4 {
+        world.config.shards = 1;
+    }
     for node in 0..NODES {
         if faults == Faults::All {
             // The fastest clock is just under 10 % faster than the slowest.
@@ -42,7 +45,7 @@ fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result
         }
     }
     world.advance(ms(20_000));
-    let settled = world.check_settled();
+    let settled = world.check_settled().and_then(|()| world.check_keys());
     if leases || faults == Faults::Planned {
         world.history.check(world.now)?;
     }
@@ -54,14 +57,23 @@ fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result
 fn inject(world: &mut World, faults: Faults) {
     let (node, until) = (world.rng.random_range(0..NODES), world.now + world.random(12_000));
     if world.nodes[node].machine.is_none() {
+        world.nodes[node].seedless = world.rng.random();
+        if world.rng.random_bool(0.2) {
+            world.nodes[node].id = format!("{:x}", world.rng.random::<u32>()).into();
+        }
         return world.start(node);
     }
     match world.rng.random_range(0..if faults == Faults::All { 15 } else { 7 }) {
+        0 if world.rng.random_bool(0.25) => (0..NODES).filter(|peer| *peer != node).for_each(|peer| world.kill(peer)),
         0 => world.kill(node),
-        1 => {
-            world.kill(node);
-            world.start(node);
+        1 if world.rng.random_bool(0.25) => {
+            let uptime = world.random(3000);
+            for _ in 0..4 {
+                world.restart(node);
+                world.advance(uptime);
+            }
         }
+        1 => world.restart(node),
         2 => world.input(node, Input::Leave),
         3 => world.input(node, Input::Drain(true)),
         4 | 5 => world.input(node, Input::Drain(false)),

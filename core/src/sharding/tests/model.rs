@@ -185,7 +185,9 @@ impl Model for LeaseModel {
             }
             Action::Fail(node, request) => {
                 state.respond(node, request.lane, Response::Failed(String::new()));
-                state.abandoned.extend(Some(request).filter(|request| request.operation != Operation::Read));
+                state.abandoned.extend(
+                    Some(request).filter(|request| !matches!(request.operation, Operation::Read | Operation::List)),
+                );
             }
             Action::Delay(node, request) => _ = state.delayed.insert((node, request)),
             Action::ApplyAbandoned(request) => {

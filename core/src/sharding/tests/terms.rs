@@ -51,7 +51,7 @@ fn history(removed: Option<Rule>) -> Result<(), String> {
     });
     let mut pair = Pair { now: Duration::ZERO, machines, boards: Default::default(), history: History::default() };
     let instances = ["n0", "n1"].map(|id| (id.into(), Pulse { heartbeat: 0, healthy: true })).into();
-    let ring = RingView { instances, joined: true, read_only: false };
+    let ring = RingView { instances, joined: true, ..RingView::default() };
     for node in [0, 1].repeat(10) {
         pair.now += ms(200);
         pair.input(node, Input::Ring(ring.clone()));

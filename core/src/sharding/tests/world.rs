@@ -1,6 +1,7 @@
 //! A fleet of shard machines in simulated time, with gossip, a lease store, a fenced database and injected faults.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use rand::rngs::StdRng;
@@ -16,7 +17,7 @@ use crate::test_support::shard_history::History;
 pub(super) const LEASE: Duration = Duration::from_secs(4);
 pub(super) const SHARDS: u32 = 8;
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
-const DEATH_TIMEOUT: Duration = Duration::from_secs(6);
+pub(super) const DEATH_TIMEOUT: Duration = Duration::from_secs(6);
 
 pub(super) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -28,7 +29,7 @@ enum Event {
     /// The node sends its heartbeat and its board to all peers, and evaluates their health.
     Round,
     Gossip {
-        from: usize,
+        from: Arc<str>,
         heartbeat: Option<i64>,
         board: Board,
     },
@@ -65,6 +66,12 @@ struct App {
 #[derive(Default)]
 pub(super) struct Node {
     pub(super) machine: Option<ShardMachine>,
+    /// The instance's id. A test may change it while the node is down.
+    pub(super) id: Arc<str>,
+    /// Whether the node has no seeds, and so starts without its peers' claims.
+    pub(super) seedless: bool,
+    /// The shards that fail to load here.
+    pub(super) unloadable: BTreeSet<u32>,
     /// The speed of the node's clock, in thousandths of true time.
     pub(super) rate: u32,
     pub(super) paused_until: Duration,
@@ -76,7 +83,7 @@ pub(super) struct Node {
     pub(super) events: Vec<ShardingEvent>,
     life: u64,
     board: Board,
-    heard: BTreeMap<usize, (i64, Duration)>,
+    heard: BTreeMap<Arc<str>, (i64, Duration)>,
     last_round: Duration,
     tick_at: Duration,
     lease_until: Duration,
@@ -104,6 +111,14 @@ pub(super) struct World {
     pub(super) removed: Option<Rule>,
     /// Whether requests and replies get lost, writes arrive late, and stops hang.
     pub(super) unreliable: bool,
+    /// Whether the store rejects writes.
+    pub(super) store_is_full: bool,
+    /// How long the ring takes to detect a crash.
+    pub(super) death_timeout: Duration,
+    /// The numbers of store requests, of conflicts among them, and of published claims.
+    pub(super) requests: usize,
+    pub(super) conflicts: usize,
+    pub(super) publications: usize,
     queue: BTreeMap<(Duration, u64), (usize, u64, Event)>,
     serial: u64,
     origin: Now,
@@ -113,7 +128,9 @@ impl World {
     pub(super) fn new(seed: u64, nodes: usize, leases: bool) -> Self {
         Self {
             now: Duration::ZERO,
-            nodes: (0..nodes).map(|_| Node { rate: 1000, ..Node::default() }).collect(),
+            nodes: (0..nodes)
+                .map(|node| Node { id: format!("n{node}").into(), rate: 1000, ..Node::default() })
+                .collect(),
             store: Store::default(),
             history: History::default(),
             rng: StdRng::seed_from_u64(seed),
@@ -129,6 +146,11 @@ impl World {
             },
             removed: None,
             unreliable: false,
+            store_is_full: false,
+            death_timeout: DEATH_TIMEOUT,
+            requests: 0,
+            conflicts: 0,
+            publications: 0,
             queue: BTreeMap::new(),
             serial: 0,
             origin: Now::read(),
@@ -137,22 +159,44 @@ impl World {
 
     /// Returns a fleet in which every shard runs.
     pub(super) fn settled(seed: u64, nodes: usize, leases: bool) -> Self {
-        let mut world = Self::new(seed, nodes, leases);
-        (0..nodes).for_each(|node| world.start(node));
-        world.advance(ms(6000));
-        world.check_settled().unwrap();
-        world
+        Self::new(seed, nodes, leases).started()
+    }
+
+    /// Starts all nodes, and waits until every shard runs.
+    pub(super) fn started(mut self) -> Self {
+        (0..self.nodes.len()).for_each(|node| self.start(node));
+        self.advance(ms(6000));
+        self.check_settled().unwrap();
+        self
     }
 
     pub(super) fn start(&mut self, node: usize) {
-        let own = Peer::new(format!("n{node}"), format!("n{node}:80"));
+        let local = self.nodes[node].local(self.now);
+        let Node { id, seedless, unloadable, life, rate, .. } = std::mem::take(&mut self.nodes[node]);
+        let own = Peer::new(id.clone(), format!("n{node}:80"));
         let config = Config { own, incarnation: self.rng.random(), ..self.config.clone() };
-        let old = &self.nodes[node];
-        let machine = Some(ShardMachine::new(old.local(self.now), config).without(self.removed));
-        let (life, rate, last_round) = (old.life + 1, old.rate, self.now);
-        self.nodes[node] = Node { machine, life, rate, last_round, ..Node::default() };
-        self.input(node, Input::Board(Board::new()));
+        let machine = Some(ShardMachine::new(local, config).without(self.removed));
+        let seed =
+            self.nodes.iter().find(|peer| !seedless && peer.machine.is_some() && self.now >= peer.isolated_until);
+        let (board, heard) = seed.map(|seed| (seed.board.clone(), seed.heard.clone())).unwrap_or_default();
+        let (life, last_round, first) = (life + 1, self.now, Input::Board(board.clone()));
+        self.nodes[node] =
+            Node { machine, id, seedless, unloadable, life, rate, last_round, board, heard, ..Node::default() };
+        self.input(node, first);
         self.schedule(Duration::ZERO, node, Event::Round);
+    }
+
+    /// Kills the node and starts it again at once.
+    pub(super) fn restart(&mut self, node: usize) {
+        self.kill(node);
+        self.start(node);
+    }
+
+    /// Checks that the store holds only the table and one session for each running node.
+    pub(super) fn check_keys(&self) -> Result<(), String> {
+        let running = self.nodes.iter().filter(|node| node.machine.is_some()).count();
+        let is_clean = self.store.0.len() == self.config.lease.map_or(0, |_| running + 1);
+        is_clean.then_some(()).ok_or_else(|| format!("{running} nodes run, but the store has {:?}", self.store))
     }
 
     pub(super) fn kill(&mut self, node: usize) {
@@ -203,16 +247,13 @@ impl World {
     pub(super) fn check_settled(&self) -> Result<(), String> {
         let machines = || self.nodes.iter().filter_map(|node| node.machine.as_ref());
         let routes_to = |machine: &ShardMachine, node: usize| {
-            let (table, id) = (machine.table(), format!("n{node}"));
-            self.history
-                .held_by(node)
-                .iter()
-                .all(|shard| table.owner_of_shard(*shard).is_some_and(|one| *one.id == *id))
+            let (table, id) = (machine.table(), &self.nodes[node].id);
+            self.history.held_by(node).iter().all(|shard| table.owner_of_shard(*shard).is_some_and(|one| one.id == *id))
         };
         let is_right = |machine: &ShardMachine| {
             machine.summary().settled && (0..self.nodes.len()).all(|node| routes_to(machine, node))
         };
-        if self.running() == SHARDS as usize && machines().all(is_right) {
+        if self.running() == self.config.shards as usize && machines().all(is_right) {
             return Ok(());
         }
         let states: Vec<_> = machines().map(|machine| (machine.summary(), machine.status())).collect();
@@ -243,7 +284,14 @@ impl World {
         let resumes = if is_app { node.paused_until.max(node.hung_until) } else { node.paused_until };
         match event {
             Event::Apply(id, request) => {
-                let (lane, response) = (request.lane, self.store.apply(request));
+                let (lane, response) = match request.operation {
+                    Operation::Write { .. } if self.store_is_full => {
+                        (request.lane, Response::Failed("full".to_owned()))
+                    }
+                    _ => (request.lane, self.store.apply(request)),
+                };
+                self.requests += 1;
+                self.conflicts += usize::from(response == Response::Conflict);
                 if matches!(lane, Lane::Own(_)) && self.is_unlucky(0.005) {
                     // The node is paused with the reply to its renewal unread.
                     self.nodes[index].paused_until = now + self.random(12_000);
@@ -308,11 +356,16 @@ impl World {
         let paused = (now - std::mem::replace(&mut node.last_round, now)).saturating_sub(GOSSIP_INTERVAL);
         node.heard.values_mut().for_each(|(_, at)| *at += paused);
         let heartbeat = now.as_secs() as i64 / 2;
-        node.heard.insert(index, (heartbeat, now));
+        node.heard.insert(node.id.clone(), (heartbeat, now));
         let pulses = node.heard.iter().map(|(peer, (heartbeat, at))| {
-            (format!("n{peer}").into(), Pulse { heartbeat: *heartbeat, healthy: now < *at + DEATH_TIMEOUT })
+            (peer.clone(), Pulse { heartbeat: *heartbeat, healthy: now < *at + self.death_timeout })
         });
-        let ring = RingView { instances: pulses.collect(), joined: true, read_only: false };
+        let ring = RingView {
+            instances: pulses.collect(),
+            joined: true,
+            alone: node.seedless && node.heard.len() == 1,
+            read_only: false,
+        };
         if now >= node.hung_until {
             let local = node.local(now);
             node.machine.as_mut().unwrap().handle(local, Input::Alive);
@@ -329,7 +382,7 @@ impl World {
             let is_isolated = |node: usize| self.now < self.nodes[node].isolated_until;
             if is_isolated(from) == is_isolated(to) && (heartbeat.is_some() || self.rng.random_bool(0.67)) {
                 let (delay, board) = (self.random(200), self.nodes[from].board.clone());
-                self.schedule(delay, to, Event::Gossip { from, heartbeat, board });
+                self.schedule(delay, to, Event::Gossip { from: self.nodes[from].id.clone(), heartbeat, board });
             }
         }
     }
@@ -362,6 +415,14 @@ impl World {
         self.serial += 1;
         let (now, id, node) = (self.now, self.serial, &mut self.nodes[index]);
         match output {
+            Output::Start { shard, origin, .. } if node.unloadable.contains(&shard) => {
+                node.starts.push((shard, origin));
+                for input in
+                    [Input::Failed(shard, "failed to load: no disk".to_owned()), Input::Stopped { shard, clean: false }]
+                {
+                    self.schedule(ms(50), index, Event::Input(input));
+                }
+            }
             Output::Start { shard, epoch, origin } => {
                 let value = self.history.begin(now, index, shard, epoch);
                 node.apps.insert(shard, App { run: id, epoch, value, writing: false, stopping: false });
@@ -386,6 +447,7 @@ impl World {
                 self.history.extend_lease(now, index, node.true_time(until));
             }
             Output::Publish(change) => {
+                self.publications += 1;
                 change.apply(&mut node.board, self.origin + now);
                 let board = node.board.clone();
                 self.input(index, Input::Board(board));
