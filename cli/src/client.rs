@@ -66,6 +66,23 @@ pub(crate) struct FleetArgs {
     pub(crate) partial: bool,
 }
 
+/// An error that a node itself returned, as opposed to a failed request or a proxy's response.
+#[derive(Debug)]
+pub(crate) struct NodeError {
+    pub(crate) status: StatusCode,
+    pub(crate) message: String,
+}
+
+impl Display for NodeError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let hint =
+            if self.status == StatusCode::UNAUTHORIZED { "; pass the token's file with --token-file" } else { "" };
+        write!(f, "{}{hint}", escape(&self.message))
+    }
+}
+
+impl std::error::Error for NodeError {}
+
 /// A client for one node.
 pub(crate) struct Client {
     url: String,
@@ -275,10 +292,7 @@ impl Client {
         let text = timeout(RESPONSE_TIMEOUT, read_body(response, MAX_LINE)).await.map_err(|_| self.timeout_error())?;
         let text = text.ok().flatten().unwrap_or_default();
         match serde_json::from_slice::<Failure>(&text) {
-            Ok(Failure { error }) if status == StatusCode::UNAUTHORIZED => {
-                bail!("{}; pass the token's file with --token-file", escape(&error))
-            }
-            Ok(Failure { error }) => bail!("{}", escape(&error)),
+            Ok(Failure { error }) => Err(NodeError { status, message: error }.into()),
             Err(_) => bail!("{} answered {status}; is it an annulus node?", self.url),
         }
     }

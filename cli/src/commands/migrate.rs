@@ -17,7 +17,6 @@ use annulus::http::types::{GuidedMove, Migration, Progress, RestoreBegun, Shadow
 use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
 use annulus::migration::{Fields, Heartbeats, Ids, RingParity, Sides};
 use annulus_core::migration::gate_table;
-use annulus_core::wording::percent;
 use annulus_core::wording::{and_more, percent, rounded_millis};
 use clap::Subcommand;
 use reqwest::Method;

@@ -213,22 +213,23 @@ async fn preflight_and_dry_runs_compare_the_stores_like_the_step() {
     run("flip", 0);
     run("rollback", 0);
     until("every gate is open", async || stores.node.preflight().unwrap().safe).await;
-    run("abort --dry-run", 0);
+    assert!(!run("abort --dry-run", 0).contains("is blocked"));
     stores.put(NEW, "map/a", "x").await;
-    for (command, gate) in [
-        ("preflight", "[parity: closed]"),
-        ("flip --dry-run", "[parity: closed]"),
-        ("abort --dry-run", "[leftovers: closed]"),
-        ("abort", "not aborted: leftovers"),
+    for (command, code, gate) in [
+        ("preflight", 1, "[parity: closed]"),
+        ("flip --dry-run", 0, "[parity: closed]"),
+        ("abort --dry-run", 0, "[leftovers: closed]"),
+        ("abort", 1, "not aborted: leftovers"),
     ] {
-        let text = run(command, 1);
+        let text = run(command, code);
         assert!(text.contains(gate) && text.contains("map/a"), "{command}: {text}");
     }
     let page = annulus_testkit::http_client().build().unwrap().get(format!("{}/migration", stores.url));
     let page = page.header("accept", "text/html").send().await.unwrap().text().await.unwrap();
     assert_eq!(page.matches("<strong>parity</strong>").count(), 2, "in the guided panel and among the gates: {page}");
     for command in ["preflight", "flip --dry-run", "flip"] {
-        run(&format!("{command} --override parity=test --override agreement=test"), 0);
+        let text = run(&format!("{command} --override parity=test --override agreement=test"), 0);
+        assert!(!text.contains("is blocked"), "{command}: {text}");
     }
     stores.node.stop().await;
 }

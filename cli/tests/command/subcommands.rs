@@ -623,9 +623,9 @@ fn migrate_at_waits_until_its_time_and_dry_run_lists_blockers_unless_overridden(
     let is_only_steady =
         |said: &Value| matches!(&said["blockers"].as_array().unwrap()[..], [one] if one["gate"] == "steady");
     agent.eventually(&["migrate", "plan", "--output", "json"], |plan| objects(plan) && is_only_steady(plan));
-    for command in [&["flip", "--dry-run"][..], &["preflight"]] {
+    for (command, code) in [(&["flip", "--dry-run"][..], 0), (&["preflight"][..], 1)] {
         let blocked = agent.ask(&[&["migrate"], command, &["--output", "json"]].concat());
-        assert!(blocked.status.code() == Some(1) && is_only_steady(&json_of(&blocked)), "{blocked:?}");
+        assert!(blocked.status.code() == Some(code) && is_only_steady(&json_of(&blocked)), "{blocked:?}");
     }
     assert!(!objects(&agent.json(&["migrate", "flip", "--dry-run", "--override", "steady=a test"])));
     assert!(!objects(&agent.json(&["migrate", "abort", "--dry-run"])));

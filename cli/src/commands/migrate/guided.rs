@@ -170,7 +170,7 @@ impl LeadArgs {
         };
         if self.dry_run {
             let checked = check.map_or(Duration::ZERO, |mut check| check.remaining());
-            return MigrationPlan::build(&client, order, checked).await?.print(true, output);
+            return MigrationPlan::build(&client, order, checked).await?.print(output);
         }
         if let Some(at) = self.at {
             let wait = at
@@ -403,7 +403,7 @@ fn text(status: &GuideStatus, names: StoreNames) -> String {
 pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow::Result<ExitCode> {
     let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
     let order = GuideOrder { back: goal < current_stage(&status), ..GuideOrder::to(goal) };
-    MigrationPlan::build(client, order, Duration::ZERO).await?.print(false, output)
+    MigrationPlan::build(client, order, Duration::ZERO).await?.print(output)
 }
 
 #[cfg(test)]

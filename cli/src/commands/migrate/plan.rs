@@ -227,13 +227,12 @@ impl MigrationPlan {
         if let Some(last) =
             LastCheck::of(&log.epochs.clone().into(), &way, &order.overrides).filter(|_| verdict.is_safe())
         {
-            let compared = client.get::<ParityReport>(super::PARITY).await.map_err(|error| format!("{error:#}"));
+            let compared = client.get::<ParityReport>(super::PARITY).await;
+            let unfinished = compared.as_ref().err().and_then(preflight::unfinished_comparison);
+            let compared = compared.map_err(|error| format!("{error:#}"));
             let node: ApiResponse<Preflight> = client.get(preflight::PATH).await?;
-            verdict.blockers.extend(last.blocker(
-                compared.as_deref().map_err(String::as_str),
-                &node.gates,
-                store_names,
-            ));
+            let blocker = last.blocker(compared.as_deref().map_err(String::as_str), &node.gates, store_names);
+            verdict.blockers.extend(blocker.or(unfinished));
             parity_error = compared.err().filter(|_| verdict.is_safe());
         }
         let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key(STEADY);
@@ -264,10 +263,10 @@ impl MigrationPlan {
         })
     }
 
-    /// Prints the plan. Exits with 1 if the goal cannot be reached, or if a gate blocks a dry run.
-    pub(crate) fn print(&self, is_dry_run: bool, output: Format) -> anyhow::Result<ExitCode> {
+    /// Prints the plan. Exits with 1 if the goal cannot be reached. Blockers do not change the exit code.
+    pub(crate) fn print(&self, output: Format) -> anyhow::Result<ExitCode> {
         output.print(self, || self.text())?;
-        Ok(if self.possible && (self.verdict.is_safe() || !is_dry_run) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        Ok(if self.possible { ExitCode::SUCCESS } else { ExitCode::FAILURE })
     }
 
     fn text(&self) -> String {

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use serde::Serialize;
 
 use super::guided::with_next_steps;
-use crate::client::{ApiResponse, FleetArgs, NodeArgs};
+use crate::client::{ApiResponse, FleetArgs, NodeArgs, NodeError};
 use crate::output::table::Table;
 use crate::output::{Format, cell, escape, rollback, stage};
 
@@ -67,16 +67,28 @@ pub(crate) async fn run(
         not_compared = answered[writer].get::<ParityReport>(super::PARITY).await.err();
         nodes[writer] = answered[writer].get(PATH).await?;
         verdict = Preflight::verdict(&results(&nodes), &overridden);
+        verdict.blockers.extend(not_compared.as_ref().and_then(unfinished_comparison));
     }
     verdict.blockers.extend(silent.into_iter().map(|error| Blocker::of_fleet(RESPONSE, GateState::Unknown, error)));
     let mut warnings = warnings(&results(&nodes));
-    warnings.extend(not_compared.map(|error| format!("{EARLIER_COMPARISON}: {error:#}")));
+    warnings.extend(not_compared.filter(|_| verdict.is_safe()).map(|error| format!("{EARLIER_COMPARISON}: {error:#}")));
     warnings.extend(verdict.overridden.iter().map(ToString::to_string));
     let in_the_way = verdict.blockers.iter().map(message).collect();
     let fleet = FleetReport { safe: verdict.is_safe(), in_the_way, warnings, verdict, nodes };
     let first = answered.first().copied().or(clients.first()).context("no node was named")?;
     output.print(&with_next_steps(first, &fleet, output).await, || text(&fleet))?;
     Ok(if fleet.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns the blocker for a comparison that failed with `error`, or `None` if the node's `parity` gate decides.
+///
+/// The gate decides if the node does not offer the route, or cannot read a store (503). The leader also relies on the
+/// gate then, so that a fleet can leave a store that has failed.
+pub(super) fn unfinished_comparison(error: &anyhow::Error) -> Option<Blocker> {
+    match error.downcast_ref::<NodeError>().map(|error| error.status.as_u16()) {
+        Some(401 | 403 | 404 | 503) => None,
+        _ => Some(Blocker::of_fleet(PARITY, GateState::Unknown, format!("the comparison did not finish: {error:#}"))),
+    }
 }
 
 fn results(nodes: &[ApiResponse<Preflight>]) -> Vec<&Preflight> {
@@ -138,6 +150,16 @@ mod tests {
             "rollback": { "state": "safe" }, "gates": [{ "name": "outbox", "open": open, "reason": "3 keys wait" }],
         });
         serde_json::from_value(answer).unwrap()
+    }
+
+    #[test]
+    fn a_comparison_without_a_result_makes_parity_unknown() {
+        let state = |error: anyhow::Error| unfinished_comparison(&error).map(|blocker| blocker.state);
+        assert_eq!(state(anyhow::anyhow!("no answer")), Some(GateState::Unknown));
+        for (status, expected) in [(401, None), (404, None), (503, None), (504, Some(GateState::Unknown))] {
+            let status = reqwest::StatusCode::from_u16(status).unwrap();
+            assert_eq!(state(NodeError { status, message: String::new() }.into()), expected, "{status}");
+        }
     }
 
     #[test]
