@@ -19,9 +19,9 @@ use super::io::{ReadError, ReadLimits, feed_until, read_until, write_all_deadlin
 use super::*;
 
 /// Fails a test that hangs; never reached otherwise, so no test depends on its length.
-const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
+pub(super) async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
     timeout(TEST_TIMEOUT, work).await.expect("the operation timed out")
 }
 
@@ -110,7 +110,7 @@ impl Network for MemoryNetwork {
 }
 
 /// Receives until there are `count` packets.
-async fn receive(transport: &dyn Transport, count: usize) -> Vec<InboundPacket> {
+pub(super) async fn receive(transport: &dyn Transport, count: usize) -> Vec<InboundPacket> {
     let mut packets = Vec::new();
     while packets.len() < count {
         with_timeout(transport.recv_packets(&mut packets, count)).await.unwrap();
@@ -135,6 +135,15 @@ async fn is_hung_up(stream: &mut Box<dyn Stream>) -> bool {
 
 /// Generates a test for each suite function on each network.
 macro_rules! run_suite {
+    (everywhere: $($test:ident)*; with_datagrams: $($datagram_test:ident)*) => {
+        run_suite! { $($test)* $($datagram_test)* }
+        mod over_tcp_alone { $(
+            #[tokio::test]
+            async fn $test() {
+                super::suite::$test(&super::Connections(super::Ipv4Addr::LOCALHOST.into())).await;
+            }
+        )* }
+    };
     ($($test:ident)*) => {
         mod over_ipv4 { $(
             #[tokio::test]
@@ -160,48 +169,24 @@ macro_rules! run_suite {
 }
 
 run_suite! {
+    everywhere:
     packets_go_both_ways_and_say_where_they_come_from
+    the_largest_datagram_arrives_whole_and_a_larger_one_is_refused
+    streams_go_both_ways_and_end
+    a_silent_peer_ends_the_read_at_the_first_byte_deadline
+    a_peer_that_takes_nothing_ends_the_write_at_the_deadline
+    a_port_where_nobody_listens_refuses_streams
+    a_connect_whose_deadline_has_passed_times_out
+    streams_over_the_total_limit_are_hung_up_on
+    streams_over_the_limit_for_one_address_are_hung_up_on
+    close_ends_every_call_that_waits_and_every_later_one
+    the_same_port_can_be_opened_again_after_close
+    a_dropped_receive_loses_no_packet;
+
+    // Packets that each use their own connection can overtake each other.
+    with_datagrams:
     packets_that_are_ready_come_in_batches_up_to_the_maximum
-    the_largest_datagram_arrives_whole_and_a_larger_one_is_refused
-    streams_go_both_ways_and_end
-    a_silent_peer_ends_the_read_at_the_first_byte_deadline
-    a_peer_that_takes_nothing_ends_the_write_at_the_deadline
-    a_port_where_nobody_listens_refuses_streams
-    a_connect_whose_deadline_has_passed_times_out
-    streams_over_the_total_limit_are_hung_up_on
-    streams_over_the_limit_for_one_address_are_hung_up_on
     packets_over_their_sources_rate_are_dropped_and_members_may_send_more
-    close_ends_every_call_that_waits_and_every_later_one
-    the_same_port_can_be_opened_again_after_close
-    a_dropped_receive_loses_no_packet
-}
-
-/// Generates the suite's tests for transports that send each packet over its own connection. Such packets can overtake
-/// each other, so the ordering test is omitted.
-macro_rules! run_suite_over_connections {
-    ($($test:ident)*) => {
-        mod over_tcp_alone { $(
-            #[tokio::test]
-            async fn $test() {
-                super::suite::$test(&super::Connections(super::Ipv4Addr::LOCALHOST.into())).await;
-            }
-        )* }
-    };
-}
-
-run_suite_over_connections! {
-    packets_go_both_ways_and_say_where_they_come_from
-    the_largest_datagram_arrives_whole_and_a_larger_one_is_refused
-    streams_go_both_ways_and_end
-    a_silent_peer_ends_the_read_at_the_first_byte_deadline
-    a_peer_that_takes_nothing_ends_the_write_at_the_deadline
-    a_port_where_nobody_listens_refuses_streams
-    a_connect_whose_deadline_has_passed_times_out
-    streams_over_the_total_limit_are_hung_up_on
-    streams_over_the_limit_for_one_address_are_hung_up_on
-    close_ends_every_call_that_waits_and_every_later_one
-    the_same_port_can_be_opened_again_after_close
-    a_dropped_receive_loses_no_packet
 }
 
 /// Returns whether the IPv6 loopback can be bound. If not, prints why the test is skipped.

@@ -51,14 +51,6 @@ fn customise(consul: &Consul, runtime: &RuntimeFile) -> impl Fn(usize, &mut annu
     }
 }
 
-/// Returns whether Consul has the key, bypassing Annulus.
-fn in_consul(consul: &Consul, key: &str) -> bool {
-    let answer = consul.request("GET", &format!("/v1/kv/{key}"), b"");
-    let status = answer.split(' ').nth(1).unwrap_or_default();
-    assert!(["200", "404"].contains(&status), "{answer}");
-    status == "200"
-}
-
 fn snapshots(fleet: &Fleet) -> Vec<Arc<Snapshot>> {
     fleet.nodes.iter().map(|node| node.ring(RING).unwrap().snapshot()).collect()
 }
@@ -230,9 +222,9 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
         .await;
     }
     set(&fleet.nodes[3], "is-deleted-in-gossip", "x", 1).await;
-    until("the mirror brings it to Consul", async || in_consul(&consul, "annulus/kv/is-deleted-in-gossip")).await;
+    until("the mirror brings it to Consul", async || consul.has_key("annulus/kv/is-deleted-in-gossip")).await;
     values(&fleet.nodes[3]).delete("is-deleted-in-gossip").await.unwrap();
-    until("the mirror deletes it in Consul", async || !in_consul(&consul, "annulus/kv/is-deleted-in-gossip")).await;
+    until("the mirror deletes it in Consul", async || !consul.has_key("annulus/kv/is-deleted-in-gossip")).await;
 
     runtime.write(FLIPPED_BACK);
     fleet.primary(StoreKind::Consul).await;
@@ -303,7 +295,7 @@ async fn node_started_mid_migration_uses_the_current_primary() {
         })
         .await;
     }
-    until("the late node mirrors into Consul", async || in_consul(&consul, "annulus/kv/from-5")).await;
+    until("the late node mirrors into Consul", async || consul.has_key("annulus/kv/from-5")).await;
     workload.stop_and_verify(&fleet).await;
     fleet.stop().await;
 }
@@ -317,7 +309,7 @@ async fn nodes_that_start_when_gossip_is_primary_never_write_to_consul() {
     workload.wait_for_progress().await;
     workload.stop_and_verify(&fleet).await;
     fleet.stop().await;
-    assert!(!in_consul(&consul, RING_KEY));
+    assert!(!consul.has_key(RING_KEY));
     let answer = consul.request("GET", "/v1/kv/?recurse", b"");
     assert!(answer.contains(" 404 ") || answer.ends_with("[]"), "Consul should be empty: {answer}");
 }
@@ -379,6 +371,6 @@ async fn after_the_flip_nodes_keep_working_without_consul() {
     for node in &fleet.nodes {
         until("the outbox is empty again", async || node.migration().unwrap().outbox_len == 0).await;
     }
-    until("heartbeats bring the ring to Consul again", async || in_consul(&consul, RING_KEY)).await;
+    until("heartbeats bring the ring to Consul again", async || consul.has_key(RING_KEY)).await;
     fleet.stop().await;
 }

@@ -36,14 +36,6 @@ async fn is_there(node: &Node, key: &str) -> bool {
     values(node).get(key).await.unwrap().is_some()
 }
 
-/// Returns whether Consul has the key, bypassing Annulus.
-fn in_consul(consul: &Consul, key: &str) -> bool {
-    let answer = consul.request("GET", &format!("/v1/kv/{key}"), b"");
-    let status = answer.split(' ').nth(1).unwrap_or_default().to_owned();
-    assert!(["200", "404"].contains(&&*status), "{answer}");
-    status == "200"
-}
-
 fn waiting(node: &Node) -> usize {
     node.migration().unwrap().outbox_len
 }
@@ -86,10 +78,10 @@ async fn deleted_key_is_not_resurrected_by_flips_or_queued_mirror_writes() {
     until("both wait for Consul", async || waiting(writer) > 0 && waiting(deleter) > 0).await;
     ways[1].set(Fault::None);
     until("the deletion reached Consul", async || waiting(deleter) == 0).await;
-    assert!(!in_consul(&consul, "annulus/kv/back"));
+    assert!(!consul.has_key("annulus/kv/back"));
     ways[0].set(Fault::None);
     until("the write has nothing to wait for any more", async || waiting(writer) == 0).await;
-    assert!(!in_consul(&consul, "annulus/kv/back"), "a queued write recreated a deleted key");
+    assert!(!consul.has_key("annulus/kv/back"), "a queued write recreated a deleted key");
     until("it is counted", async || writer.migration().unwrap().mirror_dropped_total > 0).await;
 
     runtime.write(FLIPPED_BACK);
@@ -98,8 +90,8 @@ async fn deleted_key_is_not_resurrected_by_flips_or_queued_mirror_writes() {
     for node in &fleet.nodes {
         assert!(!is_there(node, "back").await && !is_there(node, "there").await && is_there(node, "stays").await);
     }
-    assert!(!in_consul(&consul, "annulus/kv/back") && !in_consul(&consul, "annulus/kv/there"));
-    assert!(in_consul(&consul, "annulus/kv/stays"));
+    assert!(!consul.has_key("annulus/kv/back") && !consul.has_key("annulus/kv/there"));
+    assert!(consul.has_key("annulus/kv/stays"));
     fleet.stop().await;
 }
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -152,8 +144,8 @@ async fn value_too_large_for_consul_is_reported_before_mirroring_and_copied_once
         },
     )
     .await;
-    assert!(in_consul(&consul, "annulus/kv/small") && in_consul(&consul, "annulus/kv/near"));
-    assert!(!in_consul(&consul, "annulus/kv/huge"));
+    assert!(consul.has_key("annulus/kv/small") && consul.has_key("annulus/kv/near"));
+    assert!(!consul.has_key("annulus/kv/huge"));
     assert_eq!(waiting(node), 0, "an oversized value is not queued");
     assert!(node.metrics().contains("annulus_mirror_values_too_large 1\n"), "{}", node.metrics());
 
@@ -161,9 +153,7 @@ async fn value_too_large_for_consul_is_reported_before_mirroring_and_copied_once
     until_with_state(
         "it is copied",
         || node.migration(),
-        async || {
-            gate("size").open && node.migration().unwrap().backfill.verified && in_consul(&consul, "annulus/kv/huge")
-        },
+        async || gate("size").open && node.migration().unwrap().backfill.verified && consul.has_key("annulus/kv/huge"),
     )
     .await;
     fleet.stop().await;
@@ -182,7 +172,7 @@ async fn keys_whose_codec_is_registered_later_are_copied_and_compared_too() {
     .await;
     set(&before.nodes[0].kv("late/"), "flags", json!(1)).await;
     before.stop().await;
-    assert!(in_consul(&consul, "late/flags"));
+    assert!(consul.has_key("late/flags"));
 
     let runtime = RuntimeFile::new(MIRROR);
     let path = runtime.path();

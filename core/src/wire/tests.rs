@@ -40,8 +40,8 @@ const GOLDEN: [(&str, &str); 10] = [
 /// A compound of a ping and two suspect messages, which Go piggybacks on pings.
 const COMPOUND: &str = "0703003d001f001f0085a44e6f6465a26e32a55365714e6f2aaa536f7572636541646472a47f000001aa536f757263654e6f6465a26e31aa536f75726365506f7274cd490d0383a446726f6da26e31ab496e6361726e6174696f6e03a44e6f6465a26e320383a446726f6da26e31ab496e6361726e6174696f6e03a44e6f6465a26e32";
 
-fn unhex(hex: &str) -> Bytes {
-    hex::decode(hex).unwrap().into()
+pub(super) fn unhex(hex: &str) -> Bytes {
+    hex::decode(hex.replace(' ', "")).unwrap().into()
 }
 
 fn ip(raw: &[u8]) -> WireIp {
@@ -83,7 +83,7 @@ fn plain() -> PacketOptions {
     PacketOptions::default()
 }
 
-fn labelled(label: &str) -> PacketOptions {
+pub(super) fn labelled(label: &str) -> PacketOptions {
     PacketOptions { label: label.parse().unwrap(), ..plain() }
 }
 

@@ -9,25 +9,10 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::transport::secure::Refusal;
-use crate::transport::tests::TestFraming;
-
-/// A timeout that only a hanging test reaches. No test depends on its length.
-const TEST_TIMEOUT: Duration = Duration::from_secs(20);
-
-async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
-    timeout(TEST_TIMEOUT, work).await.expect("the operation timed out")
-}
+use crate::transport::tests::{TEST_TIMEOUT, TestFraming, receive, with_timeout};
 
 fn bind(settings: TcpSettings) -> TcpTransport {
     TcpTransport::bind(&[Ipv4Addr::LOCALHOST.into()], 0, settings, Arc::new(TestFraming)).unwrap()
-}
-
-async fn receive(transport: &TcpTransport, count: usize) -> Vec<InboundPacket> {
-    let mut packets = Vec::new();
-    while packets.len() < count {
-        with_timeout(transport.recv_packets(&mut packets, count)).await.unwrap();
-    }
-    packets
 }
 
 /// Sends `bytes` over a new connection, closes the sending side, and waits until the peer closes too.

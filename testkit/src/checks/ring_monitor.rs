@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use annulus::Node;
 use annulus::ring::{InstanceState, Snapshot};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::cluster::fleet::RING;
 
@@ -36,7 +37,7 @@ struct Shared {
 pub struct RingMonitor {
     begin: Instant,
     shared: Arc<Shared>,
-    task: tokio::task::JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl RingMonitor {
@@ -48,7 +49,7 @@ impl RingMonitor {
         let shared = Arc::<Shared>::default();
         shared.nodes.lock().unwrap().extend_from_slice(nodes);
         let task = tokio::spawn(watch(shared.clone(), Expected { ids, owners }));
-        Self { begin: Instant::now(), shared, task }
+        Self { begin: Instant::now(), shared, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Adds a node to the monitor. The node must already see the complete ring.
@@ -77,12 +78,6 @@ impl RingMonitor {
         assert!(broken.is_empty(), "{} invariants were violated: {:#?}", broken.len(), broken.iter().take(10));
         let looks = self.shared.looks.lock().unwrap();
         assert!(!looks.is_empty() && looks.values().all(|count| *count > 100), "too few observations: {looks:?}");
-    }
-}
-
-impl Drop for RingMonitor {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

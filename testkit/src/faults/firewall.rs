@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 /// A relay that acts as the firewall for one port. It stops when dropped.
 pub struct Firewall {
     takes_packets: Arc<AtomicBool>,
-    tasks: [JoinHandle<()>; 2],
+    _tasks: [AbortOnDropHandle<()>; 2],
 }
 
 impl Firewall {
@@ -31,18 +31,12 @@ impl Firewall {
                 });
             }
         });
-        Self { takes_packets, tasks: [packets, streams] }
+        Self { takes_packets, _tasks: [packets, streams].map(AbortOnDropHandle::new) }
     }
 
     /// Lets packets through from now on.
     pub fn allow_packets(&self) {
         self.takes_packets.store(true, Ordering::SeqCst);
-    }
-}
-
-impl Drop for Firewall {
-    fn drop(&mut self) {
-        self.tasks.iter().for_each(JoinHandle::abort);
     }
 }
 

@@ -13,7 +13,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 /// A fault to inject.
 #[derive(Clone, Debug)]
@@ -66,7 +66,7 @@ pub struct FaultProxy {
     addr: SocketAddr,
     fault: watch::Sender<Fault>,
     seen: Arc<Stats>,
-    task: JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl FaultProxy {
@@ -80,7 +80,7 @@ impl FaultProxy {
         let (fault, faults) = watch::channel(Fault::None);
         let seen = Arc::<Stats>::default();
         let task = tokio::spawn(accept(listener, upstream, faults, seen.clone()));
-        Self { addr, fault, seen, task }
+        Self { addr, fault, seen, _task: AbortOnDropHandle::new(task) }
     }
 
     /// `HOST:PORT` for clients.
@@ -102,12 +102,6 @@ impl FaultProxy {
     /// Returns the number of requests that a fault affected, excluding refused connections.
     pub fn injected(&self) -> u64 {
         self.seen.injected.load(Ordering::Relaxed)
-    }
-}
-
-impl Drop for FaultProxy {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 /// How the relay treats connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,7 +92,7 @@ pub struct Relay {
     state: watch::Sender<State>,
     hold: watch::Sender<Option<Hold>>,
     seen: Arc<Stats>,
-    task: JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl Relay {
@@ -120,7 +120,7 @@ impl Relay {
         let (hold, holds) = watch::channel(hold);
         let seen = Arc::<Stats>::default();
         let task = tokio::spawn(accept(listener, upstream, states, holds, seen.clone()));
-        Self { addr, state, hold, seen, task }
+        Self { addr, state, hold, seen, _task: AbortOnDropHandle::new(task) }
     }
 
     /// `HOST:PORT` for clients.
@@ -164,12 +164,6 @@ impl Relay {
                 hold.at = usize::MAX;
             }
         });
-    }
-}
-
-impl Drop for Relay {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 /// The first byte of a connection that carries a packet.
 const PACKET: u8 = 1;
@@ -41,7 +41,7 @@ impl State {
 pub struct ZoneRelay {
     addr: SocketAddr,
     member: watch::Sender<Option<SocketAddr>>,
-    task: JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl ZoneRelays {
@@ -61,7 +61,7 @@ impl ZoneRelays {
                 tokio::spawn(async move { lines.relay(client, &zone, known).await });
             }
         });
-        ZoneRelay { addr, member, task }
+        ZoneRelay { addr, member, _task: AbortOnDropHandle::new(task) }
     }
 
     /// Blocks traffic between this zone and all others.
@@ -110,11 +110,5 @@ impl ZoneRelay {
     /// Sets the member's real address.
     pub fn set_upstream(&self, member: SocketAddr) {
         self.member.send_replace(Some(member));
-    }
-}
-
-impl Drop for ZoneRelay {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }

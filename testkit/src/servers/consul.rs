@@ -210,6 +210,17 @@ impl Consul {
         self.child.id()
     }
 
+    /// Returns whether the server has the key, bypassing Annulus.
+    ///
+    /// # Panics
+    /// When the request fails.
+    pub fn has_key(&self, key: &str) -> bool {
+        let answer = self.request("GET", &format!("/v1/kv/{key}"), b"");
+        let status = answer.split(' ').nth(1).unwrap_or_default();
+        assert!(["200", "404"].contains(&status), "{answer}");
+        status == "200"
+    }
+
     /// Returns the server's log.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.log.path()).unwrap_or_default()

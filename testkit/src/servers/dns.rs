@@ -11,6 +11,7 @@ use hickory_resolver::proto::op::{Message, OpCode, ResponseCode};
 use hickory_resolver::proto::rr::rdata::SRV;
 use hickory_resolver::proto::rr::{Name, RData, Record, RecordType};
 use tokio::net::UdpSocket;
+use tokio_util::task::AbortOnDropHandle;
 
 type Records = Mutex<HashMap<(Name, RecordType), Vec<RData>>>;
 
@@ -19,7 +20,7 @@ pub struct DnsServer {
     addr: SocketAddr,
     records: Arc<Records>,
     asked: Arc<AtomicUsize>,
-    task: tokio::task::JoinHandle<()>,
+    _task: AbortOnDropHandle<()>,
 }
 
 impl DnsServer {
@@ -29,7 +30,7 @@ impl DnsServer {
         let addr = socket.local_addr().unwrap();
         let (records, asked) = (Arc::new(Records::default()), Arc::new(AtomicUsize::new(0)));
         let task = tokio::spawn(serve(socket, records.clone(), asked.clone()));
-        Self { addr, records, asked, task }
+        Self { addr, records, asked, _task: AbortOnDropHandle::new(task) }
     }
 
     pub fn addr(&self) -> SocketAddr {
@@ -55,12 +56,6 @@ impl DnsServer {
 
     fn set(&self, name: &str, kind: RecordType, data: Vec<RData>) {
         self.records.lock().unwrap().insert((Name::from_ascii(name).unwrap(), kind), data);
-    }
-}
-
-impl Drop for DnsServer {
-    fn drop(&mut self) {
-        self.task.abort();
     }
 }
 

@@ -373,9 +373,7 @@ fn backfill_restarted_after_a_flip_delays_keys_only_in_the_new_primary() {
         bench.wait(secs(10));
         assert!(!answer(&mut bench));
         if restart {
-            bench.core = MultiCore::resume(bench.core.shared.config.clone(), bench.core.durable(), bench.now);
-            bench.out.clear();
-            bench.collect();
+            bench.restart_actor();
         } else {
             bench.input(Input::Prefixes(vec![String::new(), "other/".into()]));
         }

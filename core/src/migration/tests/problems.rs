@@ -175,10 +175,7 @@ fn secondary_only_keys_are_reported_until_restored_after_a_crash_without_mirrori
     assert_eq!(problem_codes(&bench), [], "the node may join its cluster a moment later");
     // A new key is written, and then the actor crashes.
     stores.put(Side::B, "new", &once());
-    let config = bench.core.shared.config.clone();
-    bench.core = MultiCore::resume(config, bench.core.durable(), bench.now);
-    bench.out.clear();
-    bench.collect();
+    bench.restart_actor();
     stores.work(&mut bench);
     bench.wait(secs(30));
     stores.work(&mut bench);

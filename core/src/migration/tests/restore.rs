@@ -87,10 +87,7 @@ fn restore_waits_briefly_for_an_unavailable_store_and_completes_later() {
     assert_eq!(bench.core.problems(bench.now)[0].code, MigrationFault::RestoreWaits);
     // The node writes a new key, and then its actor crashes.
     stores.put(Side::B, "new", &Map::one("n", 2, Some(2)).value());
-    let config = bench.core.shared.config.clone();
-    bench.core = MultiCore::resume(config, bench.core.durable(), bench.now);
-    bench.out.clear();
-    bench.collect();
+    bench.restart_actor();
     stores.work(&mut bench);
     bench.wait(secs(60));
     stores.work(&mut bench);

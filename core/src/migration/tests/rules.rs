@@ -73,6 +73,13 @@ impl Harness {
         }
     }
 
+    /// Clears the recorded outputs and resumes from the state that survives a crash of the actor.
+    pub(super) fn restart_actor(&mut self) {
+        self.core = MultiCore::resume(self.core.shared.config.clone(), self.core.durable(), self.now);
+        self.out.clear();
+        self.collect();
+    }
+
     /// Clears the recorded outputs and handles `input`.
     pub(super) fn input(&mut self, input: Input) {
         self.out.clear();

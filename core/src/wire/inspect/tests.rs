@@ -2,16 +2,12 @@
 
 #![allow(clippy::unwrap_used)]
 
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::wire::tests::layers::nonces;
+use crate::wire::tests::unhex;
 use crate::wire::{Compression, EncryptionVersion, Key, Keyring, Nack, encode_message, encode_packets, encode_request};
-
-fn nonces() -> StdRng {
-    StdRng::seed_from_u64(1)
-}
 
 fn keyed() -> PacketOptions {
     let keys = [[7; 16], [8; 16]].map(|key| Key::new(&key).unwrap());
@@ -20,10 +16,6 @@ fn keyed() -> PacketOptions {
 
 fn any_label() -> PacketOptions {
     PacketOptions { verify_label: false, ..PacketOptions::default() }
-}
-
-fn unhex(hex: &str) -> Bytes {
-    hex::decode(hex.replace(' ', "")).unwrap().into()
 }
 
 /// Returns the layer, offset and reason at which decoding fails.

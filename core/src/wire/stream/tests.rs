@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::super::message::{MemberState, NodeName, PushNode, VSN, WireIp};
 use super::*;
+use crate::wire::tests::labelled;
 use crate::wire::{encode_reply, encode_request};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -43,10 +44,6 @@ fn encode_stream(message: &StreamMessage, label: Option<&Label>) -> Bytes {
         }
         None => encode_reply(message, &PacketOptions::default(), &Label::NONE, nonces),
     }
-}
-
-fn labelled(label: &str) -> PacketOptions {
-    PacketOptions { label: label.parse().unwrap(), ..PacketOptions::default() }
 }
 
 /// Decodes a stream by feeding it to the decoder in chunks of `size` bytes.

@@ -10,6 +10,8 @@ use proptest::prelude::*;
 use rand::rngs::StdRng;
 use rand::{SeedableRng, TryCryptoRng, TryRng};
 
+use super::random::decode_stream;
+use super::unhex;
 use crate::wire::layers::{compress, crc, crypt};
 use crate::wire::*;
 
@@ -35,7 +37,7 @@ impl TryRng for Drawn<'_> {
 
 impl TryCryptoRng for Drawn<'_> {}
 
-fn nonces() -> StdRng {
+pub(in crate::wire) fn nonces() -> StdRng {
     StdRng::seed_from_u64(1)
 }
 
@@ -49,10 +51,6 @@ fn keyed() -> PacketOptions {
 
 fn labelled(label: &str, options: PacketOptions) -> PacketOptions {
     PacketOptions { label: label.parse().unwrap(), ..options }
-}
-
-fn unhex(hex: &str) -> Bytes {
-    hex::decode(hex).unwrap().into()
 }
 
 /// A compound of a ping and two suspect messages, and Go's encodings of it with successively more layers.
@@ -93,17 +91,8 @@ fn the_layers_of_a_stream_are_read_and_written_as_go_writes_them() {
 
 /// Decodes a stream twice, byte by byte and all at once, and checks that the results are equal.
 fn decode(bytes: &[u8], options: &PacketOptions, side: StreamSide) -> Result<StreamMessage, WireError> {
-    let by = |size| {
-        let mut decoder = StreamDecoder::new(options, side);
-        let mut message = None;
-        for piece in bytes.chunks(size) {
-            decoder.feed(piece)?;
-            message = message.or(decoder.poll()?);
-        }
-        decoder.finish()?;
-        message.ok_or(WireError::Empty)
-    };
-    let at_once = by(bytes.len().max(1));
+    let by = |size| decode_stream(bytes, size, options, side);
+    let at_once = by(bytes.len());
     assert_eq!(by(1), at_once);
     at_once
 }

@@ -105,7 +105,7 @@ fn stream_message() -> impl Strategy<Value = StreamMessage> {
 }
 
 /// Feeds a stream to the decoder in chunks of `piece` bytes, and returns the message or the error.
-fn decode_stream(
+pub(super) fn decode_stream(
     bytes: &[u8],
     piece: usize,
     options: &PacketOptions,

@@ -67,10 +67,7 @@ fn intent_of_unknown_outcome_is_in_the_outbox_after_an_actor_restart() {
     let mut bench = Harness::dual();
     bench.op(OpKind::Cas);
     bench.input(Input::Intent { id: ID, delta: delta("a") });
-    let config = bench.core.shared.config.clone();
-    bench.core = MultiCore::resume(config, bench.core.durable(), bench.now);
-    bench.out.clear();
-    bench.collect();
+    bench.restart_actor();
     let tasks = bench.tasks();
     assert!(tasks.iter().any(|(_, side, task)| *side == Side::B && matches!(task, Task::Merge { .. })), "{tasks:?}");
     assert!(tasks.iter().any(|(_, _, task)| matches!(task, Task::List { .. })), "the backfill restarts");

@@ -97,10 +97,7 @@ fn later_write_cancels_the_existence_check() {
 #[test]
 fn unconfirmed_delete_is_rechecked_after_an_actor_restart() {
     let (mut bench, before) = unconfirmed();
-    let config = bench.core.shared.config.clone();
-    bench.core = MultiCore::resume(config, bench.core.durable(), bench.now);
-    bench.out.clear();
-    bench.collect();
+    bench.restart_actor();
     let id = asked(&bench).unwrap();
     bench.task_done(before, Ok(TaskResult::Exists(false)));
     assert!(!deletes_in_b(&bench), "responses from before the restart are ignored");
