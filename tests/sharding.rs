@@ -2,6 +2,7 @@
 
 mod counters;
 mod handoff;
+mod identity;
 mod leases;
 mod servers;
 mod settings;

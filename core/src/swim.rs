@@ -131,6 +131,7 @@ use self::labels::Labels;
 use self::labels::checks::LabelChecks;
 use self::lifecycle::catch_up::CatchUp;
 use self::lifecycle::duplicate_name::Twin;
+use self::lifecycle::fast_rejoin::FastRejoin;
 use self::lifecycle::join::Joins;
 use self::lifecycle::leave::Leave;
 use self::lifecycle::rejoin::Rejoin;
@@ -162,6 +163,7 @@ pub struct Swim {
     labels: Labels,
     label_checks: LabelChecks,
     twin: Twin,
+    fast_rejoin: FastRejoin,
 }
 
 impl Swim {
@@ -178,6 +180,12 @@ impl Swim {
         swim.shared.insert_self(now.mono);
         swim.start(now.mono);
         swim
+    }
+
+    /// Returns whether peers still reserve this node's name for another address, and so send it no gossip.
+    #[must_use]
+    pub fn awaits_name(&self) -> bool {
+        self.fast_rejoin.awaits_name(&self.shared)
     }
 
     /// Recreates a member from `state` after the actor that ran its core has died.
@@ -244,6 +252,7 @@ impl Swim {
             labels: Labels::default(),
             label_checks: LabelChecks::default(),
             twin: Twin::default(),
+            fast_rejoin: FastRejoin::default(),
         }
     }
 

@@ -17,6 +17,7 @@ mod zone_reports;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, StreamHandler, Supervised, WrapFuture};
@@ -76,6 +77,8 @@ pub(crate) struct Membership {
     zones: ZoneReports,
     /// Whether an earlier process with this node's name may still be running.
     has_duplicate: bool,
+    /// Whether fast rejoining is on in the core.
+    fast_rejoin: bool,
 }
 
 impl Membership {
@@ -112,6 +115,7 @@ impl Membership {
             addresses: AddressReports::default(),
             zones: ZoneReports::default(),
             has_duplicate: false,
+            fast_rejoin: false,
         }
     }
 
@@ -126,6 +130,11 @@ impl Membership {
     /// snapshot. And a core that is restored from the snapshot after a crash must not have a lower incarnation than
     /// this node has already sent.
     fn pump(&mut self, ctx: &mut Context<Self>) {
+        let fast_rejoin = self.shared.fast_rejoin.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.fast_rejoin, fast_rejoin) != fast_rejoin {
+            self.swim.handle(self.shared.env.now(), Input::SetFastRejoin(fast_rejoin));
+        }
+        self.shared.awaits_name.store(self.swim.awaits_name(), Ordering::Release);
         self.publish_changes();
         self.report_probe_fallbacks();
         self.zones.report(self.shared.env.instant(), &self.shared.events);

@@ -100,6 +100,9 @@ pub enum Input {
     /// Replaces the seeds that this node should stay connected to. Seeds that are not live members are contacted
     /// periodically.
     SetSeeds(Vec<SocketAddr>),
+    /// Turns fast rejoining on or off. While it is on, this node checks every second for restarted seeds, and for the
+    /// release of its name. It is off in a new or resumed core.
+    SetFastRejoin(bool),
     /// Leaves the cluster. Completes with [`Output::LeaveDone`]. A core that has left cannot join again.
     Leave,
     /// Queues a broadcast to all members.

@@ -2,6 +2,7 @@
 
 pub(super) mod catch_up;
 pub(super) mod duplicate_name;
+pub(super) mod fast_rejoin;
 pub(super) mod join;
 pub(super) mod leave;
 pub(super) mod rejoin;

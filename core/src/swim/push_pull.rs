@@ -158,6 +158,13 @@ impl PushPulls {
         request_user_state(exchange, purpose.is_join(), own_types, shared);
     }
 
+    /// Starts a push/pull with a seed whose ack said that it does not know this node. Only Annulus sends such acks, so
+    /// the state includes Annulus-only values, such as shard claims.
+    pub(super) fn begin_with_restarted(&mut self, now: Instant, to: SocketAddr, shared: &mut Shared) {
+        let exchange = self.open(now, to, Purpose::Rejoin, shared);
+        request_user_state(exchange, true, true, shared);
+    }
+
     fn open(&mut self, now: Instant, to: SocketAddr, purpose: Purpose, shared: &mut Shared) -> ExchangeId {
         let exchange = shared.effects.next_exchange();
         shared.effects.stats.push_pulls_started += 1;

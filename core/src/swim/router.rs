@@ -62,6 +62,7 @@ impl Swim {
                 self.continue_join(now, id);
             }
             Input::SetSeeds(seeds) => self.rejoin.set_seeds(now, seeds, shared),
+            Input::SetFastRejoin(enabled) => self.fast_rejoin.set_enabled(now, enabled, shared),
             Input::Leave => self.on_leave(now),
             Input::Broadcast(broadcast) => {
                 // Heartbeats need no early round: they are frequent, and a member that misses one gets the next.
@@ -95,6 +96,12 @@ impl Swim {
             Timer::Rejoin => {
                 let targets = self.rejoin.due(now, due, shared);
                 self.contact(now, targets, Purpose::Rejoin);
+            }
+            Timer::FastRejoin => {
+                let awaits_name = self.fast_rejoin.due(now, self.rejoin.seeds(), shared);
+                if awaits_name {
+                    self.push_pulls.begin_with_random(now, 1, Purpose::Repair, shared);
+                }
             }
             Timer::CatchUp => {
                 let target = self.catch_up.due(due, shared);
@@ -172,11 +179,13 @@ impl Swim {
         }
     }
 
-    /// Routes an ack to the state machine that sent the ping. Four state machines send pings, but they take their
+    /// Routes an ack to the state machine that sent the ping. Five state machines send pings, but they take their
     /// sequence numbers from one counter, so at most one recognizes the ack.
     fn on_ack(&mut self, now: Instant, from: SocketAddr, ack: &Ack) {
         let shared = &mut self.shared;
-        if !self.probing.ack(now, from, ack, shared)
+        if let Some(seed) = self.fast_rejoin.ack(ack, shared) {
+            self.push_pulls.begin_with_restarted(now, seed, shared);
+        } else if !self.probing.ack(now, from, ack, shared)
             && !self.responder.ack(ack.seq_no, shared)
             && !self.twin.ack(now, ack.seq_no, shared)
         {
@@ -331,6 +340,7 @@ impl Swim {
         if dialed.purpose.is_join() {
             self.twin.joined(now, dialed.to, &remote.nodes, &mut self.shared);
         }
+        self.fast_rejoin.responded(&remote.nodes, &mut self.shared);
         // A bridge always rebroadcasts the members that it learns, because its zone learns of other zones only through
         // it.
         let rebroadcast = self.shared.is_bridge() || self.catch_up.should_rebroadcast(dialed.purpose);

@@ -4,6 +4,7 @@
 mod broadcasts;
 mod cluster;
 mod encryption;
+mod fast_rejoin;
 pub(super) mod fixture;
 mod foreign_cluster;
 mod harness;

@@ -33,6 +33,8 @@ pub(super) enum Timer {
     PushPull,
     /// Contact missing seeds and failed members.
     Rejoin,
+    /// Ping the seeds, and try again to obtain this node's name.
+    FastRejoin,
     /// Repeat the push/pull after a join.
     CatchUp,
     /// Retry a busy seed for the join with this ID.

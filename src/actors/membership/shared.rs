@@ -40,6 +40,10 @@ pub(crate) struct MembershipShared {
     pub(crate) members: Arc<ArcSwap<Members>>,
     /// Whether some members do not support the compact encoding. Read by the store.
     pub(crate) needs_full_encoding: Arc<AtomicBool>,
+    /// Whether restarted nodes must be reconnected within seconds. Set by shard tables.
+    pub(crate) fast_rejoin: AtomicBool,
+    /// Whether peers still reserve this node's name for another address. Read by shard tables.
+    pub(crate) awaits_name: AtomicBool,
     /// The members that merge the old content of a recreated key. Read by the store.
     pub(crate) merging_peers: Arc<Mutex<MergingPeers>>,
     pub(crate) events: EventHub,

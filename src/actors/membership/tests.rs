@@ -94,6 +94,8 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         config,
         local_meta: Mutex::default(),
         needs_full_encoding: Arc::default(),
+        fast_rejoin: false.into(),
+        awaits_name: false.into(),
         merging_peers: Arc::default(),
         local: LocalNode { name: "me".into(), addr: addr(1), meta: Bytes::new() },
         queue: Arc::default(),

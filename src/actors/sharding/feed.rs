@@ -1,6 +1,7 @@
 //! Passes changes of the ring and of the nodes' shard claims to a table's state machine.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulus_core::kv::KeyChange;
@@ -43,7 +44,8 @@ async fn watch_ring(registry: &Registry, table: &Table) {
     let (mut last, mut has_cluster) = (RingView::default(), table.leases.is_some());
     loop {
         published.mark_unchanged();
-        has_cluster = has_cluster || has_found_cluster(registry);
+        registry.update_fast_rejoin();
+        has_cluster = has_cluster || (has_found_cluster(registry) && !awaits_name(registry));
         let ring = read_ring(registry, table, has_cluster);
         if ring != last {
             last.clone_from(&ring);
@@ -77,6 +79,11 @@ fn has_found_cluster(registry: &Registry) -> bool {
         || has_peer(registry)
         || seeds.iter().any(|seed| matches!(&*seed.outcome, "member" | "answered"))
         || (!seeds.is_empty() && seeds.iter().all(|seed| seed.outcome == "ourselves"))
+}
+
+/// Returns whether peers still gossip to a previous address of this node, which therefore misses their claims.
+fn awaits_name(registry: &Registry) -> bool {
+    registry.primary_gossip().is_some_and(|(_, membership)| membership.awaits_name.load(Ordering::Acquire))
 }
 
 fn has_peer(registry: &Registry) -> bool {

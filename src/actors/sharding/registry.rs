@@ -1,6 +1,7 @@
 //! A node's shard tables, and the parts of the node that they use.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulus_core::kv::{CborCodec, Codec, Codecs, SharedStore, StoreKind};
@@ -87,6 +88,13 @@ impl Registry {
     pub(super) fn primary_gossip(&self) -> Option<&(Arc<GossipShared>, Arc<MembershipShared>)> {
         let primary = self.mirror.as_ref().map_or_else(|| self.store.kind(), |mirror| mirror.status.load().primary);
         self.gossip.as_ref().filter(|_| primary == StoreKind::Memberlist)
+    }
+
+    /// Keeps fast rejoining on while gossip carries the claims of a table that this node has not left.
+    pub(super) fn update_fast_rejoin(&self) {
+        let Some((_, membership)) = &self.gossip else { return };
+        let has_table = self.tables().iter().any(|table| table.summary.borrow().left.is_none());
+        membership.fast_rejoin.store(has_table && self.primary_gossip().is_some(), Ordering::Relaxed);
     }
 
     /// Hands over the shards of all tables concurrently. Returns a description of each failure.

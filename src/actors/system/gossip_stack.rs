@@ -186,6 +186,8 @@ pub(super) fn start_gossip(
         local: LocalNode { name, addr: advertised, meta: trailer.around(&meta) },
         local_meta: Mutex::new(LocalMeta { application: meta, trailer }),
         needs_full_encoding: gossip_shared.needs_full_encoding.clone(),
+        fast_rejoin: false.into(),
+        awaits_name: false.into(),
         merging_peers: gossip_shared.merging_peers.clone(),
         queue,
         network,

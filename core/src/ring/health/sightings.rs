@@ -7,6 +7,9 @@
 //! Gossip membership takes precedence where available, even over normal heartbeats, so an instance that has just died
 //! is skipped immediately. This also covers a live dskit node whose clock was set back: merges reject its older
 //! timestamps, so its entry stops changing.
+//!
+//! An instance that returns on another address is a successor. Gossip describes the previous process until it accepts
+//! the new one, so a death in that time is ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use crate::clock::Now;
 use crate::kv::DigestMap;
+use crate::ring::InstanceState;
 use crate::ring::desc::Desc;
 use crate::ring::protobuf::UnknownFields;
 
@@ -33,6 +37,9 @@ pub enum MemberVerdict {
 /// How often tracked instances are rechecked without a new heartbeat.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long after an instance changed its address a death in gossip may still be that of the previous process.
+const PREDECESSOR_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Tracks a ring's future-timestamped heartbeats, and the instances that gossip reports as dead.
 #[derive(Clone, Debug, Default)]
 pub struct Sightings {
@@ -43,6 +50,8 @@ pub struct Sightings {
     /// Instances that kept sending heartbeats after gossip reported them dead. Gossip is ignored for them while they
     /// are in the ring.
     contradicted: BTreeSet<Arc<str>>,
+    /// Successors, each with the deadline for the predecessor's death, or `None` once gossip has reported it.
+    successors: BTreeMap<Arc<str>, Option<Instant>>,
     known: BTreeMap<Arc<str>, Sighting>,
     /// The ring and the time at the last check.
     seen: Desc,
@@ -58,6 +67,7 @@ pub(crate) static NO_SIGHTINGS: Sightings = Sightings {
     uses_gossip_deaths: false,
     dead: BTreeMap::new(),
     contradicted: BTreeSet::new(),
+    successors: BTreeMap::new(),
     known: BTreeMap::new(),
     seen: Desc { instances: DigestMap::new(), unknown: UnknownFields::NONE },
     last: None,
@@ -85,6 +95,41 @@ impl Sightings {
         Self { uses_gossip_deaths: true, ..Self::default() }
     }
 
+    /// Returns whether the gossip member with this name may be a previous process of the instance.
+    #[must_use]
+    pub fn is_successor(&self, id: &str) -> bool {
+        self.successors.contains_key(id)
+    }
+
+    /// Records which of the `changed` instances have a new address, and forgets successors that gossip has accepted.
+    fn update_successors(
+        &mut self,
+        desc: &Desc,
+        changed: &[Arc<str>],
+        now: Instant,
+        verdict: &impl Fn(&str) -> MemberVerdict,
+    ) {
+        for id in changed {
+            let (Some(old), Some(new)) = (self.seen.instances.get(&**id), desc.instances.get(&**id)) else { continue };
+            if old.addr == new.addr || new.state.is_left() {
+                continue;
+            }
+            let was_dead = self.dead.remove(id).is_some();
+            self.revision += u64::from(was_dead);
+            self.contradicted.remove(id);
+            let has_ended = was_dead || old.state.is_left() || old.state == InstanceState::Leaving;
+            self.successors.insert(id.clone(), (!has_ended).then_some(now + PREDECESSOR_TIMEOUT));
+        }
+        self.successors.retain(|id, deadline| match verdict(id) {
+            MemberVerdict::Gone => {
+                *deadline = None;
+                true
+            }
+            MemberVerdict::Live => deadline.is_some_and(|deadline| now < deadline),
+            MemberVerdict::Unknown | MemberVerdict::NoGossip => false,
+        });
+    }
+
     /// Updates the set of dead instances. If most of the ring appears dead, this node is isolated and the set is
     /// cleared.
     fn update_dead(&mut self, desc: &Desc, now: Now, verdict: &impl Fn(&str) -> MemberVerdict) {
@@ -96,7 +141,7 @@ impl Sightings {
             }
             match verdict(id) {
                 MemberVerdict::NoGossip => return,
-                _ if self.contradicted.contains(id) => living += 1,
+                _ if self.contradicted.contains(id) || self.is_successor(id) => living += 1,
                 MemberVerdict::Gone => _ = dead.insert(id.clone(), known.unwrap_or(now.unix_secs())),
                 // Gossip eventually forgets dead members, but they are still dead.
                 MemberVerdict::Unknown if known.is_some() => dead.extend(known.map(|since| (id.clone(), since))),
@@ -123,6 +168,7 @@ impl Sightings {
             true => desc.instances.keys().chain(self.known.keys()).cloned().collect(),
             false => desc.changes_since(&self.seen).map(|change| change.key.clone()).collect(),
         };
+        self.update_successors(desc, &ids, now.mono, &verdict);
         if self.all_at.is_none_or(|at| now.mono.saturating_duration_since(at) >= RECHECK_INTERVAL) {
             self.all_at = Some(now.mono);
             ids.extend(self.known.keys().cloned());
@@ -261,6 +307,27 @@ mod tests {
             (10_040, false),
             "a dead majority means this node is cut off"
         );
+    }
+
+    #[test]
+    fn death_of_a_process_does_not_apply_to_its_successor() {
+        let start = Now { unix: Duration::from_secs(10_000), ..Now::read() };
+        let entry = |addr: &str| Instance { addr: addr.into(), timestamp: 9_999, ..Instance::default() };
+        let (live, gone) = (MemberVerdict::Live, MemberVerdict::Gone);
+        let mut sightings = Sightings::with_gossip_deaths();
+        for (after, addr, verdict, judged) in [
+            (0, "first", live, 9_999),
+            (1, "second", live, 9_999),
+            (6, "second", gone, 9_999),
+            (17, "second", live, 9_999),
+            (25, "second", gone, 0),
+            (26, "third", gone, 9_999),
+        ] {
+            let instances = [("a".into(), entry(addr)), ("b".into(), entry("b"))];
+            let desc = Desc { instances: instances.into(), ..Desc::default() };
+            sightings.update(&desc, start + Duration::from_secs(after), |id| if id == "a" { verdict } else { live });
+            assert_eq!(sightings.judged("a", 9_999), judged, "after {after} s");
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
+use crate::swim::lifecycle::fast_rejoin::ack_payload;
 use crate::swim::shared::Shared;
 use crate::swim::timers::Timer;
 use crate::wire::message::{Ack, IndirectPing, Message, Nack, Ping, Source, StreamMessage};
@@ -47,7 +48,7 @@ impl Responder {
             return shared.effects.stats.refuse_message("ping_says_nothing");
         }
         let to = reply_address(from, ping.source.as_ref(), shared);
-        let ack = Message::Ack(Ack { seq_no: ping.seq_no, payload: Bytes::new() });
+        let ack = Message::Ack(Ack { seq_no: ping.seq_no, payload: ack_payload(ping, shared) });
         // Piggyback broadcasts only for members, so that forged pings cannot use up their transmissions.
         let member = ping.source.as_ref().and_then(|source| shared.members.get(&source.node));
         match member.filter(|member| member.socket_addr() == Some(to)).cloned() {

@@ -1,0 +1,122 @@
+//! Reconnects restarted nodes within seconds. Shard tables need this, because a node that misses gossip would run
+//! shards that others own.
+//!
+//! * A seed that has no seeds of its own restarts alone. Its peers therefore ping it every second, without naming a
+//!   target. If the ack says that the seed does not know the sender, a push/pull follows.
+//! * A node that returns on another address gets no gossip until peers release its name. It therefore repeats its
+//!   push/pull until a peer accepts it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use rand::RngExt;
+use rand::seq::IndexedRandom;
+
+use crate::swim::push_pull::merge::is_at;
+use crate::swim::shared::Shared;
+use crate::swim::timers::{Timer, TimerId};
+use crate::wire::message::{Ack, MemberState, Message, Ping, PushNode};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Maximum pings per round to missing seeds, and separately to live ones.
+const MAX_PINGS: usize = 8;
+
+/// Average number of members of a large cluster that ping live seeds in one round.
+const LIVE_SEED_PINGERS: usize = 16;
+
+/// Maximum extra push/pulls to obtain the name. A conflict that outlasts them is probably with a running process.
+const MAX_NAME_ATTEMPTS: u32 = 60;
+
+/// The ack payload that tells the sender of a ping that it is unknown.
+const UNKNOWN_SENDER: &[u8] = b"annulus:unknown";
+
+/// Returns the payload for the ack of `ping`. It is empty for probes, which always name their target.
+pub(crate) fn ack_payload(ping: &Ping, shared: &Shared) -> Bytes {
+    let is_unknown = ping.node.is_empty()
+        && !shared.is_leaving
+        && ping.source.as_ref().is_some_and(|source| shared.members.get(&source.node).is_none());
+    if is_unknown { Bytes::from_static(UNKNOWN_SENDER) } else { Bytes::new() }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct FastRejoin {
+    /// The timer of the next round, or `None` while disabled.
+    timer: Option<TimerId>,
+    /// The unanswered pings of this round, by sequence number.
+    pings: BTreeMap<u32, SocketAddr>,
+    /// The number of consecutive acks in which a seed did not know this node.
+    unknown_to: BTreeMap<SocketAddr, u32>,
+    /// Whether the last peer to respond reserved this node's name for another address.
+    name_reserved: bool,
+    name_attempts: u32,
+}
+
+impl FastRejoin {
+    pub(crate) fn set_enabled(&mut self, now: Instant, enabled: bool, shared: &mut Shared) {
+        if let Some(timer) = self.timer.take() {
+            shared.effects.timers.cancel(timer);
+        }
+        self.timer = enabled.then(|| shared.effects.timers.schedule(now, Timer::FastRejoin));
+    }
+
+    pub(crate) fn awaits_name(&self, shared: &Shared) -> bool {
+        self.name_reserved && shared.has_live_peers()
+    }
+
+    /// Handles [`Timer::FastRejoin`]. Returns whether to start a push/pull to obtain this node's name.
+    pub(crate) fn due(&mut self, now: Instant, seeds: &[SocketAddr], shared: &mut Shared) -> bool {
+        self.pings.clear();
+        if shared.is_leaving {
+            return false;
+        }
+        self.timer = Some(shared.effects.timers.schedule(now + INTERVAL, Timer::FastRejoin));
+        if !shared.config.rejoin_interval.is_zero() {
+            self.ping_seeds(seeds, shared);
+        }
+        let retry = self.awaits_name(shared) && self.name_attempts < MAX_NAME_ATTEMPTS;
+        self.name_attempts += u32::from(retry);
+        retry
+    }
+
+    fn ping_seeds(&mut self, seeds: &[SocketAddr], shared: &mut Shared) {
+        self.unknown_to.retain(|seed, _| seeds.contains(seed));
+        let members: BTreeSet<SocketAddr> =
+            shared.members.iter().filter(|member| member.is_live()).filter_map(|member| member.socket_addr()).collect();
+        let (live, missing): (Vec<SocketAddr>, Vec<SocketAddr>) =
+            seeds.iter().copied().filter(|seed| *seed != shared.local.addr).partition(|seed| members.contains(seed));
+        let mut targets: Vec<SocketAddr> = missing.sample(&mut shared.effects.rng, MAX_PINGS).copied().collect();
+        // A seed that restarts quickly fails no probe, so it still counts as live.
+        if shared.effects.rng.random_range(0..members.len().max(1)) < LIVE_SEED_PINGERS {
+            targets.extend(live.sample(&mut shared.effects.rng, MAX_PINGS).copied());
+        }
+        for to in targets {
+            let seq_no = shared.effects.next_seq_no();
+            let ping = Ping { seq_no, node: "".into(), source: shared.source() };
+            self.pings.insert(seq_no, to);
+            shared.send(to, &Message::Ping(ping));
+        }
+    }
+
+    /// Handles an ack, and returns the seed to contact, if any. Contacts that have no effect back off exponentially.
+    pub(crate) fn ack(&mut self, ack: &Ack, shared: &Shared) -> Option<SocketAddr> {
+        let seed = self.pings.remove(&ack.seq_no)?;
+        let count = self.unknown_to.entry(seed).or_default();
+        *count = if ack.payload == UNKNOWN_SENDER { count.saturating_add(1) } else { 0 };
+        (count.is_power_of_two() && !shared.is_leaving).then_some(seed)
+    }
+
+    /// Handles the members in the response to a push/pull.
+    pub(crate) fn responded(&mut self, nodes: &[PushNode], shared: &mut Shared) {
+        let reserved = nodes.iter().any(|node| {
+            shared.is_self(&node.name) && node.state != Some(MemberState::Left) && !is_at(node, shared.local.addr)
+        });
+        if self.name_reserved && !reserved && self.timer.is_some() {
+            // Peers release the name at slightly different times, so some have rejected the earlier announcements.
+            shared.announce();
+        }
+        self.name_reserved = reserved;
+    }
+}

@@ -1,0 +1,50 @@
+//! Fast reconnection of restarted nodes.
+
+use std::time::Duration;
+
+use super::fixture::{addr, outputs, shared};
+use super::harness::Net;
+use crate::clock::Now;
+use crate::swim::lifecycle::fast_rejoin::FastRejoin;
+use crate::swim::{Input, Output, SwimConfig};
+
+#[test]
+fn seeds_get_one_packet_per_round_unless_rejoining_is_off() {
+    for (interval, packets) in [(30, 2), (0, 0)] {
+        let now = Now::read();
+        let mut shared = shared(now, 3);
+        shared.config.rejoin_interval = Duration::from_secs(interval);
+        assert!(!FastRejoin::default().due(now.mono, &[1, 2, 8].map(addr), &mut shared));
+        let sent = outputs(&mut shared);
+        assert_eq!(sent.len(), packets);
+        assert!(sent.iter().all(|output| matches!(output, Output::SendPacket { .. })));
+    }
+}
+
+#[test]
+fn lone_seed_is_found_within_two_seconds_only_if_enabled() {
+    for enabled in [true, false] {
+        let mut net = Net::cluster(7, 2, &SwimConfig::lan());
+        net.input(0, Input::SetSeeds(vec![([10, 0, 0, 1], 7999).into()]));
+        net.input(0, Input::SetFastRejoin(enabled));
+        net.run(Duration::from_secs(15));
+        let seed = net.add("seed", 7999, &SwimConfig::lan());
+        net.run(Duration::from_secs(2));
+        assert_eq!(net.member(seed, "n0").is_some(), enabled);
+    }
+}
+
+#[test]
+fn successor_on_another_address_waits_until_peers_accept_it() {
+    let mut net = Net::cluster(7, 3, &SwimConfig::lan());
+    net.nodes[2].up = false;
+    let successor = net.add("n2", 7999, &SwimConfig::lan());
+    let seeds = vec![net.nodes[0].addr];
+    net.input(successor, Input::SetFastRejoin(true));
+    net.input(successor, Input::Join { id: 1, seeds });
+    net.run(Duration::from_secs(10));
+    assert!(net.nodes[successor].swim.awaits_name());
+    net.until(Duration::from_secs(15), "it has its name", |net| !net.nodes[successor].swim.awaits_name());
+    net.run(Duration::from_secs(1));
+    assert!((0..2).all(|peer| net.member(peer, "n2").is_some_and(|member| member.port == 7999)));
+}
