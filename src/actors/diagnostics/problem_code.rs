@@ -451,7 +451,8 @@ problem_codes! {
     }
     ShardingDegraded = "sharding_degraded" {
         explanation: "This node cannot take part normally in a [shard table](sharding.md). It cannot reach the lease \
-            store or publish its claim, has not joined, is in a minority, or runs a shard that blocks its thread.",
+            store or publish its claim, has not joined, is in a minority, fails to load shards, or runs a shard that \
+            blocks its thread.",
         remedy: "The text names the cause. Restore the store or the network, or find the blocking code. Shards resume \
             by themselves.",
     }

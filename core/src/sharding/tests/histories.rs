@@ -5,6 +5,7 @@ use rand::RngExt as _;
 use super::world::{LEASE, World, ms};
 use crate::sharding::Input;
 use crate::sharding::rules::Rule;
+use crate::test_support::seeds::{assert_total, seeds};
 
 const NODES: usize = 4;
 
@@ -95,11 +96,11 @@ fn inject(world: &mut World, faults: Faults) {
 
 /// Checks random histories for `short` seeds, or for 10,000 under `scripts/soak`.
 fn holds(short: u64, leases: bool, faults: Faults) {
-    let seeds = if std::env::var_os("ANNULUS_SOAK").is_some_and(|value| value == "whole") { 10_000 } else { short };
+    let count = if std::env::var_os("ANNULUS_SOAK").is_some_and(|value| value == "whole") { 10_000 } else { short };
     let checked = |seed| run(seed, leases, faults, None).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-    let writes: u64 = (0..seeds).map(checked).sum();
-    println!("SOAK shards: {seeds} histories, leases: {leases}, faults: {faults:?}, {writes} acknowledged writes");
-    assert!(writes > seeds * 500, "only {writes} writes");
+    let writes: u64 = seeds(0..count).map(checked).sum();
+    println!("SOAK shards: {count} histories, leases: {leases}, faults: {faults:?}, {writes} acknowledged writes");
+    assert_total!(writes > count * 500, "only {writes} writes");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use rand::RngExt as _;
 
 use super::world::{DEATH_TIMEOUT, LEASE, SHARDS, World, ms};
 use crate::sharding::Input;
+use crate::test_support::seeds::seeds;
 
 /// Returns a running fleet whose ring is too slow to help with a failover.
 fn leased(seed: u64, nodes: usize, shards: u32, lease: Duration) -> World {
@@ -68,7 +69,7 @@ fn without_leases_the_failover_follows_the_ring() {
 
 #[test]
 fn any_number_of_crashes_fails_over_within_four_thirds_of_the_lease_and_three_seconds() {
-    for seed in 0..21 {
+    for seed in seeds(0..21).map(|seed| seed as usize) {
         let lease = [LEASE, ms(10_000), ms(30_000)][seed % 3];
         let mut world = leased(seed as u64, 9, 32, lease);
         (0..2 + seed % 7).for_each(|dead| world.kill((seed + dead) % 9));

@@ -3,6 +3,7 @@
 use super::Store;
 use super::world::{LEASE, SHARDS, World, ms};
 use crate::sharding::*;
+use crate::test_support::seeds::seeds;
 
 fn owners(world: &World, node: usize) -> Vec<Option<String>> {
     world.status(node).shards.into_iter().map(|shard| shard.owner).collect()
@@ -38,7 +39,7 @@ fn a_new_owner_learns_whether_the_previous_one_released_the_shard_or_died() {
 
 #[test]
 fn failover_takes_at_most_the_lease_and_three_seconds() {
-    for seed in 0..20 {
+    for seed in seeds(0..20) {
         let mut world = World::settled(seed, 4, true);
         let delay = world.random(2000);
         world.advance(delay);
@@ -188,12 +189,30 @@ fn a_shard_that_is_not_released_in_time_starts_with_a_warning() {
     clear_starts(&mut world);
     world.nodes[0].hung_until = world.now + ms(60_000);
     world.input(0, Input::Drain(true));
-    world.advance(ms(29_000));
+    world.advance(ms(14_900));
+    assert_eq!(world.status(0).counters.cancelled, 0);
+    world.advance(ms(1600));
+    assert!(world.history.held_by(0).is_empty(), "the shards are cancelled after half of the timeout");
+    world.advance(ms(12_500));
     assert_eq!(origins(&world), []);
     world.advance(ms(3000));
     assert_eq!(origins(&world)[0], Origin::TimedOut(Peer::new("n0", "n0:80")));
     world.advance(ms(40_000));
     world.check_settled().unwrap();
+}
+
+#[test]
+fn moves_proceed_without_a_silent_participant_after_a_third_of_the_timeout() {
+    let mut world = World::new(13, 3, false);
+    (world.config.shards, world.death_timeout) = (32, ms(60_000));
+    let mut world = world.started();
+    clear_starts(&mut world);
+    world.kill(2);
+    world.input(0, Input::Drain(true));
+    world.advance(ms(9900));
+    assert_eq!(origins(&world), []);
+    world.advance(ms(2100));
+    assert!(origins(&world).contains(&Origin::Released(Peer::new("n0", "n0:80"))));
 }
 
 #[test]

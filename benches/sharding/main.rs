@@ -4,7 +4,10 @@
 //! ```text
 //! cargo bench --bench sharding
 //! cargo bench --bench sharding -- --quick    # fewer samples; times are not compared with their aims
+//! cargo bench --bench sharding -- --restarts # only the restarts in large, simulated fleets
 //! ```
+
+mod restarts;
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
@@ -13,9 +16,7 @@ use std::time::Duration;
 
 use annulus::config::RingConfig;
 use annulus::sharding::{OwnedShard, ShardState, Sharding};
-use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
 use annulus::stores::etcd::{EtcdBackend, EtcdOptions};
-use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Config, Node, key_hash};
 use annulus_core::sharding::place;
 use annulus_testkit::measure::samples::{Samples, digits};
@@ -24,7 +25,7 @@ use annulus_testkit::measure::timing;
 use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::{PortLease, wait_until};
 use anyhow::{Context as _, Result, ensure};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// The placement cases, as (nodes, shards, fleets to sample). The target for shards moved applies to the first case.
 const SIZES: [(usize, u32, usize); 6] =
@@ -35,11 +36,6 @@ const NODES: usize = 5;
 const SHARDS: u32 = 256;
 const LEASE: Duration = Duration::from_secs(4);
 const DEADLINE: Duration = Duration::from_secs(60);
-
-/// The simulated fleet: its size, the delay of its links in each direction, and the duration of a store request.
-const SIMULATED_NODES: usize = 10;
-const LINK_DELAY: Duration = Duration::from_millis(1);
-const STORE_DELAY: Duration = Duration::from_millis(2);
 
 /// The results, each with its aim.
 struct Report {
@@ -237,69 +233,6 @@ async fn record(shard: OwnedShard, timeline: Arc<Mutex<Timeline>>) {
     timeline.lock().expect("no task panics").stopped.insert(shard.id(), Instant::now());
 }
 
-/// A lease store whose requests take [`STORE_DELAY`]. Each request takes effect halfway through that delay.
-#[derive(Clone, Default)]
-struct DistantStore(MemoryBackend);
-
-fn delayed<'a, T: Send + 'a>(request: impl FnOnce() -> BackendFuture<'a, T> + Send + 'a) -> BackendFuture<'a, T> {
-    Box::pin(async move {
-        sleep(STORE_DELAY / 2).await;
-        let result = request().await;
-        sleep(STORE_DELAY / 2).await;
-        result
-    })
-}
-
-impl Backend for DistantStore {
-    fn capabilities(&self) -> Capabilities {
-        self.0.capabilities()
-    }
-
-    fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
-        delayed(move || self.0.get(key, consistency))
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
-        delayed(move || self.0.list(prefix, consistency))
-    }
-
-    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
-        delayed(move || self.0.write(key, value, expected))
-    }
-
-    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
-        delayed(move || self.0.delete(key))
-    }
-}
-
-/// Measures the pauses of a rolling restart in virtual time, which counts only round trips and timers.
-fn simulated_handoffs(mode: &str, store: Option<DistantStore>, report: &mut Report) -> Result<()> {
-    let timeline = Arc::<Mutex<Timeline>>::default();
-    let shared = timeline.clone();
-    let service = move |node: Node, _| {
-        let mut builder = Sharding::builder(&node.ring(RING).expect("every node has it"), "counters", SHARDS);
-        if let Some(store) = store.clone() {
-            builder = builder.leases(store, LEASE);
-        }
-        let timeline = shared.clone();
-        async move { drop(builder.start(move |shard| record(shard, timeline.clone())).await.expect("valid settings")) }
-    };
-    let mut cluster = Cluster::builder(SIMULATED_NODES).service(service).start();
-    let all: Vec<_> = (0..SIMULATED_NODES).collect();
-    cluster.delay(&all, &all, LINK_DELAY);
-    cluster.advance(Duration::from_secs(10));
-    *timeline.lock().expect("no task panics") = Timeline::default();
-    for number in all {
-        ensure!(cluster.leave(number).is_empty(), "node {number} did not finish leaving");
-        cluster.restart(number);
-        cluster.advance(Duration::from_secs(5));
-    }
-    let pauses = std::mem::take(&mut timeline.lock().expect("no task panics").pauses);
-    ensure!(pauses.len() >= SHARDS as usize, "only {} shards moved", pauses.len());
-    report.pauses(&format!("Simulated pause {mode}"), pauses);
-    Ok(())
-}
-
 /// Returns the nanoseconds and the allocations per call of `find`, over keys that cover all shards.
 fn lookups<T>(find: impl Fn(u32) -> T) -> (Samples, f64) {
     let keys: Vec<u32> = (0..4096).map(|tenant| key_hash(format!("tenant-{tenant}"))).collect();
@@ -352,11 +285,13 @@ fn main() -> Result<()> {
     let quick = std::env::args().any(|argument| argument == "--quick");
     let table = Table::new("sharding", ["Measurement", "Result", "Aim, at most"]);
     let mut report = Report { quick, table, missed: Vec::new() };
-    placement(&mut report);
-    simulated_handoffs("without leases", None, &mut report)?;
-    simulated_handoffs("with leases", Some(DistantStore::default()), &mut report)?;
-    real_time(&mut report)?;
-    report.print(&report.table, "Median (range) of all handoffs, crashes or batches in one run");
+    if std::env::args().any(|argument| argument == "--restarts") {
+        restarts::measure(&mut report)?;
+    } else {
+        placement(&mut report);
+        real_time(&mut report)?;
+        report.print(&report.table, "Median (range) of all handoffs, crashes or batches in one run");
+    }
     if !report.missed.is_empty() {
         println!("Missed aims: {}", report.missed.join("; "));
     }

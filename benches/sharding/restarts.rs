@@ -1,0 +1,171 @@
+//! Measures a cold start and planned restarts of complete nodes in virtual time, which counts round trips, timers and
+//! bytes, but no CPU time.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use annulus::Node;
+use annulus::sharding::{ShardState, Sharding};
+use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
+use annulus::testing::{Cluster, MemoryBackend, RING};
+use annulus_testkit::measure::samples::digits;
+use annulus_testkit::measure::table::Table;
+use annulus_testkit::measure::timing;
+use anyhow::{Result, ensure};
+use tokio::time::sleep;
+
+use super::{DEADLINE, Report, Timeline, record};
+
+/// The fleets, as nodes, shards and whether they use leases.
+const FLEETS: [(usize, u32, bool); 4] = [(5, 256, true), (50, 2560, true), (50, 2560, false), (100, 1024, true)];
+const RESTARTS: usize = 2;
+const LEASE: Duration = Duration::from_secs(10);
+/// The delay of a link in each direction, and the duration of a store request.
+const LINK_DELAY: Duration = Duration::from_millis(1);
+const STORE_DELAY: Duration = Duration::from_millis(2);
+
+/// A lease store whose requests take [`STORE_DELAY`]. Each request takes effect halfway through that delay.
+#[derive(Clone, Default)]
+struct DistantStore {
+    values: MemoryBackend,
+    /// The size of all values that were read or written.
+    bytes: Arc<AtomicUsize>,
+}
+
+fn delayed<'a, T: Send + 'a>(request: impl FnOnce() -> BackendFuture<'a, T> + Send + 'a) -> BackendFuture<'a, T> {
+    Box::pin(async move {
+        sleep(STORE_DELAY / 2).await;
+        let result = request().await;
+        sleep(STORE_DELAY / 2).await;
+        result
+    })
+}
+
+impl Backend for DistantStore {
+    fn capabilities(&self) -> Capabilities {
+        self.values.capabilities()
+    }
+
+    fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        Box::pin(async move {
+            let found = delayed(move || self.values.get(key, consistency)).await?;
+            self.bytes.fetch_add(found.as_ref().map_or(0, |found| found.value.len()), Ordering::Relaxed);
+            Ok(found)
+        })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
+        delayed(move || self.values.list(prefix, consistency))
+    }
+
+    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        self.bytes.fetch_add(value.len(), Ordering::Relaxed);
+        delayed(move || self.values.write(key, value, expected))
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
+        delayed(move || self.values.delete(key))
+    }
+}
+
+/// Advances time until all nodes see every shard running on its target, and all nodes accepting shards.
+fn settle(cluster: &Cluster) -> Result<()> {
+    let is_settled = |node: &Node| {
+        node.shard_tables().pop().map(|table| table.status()).is_some_and(|status| {
+            status.count(ShardState::Running) == status.shards.len()
+                && status.instances.iter().filter(|one| one.live && one.weight > 0).count() == cluster.nodes().count()
+        })
+    };
+    let deadline = cluster.elapsed() + DEADLINE;
+    while !cluster.nodes().all(is_settled) {
+        ensure!(cluster.elapsed() < deadline, "the shards did not settle");
+        cluster.advance(Duration::from_millis(100));
+    }
+    Ok(())
+}
+
+/// Returns the bytes that a node has sent to other members.
+fn sent_bytes(node: &Node) -> f64 {
+    let metrics = node.metrics();
+    let names = ["memberlist_udp_sent_bytes_total", "memberlist_client_state_pulls_bytes_total"];
+    let lines = metrics.lines().filter(|line| names.iter().any(|name| line.starts_with(name)));
+    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+}
+
+/// The results for one fleet. Moves and megabytes are per restart.
+struct Outcome {
+    moves: f64,
+    pause_ms: [f64; 2],
+    gossip_mb: f64,
+    store_mb: f64,
+    cold_start_s: f64,
+}
+
+fn run(nodes: usize, shards: u32, leases: bool) -> Result<Outcome> {
+    let (timeline, store) = (Arc::<Mutex<Timeline>>::default(), DistantStore::default());
+    let (shared, transferred) = (timeline.clone(), store.bytes.clone());
+    let service = move |node: Node, _| {
+        let mut builder = Sharding::builder(&node.ring(RING).expect("every node has it"), "counters", shards);
+        if leases {
+            builder = builder.leases(store.clone(), LEASE);
+        }
+        let timeline = shared.clone();
+        async move { drop(builder.start(move |shard| record(shard, timeline.clone())).await.expect("valid settings")) }
+    };
+    let mut cluster = Cluster::builder(nodes).service(service).start();
+    let all: Vec<_> = (0..nodes).collect();
+    cluster.delay(&all, &all, LINK_DELAY);
+    settle(&cluster)?;
+    let cold_start_s = cluster.elapsed().as_secs_f64();
+    cluster.advance(Duration::from_secs(5));
+
+    *timeline.lock().expect("no task panics") = Timeline::default();
+    transferred.store(0, Ordering::Relaxed);
+    let sent_by_all = |cluster: &Cluster| cluster.run(async { cluster.nodes().map(sent_bytes).sum::<f64>() });
+    let mut sent = -sent_by_all(&cluster);
+    for number in nodes - RESTARTS..nodes {
+        let leaver = cluster.node(number).clone();
+        ensure!(cluster.leave(number).is_empty(), "node {number} did not finish leaving");
+        sent += cluster.run(async move { sent_bytes(&leaver) });
+        cluster.restart(number);
+        settle(&cluster)?;
+    }
+    sent += sent_by_all(&cluster);
+    let mut pauses = std::mem::take(&mut timeline.lock().expect("no task panics").pauses);
+    ensure!(!pauses.is_empty() && sent > 0.0, "no shard moved, or no bytes were counted");
+    Ok(Outcome {
+        moves: pauses.len() as f64 / RESTARTS as f64,
+        pause_ms: [0.5, 0.99].map(|share| timing::quantile(&mut pauses, share)),
+        gossip_mb: sent / 1e6 / RESTARTS as f64,
+        store_mb: transferred.load(Ordering::Relaxed) as f64 / 1e6 / RESTARTS as f64,
+        cold_start_s,
+    })
+}
+
+pub(super) fn measure(report: &mut Report) -> Result<()> {
+    let heads = [
+        "Nodes × shards",
+        "Moves",
+        "Median pause, ms",
+        "p99 pause, ms",
+        "Gossip, MB",
+        "Lease store, MB",
+        "Cold start, s",
+    ];
+    let (mut table, mut outcomes) = (Table::new("restarts", heads), Vec::new());
+    for (nodes, shards, leases) in FLEETS.into_iter().take(if report.quick { 2 } else { FLEETS.len() }) {
+        let one = run(nodes, shards, leases)?;
+        let cells = [one.moves, one.pause_ms[0], one.pause_ms[1], one.gossip_mb, one.store_mb, one.cold_start_s];
+        table.row(format!("{nodes} × {shards}, {}", if leases { "leases" } else { "no leases" }), cells.map(digits));
+        outcomes.push(one);
+    }
+    if let [small, large, _, largest] = &outcomes[..] {
+        let bytes = |one: &Outcome| one.gossip_mb + one.store_mb;
+        report.check("Median pause of 50 nodes, relative to 5", large.pause_ms[0] / small.pause_ms[0], 10.0);
+        report.check("Bytes of 50 nodes, relative to 5", bytes(large) / bytes(small), 30.0);
+        report.check("Cold start of 100 nodes, relative to 5", largest.cold_start_s / small.cold_start_s, 10.0);
+    }
+    report.print(&table, "One run in virtual time");
+    Ok(())
+}
