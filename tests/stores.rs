@@ -11,6 +11,7 @@ mod etcd;
 mod json_values;
 mod memory;
 mod quorum_loss;
+mod refused_writes;
 mod restores;
 mod root;
 mod settings;

@@ -40,6 +40,16 @@ async fn suite(version: &str) {
 }
 
 #[tokio::test]
+async fn a_full_etcd_is_not_a_failed_server() {
+    let Some(etcd) = Etcd::start_with("etcd-3.5", &["--quota-backend-bytes=1".to_owned()]) else { return };
+    // Failed servers are only reported if there are several.
+    let store = open(EtcdOptions { endpoints: vec![etcd.host(); 2], ..EtcdOptions::default() });
+    let error = store.join("notes/a", Value::new(Notes::with_timestamp("a", "text", 1))).await.unwrap_err();
+    assert!(error.to_string().contains("database space exceeded"), "{error}");
+    assert!(store.failed_servers().is_empty());
+}
+
+#[tokio::test]
 async fn etcd_3_5_passes_the_store_suite() {
     suite("etcd-3.5").await;
 }

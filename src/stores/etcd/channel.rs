@@ -215,6 +215,10 @@ impl RpcClient {
                     self.server(at).set_failure(None);
                     return Ok(answer);
                 }
+                // The whole cluster is full, so this server has not failed and no other would do better.
+                Ok(Err(Failure::Status(status))) if status.message().contains("database space exceeded") => {
+                    return Err(unavailable(describe(&status)));
+                }
                 Ok(Err(Failure::Status(status))) => {
                     if self.account.is_some() && !new_proof && is_token_error(&status) {
                         new_proof = true;
