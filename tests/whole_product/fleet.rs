@@ -1,6 +1,7 @@
 //! The nodes with their configuration, files and stores.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,10 +86,21 @@ pub(crate) enum Stores {
     New,
 }
 
+/// The settings of a node that replaces another after the migration.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    /// The number in the node's id and in the names of its files.
+    pub(crate) id: usize,
+    /// The numbers of its seeds in the cluster.
+    pub(crate) seeds: Vec<usize>,
+}
+
 /// What the nodes find when they start.
 pub(crate) struct Deployment {
     pub(crate) stores: [Cell<Stores>; NODES],
     pub(crate) runtime_file: RuntimeFile,
+    /// By number in the cluster.
+    pub(crate) replacements: RefCell<BTreeMap<usize, Identity>>,
 }
 
 pub(crate) struct Fleet {
@@ -101,12 +113,21 @@ pub(crate) struct Fleet {
 impl Fleet {
     pub(crate) fn start(setup: Setup) -> Self {
         let stores = [Stores::Old; NODES].map(Cell::new);
-        let deployment = Rc::new(Deployment { stores, runtime_file: RuntimeFile::new(WIRED) });
+        let deployment =
+            Rc::new(Deployment { stores, runtime_file: RuntimeFile::new(WIRED), replacements: RefCell::default() });
         let servers = [0, 1].map(|side| Server::shared(setup.seed * 2 + side));
         let (found, linked) = (deployment.clone(), servers.clone());
-        let builder = Cluster::builder(NODES).seed(setup.seed).configure(move |number, config| match number {
-            NEIGHBOUR => configure_neighbour(config, setup),
-            _ => configure(config, setup, &found, number),
+        let builder = Cluster::builder(NODES).seed(setup.seed).configure(move |number, config| {
+            match found.replacements.borrow().get(&number) {
+                Some(Identity { id, seeds }) => {
+                    config.node.id = format!("node-{id}");
+                    config.memberlist.join_members =
+                        seeds.iter().map(|seed| format!("10.0.0.{}:7946", seed + 1)).collect();
+                    configure(config, setup, &found, *id, Stores::New);
+                }
+                None if number == NEIGHBOUR => configure_neighbour(config, setup),
+                None => configure(config, setup, &found, number, found.stores[number].get()),
+            }
         });
         let builder = builder.build_with(move |node, builder| {
             let [alpha, beta] = linked.clone().map(|server| Link { server, node });
@@ -129,7 +150,7 @@ impl Fleet {
     }
 }
 
-fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number: usize) {
+fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number: usize, stores: Stores) {
     let path = |name| deployment.runtime_file.directory().join(format!("{name}-{number}")).display().to_string();
     let ring = &mut config.rings[0];
     ring.num_tokens = 4;
@@ -146,7 +167,7 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
     if setup.data_dir {
         config.node.data_dir = path("data");
     }
-    match deployment.stores[number].get() {
+    match stores {
         Stores::Old => config.kv.set_store(setup.old),
         Stores::New => config.kv.set_store(setup.new),
         Stores::Both => {

@@ -1,6 +1,7 @@
 //! Migrates fleets of complete nodes while clients use them, and checks everything that the clients are told.
 //!
 //! A seed selects the stores, the operator's steps, the pauses and the clients' requests. Odd seeds inject faults.
+//! After the migration, each seed restarts and crashes nodes that run shard tables.
 //!
 //! - `ANNULUS_SEEDS=100..200` runs a range of seeds, and prints one line for each that fails.
 //! - `ANNULUS_SEED=137` replays one seed, and prints the history of the key that failed.
@@ -15,8 +16,10 @@ mod history;
 mod operator;
 mod oracle;
 mod real_servers;
+mod restarts;
 mod server;
 mod stories;
+mod tables;
 mod values;
 mod verdict;
 mod world;
@@ -76,7 +79,7 @@ fn seeded_migrations_keep_what_clients_were_told() {
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);
     let mut world = World::start(setup);
-    let result = operator::migrate(&mut world);
+    let result = operator::migrate(&mut world).and_then(|()| restarts::run(&mut world));
     let mut oracle = world.oracle.lock();
     if seeds().count() == 1 {
         println!("{setup:?}\n{}", oracle.report());
