@@ -220,6 +220,29 @@ fn an_actor_is_restarted_after_a_panic_and_saves_before_its_successor_loads() {
 }
 
 #[test]
+fn a_move_waits_a_quarter_of_the_timeout_for_a_request() {
+    let cluster = Cluster::new(2);
+    let table = started(&cluster, &[0, 1]).table(0);
+    let _request = cluster.run(async { (0..100).find_map(|key| table.local(key).ok()) }).unwrap();
+    let began = cluster.elapsed();
+    cluster.run(table.drain()).unwrap();
+    let took = cluster.elapsed() - began;
+    assert!((7500..9000).contains(&took.as_millis()) && table.status().counters.cancelled == 0, "{took:?}");
+}
+
+#[test]
+fn a_node_that_cannot_load_shards_reports_the_error_and_leaves_them_to_its_peers() {
+    let cluster = Cluster::new(3);
+    let service = started(&cluster, &[0, 1]);
+    let load = |_| async { Err::<((), std::future::Ready<()>), _>("the disk is missing") };
+    cluster.run(Sharding::builder(&ring(&cluster, 2), "counters", SHARDS).start_with(load)).unwrap();
+    cluster.advance(SECOND * 10);
+    assert!(service.has_settled(&[0, 1]));
+    let problems = cluster.run(async { cluster.node(2).problems() });
+    assert!(problems.iter().any(|one| one.text.contains("the disk is missing")), "{problems:?}");
+}
+
+#[test]
 fn a_shard_that_never_stops_is_cancelled_and_its_successor_is_warned() {
     let (cluster, origins) = (Cluster::new(2), Arc::new(Mutex::new(Vec::new())));
     let tables = [0, 1].map(|number| {

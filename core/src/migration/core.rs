@@ -468,9 +468,8 @@ impl MultiCore {
             }
             Outcome::Acknowledged => {
                 self.sizes.record_accepted(shared, side, key);
-                if at_primary {
-                    shared.record_write(key, side, None, now);
-                } else {
+                // A delivery that changes nothing only reads, so it does not show that the primary accepts writes.
+                if !at_primary {
                     self.backfill.sent(&mut shared.requests, key);
                 }
                 None

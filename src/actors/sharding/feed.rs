@@ -45,7 +45,7 @@ async fn watch_ring(registry: &Registry, table: &Table) {
     loop {
         published.mark_unchanged();
         registry.update_fast_rejoin();
-        has_cluster = has_cluster || (has_found_cluster(registry) && !awaits_name(registry));
+        has_cluster = has_cluster || has_found_cluster(registry);
         let ring = read_ring(registry, table, has_cluster);
         if ring != last {
             last.clone_from(&ring);
@@ -64,7 +64,7 @@ fn read_ring(registry: &Registry, table: &Table, has_cluster: bool) -> RingView 
     });
     RingView {
         instances: pulses.collect(),
-        joined: has_cluster && own.is_some_and(|own| own.state == InstanceState::Active),
+        joined: has_cluster && !awaits_name(registry) && own.is_some_and(|own| own.state == InstanceState::Active),
         alone: registry.primary_gossip().is_some() && !has_peer(registry),
         read_only: own.is_some_and(|own| own.read_only),
     }

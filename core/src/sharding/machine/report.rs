@@ -121,7 +121,7 @@ impl ShardMachine {
             return self.conflict.clone().or_else(|| {
                 Some(
                     "this node takes no shards, because it has not joined: no seed has responded, its store is \
-                     unreachable, or its instance is not ACTIVE"
+                     unreachable, peers know its name under another address, or its instance is not ACTIVE"
                         .to_owned(),
                 )
             });
