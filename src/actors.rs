@@ -30,3 +30,11 @@ pub(crate) mod sharding;
 pub(crate) mod supervision;
 pub(crate) mod system;
 pub(crate) mod transport;
+
+/// Runs a test on a single-threaded runtime on which actors can start.
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+fn run_local<T>(test: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio::task::LocalSet::new().block_on(&runtime, test)
+}

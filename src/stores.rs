@@ -10,6 +10,7 @@ pub mod backend;
 pub mod consul;
 #[cfg(feature = "etcd")]
 pub mod etcd;
+pub(crate) mod forward;
 pub mod memory;
 pub(crate) mod read_only;
 mod remote;

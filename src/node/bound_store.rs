@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tracing::Instrument as _;
 
 use crate::actors::supervision::exit::Exit;
+use crate::stores::forward::forward;
 use crate::task;
 
 pub(super) struct NodeBoundStore {
@@ -60,12 +61,17 @@ impl NodeBoundStore {
 }
 
 impl Store for NodeBoundStore {
-    fn kind(&self) -> StoreKind {
-        self.inner.kind()
-    }
-
-    fn name(&self) -> StoreName {
-        self.inner.name()
+    forward! {
+        to inner;
+        fn kind() -> StoreKind;
+        fn name() -> StoreName;
+        fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
+        fn refuses_key(key: &str) -> Option<String>;
+        fn at_hand(key: &str) -> Option<Value>;
+        fn remembers_deletion(key: &str) -> bool;
+        fn watch_age(now: Now) -> Option<Duration>;
+        fn retains_lost_data(key: &str) -> bool;
+        fn failed_servers() -> Vec<FailedServer>;
     }
 
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
@@ -121,34 +127,6 @@ impl Store for NodeBoundStore {
     fn watch_prefix(&self, prefix: &str) -> Watch {
         let _inside = self.handle.enter();
         self.ending(self.inner.watch_prefix(prefix))
-    }
-
-    fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
-        self.inner.size_of(key, value)
-    }
-
-    fn refuses_key(&self, key: &str) -> Option<String> {
-        self.inner.refuses_key(key)
-    }
-
-    fn at_hand(&self, key: &str) -> Option<Value> {
-        self.inner.at_hand(key)
-    }
-
-    fn remembers_deletion(&self, key: &str) -> bool {
-        self.inner.remembers_deletion(key)
-    }
-
-    fn watch_age(&self, now: Now) -> Option<Duration> {
-        self.inner.watch_age(now)
-    }
-
-    fn retains_lost_data(&self, key: &str) -> bool {
-        self.inner.retains_lost_data(key)
-    }
-
-    fn failed_servers(&self) -> Vec<FailedServer> {
-        self.inner.failed_servers()
     }
 
     fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {

@@ -12,13 +12,17 @@ use annulus_core::kv::{
     Value, ValueSize, Watch,
 };
 
+use crate::stores::forward::forward;
+
 /// A store that forwards reads, and fails every write with [`StoreError::ReadOnly`] without any I/O.
-pub(crate) struct ReadOnlyStore(SharedStore);
+pub(crate) struct ReadOnlyStore {
+    inner: SharedStore,
+}
 
 impl ReadOnlyStore {
     /// Returns `store`, wrapped if the node is an observer.
     pub(crate) fn wrap_if(is_observer: bool, store: SharedStore) -> SharedStore {
-        if is_observer { Arc::new(Self(store)) } else { store }
+        if is_observer { Arc::new(Self { inner: store }) } else { store }
     }
 }
 
@@ -27,28 +31,23 @@ fn reject<T: Send + 'static>(key: &str) -> BoxFuture<'static, Result<T, StoreErr
 }
 
 impl Store for ReadOnlyStore {
-    fn kind(&self) -> StoreKind {
-        self.0.kind()
-    }
-
-    fn name(&self) -> StoreName {
-        self.0.name()
-    }
-
-    fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        self.0.get(key)
-    }
-
-    fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        self.0.list(prefix)
-    }
-
-    fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        self.0.get_latest(key)
-    }
-
-    fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        self.0.list_latest(prefix)
+    forward! {
+        to inner;
+        fn kind() -> StoreKind;
+        fn name() -> StoreName;
+        fn get(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
+        fn list(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
+        fn get_latest(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
+        fn list_latest(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
+        fn watch_key(key: &str) -> Watch;
+        fn watch_prefix(prefix: &str) -> Watch;
+        fn refuses_key(key: &str) -> Option<String>;
+        fn remembers_deletion(key: &str) -> bool;
+        fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
+        fn watch_age(now: Now) -> Option<Duration>;
+        fn retains_lost_data(key: &str) -> bool;
+        fn failed_servers() -> Vec<FailedServer>;
+        fn ask_failed_servers() -> BoxFuture<'_, ()>;
     }
 
     fn cas(&self, key: &str, _: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
@@ -69,41 +68,5 @@ impl Store for ReadOnlyStore {
 
     fn replace(&self, key: &str, _: u64, _: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
         reject(key)
-    }
-
-    fn watch_key(&self, key: &str) -> Watch {
-        self.0.watch_key(key)
-    }
-
-    fn watch_prefix(&self, prefix: &str) -> Watch {
-        self.0.watch_prefix(prefix)
-    }
-
-    fn refuses_key(&self, key: &str) -> Option<String> {
-        self.0.refuses_key(key)
-    }
-
-    fn remembers_deletion(&self, key: &str) -> bool {
-        self.0.remembers_deletion(key)
-    }
-
-    fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
-        self.0.size_of(key, value)
-    }
-
-    fn watch_age(&self, now: Now) -> Option<Duration> {
-        self.0.watch_age(now)
-    }
-
-    fn retains_lost_data(&self, key: &str) -> bool {
-        self.0.retains_lost_data(key)
-    }
-
-    fn failed_servers(&self) -> Vec<FailedServer> {
-        self.0.failed_servers()
-    }
-
-    fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
-        self.0.ask_failed_servers()
     }
 }

@@ -14,6 +14,8 @@ use annulus_core::kv::{
 };
 use futures_util::{StreamExt as _, TryFutureExt as _};
 
+use crate::stores::forward::forward;
+
 type Response<'a, T> = BoxFuture<'a, Result<T, StoreError>>;
 
 /// A store that adds a root to the keys of requests, and removes it from the keys of responses.
@@ -75,12 +77,13 @@ impl RootedStore {
 
 #[deny(clippy::missing_trait_methods, reason = "a provided method would bypass the wrapped store")]
 impl Store for RootedStore {
-    fn kind(&self) -> StoreKind {
-        self.inner.kind()
-    }
-
-    fn name(&self) -> StoreName {
-        self.inner.name()
+    forward! {
+        to inner;
+        fn kind() -> StoreKind;
+        fn name() -> StoreName;
+        fn watch_age(now: Now) -> Option<Duration>;
+        fn failed_servers() -> Vec<FailedServer>;
+        fn ask_failed_servers() -> BoxFuture<'_, ()>;
     }
 
     fn get(&self, key: &str) -> Response<'_, Option<Entry>> {
@@ -143,19 +146,7 @@ impl Store for RootedStore {
         self.inner.size_of(&self.stored(key), value)
     }
 
-    fn watch_age(&self, now: Now) -> Option<Duration> {
-        self.inner.watch_age(now)
-    }
-
     fn retains_lost_data(&self, key: &str) -> bool {
         self.inner.retains_lost_data(&self.stored(key))
-    }
-
-    fn failed_servers(&self) -> Vec<FailedServer> {
-        self.inner.failed_servers()
-    }
-
-    fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
-        self.inner.ask_failed_servers()
     }
 }

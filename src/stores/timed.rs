@@ -17,13 +17,16 @@ use parking_lot::Mutex;
 
 use crate::env::Env;
 use crate::histogram::{Histogram, HistogramSnapshot, REQUESTS};
+use crate::stores::forward::forward;
 
 /// A store operation, as named by dskit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub(crate) enum Operation {
     List,
+    #[strum(serialize = "GET")]
     Get,
     Delete,
+    #[strum(serialize = "CAS")]
     Cas,
     WatchKey,
     WatchPrefix,
@@ -31,17 +34,6 @@ pub(crate) enum Operation {
 
 impl Operation {
     const ALL: [Self; 6] = [Self::List, Self::Get, Self::Delete, Self::Cas, Self::WatchKey, Self::WatchPrefix];
-
-    const fn as_str(self) -> &'static str {
-        match self {
-            Self::List => "List",
-            Self::Get => "GET",
-            Self::Delete => "Delete",
-            Self::Cas => "CAS",
-            Self::WatchKey => "WatchKey",
-            Self::WatchPrefix => "WatchPrefix",
-        }
-    }
 }
 
 /// dskit's status codes for success and failure.
@@ -81,7 +73,7 @@ impl Latencies {
     /// Returns the operation, status and durations of each non-empty histogram.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, HistogramSnapshot)> {
         let of_operation = Operation::ALL.into_iter().zip(&self.0).flat_map(|(operation, by_status)| {
-            STATUS.into_iter().zip(by_status).map(move |(status, times)| (operation.as_str(), status, times.snapshot()))
+            STATUS.into_iter().zip(by_status).map(move |(status, times)| (operation.into(), status, times.snapshot()))
         });
         of_operation.filter(|(_, _, spread)| spread.count > 0)
     }
@@ -202,12 +194,18 @@ impl TimedStore {
 }
 
 impl Store for TimedStore {
-    fn kind(&self) -> StoreKind {
-        self.store.kind()
-    }
-
-    fn name(&self) -> StoreName {
-        self.store.name()
+    forward! {
+        to store;
+        fn kind() -> StoreKind;
+        fn name() -> StoreName;
+        fn refuses_key(key: &str) -> Option<String>;
+        fn at_hand(key: &str) -> Option<Value>;
+        fn remembers_deletion(key: &str) -> bool;
+        fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
+        fn watch_age(now: Now) -> Option<Duration>;
+        fn retains_lost_data(key: &str) -> bool;
+        fn failed_servers() -> Vec<FailedServer>;
+        fn ask_failed_servers() -> BoxFuture<'_, ()>;
     }
 
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
@@ -253,38 +251,6 @@ impl Store for TimedStore {
 
     fn watch_prefix(&self, prefix: &str) -> Watch {
         self.watched(Operation::WatchPrefix, self.store.watch_prefix(prefix))
-    }
-
-    fn refuses_key(&self, key: &str) -> Option<String> {
-        self.store.refuses_key(key)
-    }
-
-    fn at_hand(&self, key: &str) -> Option<Value> {
-        self.store.at_hand(key)
-    }
-
-    fn remembers_deletion(&self, key: &str) -> bool {
-        self.store.remembers_deletion(key)
-    }
-
-    fn size_of(&self, key: &str, value: &Value) -> Option<ValueSize> {
-        self.store.size_of(key, value)
-    }
-
-    fn watch_age(&self, now: Now) -> Option<Duration> {
-        self.store.watch_age(now)
-    }
-
-    fn retains_lost_data(&self, key: &str) -> bool {
-        self.store.retains_lost_data(key)
-    }
-
-    fn failed_servers(&self) -> Vec<FailedServer> {
-        self.store.failed_servers()
-    }
-
-    fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
-        self.store.ask_failed_servers()
     }
 }
 

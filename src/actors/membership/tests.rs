@@ -20,6 +20,7 @@ use crate::actors::membership::keys::WireOptions;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::seed_tracker::SeedTracker;
 use crate::actors::protocol::{CheckLabel, Drill, Fault, LeaveCluster};
+use crate::actors::run_local;
 use crate::actors::supervision::guard::{self, ChildStatus, RestartPolicy};
 use crate::actors::system::shutdown::leave;
 use crate::actors::transport::TransportActor;
@@ -135,14 +136,9 @@ fn packet(messages: &[Message]) -> InboundPacket {
     InboundPacket { from: addr(2), bytes }
 }
 
-fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    tokio::task::LocalSet::new().block_on(&runtime, test);
-}
-
 #[test]
 fn snapshot_is_published_before_packets_and_events_are_sent() {
-    run(async {
+    run_local(async {
         let (shared, mut packets) = shared();
         let (queue, mut events) = (shared.queue.clone(), shared.events.subscribe());
         let _actor = Membership::new(shared).start();
@@ -184,7 +180,7 @@ fn refusals_are_logged_once_a_minute_even_while_members_change_all_the_time() {
 
 #[test]
 fn leave_interrupted_by_an_actor_crash_is_retried_and_not_reported_as_done() {
-    run(async {
+    run_local(async {
         let (shared, mut packets) = shared();
         let queue = shared.queue.clone();
         let (events, _seen) = mpsc::unbounded_channel();
@@ -215,7 +211,7 @@ fn leave_interrupted_by_an_actor_crash_is_retried_and_not_reported_as_done() {
 
 #[test]
 fn labels_seen_during_a_check_are_published_with_its_result() {
-    run(async {
+    run_local(async {
         let (shared, mut packets) = shared();
         let (queue, members) = (shared.queue.clone(), shared.members.clone());
         let address = Membership::new(shared).start();

@@ -137,6 +137,7 @@ mod tests {
     use actix::{Context, Handler};
 
     use super::*;
+    use crate::actors::run_local;
 
     /// Holds requests until three are pending, then answers the first and drops the others.
     #[derive(Default)]
@@ -169,8 +170,7 @@ mod tests {
 
     #[test]
     fn ask_handles_deferred_replies_dropped_replies_and_cancelled_callers() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        tokio::task::LocalSet::new().block_on(&runtime, async {
+        run_local(async {
             let slow = Slow::default().start();
             let mut given_up = Box::pin(ask_once(slow.clone(), Question));
             tokio::select! {

@@ -279,12 +279,12 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
+    use crate::actors::run_local;
 
     /// Runs `work` as a task that the tree depends on (if `own_task`), or else in place of a child's guard. Returns the
     /// node's exit status and the child's state afterwards.
     fn ends(own_task: bool, work: impl Future<Output = ()> + 'static) -> (Exit, ActorState) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        tokio::task::LocalSet::new().block_on(&runtime, async move {
+        run_local(async move {
             let tree = Tree::new(EventHub::default());
             let status = ChildStatus::new("gossip");
             if own_task {
@@ -311,8 +311,7 @@ mod tests {
 
     #[test]
     fn requested_guard_shutdown_is_not_a_failure() {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        tokio::task::LocalSet::new().block_on(&runtime, async {
+        run_local(async {
             let tree = Tree::new(EventHub::default());
             let (control, mut controls) = mpsc::unbounded_channel();
             let done = tokio::task::spawn_local(async move {

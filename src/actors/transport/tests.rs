@@ -13,15 +13,11 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::run_local;
 use crate::actors::supervision::guard::{self, ChildEvent, ChildStatus, Death, RestartPolicy};
 use crate::transport::{BoxFuture, Counters, InboundPacket, MemoryNetwork, MemoryTransport, Stream};
 
 const US: &str = "10.0.0.1:7946";
-
-fn run(test: impl Future<Output = ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    tokio::task::LocalSet::new().block_on(&runtime, test);
-}
 
 fn shared(transport: Arc<dyn Transport>, options: &PacketOptions) -> Arc<TransportShared> {
     let wire = WireOptions::new(options.clone());
@@ -46,7 +42,7 @@ fn options(label: &str, key: Option<u8>) -> PacketOptions {
 
 #[test]
 fn decode_error_is_sent_to_a_peer_with_the_same_label_but_not_to_a_foreign_one() {
-    run(async {
+    run_local(async {
         let ping = StreamMessage::Ping(Ping { seq_no: 1, node: "n".into(), source: None });
         let request = |options: &PacketOptions| encode_request(&ping, options, &mut rand::make_rng::<StdRng>());
         let (plain, keyed) = (options("prod", None), options("prod", Some(1)));
@@ -82,7 +78,7 @@ fn decode_error_is_sent_to_a_peer_with_the_same_label_but_not_to_a_foreign_one()
 
 #[test]
 fn one_way_stream_stays_open_until_the_peer_closes_it() {
-    run(async {
+    run_local(async {
         let network = MemoryNetwork::new();
         let shared = shared(Arc::new(network.endpoint(US.parse().unwrap())), &PacketOptions::default());
         let actor = TransportActor::new(shared).start();
@@ -160,7 +156,7 @@ impl Transport for Flaky {
 
 #[test]
 fn failed_io_loop_restarts_the_actor_which_resumes_receiving_and_accepting() {
-    run(async {
+    run_local(async {
         let network = MemoryNetwork::new();
         let inner = network.endpoint(US.parse().unwrap());
         let flaky = Flaky { inner, receives: AtomicU32::new(0), accepts: AtomicU32::new(0) };

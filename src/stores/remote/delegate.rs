@@ -2,11 +2,6 @@
 
 /// Implements `Store` for a type by delegating to its field `store`.
 macro_rules! delegate_store {
-    ($(fn $method:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
-        $(fn $method(&self, $($argument: $type),*) -> $result {
-            self.store.$method($($argument),*)
-        })*
-    };
     ($type:ty) => {
         const _: () = {
             use std::time::Duration;
@@ -18,7 +13,8 @@ macro_rules! delegate_store {
             };
 
             impl Store for $type {
-                $crate::stores::remote::delegate::delegate_store! {
+                $crate::stores::forward::forward! {
+                    to store;
                     fn kind() -> StoreKind;
                     fn get(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
                     fn list(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;

@@ -1,6 +1,5 @@
 //! Uniform access to the entries of instance rings and partition rings.
 
-use std::fmt;
 use std::sync::Arc;
 
 use crate::kv::Value;
@@ -11,21 +10,14 @@ use crate::ring::{Desc, Instance, InstanceState};
 const MAX_LEAVING_SKEW_SECS: u64 = 3;
 
 /// The name of an entry within its ring.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
 pub(super) enum Id {
+    #[strum(to_string = "{0:?}")]
     Instance(Arc<str>),
+    #[strum(to_string = "partition {0}")]
     Partition(i32),
+    #[strum(to_string = "owner {0:?}")]
     Owner(Arc<str>),
-}
-
-impl fmt::Display for Id {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Instance(id) => write!(f, "{id:?}"),
-            Self::Partition(number) => write!(f, "partition {number}"),
-            Self::Owner(id) => write!(f, "owner {id:?}"),
-        }
-    }
 }
 
 /// An entry of a ring, which may be a tombstone.

@@ -236,8 +236,8 @@ fn without_gossip_heartbeats_are_the_only_evidence() {
     assert_eq!(scenario.blocking(), "");
 }
 
-#[test]
-fn mirrored_writes_replace_samples_of_a_server_and_still_reveal_a_stalled_instance() {
+/// Returns a migration to etcd after 15 s, in which periodic comparisons are too rare to matter.
+fn between_servers() -> Scenario {
     let rings = [("ring".to_owned(), crate::ring::RingOptions::default())].into();
     let config = MultiConfig {
         secondary: StoreKind::Etcd.into(),
@@ -247,6 +247,12 @@ fn mirrored_writes_replace_samples_of_a_server_and_still_reveal_a_stalled_instan
     };
     let mut scenario = Scenario::new(config);
     scenario.run(15);
+    scenario
+}
+
+#[test]
+fn mirrored_writes_replace_samples_of_a_server_and_still_reveal_a_stalled_instance() {
+    let mut scenario = between_servers();
     // Runs for a minute, optionally with a write by this node every second. Returns the reads of the secondary.
     let run_minute = |scenario: &mut Scenario, writes: bool| {
         scenario.reads = 0;
@@ -310,15 +316,7 @@ fn a_foreign_instance_expires_while_the_secondary_is_down() {
 
 #[test]
 fn a_slow_sample_does_not_replace_a_newer_one() {
-    let rings = [("ring".to_owned(), crate::ring::RingOptions::default())].into();
-    let config = MultiConfig {
-        secondary: StoreKind::Etcd.into(),
-        rings,
-        parity_period: secs(100_000),
-        ..MultiConfig::default()
-    };
-    let mut scenario = Scenario::new(config);
-    scenario.run(15);
+    let mut scenario = between_servers();
     scenario.bench.wait(secs(5));
     let slow: Vec<_> = scenario.bench.out.iter().filter_map(task).collect();
     assert!(slow.iter().any(|one| matches!(one, (_, Side::B, Task::Get { .. }))), "{slow:?}");

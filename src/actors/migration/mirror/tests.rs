@@ -17,8 +17,10 @@ use super::*;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::migration::multi_store::MultiStore;
 use crate::actors::protocol::{Drill, Fault};
+use crate::actors::run_local;
 use crate::actors::supervision::guard::{self, ChildStatus, RestartPolicy};
 use crate::env::Env;
+use crate::stores::forward::forward;
 use crate::stores::memory::Memory;
 
 type Flags = LwwMap<u32>;
@@ -36,58 +38,29 @@ struct Asked {
 }
 
 impl Store for Stuck {
+    forward! {
+        to inner;
+        fn get(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
+        fn list(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
+        fn get_latest(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
+        fn list_latest(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
+        fn cas_with(key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
+        fn join(key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
+        fn delete(key: &str) -> BoxFuture<'_, Result<(), StoreError>>;
+        fn watch_key(key: &str) -> Watch;
+        fn watch_prefix(prefix: &str) -> Watch;
+        fn refuses_key(key: &str) -> Option<String>;
+        fn remembers_deletion(key: &str) -> bool;
+    }
+
     fn kind(&self) -> StoreKind {
         StoreKind::Consul
-    }
-
-    fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        self.inner.get(key)
-    }
-
-    fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        self.inner.list(prefix)
-    }
-
-    fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        self.inner.get_latest(key)
-    }
-
-    fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        self.inner.list_latest(prefix)
     }
 
     fn cas(&self, _: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
         let (answer, answered) = oneshot::channel();
         self.asked.send(Asked { f, answer }).unwrap();
         Box::pin(async { answered.await.unwrap() })
-    }
-
-    fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
-        self.inner.cas_with(key, decide)
-    }
-
-    fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
-        self.inner.join(key, delta)
-    }
-
-    fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
-        self.inner.delete(key)
-    }
-
-    fn watch_key(&self, key: &str) -> Watch {
-        self.inner.watch_key(key)
-    }
-
-    fn watch_prefix(&self, prefix: &str) -> Watch {
-        self.inner.watch_prefix(prefix)
-    }
-
-    fn refuses_key(&self, key: &str) -> Option<String> {
-        self.inner.refuses_key(key)
-    }
-
-    fn remembers_deletion(&self, key: &str) -> bool {
-        self.inner.remembers_deletion(key)
     }
 }
 
@@ -172,14 +145,9 @@ fn sets(name: &'static str, value: u32) -> CasFn {
     })
 }
 
-fn run<F: Future<Output = ()>>(test: impl FnOnce() -> F) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    tokio::task::LocalSet::new().block_on(&runtime, test());
-}
-
 #[test]
 fn cancelled_write_is_not_retried_after_a_flip_and_cannot_overwrite_later_writes() {
-    run(|| async {
+    run_local(async {
         let mut bench = Bench::start(false);
         let (ran, mut active) = (Arc::new(AtomicBool::new(false)), sets("state", 1));
         // Signals when the callback is dropped, after which it cannot run again.
@@ -204,7 +172,7 @@ fn cancelled_write_is_not_retried_after_a_flip_and_cannot_overwrite_later_writes
 
 #[test]
 fn a_write_whose_caller_waits_runs_again_after_a_flip() {
-    run(|| async {
+    run_local(async {
         let mut bench = Bench::start(false);
         let multi = bench.multi.clone();
         let mut write = multi.cas("flags/x", sets("state", 1));
@@ -221,7 +189,7 @@ fn a_write_whose_caller_waits_runs_again_after_a_flip() {
 
 #[test]
 fn mirrored_write_joins_an_existing_value_and_does_not_recreate_a_missing_key() {
-    run(|| async {
+    run_local(async {
         let mut bench = Bench::start(true);
         bench.flip(StoreKind::Memberlist).await;
         bench.multi.cas("flags/x", sets("state", 1)).await.unwrap();
@@ -234,7 +202,7 @@ fn mirrored_write_joins_an_existing_value_and_does_not_recreate_a_missing_key() 
 
 #[test]
 fn stale_callback_of_a_dead_actor_does_not_affect_later_operations() {
-    run(|| async {
+    run_local(async {
         let mut bench = Bench::start(true);
         let mut before = bench.abandoned("flags/before", sets("before", 1)).await;
         bench.kill().await;
@@ -255,7 +223,7 @@ fn stale_callback_of_a_dead_actor_does_not_affect_later_operations() {
 
 #[test]
 fn a_watch_of_a_prefix_forgets_keys_that_are_deleted() {
-    run(|| async {
+    run_local(async {
         let bench = Bench::start(false);
         let mut watch = bench.multi.primary_watch(|store| store.watch_prefix("flags/"));
         let mut flags = Flags::default();
@@ -274,7 +242,7 @@ fn a_watch_of_a_prefix_forgets_keys_that_are_deleted() {
 
 #[test]
 fn read_fails_as_closed_when_the_mirror_actor_has_stopped() {
-    run(|| async {
+    run_local(async {
         let bench = Bench::start(false);
         let mut flags = Flags::default();
         flags.insert(Now::read(), "state", 1);

@@ -3,6 +3,7 @@
 use actix::{Handler, Message};
 
 use super::*;
+use crate::actors::run_local;
 
 /// Counts the messages handled since its last start, and dies on request.
 struct Counter {
@@ -59,11 +60,6 @@ fn quick() -> RestartPolicy {
     }
 }
 
-fn run<F: Future<Output = ()>>(test: impl FnOnce() -> F) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    tokio::task::LocalSet::new().block_on(&runtime, test());
-}
-
 fn start(policy: RestartPolicy) -> (Addr<Counter>, Guarded, mpsc::UnboundedReceiver<ChildEvent>, Arc<AtomicU64>) {
     let (events, seen) = mpsc::unbounded_channel();
     let starts = Arc::new(AtomicU64::new(0));
@@ -75,7 +71,7 @@ fn start(policy: RestartPolicy) -> (Addr<Counter>, Guarded, mpsc::UnboundedRecei
 
 #[test]
 fn a_message_queued_behind_a_panic_is_handled_by_the_successor_at_the_same_address() {
-    run(|| async {
+    run_local(async {
         let (address, guarded, mut seen, starts) = start(quick());
         assert_eq!(address.send(Do::Count).await.unwrap(), 1);
         let dying = address.send(Do::Panic);
@@ -91,7 +87,7 @@ fn a_message_queued_behind_a_panic_is_handled_by_the_successor_at_the_same_addre
 
 #[test]
 fn a_panic_in_a_timer_and_a_stop_are_both_survived() {
-    run(|| async {
+    run_local(async {
         let (address, guarded, mut seen, _) = start(quick());
         for request in [Do::PanicLater, Do::Stop] {
             address.send(request).await.unwrap();
@@ -104,7 +100,7 @@ fn a_panic_in_a_timer_and_a_stop_are_both_survived() {
 
 #[test]
 fn actor_exceeding_max_restarts_escalates_to_its_parent() {
-    run(|| async {
+    run_local(async {
         let (address, guarded, mut seen, _) = start(RestartPolicy { max_restarts: 2, ..quick() });
         for _ in 0..3 {
             let _ = address.send(Do::Panic).await;
@@ -125,7 +121,7 @@ fn actor_exceeding_max_restarts_escalates_to_its_parent() {
 
 #[test]
 fn restart_decided_by_the_parent_keeps_the_address() {
-    run(|| async {
+    run_local(async {
         let (address, _guarded, mut seen, _) = start(RestartPolicy { max_restarts: 0, ..quick() });
         let _ = address.send(Do::Panic).await;
         let Some(ChildEvent::Escalated { decision, .. }) = seen.recv().await else { panic!("no escalation") };
@@ -136,7 +132,7 @@ fn restart_decided_by_the_parent_keeps_the_address() {
 
 #[test]
 fn a_stopped_guard_ends_and_closes_the_address() {
-    run(|| async {
+    run_local(async {
         let (address, guarded, _seen, _) = start(quick());
         guarded.control.send(Control::Stop).unwrap();
         guarded.done.await.unwrap();
@@ -173,7 +169,7 @@ impl tracing::Subscriber for Unwritable {
 #[test]
 fn a_guard_survives_a_log_that_panics() {
     tracing::subscriber::with_default(Unwritable, || {
-        run(|| async {
+        run_local(async {
             let (address, guarded, mut seen, _) = start(quick());
             for request in [Do::PanicLater, Do::Stop] {
                 address.send(request).await.unwrap();
