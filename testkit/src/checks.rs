@@ -1,5 +1,7 @@
 //! Workloads, monitors and assertions that several tests share.
 
+pub mod json_map;
+pub mod log;
 pub mod notes;
 pub mod problems;
 pub mod releases;

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::http;
-use annulus::kv::{CasAction, LwwMap, StoreKind, Value};
+use annulus::kv::{CasAction, StoreKind, Value};
 use annulus::ring::{Desc, Instance};
 use annulus::{JSON_PREFIX, Node};
+use annulus_testkit::checks::json_map::set_entry;
 use annulus_testkit::cluster::fleet::{FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, two_stores, until};
 use annulus_testkit::measure::large_ring;
 use annulus_testkit::servers::browser::Browser;
@@ -82,13 +83,7 @@ async fn web_ui_views_and_admin_actions_work_in_a_real_browser() {
     dead.zone = "zone-a".into();
     join(first, Desc { instances: [("node-6".into(), dead)].into_iter().collect(), ..Desc::default() }).await;
     until("it is in the ring", async || first.ring(RING).unwrap().snapshot().instances().len() == 6).await;
-    let flags = first.kv::<LwwMap<serde_json::Value>>(JSON_PREFIX);
-    let write = |map: Option<LwwMap<serde_json::Value>>| {
-        let mut map = map.unwrap_or_default();
-        map.insert(Now::read(), "dark", json!(true));
-        Ok(Some(map))
-    };
-    flags.cas("flags", write).await.unwrap();
+    set_entry(first, "flags", "dark", true).await;
 
     let large = Fleet::start(1, |_, config| config.kv.store = StoreKind::InMemory).await;
     join(&large.nodes[0], large_ring::desc(999, 128)).await;

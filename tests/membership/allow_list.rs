@@ -11,9 +11,7 @@ use annulus_testkit::cluster::fleet::{Fleet, id, live_members, member_state, unt
 
 /// Returns a counter's value, or 0 if it is absent.
 fn metric(node: &Node, name: &str) -> f64 {
-    let page = node.metrics();
-    let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    line.map_or(0.0, |value| value.parse().unwrap())
+    annulus_testkit::metric_value(&node.metrics(), &format!("{name} "))
 }
 
 /// Relies on Linux routing all of 127.0.0.0/8 to the local host.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus::clock::Now;
-use annulus::kv::{Kv, LwwMap, StoreKind};
+use annulus::Node;
+use annulus::kv::StoreKind;
 use annulus::migration::Phase;
 use annulus::ring::{Desc, Snapshot};
-use annulus::{JSON_PREFIX, Node};
+use annulus_testkit::checks::json_map::{Map, set_entry, values};
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{
     self, FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, WAIT_TIMEOUT, WIRED, identities, two_stores, until,
@@ -21,21 +21,6 @@ use tokio::sync::watch;
 const WRITE_PAUSE: Duration = Duration::from_millis(100);
 
 const FLIPPED_BACK: &str = "multi_kv_config: { mirror_enabled: true, primary: consul }\n";
-
-type Map = LwwMap<Value>;
-
-fn values(node: &Node) -> Kv<Map> {
-    node.kv(JSON_PREFIX)
-}
-
-async fn set(node: &Node, key: &str, entry: &'static str, value: u64) {
-    let write = move |old: Option<Map>| {
-        let mut map = old.unwrap_or_default();
-        map.insert(Now::read(), entry, json!(value));
-        Ok(Some(map))
-    };
-    values(node).cas(key, write).await.unwrap();
-}
 
 async fn read(node: &Node, key: &str, entry: &str) -> Option<Value> {
     values(node).get(key).await.unwrap()?.get(entry).cloned()
@@ -102,13 +87,7 @@ async fn count_up(node: Node, stop: Stop) -> u64 {
     let mut number = 0;
     while !*stop.borrow() {
         number += 1;
-        let name = node.id().to_owned();
-        let write = move |old: Option<Map>| {
-            let mut map = old.unwrap_or_default();
-            map.insert(Now::read(), name.clone(), json!(number));
-            Ok(Some(map))
-        };
-        values(&node).cas(COUNTERS, write).await.unwrap();
+        set_entry(&node, COUNTERS, node.id(), number).await;
         tokio::time::sleep(Duration::from_millis(150)).await;
     }
     number
@@ -189,7 +168,7 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
         move || nodes.iter().all(|node| node.migration().is_some_and(|status| status.phase == wanted))
     };
     assert!(phase(Phase::Wired)(), "{:?}", fleet.nodes[0].migration());
-    set(&fleet.nodes[0], "nobody-writes-this", "x", 1).await;
+    set_entry(&fleet.nodes[0], "nobody-writes-this", "x", 1).await;
     let identity = identities(&fleet.nodes[0]);
     let before = snapshots(&fleet);
     let mut workload = Workload::with_pause(&fleet.nodes, Some(WRITE_PAUSE));
@@ -200,7 +179,7 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
     runtime.write(MIRROR);
     fleet.mirrored().await;
     assert!(phase(Phase::Dual)());
-    set(&fleet.nodes[1], "is-deleted-in-consul", "x", 1).await;
+    set_entry(&fleet.nodes[1], "is-deleted-in-consul", "x", 1).await;
     // Delete it from a node other than the writer, which still has the value.
     values(&fleet.nodes[2]).delete("is-deleted-in-consul").await.unwrap();
     workload.wait_for_progress().await;
@@ -221,7 +200,7 @@ async fn five_nodes_flip_to_gossip_roll_back_and_flip_again_without_data_loss() 
         })
         .await;
     }
-    set(&fleet.nodes[3], "is-deleted-in-gossip", "x", 1).await;
+    set_entry(&fleet.nodes[3], "is-deleted-in-gossip", "x", 1).await;
     until("the mirror brings it to Consul", async || consul.has_key("annulus/kv/is-deleted-in-gossip")).await;
     values(&fleet.nodes[3]).delete("is-deleted-in-gossip").await.unwrap();
     until("the mirror deletes it in Consul", async || !consul.has_key("annulus/kv/is-deleted-in-gossip")).await;
@@ -276,7 +255,7 @@ async fn node_started_mid_migration_uses_the_current_primary() {
     let workload = Workload::with_pause(&fleet.nodes, Some(WRITE_PAUSE));
 
     let late = fleet.add(4).await;
-    set(&late, "from-4", "x", 4).await;
+    set_entry(&late, "from-4", "x", 4).await;
     let status = late.migration().unwrap();
     assert_eq!((status.primary, status.flips_total, status.mirror_enabled), (StoreKind::Consul, 0, true));
     fleet.complete().await;
@@ -286,7 +265,7 @@ async fn node_started_mid_migration_uses_the_current_primary() {
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
     let late = fleet.add(5).await;
-    set(&late, "from-5", "x", 5).await;
+    set_entry(&late, "from-5", "x", 5).await;
     assert_eq!(late.migration().unwrap().primary, StoreKind::Memberlist, "its first write went to the new primary");
     fleet.complete().await;
     for node in &fleet.nodes {

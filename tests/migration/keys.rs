@@ -3,18 +3,16 @@
 
 use std::time::Duration;
 
-use annulus::clock::Now;
+use annulus::Node;
 use annulus::config::{Config, RingConfig, StoreKind};
-use annulus::kv::{Kv, LwwMap, StoreError};
+use annulus::kv::StoreError;
 use annulus::stores::memory::Memory;
-use annulus::{JSON_PREFIX, Node};
+use annulus_testkit::checks::json_map::{set_entry, try_set_entry, values};
 use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::wait_until;
-use serde_json::{Value, json};
+use serde_json::json;
 
 const DEADLINE: Duration = Duration::from_secs(60);
-
-type Map = LwwMap<Value>;
 
 /// Configures a loopback node with a ring. Mirroring is on if it has two stores.
 fn config(id: &str, seeds: &[String], more: impl FnOnce(&mut Config)) -> Config {
@@ -34,20 +32,6 @@ fn config(id: &str, seeds: &[String], more: impl FnOnce(&mut Config)) -> Config 
         .with(more)
         .build()
         .unwrap()
-}
-
-fn values(node: &Node) -> Kv<Map> {
-    node.kv(JSON_PREFIX)
-}
-
-async fn set(store: &Kv<Map>, key: &str, entry: &str, value: Value) -> Result<(), StoreError> {
-    let entry = entry.to_owned();
-    let write = move |old: Option<Map>| {
-        let mut map = old.unwrap_or_default();
-        map.insert(Now::read(), entry.as_str(), value.clone());
-        Ok(Some(map))
-    };
-    store.cas(key, write).await.map(drop)
 }
 
 /// Returns the closed gates and their reasons.
@@ -106,9 +90,9 @@ async fn keys_invalid_in_consul_are_rejected_and_close_the_keys_gate_until_delet
     let first = Node::builder(config("n1", &[], |_| {})).start().await.unwrap();
     tokio::time::timeout(DEADLINE, first.ring("ring").unwrap().wait_for_instances(1)).await.unwrap().unwrap();
     for key in bad {
-        set(&values(&first), key, "e", json!(1)).await.unwrap();
+        set_entry(&first, key, "e", json!(1)).await;
     }
-    set(&values(&first), "good", "e", json!(1)).await.unwrap();
+    set_entry(&first, "good", "e", json!(1)).await;
     let (host, seed) = (consul.host(), seeds(&first));
     let second = Node::builder(config("n2", &seed, |config| {
         config.kv.store = StoreKind::Multi;
@@ -131,12 +115,12 @@ async fn keys_invalid_in_consul_are_rejected_and_close_the_keys_gate_until_delet
 
     // Writes to new keys whose names Consul cannot store are rejected, as Consul itself would reject them.
     for key in ["c//d", "z/./z", "again\u{a0}"] {
-        let refused = set(&values(&second), key, "e", json!(1)).await.unwrap_err();
+        let refused = try_set_entry(&values(&second), key, "e", json!(1)).await.unwrap_err();
         assert!(matches!(refused, StoreError::Refused { .. }), "{key:?}: {refused}");
     }
     let answer = consul.request("PUT", "/v1/kv/no%C2%A0print", b"x");
     assert!(answer.lines().next().is_some_and(|status| status.contains(" 400 ")), "{answer}");
-    set(&values(&second), "good", "f", json!(2)).await.unwrap();
+    set_entry(&second, "good", "f", json!(2)).await;
 
     // The `keys` gate opens once all keys that Consul cannot store are deleted. Then another such key arrives by
     // gossip, and a leaving node must not wait to mirror it.
@@ -148,7 +132,7 @@ async fn keys_invalid_in_consul_are_rejected_and_close_the_keys_gate_until_delet
     assert!(wait_until(DEADLINE, one_left).await, "{:?}", closed(&second));
     values(&second).delete(bad[0]).await.unwrap();
     assert!(wait_until(DEADLINE, async || closed(&second).iter().all(|(name, _)| *name != "keys")).await);
-    set(&values(&first), "e//f", "e", json!(1)).await.unwrap();
+    set_entry(&first, "e//f", "e", json!(1)).await;
     assert!(wait_until(DEADLINE, async || values(&second).get("e//f").await.unwrap().is_some()).await);
     let report = second.leave().await;
     assert!(!report.unfinished.iter().any(|what| what.contains("mirror")), "{report:?}");
@@ -173,10 +157,10 @@ async fn write_rejected_as_too_large_is_not_mirrored() {
     .await
     .unwrap();
     let values = values(&node);
-    set(&values, "k", "small", json!(1)).await.unwrap();
-    let refused = set(&values, "k", "large", json!("x".repeat(20_000))).await.unwrap_err();
+    try_set_entry(&values, "k", "small", json!(1)).await.unwrap();
+    let refused = try_set_entry(&values, "k", "large", json!("x".repeat(20_000))).await.unwrap_err();
     assert!(matches!(refused, StoreError::TooLarge { .. }), "{refused}");
-    set(&values, "k", "later", json!(2)).await.unwrap();
+    try_set_entry(&values, "k", "later", json!(2)).await.unwrap();
     assert!(wait_until(DEADLINE, async || closed(&node).is_empty()).await, "{:?}", closed(&node));
 
     std::fs::write(runtime.path(), "multi_kv_config: {mirror_enabled: true, primary: memberlist}\n").unwrap();

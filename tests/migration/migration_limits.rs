@@ -2,35 +2,20 @@
 //! are registered late, and log output.
 #![allow(clippy::unwrap_used)]
 
-use std::io::Write;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
-use annulus::clock::Now;
-use annulus::kv::{Kv, LwwMap, StoreKind};
+use annulus::kv::{Kv, StoreKind};
 use annulus::{JSON_PREFIX, Node};
+use annulus_testkit::checks::json_map::{Map, set_entry, try_set_entry, values};
+use annulus_testkit::checks::log::Log;
 use annulus_testkit::cluster::fleet::{
     FLIPPED, Fleet, MIRROR, RuntimeFile, WIRED, two_stores, until, until_with_state,
 };
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};
 use annulus_testkit::servers::consul::Consul;
-use serde_json::{Value, json};
+use serde_json::json;
 
 const FLIPPED_BACK: &str = "multi_kv_config: { mirror_enabled: true, primary: consul }\n";
-
-type Map = LwwMap<Value>;
-
-fn values(node: &Node) -> Kv<Map> {
-    node.kv(JSON_PREFIX)
-}
-
-async fn set(store: &Kv<Map>, key: &str, value: Value) {
-    let write = move |old: Option<Map>| {
-        let mut map = old.unwrap_or_default();
-        map.insert(Now::read(), "x", value.clone());
-        Ok(Some(map))
-    };
-    store.cas(key, write).await.unwrap();
-}
 
 async fn is_there(node: &Node, key: &str) -> bool {
     values(node).get(key).await.unwrap().is_some()
@@ -58,8 +43,8 @@ async fn deleted_key_is_not_resurrected_by_flips_or_queued_mirror_writes() {
     fleet.mirrored().await;
 
     // Consul is primary: written by one node, deleted by another.
-    set(&values(writer), "there", json!(1)).await;
-    set(&values(writer), "stays", json!(1)).await;
+    set_entry(writer, "there", "x", json!(1)).await;
+    set_entry(writer, "stays", "x", json!(1)).await;
     values(deleter).delete("there").await.unwrap();
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
@@ -71,7 +56,7 @@ async fn deleted_key_is_not_resurrected_by_flips_or_queued_mirror_writes() {
 
     // Gossip is primary and neither node reaches Consul. One queues the write, and the other the deletion.
     ways.iter().for_each(|way| way.set(Fault::Refuse));
-    set(&values(writer), "back", json!(1)).await;
+    set_entry(writer, "back", "x", json!(1)).await;
     until("the other node hears of it", async || is_there(deleter, "back").await).await;
     values(deleter).delete("back").await.unwrap();
     until("the writer hears that it is gone", async || !is_there(writer, "back").await).await;
@@ -105,9 +90,9 @@ async fn value_too_large_for_consul_is_reported_before_mirroring_and_copied_once
     codecs.register(JSON_PREFIX, Arc::new(Map::codec()));
     let config = EtcdOptions { endpoints: vec![etcd.host()], ..EtcdOptions::default() };
     let before: Kv<Map> = Kv::new(EtcdStore::new(config, codecs).unwrap(), JSON_PREFIX);
-    set(&before, "huge", json!("x".repeat(600_000))).await;
-    set(&before, "near", json!("x".repeat(450_000))).await;
-    set(&before, "small", json!(1)).await;
+    try_set_entry(&before, "huge", "x", json!("x".repeat(600_000))).await.unwrap();
+    try_set_entry(&before, "near", "x", json!("x".repeat(450_000))).await.unwrap();
+    try_set_entry(&before, "small", "x", json!(1)).await.unwrap();
 
     let runtime = RuntimeFile::new(WIRED);
     let (path, host, endpoint) = (runtime.path(), consul.host(), etcd.host());
@@ -149,7 +134,7 @@ async fn value_too_large_for_consul_is_reported_before_mirroring_and_copied_once
     assert_eq!(waiting(node), 0, "an oversized value is not queued");
     assert!(node.metrics().contains("annulus_mirror_values_too_large 1\n"), "{}", node.metrics());
 
-    set(&values(node), "huge", json!("fits")).await;
+    set_entry(node, "huge", "x", json!("fits")).await;
     until_with_state(
         "it is copied",
         || node.migration(),
@@ -170,7 +155,7 @@ async fn keys_whose_codec_is_registered_later_are_copied_and_compared_too() {
         config.kv.consul.host.clone_from(&only_consul);
     })
     .await;
-    set(&before.nodes[0].kv("late/"), "flags", json!(1)).await;
+    try_set_entry(&before.nodes[0].kv("late/"), "flags", "x", json!(1)).await.unwrap();
     before.stop().await;
     assert!(consul.has_key("late/flags"));
 
@@ -202,21 +187,7 @@ async fn keys_whose_codec_is_registered_later_are_copied_and_compared_too() {
     fleet.stop().await;
 }
 
-/// The captured log of the whole process.
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
+/// Returns the captured log of the whole process.
 fn log() -> &'static Log {
     static LOG: OnceLock<Log> = OnceLock::new();
     LOG.get_or_init(|| {
@@ -250,7 +221,7 @@ async fn migration_steps_are_logged_once_with_structured_fields() {
     fleet.primary(StoreKind::Memberlist).await;
     runtime.write("multi_kv_config: { mirror_enabled: true, primary: inmemory }\n");
     fleet.primary(StoreKind::InMemory).await;
-    let text = || String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
+    let text = || log.text();
     until("the way back is told", async || text().contains("from=memberlist to=inmemory took_ms=")).await;
     fleet.stop().await;
     let text = text();

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use annulus::clock::Now;
-use annulus::kv::{LwwMap, StoreKind};
+use annulus::kv::StoreKind;
 use annulus::migration::Rollback;
 use annulus::ring::InstanceState;
 use annulus::{JSON_PREFIX, Node, Operation, Severity};
+use annulus_testkit::checks::json_map::{Map, set_entry};
 use annulus_testkit::checks::problems::{problem, wait_for_problem, wait_until_cleared};
 use annulus_testkit::cluster::fleet::{
     self, FLIPPED, Fleet, MIRROR, RING, RuntimeFile, ring_text, two_stores, until, until_with_state,
 };
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};
 use annulus_testkit::servers::consul::Consul;
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// The heartbeat timeout of every ring in these tests. See `fleet::config`.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -126,21 +126,6 @@ async fn only_node_with_rejected_writes_is_not_ready_and_still_detects_dead_inst
     fleet.stop().await;
 }
 
-type Map = LwwMap<Value>;
-
-async fn set(node: &Node, key: &str) {
-    put(node, key, json!(1)).await;
-}
-
-async fn put(node: &Node, key: &str, value: Value) {
-    let write = move |old: Option<Map>| {
-        let mut map = old.unwrap_or_default();
-        map.insert(Now::read(), "x", value.clone());
-        Ok(Some(map))
-    };
-    node.kv::<Map>(JSON_PREFIX).cas(key, write).await.unwrap();
-}
-
 async fn has(node: &Node, key: &str) -> bool {
     node.kv::<Map>(JSON_PREFIX).get(key).await.unwrap().is_some()
 }
@@ -159,11 +144,11 @@ async fn flipped(consul: &Consul, proxy: &FaultProxy, runtime: &RuntimeFile) -> 
         config.runtime_config.file = vec![path.clone()];
     })
     .await;
-    set(&fleet.nodes[0], "before").await;
+    set_entry(&fleet.nodes[0], "before", "x", 1).await;
     fleet.mirrored().await;
     runtime.write(FLIPPED);
     fleet.primary(StoreKind::Memberlist).await;
-    set(&fleet.nodes[1], "after").await;
+    set_entry(&fleet.nodes[1], "after", "x", 1).await;
     until("the mirror brings it to Consul", async || in_consul(consul, "after")).await;
     fleet.mirrored().await;
     fleet
@@ -224,7 +209,7 @@ async fn full_crash_during_a_consul_outage_reports_restore_waits_and_restores_la
     assert!(!has(&first, "before").await, "the node runs without the restored keys");
     let gate = gate(&first, "parity");
     assert!(!gate.open && gate.reason.contains("restoring from consul into memberlist"), "{gate:?}");
-    set(&first, "meanwhile").await;
+    set_entry(&first, "meanwhile", "x", 1).await;
 
     proxy.set(Fault::None);
     for key in ["before", "after", "meanwhile"] {
@@ -318,7 +303,7 @@ async fn keys_lost_in_a_consul_restart_are_reported_until_restored() {
         config.kv.multi.mirror_enabled = true;
     })
     .await;
-    set(&fleet.nodes[0], "once").await;
+    set_entry(&fleet.nodes[0], "once", "x", 1).await;
     for node in &fleet.nodes {
         assert!(has(node, "once").await);
         until("both stores have it", async || node.parity().await.unwrap().is_ok_and(|report| report.equal)).await;
@@ -353,7 +338,7 @@ async fn failing_mirror_writes_report_mirror_behind_until_resolved() {
         wait_until_cleared(node, "mirror_behind").await;
     }
     // A value that is too large for Consul.
-    put(&fleet.nodes[0], "large", json!("x".repeat(600 << 10))).await;
+    set_entry(&fleet.nodes[0], "large", "x", json!("x".repeat(600 << 10))).await;
     // On a busy machine, the write may be reported as delayed before it is known to be too large.
     let names_it = |text: &str| text.contains("large") && text.contains("bytes (limit ");
     let tells = async || problem(&fleet.nodes[0], "mirror_behind").is_some_and(|problem| names_it(&problem.text));

@@ -4,19 +4,18 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use annulus::clock::Now;
 use annulus::config::runtime::CACHE_FILE;
-use annulus::kv::{LwwMap, StoreKind};
+use annulus::kv::StoreKind;
 use annulus::migration::MigrationStatus;
 use annulus::stores::memory::Memory;
-use annulus::{Fault, JSON_PREFIX, Node, NodeEvent, Operation};
+use annulus::{Fault, Node, NodeEvent, Operation};
+use annulus_testkit::checks::json_map::set_entry;
 use annulus_testkit::checks::problems;
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{
     FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, WAIT_TIMEOUT, two_stores, until,
 };
 use futures_util::{FutureExt as _, StreamExt as _};
-use serde_json::{Value, json};
 
 const FLIPPED_BACK: &str = "multi_kv_config: { mirror_enabled: true, primary: inmemory }\n";
 
@@ -248,15 +247,6 @@ fn told(node: &Node, text: &str) -> bool {
     node.runtime_config().unwrap().last_error.as_ref().is_some_and(|error| error.contains(text))
 }
 
-async fn write(node: &Node, key: &str) {
-    let insert = |old: Option<LwwMap<Value>>| {
-        let mut map = old.unwrap_or_default();
-        map.insert(Now::read(), "x", json!(1));
-        Ok(Some(map))
-    };
-    node.kv::<LwwMap<Value>>(JSON_PREFIX).cas(key, insert).await.unwrap();
-}
-
 /// Whether the in-memory store was ever written to.
 fn touched(memory: &Memory) -> bool {
     memory.bytes(RING_KEY).is_some() || memory.bytes("annulus/kv/first").is_some()
@@ -270,7 +260,7 @@ async fn a_node_that_starts_without_its_file_holds_writes_until_it_appears() {
     until("the missing file is told", async || told(&node, "runtime.yaml")).await;
     let writer = tokio::spawn({
         let node = node.clone();
-        async move { write(&node, "first").await }
+        async move { set_entry(&node, "first", "x", 1).await }
     });
     until("the write is held", async || node.migration().unwrap().in_flight >= 2).await;
     assert!(node.migration().unwrap().waiting_for_runtime);
@@ -395,7 +385,7 @@ async fn startup_with_an_invalid_file_uses_the_cached_last_good_config() {
     for make in bad {
         make(&file);
         let node = fleet.add(1).await;
-        write(&node, "first").await;
+        set_entry(&node, "first", "x", 1).await;
         assert_eq!(standing(&node), (StoreKind::Memberlist, false, 1));
         let view = node.runtime_config().unwrap();
         assert!(!view.healthy && view.last_error.is_some(), "{view:?}");

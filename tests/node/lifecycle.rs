@@ -17,24 +17,14 @@ use annulus::ring::InstanceState;
 use annulus::swim::MemberState;
 use annulus::transport::MemoryNetwork;
 use annulus::{Exit, Fault, JSON_PREFIX, Node, NodeEvent, Operation, StartError, key_hash};
+use annulus_testkit::checks::json_map::{Map, set_entry};
 use annulus_testkit::cluster::fleet::{
     Fleet, RING, WAIT_TIMEOUT, config, identities, is_complete, live_members, member_state, restarts, ring_ids,
     ring_text, seed, two_stores, until, until_with_state,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
-use serde_json::{Value, json};
-
-type Map = LwwMap<Value>;
-
-async fn write(node: &Node, key: &str, entry: &'static str) {
-    let insert = move |old: Option<Map>| {
-        let mut map = old.unwrap_or_default();
-        map.insert(Now::read(), entry, json!(1));
-        Ok(Some(map))
-    };
-    node.kv::<Map>(JSON_PREFIX).cas(key, insert).await.unwrap();
-}
+use serde_json::json;
 
 async fn entries(node: &Node, key: &str) -> Vec<String> {
     let map = node.kv::<Map>(JSON_PREFIX).get(key).await.unwrap().unwrap_or_default();
@@ -72,8 +62,8 @@ async fn clusters_with_different_labels_stay_apart_though_they_know_each_others_
         config.memberlist.rejoin_interval = Duration::from_secs(1);
     })
     .await;
-    write(&one.nodes[0], "shared", "one").await;
-    write(&two.nodes[0], "shared", "two").await;
+    set_entry(&one.nodes[0], "shared", "one", 1).await;
+    set_entry(&two.nodes[0], "shared", "two", 1).await;
     until("each cluster has its own values", async || {
         entries(&one.nodes[2], "shared").await == ["one"] && entries(&two.nodes[1], "shared").await == ["two"]
     })
@@ -148,8 +138,8 @@ async fn a_split_cluster_becomes_one_again_when_the_network_heals() {
     {
         until("each half takes the other for dead", async || live_members(node) == half).await;
     }
-    write(&nodes[0], "split", "left").await;
-    write(&nodes[3], "split", "right").await;
+    set_entry(&nodes[0], "split", "left", 1).await;
+    set_entry(&nodes[3], "split", "right", 1).await;
     network.heal();
     for node in &nodes {
         until("all are members again", async || live_members(node).len() == 4).await;
@@ -262,7 +252,7 @@ async fn leave_reports_unfinished_work() {
     .await;
     fleet.mirrored().await;
     fleet.memory.set_available(false);
-    write(&fleet.nodes[0], "late", "x").await;
+    set_entry(&fleet.nodes[0], "late", "x", 1).await;
     let report = fleet.nodes[0].leave().await;
     assert!(report.unfinished.iter().any(|line| line.contains("mirror") && line.contains("keys")), "{report:?}");
     assert_eq!(fleet.nodes[0].closed().await, Exit::Stopped);
@@ -275,7 +265,7 @@ async fn a_node_whose_last_handle_is_dropped_ends_as_if_it_had_crashed() {
     let (ring, addr) = (dropped.ring(RING).unwrap(), dropped.gossip_addr().unwrap());
     let second = dropped.clone();
     drop(dropped);
-    write(&second, "alive", "x").await;
+    set_entry(&second, "alive", "x", 1).await;
     drop(second);
     until("its socket is closed", async || UdpSocket::bind(addr).is_ok()).await;
     until("the other one notices", async || {
@@ -520,7 +510,7 @@ async fn use_it(node: &Node) {
     assert_eq!(node.ring(RING).unwrap().get(1, Operation::Write).unwrap().ids().collect::<Vec<_>>(), [node.id()]);
     let mut watch = node.kv::<Map>(JSON_PREFIX).watch_key("k");
     assert_eq!(watch.next().await, Some(None));
-    write(node, "k", "x").await;
+    set_entry(node, "k", "x", 1).await;
     let map = watch.next().await.flatten().expect("the written value");
     assert_eq!(map.get("x"), Some(&json!(1)));
     assert_eq!(entries(node, "k").await, ["x"]);

@@ -1,12 +1,13 @@
 //! Tests the Consul store against a real Consul, directly and through a fault-injecting proxy.
 #![allow(clippy::unwrap_used)]
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::clock::Now;
 use annulus::kv::{CasAction, CasOutcome, SharedStore, Store, StoreError, Value};
 use annulus::stores::consul::{ConsulOptions, ConsulStore, VALUE_LIMIT};
+use annulus_testkit::checks::log::Log;
 use annulus_testkit::checks::notes::Notes;
 use annulus_testkit::checks::store_scenarios::{
     self, WAIT_TIMEOUT, a_watch_begins_when_the_server_appears, a_watch_never_shows_less, codecs, forget, next,
@@ -622,20 +623,6 @@ async fn a_dropped_watch_ends_its_task() {
         .await;
 }
 
-#[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
-
-impl std::io::Write for Log {
-    fn write(&mut self, text: &[u8]) -> std::io::Result<usize> {
-        self.0.lock().unwrap().extend_from_slice(text);
-        Ok(text.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
 #[tokio::test]
 async fn the_acl_token_is_sent_and_never_logged() {
     let Some(consul) = Consul::start() else { return };
@@ -661,7 +648,7 @@ async fn the_acl_token_is_sent_and_never_logged() {
 
     let sent = format!("x-consul-token: {token}\r\n");
     assert!(proxy.requests().iter().all(|request| request.contains(&sent)), "{:?}", proxy.requests());
-    let log = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
+    let log = log.text();
     assert!(log.contains("ACL not found"), "the failure itself is not logged");
     for text in [log, format!("{error} {error:?}"), format!("{config:?} {store:?}")] {
         assert!(!text.contains(token));

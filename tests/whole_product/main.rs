@@ -3,7 +3,7 @@
 //! A seed selects the stores, the operator's steps, the pauses and the clients' requests. Odd seeds inject faults.
 //! After the migration, each seed restarts and crashes nodes that run shard tables.
 //!
-//! - `ANNULUS_SEEDS=100..200` runs a range of seeds, and prints one line for each that fails.
+//! - `ANNULUS_SEED=100..200` runs a range of seeds, and prints one line for each that fails.
 //! - `ANNULUS_SEED=137` replays one seed, and prints the history of the key that failed.
 //! - `ANNULUS_KEY=app/map/3` adds that key's writes in the simulated servers to the history.
 
@@ -25,10 +25,10 @@ mod verdict;
 mod world;
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::panic::catch_unwind;
 use std::time::Duration;
 
+use annulus_core::test_support::seeds::replayed;
 use parking_lot::Mutex;
 
 use crate::fleet::Setup;
@@ -36,19 +36,9 @@ use crate::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn seeds() -> Range<u64> {
-    let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
-    if let Ok(seed) = std::env::var("ANNULUS_SEED") {
-        return number(&seed)..number(&seed) + 1;
-    }
-    let Ok(range) = std::env::var("ANNULUS_SEEDS") else { return 0..18 };
-    let (start, end) = range.split_once("..").expect("ANNULUS_SEEDS has the form 100..200");
-    number(start)..number(end)
-}
-
 #[test]
 fn seeded_migrations_keep_what_clients_were_told() {
-    let (waiting, failed) = (Mutex::new(seeds()), Mutex::new(Vec::new()));
+    let (waiting, failed) = (Mutex::new(replayed().unwrap_or(0..18)), Mutex::new(Vec::new()));
     let totals = Mutex::new(BTreeMap::<String, (usize, usize)>::new());
     let work = || {
         for seed in std::iter::from_fn(|| waiting.lock().next()) {
@@ -81,7 +71,7 @@ fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let mut world = World::start(setup);
     let result = operator::migrate(&mut world).and_then(|()| restarts::run(&mut world));
     let mut oracle = world.oracle.lock();
-    if seeds().count() == 1 {
+    if replayed().is_some_and(|seeds| seeds.count() == 1) {
         println!("{setup:?}\n{}", oracle.report());
     }
     if let Err(error) = &result {

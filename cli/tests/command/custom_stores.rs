@@ -4,11 +4,11 @@ use annulus::config::StoreName;
 use annulus::http::Server;
 use annulus::testing::MemoryBackend;
 use annulus::{Config, Node};
-use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::annulus_command;
 
 /// Runs the command, and returns whether it succeeded and all that it printed.
 fn annulus(arguments: &[&str]) -> (bool, String) {
-    let output = clean_command(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
+    let output = annulus_command().args(arguments).output().unwrap();
     (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
 

@@ -9,7 +9,8 @@ use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
-use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::child_process::ChildGuard;
+use annulus_testkit::cluster::agent::annulus_command;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -18,7 +19,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Returns the command with these arguments, a clean environment and no standard input.
 pub(crate) fn annulus(arguments: &str) -> Command {
-    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = annulus_command();
     command.args(arguments.split_whitespace()).stdin(Stdio::null());
     command
 }

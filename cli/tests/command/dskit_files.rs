@@ -17,7 +17,7 @@ use annulus::config::Config;
 use annulus::config::dskit::{Converter, Program};
 use annulus::ring::InstanceState;
 use annulus::{Node, RingHandle};
-use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::cluster::fleet::until_with_state;
 use annulus_testkit::peers::dskit::DskitPeer;
 use annulus_testkit::peers::go;
@@ -30,7 +30,7 @@ fn data() -> PathBuf {
 }
 
 fn annulus(arguments: &[&str]) -> Command {
-    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = annulus_command();
     command.args(arguments).stdin(Stdio::null());
     command
 }

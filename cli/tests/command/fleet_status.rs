@@ -8,7 +8,7 @@ use annulus::http::types::{Fleet as Seen, MembershipStatus, StoreKind};
 use annulus::kv::{CborCodec, Codec as _, Value as Stored};
 use annulus::{Config, Node};
 use annulus_core::guide::Chain;
-use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::cluster::fleet::{Fleet, RING, id, ring_ids, two_stores, until};
 use annulus_testkit::page;
 use annulus_testkit::servers::consul::certificates;
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 /// Runs the command.
 async fn annulus(arguments: &[&str]) -> Output {
     let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
-    let run = move || clean_command(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
+    let run = move || annulus_command().args(arguments).output().unwrap();
     tokio::task::spawn_blocking(run).await.unwrap()
 }
 

@@ -6,14 +6,14 @@
 use std::fs;
 use std::process::{Output, Stdio};
 
-use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::annulus_command;
 use tempfile::TempDir;
 
 /// Runs the command with `FILE` replaced by the path, and with that file as standard input.
 fn run(arguments: &str, file: &std::path::Path) -> Output {
     let arguments = arguments.split(' ').map(|word| word.replace("FILE", file.to_str().unwrap()));
     let input = Stdio::from(fs::File::open(file).unwrap());
-    clean_command(env!("CARGO_BIN_EXE_annulus")).args(arguments).stdin(input).output().unwrap()
+    annulus_command().args(arguments).stdin(input).output().unwrap()
 }
 
 #[track_caller]

@@ -9,7 +9,7 @@ use annulus::config::{PartitionRingConfig, Secret};
 use annulus::kv::StoreKind;
 use annulus::sharding::{OwnedShard, Sharding};
 use annulus_testkit::checks::releases::{Facts, assert_compatible, promised};
-use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::cluster::fleet::{Fleet, MIRROR, RING, RuntimeFile, restarts, two_stores, until};
 use annulus_testkit::{PortLease, root, wait_until};
 use serde_json::{Value, json};
@@ -57,7 +57,7 @@ impl Client {
     async fn call(&mut self, call: &str, variable: &str, body: Option<Value>) -> Value {
         let (method, rest) = call.split_once(' ').unwrap();
         let (status, output) = if method == "annulus" {
-            let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
+            let mut command = annulus_command();
             command.args(rest.split(' ').map(|word| word.replace("{}", variable)));
             command.args(["--output", "json", "--node", &self.url]).current_dir(root());
             let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();

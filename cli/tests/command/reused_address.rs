@@ -11,16 +11,15 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use annulus::clock::Now;
+use annulus::Node;
 use annulus::config::{Config, MemberlistConfig};
-use annulus::kv::{Kv, LwwMap, StoreKind};
-use annulus::{JSON_PREFIX, Node};
+use annulus::kv::StoreKind;
 use annulus_core::test_support::label_step::Step;
+use annulus_testkit::checks::json_map::{set_entry, values};
 use annulus_testkit::cluster::fleet::{
     FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, live_members, ring_text, two_stores, until, until_with_state,
 };
 use annulus_testkit::peers::loopback::Loopback;
-use serde_json::{Value, json};
 
 /// All nodes gossip on one port, as pods do.
 const PORT: u16 = 7946;
@@ -67,13 +66,7 @@ impl Cluster {
             self.fleet.add(number).await;
         }
         self.fleet.complete().await;
-        let (key, name) = (self.key(), self.name);
-        let write = move |old: Option<Map>| {
-            let mut map = old.unwrap_or_default();
-            map.insert(Now::read(), "owner", json!(name));
-            Ok(Some(map))
-        };
-        values(&self.fleet.nodes[0]).cas(&key, write).await.unwrap();
+        set_entry(&self.fleet.nodes[0], &self.key(), "owner", self.name).await;
     }
 
     /// Returns a key that only this cluster writes.
@@ -157,12 +150,6 @@ async fn swap_addresses(a: &mut Cluster, b: &mut Cluster) {
         let node = cluster.fleet.add(cluster.size + 1).await;
         assert_eq!(node.gossip_addr(), freed.gossip_addr(), "the address is used again");
     }
-}
-
-type Map = LwwMap<Value>;
-
-fn values(node: &Node) -> Kv<Map> {
-    node.kv(JSON_PREFIX)
 }
 
 /// Returns the members and instances known to `node` whose names start with the name of `cluster`.

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use annulus_testkit::child_process::{ChildGuard, clean_command};
-use annulus_testkit::cluster::agent::Agent;
+use annulus_testkit::child_process::ChildGuard;
+use annulus_testkit::cluster::agent::{Agent, annulus_command};
 use annulus_testkit::cluster::fleet::{MIRROR, RING_KEY};
 use annulus_testkit::peers::dskit::DskitPeer;
 use annulus_testkit::servers::prometheus::{Prometheus, Target};
@@ -33,7 +33,7 @@ const PARTITIONS: &str = "partition_rings: [{ name: ingest, partitions: [7], min
 
 /// Returns the command with a clean environment.
 fn annulus(arguments: &[&str]) -> Command {
-    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = annulus_command();
     command.args(arguments).stdin(Stdio::null());
     command
 }

@@ -4,7 +4,7 @@
 use std::fs;
 
 use annulus::Config;
-use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::root;
 
 use crate::manifests::kit;
@@ -38,7 +38,7 @@ fn dockerfile_matches_the_manifests_and_the_cli() {
     // The agent must accept the arguments of `CMD` and of the health check. Exit code 2 would mean a usage error.
     for arguments in [&list(&of("CMD"))[..], &health[1..]] {
         let arguments = arguments.iter().map(|one| one.replace("5s", "10ms"));
-        let output = clean_command(env!("CARGO_BIN_EXE_annulus")).args(arguments).output().unwrap();
+        let output = annulus_command().args(arguments).output().unwrap();
         assert_ne!(output.status.code(), Some(2), "{}", String::from_utf8_lossy(&output.stderr));
     }
     let port = Config::default().memberlist.bind_port;

@@ -1,12 +1,12 @@
 //! Runs a ring on etcd while etcd repeatedly compacts its history.
 
-use annulus::clock::Now;
 use annulus::config::StoreKind;
 use annulus::kv::LwwMap;
 use annulus::{JSON_PREFIX, Node};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::sized;
+use annulus_testkit::checks::json_map::set_entry;
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{Fleet, all_identities, assert_same_identities, until};
 use annulus_testkit::servers::etcd::Etcd;
@@ -31,14 +31,7 @@ async fn compactions_of_etcd_lose_no_change() {
     let rounds: u64 = sized(30, 1031);
     for round in 1..=rounds {
         let writer = &fleet.nodes[usize::try_from(round % 2).unwrap()];
-        let kv = writer.kv::<LwwMap<Value>>(JSON_PREFIX);
-        kv.cas("count", move |old| {
-            let mut map = old.unwrap_or_default();
-            map.insert(Now::read(), "n", json!(round));
-            Ok(Some(map))
-        })
-        .await
-        .unwrap();
+        set_entry(writer, "count", "n", round).await;
         etcd.compact();
     }
     for node in &fleet.nodes {

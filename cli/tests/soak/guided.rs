@@ -10,6 +10,7 @@ use annulus::http::types::GuideOrder;
 use annulus::migration::{Stage, Step};
 use annulus::testing::{Cluster, RING};
 use annulus::{Fault, Node};
+use annulus_core::test_support::seeds::seeds;
 use annulus_testkit::cluster::fleet::RuntimeFile;
 use annulus_testkit::cluster::guided;
 use rand::rngs::SmallRng;
@@ -232,10 +233,9 @@ fn story(seed: u64) -> usize {
 
 #[test]
 fn guided_migration_completes_under_random_faults() {
-    let (seeds, begun, first) = (sized(2, 1_000), Instant::now(), rand::random_range(0..u64::MAX / 2));
-    let first = std::env::var("ANNULUS_SEED").map_or(first, |seed| seed.parse().unwrap());
-    println!("the first seed is {first}");
-    let writes: usize = (first..first + seeds).map(story).sum();
+    let (begun, first) = (Instant::now(), rand::random_range(0..u64::MAX / 2));
+    let writes: Vec<usize> = seeds(first..first + sized(2, 1_000)).map(story).collect();
+    let (seeds, writes) = (writes.len(), writes.iter().sum::<usize>());
     println!(
         "SOAK guided: {seeds} migrations of {NODES} nodes in trouble, in {} s; {writes} writes acknowledged, 0 lost; never more \
          than a phase apart",
@@ -271,7 +271,10 @@ fn beside_a_runtime_file(seed: u64) {
 
 #[test]
 fn conflicting_runtime_file_is_reported_and_ignored_until_the_migration_is_aborted() {
-    let seeds = sized(1, 200);
-    (0..seeds).for_each(beside_a_runtime_file);
-    println!("SOAK guided: {seeds} fleets did not obey their runtime file");
+    let mut fleets = 0;
+    for seed in seeds(0..sized(1, 200)) {
+        beside_a_runtime_file(seed);
+        fleets += 1;
+    }
+    println!("SOAK guided: {fleets} fleets did not obey their runtime file");
 }

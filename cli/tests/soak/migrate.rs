@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use std::process::Output;
 use std::time::Duration;
 
-use annulus_testkit::child_process::clean_command;
-use annulus_testkit::cluster::agent::Agent;
+use annulus_testkit::cluster::agent::{Agent, annulus_command};
 use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::wait_until;
@@ -21,7 +20,7 @@ use crate::writer::Writer;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
 
 async fn migrate(agent: &Agent, arguments: &[&str]) -> Output {
-    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = annulus_command();
     command.arg("migrate").args(arguments).args(["--reason", "a soak", "--node", agent.http()]);
     tokio::process::Command::from(command).output().await.unwrap()
 }

@@ -8,7 +8,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use annulus::config::{Config, ConfigError, RingConfig, StoreKind};
-use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::servers::consul::Consul;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -34,7 +34,7 @@ fn check_with(text: &str, environment: &[(&str, &str)], arguments: &[&str]) -> C
     let dir = TempDir::new().unwrap();
     let path = dir.path().join("annulus.yaml");
     fs::write(&path, text.replace("$DIR", dir.path().to_str().unwrap())).unwrap();
-    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = annulus_command();
     command.args(["config", "check", "--output", "json", "--config"]).arg(&path).args(arguments);
     let output =
         command.envs(environment.iter().copied()).current_dir(dir.path()).stdin(Stdio::null()).output().unwrap();

@@ -4,7 +4,8 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use annulus::config::dskit::{Converter, Program};
-use annulus_testkit::child_process::{ChildGuard, clean_command};
+use annulus_testkit::child_process::ChildGuard;
+use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::faults::proxy::FaultProxy;
 use annulus_testkit::servers::consul::Consul;
 use annulus_testkit::wait_until;
@@ -18,7 +19,7 @@ fn annulus(arguments: &[&str], settings: &[&str], variables: &[(&str, &str)]) ->
     let file = directory.path().join("annulus.yaml");
     std::fs::write(&file, "kv: {store: consul}\n").unwrap();
     let common = ["node.id=n1", "node.address=10.0.0.1:9095", "http.listen=127.0.0.1:0", "rings.0.name=ring"];
-    let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
+    let mut command = annulus_command();
     command.args(arguments).arg("--config").arg(file);
     command.args(common.iter().chain(settings).flat_map(|setting| ["--set", *setting]));
     command.envs(variables.iter().copied()).stdin(Stdio::null());

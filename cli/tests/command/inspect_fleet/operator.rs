@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
-use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::peers::dskit_fleet::DskitFleet;
 use annulus_testkit::peers::{WAIT_TIMEOUT, until};
 use serde_json::Value;
 
 /// Returns the command `annulus inspect` with these arguments.
 pub(super) fn command(arguments: &[String]) -> tokio::process::Command {
-    let mut command = tokio::process::Command::from(clean_command(env!("CARGO_BIN_EXE_annulus")));
+    let mut command = tokio::process::Command::from(annulus_command());
     command.arg("inspect").args(arguments).kill_on_drop(true);
     command
 }
