@@ -4,6 +4,7 @@ pub mod browser;
 pub mod consul;
 pub mod dns;
 pub mod etcd;
+pub mod http;
 pub mod postgres;
 pub mod prometheus;
 pub mod redis;

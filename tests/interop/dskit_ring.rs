@@ -7,7 +7,8 @@ use annulus::clock::Now;
 use annulus::config::{Compression, Config};
 use annulus::ring::InstanceState;
 use annulus_testkit::cluster::fleet::{self, RING, RING_KEY, id, live_members, ring_text, until, until_with_state};
-use annulus_testkit::peers::dskit::{DskitPeer, annulus_view, dskit_view, gossip_like_grafana, same_owners};
+use annulus_testkit::cluster::with_dskit::wait_for_ring;
+use annulus_testkit::peers::dskit::{DskitPeer, annulus_view, gossip_like_grafana, same_owners};
 
 const LABEL: &str = "a.label";
 
@@ -36,25 +37,6 @@ async fn peer(id: &str, zone: &str, label: &str, more: &[&str]) -> Option<DskitP
 
 fn join(node: &Node) -> String {
     format!("-memberlist.join={}", node.gossip_addr().unwrap())
-}
-
-/// Waits until all members see the same ring with exactly these instances.
-async fn wait_for_ring(nodes: &[&Node], peers: &[&DskitPeer], ids: &[&str]) {
-    for node in nodes {
-        let what = format!("{} sees {ids:?}", node.id());
-        until_with_state(&what, || ring_text(node), async || annulus_view(node).keys().eq(ids)).await;
-    }
-    for peer in peers {
-        until(&format!("dskit at {} sees {ids:?}", peer.gossip()), async || dskit_view(peer).await.keys().eq(ids))
-            .await;
-    }
-    // Tokens and registration times arrive with the next heartbeats at the latest.
-    for peer in peers {
-        for node in nodes {
-            until(&format!("{} and dskit agree", node.id()), async || annulus_view(node) == dskit_view(peer).await)
-                .await;
-        }
-    }
 }
 
 fn state(node: &Node, id: &str) -> Option<(InstanceState, bool)> {

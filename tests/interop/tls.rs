@@ -9,8 +9,9 @@ use annulus::Node;
 use annulus::config::Config;
 use annulus_testkit::certificates::{Authority, MemberFiles, days_ago, in_days};
 use annulus_testkit::checks::problems::{problem, wait_for_problem};
-use annulus_testkit::cluster::fleet::{self, RING_KEY, live_members, ring_text, until, until_with_state};
-use annulus_testkit::peers::dskit::{self, DskitPeer, annulus_view, dskit_view, gossip_like_grafana, same_owners};
+use annulus_testkit::cluster::fleet::{self, RING_KEY, live_members, until, until_with_state};
+use annulus_testkit::cluster::with_dskit::wait_for_ring;
+use annulus_testkit::peers::dskit::{self, DskitPeer, gossip_like_grafana, same_owners};
 use annulus_testkit::peers::matrix::{Peer, Scenario, passed};
 
 const LABEL: &str = "interop";
@@ -48,14 +49,6 @@ async fn failed(node: &Node, direction: &str, reason: &str) {
     until_with_state(&format!("a handshake failed, {direction}: {reason}"), || node.metrics(), counted).await;
 }
 
-/// Waits until all members see the same ring with exactly these instances.
-async fn wait_for_ring(node: &Node, peers: &[&DskitPeer], ids: &[&str]) {
-    until_with_state(&format!("we see {ids:?}"), || ring_text(node), async || annulus_view(node).keys().eq(ids)).await;
-    for peer in peers {
-        until(&format!("dskit sees {ids:?}"), async || dskit_view(peer).await == annulus_view(node)).await;
-    }
-}
-
 /// Asserts that neither can join the other, and returns both errors.
 async fn apart(node: &Node, peer: &DskitPeer) -> (String, String) {
     let we = node.join(vec![peer.gossip()]).await.unwrap_err().to_string();
@@ -72,7 +65,7 @@ async fn tls_peers_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     let Some(first) = dskit("theirs-1", &files.flags()).await else { return };
     let one = node(1, |config| files.apply(config)).await;
     one.join(vec![first.gossip()]).await.unwrap();
-    wait_for_ring(&one, &[&first], &["node-1", "theirs-1"]).await;
+    wait_for_ring(&[&one], &[&first], &["node-1", "theirs-1"]).await;
     same_owners(&one, &first).await;
     until("sessions with dskit are resumed", async || count(&one, "done", "out", "resumed") > 5).await;
     until("dskit dials us and shows its certificate", async || count(&one, "done", "in", "full") > 5).await;
@@ -150,7 +143,7 @@ async fn tls_peers_with_the_same_ca_share_a_ring_and_others_are_rejected() {
     let whole = MemberFiles::of(&authority);
     let second = dskit("theirs-2", &whole.flags()).await.unwrap();
     second.join(&one).await.unwrap();
-    wait_for_ring(&one, &[&first, &second], &["node-1", "theirs-1", "theirs-2"]).await;
+    wait_for_ring(&[&one], &[&first, &second], &["node-1", "theirs-1", "theirs-2"]).await;
     record(Scenario::TlsHalfFile, begin.elapsed());
     assert_eq!(live_members(&one).len(), 3);
     one.stop().await;

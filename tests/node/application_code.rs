@@ -12,7 +12,8 @@ use annulus::clock::Now;
 use annulus::config::{Config, StoreKind};
 use annulus::kv::{Admitted, CasAction, Codec, CodecError, Known, Kv, LwwMap, Mergeable, StoreError, Value};
 use annulus::node::Exit;
-use annulus::{JSON_PREFIX, Node, NodeEvent, WaitError};
+use annulus::{Node, NodeEvent, WaitError};
+use annulus_testkit::checks::json_map;
 use annulus_testkit::cluster::fleet::{
     Fleet, RING, WAIT_TIMEOUT, id, is_complete, two_stores, until, until_with_state,
 };
@@ -310,10 +311,6 @@ async fn consul_values_that_panic_user_code_are_skipped_at_startup_and_runtime()
     fleet.stop().await;
 }
 
-fn json_map(node: &Node) -> Kv<LwwMap<serde_json::Value>> {
-    node.kv(JSON_PREFIX)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cas_callback_runs_in_the_calling_task_and_may_block_read_or_panic() {
     for store in [StoreKind::Memberlist, StoreKind::InMemory, StoreKind::Multi] {
@@ -326,7 +323,7 @@ async fn cas_callback_runs_in_the_calling_task_and_may_block_read_or_panic() {
                     true => {
                         node.store().cas("annulus/kv/k", Box::new(|_| panic!("a bug in a callback"))).await.map(drop)
                     }
-                    false => json_map(&node).cas("k", |_| panic!("a bug in a callback")).await.map(drop),
+                    false => json_map::values(&node).cas("k", |_| panic!("a bug in a callback")).await.map(drop),
                 }
             });
             assert!(write.await.unwrap_err().is_panic());
@@ -354,9 +351,9 @@ async fn cas_callback_runs_in_the_calling_task_and_may_block_read_or_panic() {
             map.insert(Now::read(), &name, json!(1));
             Ok(Some(map))
         };
-        json_map(&node).cas("k", callback).await.unwrap();
+        json_map::values(&node).cas("k", callback).await.unwrap();
         assert!(ran >= 1);
-        assert!(json_map(&node).get("k").await.unwrap().unwrap().get(&name).is_some());
+        assert!(json_map::values(&node).get("k").await.unwrap().unwrap().get(&name).is_some());
         assert_unharmed(&node);
         fleet.stop().await;
     }
@@ -400,7 +397,7 @@ async fn ends<T>(what: &str, wait: impl Future<Output = T>) -> T {
 
 /// Starts every kind of wait on a node. The task finishes when the node stops.
 fn everybody_waits(node: &Node) -> tokio::task::JoinHandle<Exit> {
-    let (ring, events, store, kv) = (node.ring(RING).unwrap(), node.events(), node.store(), json_map(node));
+    let (ring, events, store, kv) = (node.ring(RING).unwrap(), node.events(), node.store(), json_map::values(node));
     let never = node.ring(RING).unwrap();
     tokio::spawn(async move {
         let watches = async {

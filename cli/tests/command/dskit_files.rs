@@ -8,7 +8,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -22,6 +21,7 @@ use annulus_testkit::cluster::fleet::until_with_state;
 use annulus_testkit::peers::dskit::DskitPeer;
 use annulus_testkit::peers::go;
 use annulus_testkit::servers::consul::Consul;
+use annulus_testkit::servers::http::respond_once;
 use annulus_testkit::skip_or_fail;
 use serde_json::Value;
 
@@ -217,31 +217,24 @@ fn config_convert_lists_omitted_settings_and_accepts_flags() {
 }
 
 /// Converts the response of a server that handles one request. Returns the request line and the command's output.
-fn convert_url(program: &str, path: &str, status: &'static str, body: String) -> (String, Output) {
+fn convert_url(program: &str, path: &str, status: &str, body: &str) -> (String, Output) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://user:hunter2@{}{path}", listener.local_addr().unwrap());
-    let server = std::thread::spawn(move || {
-        let (mut stream, _) = listener.accept().unwrap();
-        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
-        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-        // The command closes the connection early if the body is too large.
-        let _ = write!(stream, "HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-        head[0].clone()
-    });
+    let server = respond_once(listener, status, body);
     let output = annulus(&["config", "convert", "--from", program, &url]).output().unwrap();
     assert!(!format!("{output:?}").contains("hunter2"), "{output:?}");
-    (server.join().unwrap(), output)
+    (server.join().unwrap().remove(0), output)
 }
 
 #[test]
 fn config_convert_reads_a_config_url() {
     let cortex = fs::read_to_string(data().join("../cortex/config.yaml")).unwrap();
-    let (request, output) = convert_url("cortex", "/config?mode=diff", "200 OK", cortex);
+    let (request, output) = convert_url("cortex", "/config?mode=diff", "200 OK", &cortex);
     assert_eq!(request, "GET /config HTTP/1.1");
     assert!(text(&output).contains("store: multi") && !text(&output).contains("cx1"), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("the node will join: collectors/ring\n"), "{output:?}");
 
-    let (request, output) = convert_url("tempo", "", "200 OK", "GET /status/config\n---\ntarget: querier\n".to_owned());
+    let (request, output) = convert_url("tempo", "", "200 OK", "GET /status/config\n---\ntarget: querier\n");
     assert_eq!(request, "GET /status/config HTTP/1.1");
     assert!(text(&output).contains("join: false"), "{output:?}");
 
@@ -250,7 +243,7 @@ fn config_convert_reads_a_config_url() {
         ("200 OK", String::new(), "not a /config page"),
         ("200 OK", "#".repeat(2 << 20), "larger than 1 MiB"),
     ] {
-        let (_, output) = convert_url("mimir", "/config", status, body);
+        let (_, output) = convert_url("mimir", "/config", status, &body);
         assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason), "{output:?}");
     }
 }

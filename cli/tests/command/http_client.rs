@@ -1,6 +1,6 @@
 //! The command connects only to the given node, and explains why a connection fails.
 
-use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
+use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::process::Command;
 
@@ -9,6 +9,7 @@ use annulus_testkit::certificates::{Authority, MemberFiles, days_ago};
 #[cfg(target_os = "linux")]
 use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::cluster::agent::annulus_command;
+use annulus_testkit::servers::http::respond_once;
 
 fn members(node: &str) -> Command {
     let mut command = annulus_command();
@@ -29,16 +30,9 @@ fn proxy_variables_redirects_and_url_credentials_are_ignored() {
     let other_url = format!("http://{}", other.local_addr().unwrap());
     let mut command = members(&format!("http://user:secret@{}/prefix/", node.local_addr().unwrap()));
     command.env("HTTP_PROXY", &other_url).env("ALL_PROXY", &other_url).env_remove("NO_PROXY").env_remove("no_proxy");
-    let server = std::thread::spawn(move || {
-        let (mut stream, _) = node.accept().unwrap();
-        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
-        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-        write!(stream, "HTTP/1.1 307 Temporary Redirect\r\nLocation: {other_url}\r\nContent-Length: 0\r\n\r\n")
-            .unwrap();
-        head.join("\n").to_lowercase()
-    });
+    let server = respond_once(node, &format!("307 Temporary Redirect\r\nLocation: {other_url}"), "");
     assert_fails(&mut command, "307 Temporary Redirect");
-    let head = server.join().unwrap();
+    let head = server.join().unwrap().join("\n").to_lowercase();
     assert!(head.starts_with("get /prefix/api/v1/") && !head.contains("authorization"), "{head}");
     other.set_nonblocking(true).unwrap();
     assert_eq!(other.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -85,13 +79,7 @@ fn system_certificates_are_needed_only_for_https_and_tls_errors_are_explained() 
 fn an_ipv6_address_may_name_a_zone() {
     let Ok(node) = TcpListener::bind("[::1]:0") else { return eprintln!("SKIPPED: this machine has no IPv6") };
     let authority = format!("[::1%1]:{}", node.local_addr().unwrap().port());
-    let server = std::thread::spawn(move || {
-        let (mut stream, _) = node.accept().unwrap();
-        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
-        let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-        write!(stream, "HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n").unwrap();
-        head
-    });
+    let server = respond_once(node, "404 Not Found", "");
     assert_fails(&mut members(&format!("http://{authority}")), "404");
     assert!(server.join().unwrap().contains(&format!("host: {authority}")));
 }

@@ -7,13 +7,13 @@ use std::fs;
 use std::io::{BufRead, BufReader, Read, Write as _};
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::cluster::agent::{Agent, annulus_command};
 use annulus_testkit::cluster::fleet::{MIRROR, RING_KEY};
+use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
 use annulus_testkit::peers::dskit::DskitPeer;
 use annulus_testkit::servers::prometheus::{Prometheus, Target};
 use annulus_testkit::wait_until;
@@ -405,34 +405,13 @@ fn keys_are_changed_on_all_nodes_or_on_none() {
     assert!(!listed.contains(key.trim()));
 }
 
-/// A runtime file that a test changes while agents run.
-struct RuntimeFile(TempDir);
-
-impl RuntimeFile {
-    fn new() -> Self {
-        let file = Self(TempDir::new().unwrap());
-        file.write("multi_kv_config: {}\n");
-        file
-    }
-
-    fn path(&self) -> PathBuf {
-        self.0.path().join("runtime.yaml")
-    }
-
-    fn write(&self, text: &str) {
-        let next = self.0.path().join("next");
-        fs::write(&next, text).unwrap();
-        fs::rename(&next, self.path()).unwrap();
-    }
-
-    /// Returns a two-store configuration that uses this runtime file.
-    fn config(&self, primary: &str, secondary: &str) -> String {
-        let stores = format!("kv: {{ store: multi, multi: {{ primary: {primary}, secondary: {secondary} }} }}\n");
-        let follows = format!("runtime_config: {{ file: ['{}'], period: 100ms }}\n", self.path().display());
-        // A pending mirror write briefly closes a gate, so keep heartbeats out of the test.
-        let quiet = GOOD.replace("num_tokens: 4", "num_tokens: 4, heartbeat_period: 10m, heartbeat_timeout: 1h");
-        format!("{quiet}{stores}{follows}")
-    }
+/// Returns a two-store configuration that uses this runtime file.
+fn two_stores(runtime: &RuntimeFile, primary: &str, secondary: &str) -> String {
+    let stores = format!("kv: {{ store: multi, multi: {{ primary: {primary}, secondary: {secondary} }} }}\n");
+    let follows = format!("runtime_config: {{ file: ['{}'], period: 100ms }}\n", runtime.path());
+    // A pending mirror write briefly closes a gate, so keep heartbeats out of the test.
+    let quiet = GOOD.replace("num_tokens: 4", "num_tokens: 4, heartbeat_period: 10m, heartbeat_timeout: 1h");
+    format!("{quiet}{stores}{follows}")
 }
 
 fn json_of(output: &Output) -> Value {
@@ -450,8 +429,9 @@ fn lines_of(text: &str) -> Vec<String> {
 
 #[test]
 fn parity_and_preflight_of_one_node_exit_1_until_the_stores_are_equal() {
-    let runtime = RuntimeFile::new();
-    let config = runtime.config("inmemory", "memberlist").replace("heartbeat_period: 10m", "heartbeat_period: 1s");
+    let runtime = RuntimeFile::new(WIRED);
+    let config =
+        two_stores(&runtime, "inmemory", "memberlist").replace("heartbeat_period: 10m", "heartbeat_period: 1s");
     let agent = Agent::start(&config);
     let (parity, preflight) = (["migrate", "parity"], ["migrate", "preflight"]);
     let as_json = |command: &[&str]| agent.ask(&[command, &["--output", "json"]].concat());
@@ -704,15 +684,15 @@ fn a_node_with_one_store_has_neither_parity_nor_preflight_nor_a_log() {
 
 #[test]
 fn preflight_treats_unchecked_members_as_blockers_unless_partial() {
-    let runtime = RuntimeFile::new();
-    let config = runtime.config("memberlist", "inmemory");
+    let runtime = RuntimeFile::new(WIRED);
+    let config = two_stores(&runtime, "memberlist", "inmemory");
     let first = Agent::start(&config);
     let address = first.json(&["members"])["members"][0]["address"].as_str().unwrap().to_owned();
     let joins = format!("bind_port: 0, join_members: ['{address}']");
     // Runtime files with equal content agree, whatever their paths.
-    let copy = RuntimeFile::new();
+    let copy = RuntimeFile::new(WIRED);
     let second =
-        Agent::start(&copy.config("memberlist", "inmemory").replace("bind_port: 0", &joins).replace("n1", "n2"));
+        Agent::start(&two_stores(&copy, "memberlist", "inmemory").replace("bind_port: 0", &joins).replace("n1", "n2"));
     // A member whose API cannot be queried, like a dskit member.
     let third = Agent::start(&GOOD.replace("bind_port: 0", &joins).replace("n1", "n3"));
     for agent in [&first, &second, &third] {
