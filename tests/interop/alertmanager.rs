@@ -111,7 +111,7 @@ async fn a_goodbye_is_believed(version: Release) {
 
     let name = server.name().await;
     let begin = Instant::now();
-    server.terminate();
+    server.process.terminate();
     ours.sees_state(&name, MemberState::Left).await;
     version.passed(Scenario::TheirLeave, begin.elapsed());
     assert!(!ours.saw_failure_of(&name));
@@ -142,8 +142,8 @@ async fn a_killed_member_is_noticed_as_soon_as_among_servers(version: Release) {
         }
     }
 
-    victim.kill();
-    victim_of_servers.kill();
+    victim.process.kill();
+    victim_of_servers.process.kill();
     our_victim.kill();
     let begin = Instant::now();
     let both = async |servers: &[Alertmanager; 2]| {
@@ -172,7 +172,7 @@ async fn a_suspected_member_that_lives_refutes(version: Release) {
     ours.join(server.addr()).await.unwrap();
     ours.sees(&["ours", &name]).await;
 
-    let took = peer_refutes(&[&ours], &name, || server.pause(), || server.resume()).await;
+    let took = peer_refutes(&[&ours], &name, || server.process.pause(), || server.process.resume()).await;
     version.passed(Scenario::TheirRefutation, took);
 
     let newcomer = core("newcomer", &c, swim_config());

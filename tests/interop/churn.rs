@@ -85,8 +85,8 @@ impl Member {
             AnyPeer::Go(peer) => drop(peer.call("leave").await),
             AnyPeer::Serf(agent) => drop(agent.try_run(&["leave"]).unwrap()),
             AnyPeer::Alertmanager(mut server) => {
-                server.terminate();
-                until("it said goodbye and ended", async || (), |()| !server.is_running()).await;
+                server.process.terminate();
+                until("it said goodbye and ended", async || (), |()| !server.process.is_running()).await;
             }
         }
     }
@@ -95,9 +95,9 @@ impl Member {
         match self.who {
             AnyPeer::Core(node) => node.kill(),
             AnyPeer::Node(node) => node.stop().await,
-            AnyPeer::Go(mut peer) => peer.kill(),
-            AnyPeer::Serf(mut agent) => agent.kill(),
-            AnyPeer::Alertmanager(mut server) => server.kill(),
+            AnyPeer::Go(mut peer) => peer.process.kill(),
+            AnyPeer::Serf(mut agent) => agent.process.kill(),
+            AnyPeer::Alertmanager(mut server) => server.process.kill(),
         }
     }
 }

@@ -225,8 +225,8 @@ async fn a_killed_member_is_noticed_as_soon_as_among_peers(library: Library) {
         peer.sees(&[peer.name(), other, "victim"]).await;
     }
 
-    victim.kill();
-    victim_of_peers.kill();
+    victim.process.kill();
+    victim_of_peers.process.kill();
     our_victim.kill();
     let begin = Instant::now();
     let both = async |one: &GoPeer, other: &GoPeer| {
@@ -278,7 +278,7 @@ async fn a_suspected_member_that_lives_refutes(library: Library) {
     ours.sees(&everyone).await;
     theirs.sees(&everyone).await;
 
-    let took = peer_refutes(&[&witness, &ours], "theirs", || theirs.pause(), || theirs.resume()).await;
+    let took = peer_refutes(&[&witness, &ours], "theirs", || theirs.process.pause(), || theirs.process.resume()).await;
     record(Scenario::TheirRefutation, took);
 
     // Remove the witness, so that only the Go peer can suspect the Annulus node. The test waits for that suspicion in

@@ -218,8 +218,8 @@ async fn a_killed_member_is_noticed_as_soon_as_among_agents(version: Release) {
         agent.shows("victim", "alive").await;
     }
 
-    victim.kill();
-    victim_of_agents.kill();
+    victim.process.kill();
+    victim_of_agents.process.kill();
     our_victim.kill();
     let begin = Instant::now();
     let both = async |one: &Serf, other: &Serf| {
@@ -252,7 +252,7 @@ async fn a_suspected_member_that_lives_refutes(version: Release) {
     ours.sees(&everyone).await;
     witness.sees(&everyone).await;
 
-    let took = peer_refutes(&[&ours, &witness], "theirs", || theirs.pause(), || theirs.resume()).await;
+    let took = peer_refutes(&[&ours, &witness], "theirs", || theirs.process.pause(), || theirs.process.resume()).await;
     version.passed(Scenario::TheirRefutation, took);
 
     leave(&witness, &[&theirs]).await;

@@ -55,8 +55,8 @@ impl Other {
 
     fn kill(&mut self) {
         match self {
-            Self::Go(peer) => peer.kill(),
-            Self::Alertmanager(server) => server.kill(),
+            Self::Go(peer) => peer.process.kill(),
+            Self::Alertmanager(server) => server.process.kill(),
         }
     }
 }

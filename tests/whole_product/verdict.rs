@@ -56,7 +56,7 @@ async fn compare(world: &World) -> Result<()> {
         gates(&step) == gates(&preflight)
     };
     ensure!(agree, "preflight is blocked by {preflight:?}, but the step by {step:?}");
-    world.oracle.lock().count(&format!(
+    world.oracle.lock().count(format!(
         "one verdict at {}: {}",
         way[0],
         if step.is_empty() { "safe" } else { "blocked" }

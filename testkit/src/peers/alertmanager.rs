@@ -66,7 +66,8 @@ fn with_templates(program: &Path) -> Option<Command> {
 
 /// A running server. Killed when dropped.
 pub struct Alertmanager {
-    process: Process,
+    /// The process, to pause, terminate or kill it.
+    pub process: Process,
     addr: SocketAddr,
     api: SocketAddr,
     http: reqwest::Client,
@@ -169,30 +170,5 @@ impl Alertmanager {
         };
         let what = format!("{} has the silence {comment:.40}", self.addr);
         until(&what, comments, |comments| comments.iter().any(|one| one == comment)).await
-    }
-
-    /// Whether it still runs.
-    pub fn is_running(&mut self) -> bool {
-        self.process.is_running()
-    }
-
-    /// Terminates it gracefully, so that it leaves the cluster.
-    pub fn terminate(&self) {
-        self.process.terminate();
-    }
-
-    /// Suspends the process.
-    pub fn pause(&self) {
-        self.process.pause();
-    }
-
-    /// Resumes the process.
-    pub fn resume(&self) {
-        self.process.resume();
-    }
-
-    /// Kills it.
-    pub fn kill(&mut self) {
-        self.process.kill();
     }
 }

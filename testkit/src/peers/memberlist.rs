@@ -80,7 +80,8 @@ impl Settings {
 
 /// A running peer. Killed when dropped.
 pub struct GoPeer {
-    process: Process,
+    /// The process, to pause, terminate or kill it.
+    pub process: Process,
     input: Mutex<ChildStdin>,
     asking: tokio::sync::Mutex<()>,
     lines: Arc<Mutex<Vec<Value>>>,
@@ -220,21 +221,6 @@ impl GoPeer {
     /// Waits until the peer has received `text` as user state in a push/pull.
     pub async fn receives_state(&self, text: &str) -> Duration {
         self.reports("a state", |line| line["event"] == "state" && line["text"] == text).await
-    }
-
-    /// Suspends the process.
-    pub fn pause(&self) {
-        self.process.pause();
-    }
-
-    /// Resumes the process.
-    pub fn resume(&self) {
-        self.process.resume();
-    }
-
-    /// Kills it.
-    pub fn kill(&mut self) {
-        self.process.kill();
     }
 }
 

@@ -27,7 +27,8 @@ pub fn swim_config() -> SwimConfig {
 
 /// A running agent. Killed when dropped.
 pub struct Serf {
-    process: Process,
+    /// The process, to pause, terminate or kill it.
+    pub process: Process,
     program: std::path::PathBuf,
     rpc: SocketAddr,
     addr: SocketAddr,
@@ -126,21 +127,6 @@ impl Serf {
     /// Returns the user events that its handler received, as `name payload` lines.
     pub fn events(&self) -> String {
         std::fs::read_to_string(self.events.path()).unwrap_or_default()
-    }
-
-    /// Suspends the process.
-    pub fn pause(&self) {
-        self.process.pause();
-    }
-
-    /// Resumes the process.
-    pub fn resume(&self) {
-        self.process.resume();
-    }
-
-    /// Kills it.
-    pub fn kill(&mut self) {
-        self.process.kill();
     }
 }
 
