@@ -71,7 +71,10 @@ impl Leases {
                 Some(version)
             }
             // The session is known only from a listing, so its lease is unknown.
-            Response::Absent if watch.lease.is_zero() => return drop(self.watches.remove(&id)),
+            Response::Absent if watch.lease.is_zero() => {
+                self.watches.remove(&id);
+                return;
+            }
             // The record may have been deleted by hand. Its owner still considers the lease valid until it expires, so
             // wait that long.
             Response::Absent => None,
