@@ -101,7 +101,7 @@ async function incident(browser) {
   const ring = await open(context, `${survivor}/ring/${given.ring}`, { losesNode: true });
   await ring.locator(".dial").focus();
   await ring.keyboard.press("End");
-  await see(ring, ".readout", /node-3 owns about \d\d % of the keys and is unhealthy/);
+  await see(ring, ".readout", /node-3 owns about \d\d(\.\d)? % of the keys and is unhealthy/);
   await see(ring, "tr[data-selected]", "node-3");
   await ring.keyboard.press("ArrowRight");
   // An update keeps the selection and the focus.

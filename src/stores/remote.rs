@@ -107,11 +107,11 @@ impl StoreEdit {
         env: &Env,
         key: &str,
         codec: &dyn Codec,
-        found: Option<&[u8]>,
+        found: Option<(&[u8], Value)>,
         tombstones: &Tombstones,
         turn: &mut Turn,
     ) -> Result<Option<Prepared>, StoreError> {
-        let base = found.map(|bytes| decode(codec, key, bytes)).transpose()?;
+        let (found, base) = found.unzip();
         let action = match self {
             Self::Join(delta) => CasAction::Join(delta.clone()),
             Self::Cas(f) => f(base.as_ref()),
@@ -192,8 +192,4 @@ fn stored_size(codecs: &Codecs, key: &str, value: &Value, tombstones: &Tombstone
 
 fn codec_for(codecs: &Codecs, key: &str) -> Result<Arc<dyn Codec>, StoreError> {
     codecs.for_key(key).ok_or_else(|| StoreError::NoCodec { key: key.to_owned() })
-}
-
-fn decode(codec: &dyn Codec, key: &str, bytes: &[u8]) -> Result<Value, StoreError> {
-    codec.decode(bytes).map_err(|error| StoreError::of_decoding(key, error))
 }

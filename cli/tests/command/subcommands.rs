@@ -265,7 +265,7 @@ fn agent_serves_client_commands_and_exits_cleanly_on_sigterm() {
     agent.text(&["partitions", "lock", "ingest", "7"]);
     let refused = agent.ask(&["partitions", "state", "ingest", "7", "active"]);
     assert_ends(&refused, 1, &["the state of partition 7 is locked"]);
-    assert!(agent.text(&["partitions"]).contains("%    healthy"), "{}", agent.text(&["partitions"]));
+    assert!(agent.text(&["partitions"]).contains("100 %      healthy"), "{}", agent.text(&["partitions"]));
     assert_ends(&agent.ask(&["partitions", "forget", "ingest", "gone"]), 1, &["there is no owner gone"]);
     assert_eq!(agent.json(&["partitions", "forget", "ingest", "n1"]), json!({ "forgotten": true }));
 

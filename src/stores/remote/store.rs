@@ -1,5 +1,6 @@
 //! The [`Store`] implementation for all backends.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,16 +8,18 @@ use std::time::Duration;
 use annulus_core::backoff::Backoff;
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, Store, StoreError, StoreKind, StoreName, Value,
-    ValueSize, Watch,
+    BoxFuture, CasFn, CasOutcome, Codec, Codecs, Decide, Entry, FailedServer, Store, StoreError, StoreKind, StoreName,
+    Value, ValueSize, Watch,
 };
+use annulus_core::ring::Desc;
 use futures_util::{StreamExt as _, future, stream};
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::feed::Feed;
 use super::mailbox::Watches;
 use super::view::WatchView;
-use super::{Prepared, StoreEdit, Tombstones, codec_for, decode, pause, stored_size};
+use super::{Prepared, StoreEdit, Tombstones, codec_for, pause, stored_size};
 use crate::env::Env;
 use crate::stores::backend::{Backend, BackendError, BackendFuture, Consistency, GuardError, Refusal};
 use crate::stores::target::Target;
@@ -95,11 +98,24 @@ pub(in crate::stores) struct RemoteStore {
     codecs: Arc<Codecs>,
     watches: Arc<Watches>,
     writers: Writers,
+    /// The last decoded value of each ring. The next one shares its unchanged entries, which makes heartbeats cheaper.
+    rings: Mutex<BTreeMap<String, Value>>,
 }
 
 impl RemoteStore {
     pub(in crate::stores) fn new(env: Env, backend: Arc<dyn Remote>, settings: Settings, codecs: Arc<Codecs>) -> Self {
-        Self { env, backend, settings, codecs, watches: Arc::default(), writers: Writers::default() }
+        let (watches, writers, rings) = Default::default();
+        Self { env, backend, settings, codecs, watches, writers, rings }
+    }
+
+    fn decode(&self, codec: &dyn Codec, key: &str, bytes: &[u8]) -> Result<Value, StoreError> {
+        let last = self.rings.lock().get(key).cloned();
+        let value = last.map_or_else(|| codec.decode(bytes), |last| codec.decode_sharing(bytes, &last));
+        let value = value.map_err(|error| StoreError::of_decoding(key, error))?;
+        if value.is::<Desc>() {
+            self.rings.lock().insert(key.to_owned(), value.clone());
+        }
+        Ok(value)
     }
 
     /// Returns `Linearizable` if `consistent_reads` is set, and `weakest` otherwise.
@@ -127,7 +143,7 @@ impl RemoteStore {
             let codec = codec_for(&self.codecs, &key)?;
             let found = self.backend.get(&key, self.consistency(weakest)).await;
             let Some(found) = found.map_err(|error| self.error("read", &key, &error))? else { return Ok(None) };
-            Ok(Some(Entry { value: decode(&*codec, &key, &found.value)?, version: found.version }))
+            Ok(Some(Entry { value: self.decode(&*codec, &key, &found.value)?, version: found.version }))
         })
     }
 
@@ -155,6 +171,7 @@ impl RemoteStore {
             let found = self.backend.get(&key, Consistency::Leader).await;
             let found = found.map_err(|error| self.error("read", &key, &error))?;
             let stored = found.as_ref().map(|found| found.value.as_slice());
+            let stored = stored.zip(stored.map(|bytes| self.decode(&*codec, &key, bytes)).transpose()?);
             let Some(Prepared { bytes, delta, needs_version }) =
                 edit.prepare(&self.env, &key, &*codec, stored, &tombstones, &mut turn).await?
             else {

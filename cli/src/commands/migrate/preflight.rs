@@ -172,7 +172,7 @@ mod tests {
         assert!(in_the_way(&ready).is_empty());
         let waits = node("b", false, "consul", &["a", "b"]);
         assert_eq!(in_the_way(&[&a, &waits]), ["b: 3 keys wait"]);
-        let apart = node("b", true, "memberlist", &["a", "b"]);
+        let apart = Preflight { primary: b.to, to: b.primary, ..b.clone() };
         assert_eq!(in_the_way(&[&a, &apart]), ["the nodes read different stores: a / b"]);
         assert_eq!(in_the_way(&[&a]), ["cluster members not checked: b"]);
         assert!(warnings(&ready).is_empty());
