@@ -153,7 +153,7 @@ pub(super) fn measure(report: &mut Report) -> Result<()> {
         "Lease store, MB",
         "Cold start, s",
     ];
-    let (mut table, mut outcomes) = (Table::new("restarts", heads), Vec::new());
+    let (mut table, mut outcomes) = (Table::simulated("restarts", heads), Vec::new());
     for (nodes, shards, leases) in FLEETS.into_iter().take(if report.quick { 2 } else { FLEETS.len() }) {
         let one = run(nodes, shards, leases)?;
         let cells = [one.moves, one.pause_ms[0], one.pause_ms[1], one.gossip_mb, one.store_mb, one.cold_start_s];

@@ -56,6 +56,10 @@ struct Restarts<'a> {
 }
 
 pub(crate) fn run(world: &mut World) -> Result<()> {
+    // The replacements do not run the migration's table, so a leaving node would wait for them in vain.
+    for table in (0..NODES).flat_map(|slot| world.node(slot).shard_tables()) {
+        world.fleet.cluster.run(table.stop())?;
+    }
     let mut restarts = Restarts {
         tables: [Kind::Unleased, Kind::Leased, Kind::Singleton].map(|kind| Table::new(&world.fleet.cluster, kind)),
         leases: MemoryBackend::default(),

@@ -54,8 +54,9 @@ pub struct Claim {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub(super) enum Note {
-    /// With leases, the participant hands a shard over as soon as its target is ready, whatever the others' views.
-    Pairwise = 1 << 16,
+    /// The participant publishes the notes below. With leases, it also hands a shard over as soon as the target is
+    /// ready, whatever the others' views.
+    Current = 1 << 16,
     /// The participant's previous process crashed a short time ago.
     Recovering,
     /// The participant's latest attempts to load shards have all failed.

@@ -105,7 +105,7 @@ pub struct ShardMachine {
     standby: Standby,
     /// When this node may stop the shards that move to each peer under the current view.
     turns: BTreeMap<Arc<str>, Duration>,
-    /// Whether the table has leases and all live peers have published [`Note::Pairwise`]. Only the two sides of a
+    /// Whether the table has leases and all live peers have published [`Note::Current`]. Only the two sides of a
     /// handoff then need to publish their views.
     pairwise: bool,
     slots: Vec<Slot>,
@@ -353,7 +353,7 @@ impl ShardMachine {
 
     fn update_agreement(&mut self, now: Duration) {
         self.agreement = Agreement::Pending;
-        self.pairwise = self.leases.is_some() && self.roster.live().all(|member| member.claim.has(Note::Pairwise));
+        self.pairwise = self.leases.is_some() && self.roster.live().all(|member| member.claim.has(Note::Current));
         if !self.board_available || self.publisher.error.is_some() {
             // This node cannot read or publish claims, so it cannot see whether peers agree. Restart the peers'
             // deadlines for agreeing on the view.

@@ -30,6 +30,11 @@ impl Table {
         }
     }
 
+    /// Like [`Table::new`], for counts and virtual times, which do not depend on how the benchmark was compiled.
+    pub fn simulated(name: &str, heads: impl IntoIterator<Item = impl ToString>) -> Self {
+        Self { incomplete: None, ..Self::new(name, heads) }
+    }
+
     /// Aligns the first `count` columns left.
     #[must_use]
     pub const fn label_columns(mut self, count: usize) -> Self {

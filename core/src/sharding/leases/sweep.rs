@@ -6,10 +6,14 @@ use std::time::Duration;
 use super::record::{Lane, Operation, Response};
 use super::{Goal, Leases};
 
+/// How often a listing is repeated, one lease apart. A request that timed out can still create its session later.
+const REPEATS: u32 = 3;
+
 /// The state of the listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Sweep {
     pub(super) due: Option<Duration>,
+    repeats: u32,
     in_flight: bool,
     /// The sessions that were listed since the last step.
     found: Vec<u64>,
@@ -21,6 +25,7 @@ impl Leases {
     /// Lists the sessions at `at`, unless that is planned for an earlier time.
     pub(in crate::sharding) fn sweep_by(&mut self, at: Duration) {
         self.sweep.due = Some(self.sweep.due.map_or(at, |due| due.min(at)));
+        self.sweep.repeats = REPEATS;
     }
 
     /// Returns the reason why old sessions cannot be removed.
@@ -32,6 +37,9 @@ impl Leases {
         if !self.sweep.in_flight && self.sweep.due.take_if(|due| now >= *due).is_some() {
             self.sweep.in_flight = true;
             self.send(Lane::Sessions, Operation::List);
+            if let Some(repeats) = self.sweep.repeats.checked_sub(1) {
+                (self.sweep.repeats, self.sweep.due) = (repeats, Some(now + self.lease));
+            }
         }
         let found = std::mem::take(&mut self.sweep.found);
         let is_stray = |id: &u64| !goal.live.contains_key(id) && Some(*id) != self.own_id();

@@ -50,6 +50,7 @@ impl ShardMachine {
         let is_echoed = self.echo().is_some_and(|echo| echo.sequence == claim.sequence);
         let is_calm = match is_absent {
             true => self.publisher.error.is_none(),
+            false if self.pairwise => is_echoed && self.agreement == Agreement::Full && !self.is_party_to_a_move(),
             false => is_echoed && self.agreement == Agreement::Full && !self.is_moving(),
         };
         let needs_refresh = !is_absent && is_echoed && own.is_some_and(|own| own.beats >= REFRESH_BEATS);
@@ -102,6 +103,12 @@ impl ShardMachine {
             || !new.revoked.iter().all(is_known)
     }
 
+    fn is_party_to_a_move(&self) -> bool {
+        let is_due_elsewhere = |slot: &Slot| slot.target.as_ref().is_some_and(|target| target.id != self.config.own.id);
+        self.awaited().next().is_some()
+            || self.slots.iter().any(|slot| self.was_last_owner(slot) && is_due_elsewhere(slot))
+    }
+
     /// Returns the shards that should run on this node but do not.
     fn awaited(&self) -> impl Iterator<Item = &Slot> {
         let is_target = |slot: &Slot| slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
@@ -121,11 +128,8 @@ impl ShardMachine {
             }),
         });
         let unclean = (0..).zip(&self.slots).filter(|(_, slot)| slot.unclean).map(|(shard, _)| shard);
-        let notes = [
-            (Note::Pairwise, self.leases.is_some()),
-            (Note::Recovering, self.is_recovering()),
-            (Note::Failing, self.is_failing()),
-        ];
+        let notes =
+            [(Note::Current, true), (Note::Recovering, self.is_recovering()), (Note::Failing, self.is_failing())];
         Claim {
             incarnation: self.config.incarnation,
             sequence: self.publisher.claim.as_ref().map_or(0, |claim| claim.sequence),

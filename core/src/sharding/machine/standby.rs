@@ -30,6 +30,8 @@ pub(super) struct Standby {
     recovering_until: Option<Duration>,
     /// When a load last succeeded.
     loaded_at: Option<Duration>,
+    /// Since when a peer has been accepting shards without failing to load them.
+    better_peer_since: Option<Duration>,
     /// Set if no load has succeeded since a failing shard was first tried.
     failing: Option<Failing>,
 }
@@ -84,13 +86,21 @@ impl ShardMachine {
             self.standby.recovering_until = Some(self.began + time);
         }
         self.standby.failing.take_if(|failing| now >= failing.at.max(failing.rest_until) + FAILURE_MEMORY);
-        if self.is_failing()
-            && !self.is_resting()
-            && self.is_to_blame()
-            && let Some(failing) = &mut self.standby.failing
-        {
-            failing.rest_until = now + doubled(FIRST_REST, failing.rests, LONGEST_REST);
-            failing.rests = failing.rests.saturating_add(1);
+        // Older peers do not report their failures.
+        let has_better_peer =
+            self.roster.accepting().any(|one| one.claim.has(Note::Current) && !one.claim.has(Note::Failing));
+        self.standby.better_peer_since = has_better_peer.then(|| self.standby.better_peer_since.unwrap_or(now));
+        let is_to_blame = self.is_failing() && self.is_to_blame();
+        let Some(failing) = &mut self.standby.failing else { return };
+        // Only failures beside a better peer count. Otherwise the first node to recover from a shared outage would get
+        // every shard.
+        match self.standby.better_peer_since {
+            None => (failing.rests, failing.rest_until) = (0, failing.rest_until.min(now)),
+            Some(since) if is_to_blame && failing.at > since.max(failing.rest_until) => {
+                failing.rest_until = now + doubled(FIRST_REST, failing.rests, LONGEST_REST);
+                failing.rests = failing.rests.saturating_add(1);
+            }
+            Some(_) => {}
         }
     }
 
@@ -133,10 +143,9 @@ impl ShardMachine {
     }
 
     pub(super) fn is_on_standby(&self) -> bool {
-        let healthy = || self.roster.accepting().filter(|member| !member.claim.has(Note::Failing));
         // Nodes that recover together do not count for each other, or the first to recover would get every shard.
-        (self.is_recovering() && healthy().any(|member| !member.restarted))
-            || (self.is_resting() && healthy().next().is_some())
+        let has_steady_peer = || self.roster.accepting().any(|one| !one.restarted && !one.claim.has(Note::Failing));
+        self.is_resting() || (self.is_recovering() && has_steady_peer())
     }
 
     /// Describes repeated failures to load.

@@ -105,7 +105,7 @@ fn holds(short: u64, leases: bool, faults: Faults) {
 
 #[test]
 fn leases_prevent_overlaps_and_lost_writes_under_all_faults() {
-    holds(60, true, Faults::All);
+    holds(80, true, Faults::All);
 }
 
 #[test]

@@ -85,3 +85,16 @@ fn a_database_that_is_down_stops_no_running_shard() {
     world.advance(ms(100_000));
     assert!(running > 32 && world.running() == running);
 }
+
+#[test]
+fn the_first_node_to_recover_from_an_outage_keeps_only_its_share() {
+    let mut world = fleet(4, false, 32, |_, _| true);
+    world.advance(ms(40_000));
+    repair(&mut world);
+    world.restart(0);
+    for _ in 0..30 {
+        world.advance(ms(1000));
+        assert!(world.history.held_by(0).len() <= 9);
+    }
+    world.check_settled().unwrap();
+}

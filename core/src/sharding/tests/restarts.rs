@@ -85,7 +85,7 @@ fn a_healthy_node_only_renews_its_session_and_reads_two_others() {
     (0..3).for_each(|node| world.kill(node));
     world.advance(ms(8000));
     (0..3).for_each(|node| world.start(node));
-    world.advance(ms(30_000));
+    world.advance(ms(60_000));
     world.requests = 0;
     world.advance(ms(30_000));
     assert!(world.requests <= 7 * (9 + 2 * 30), "{}", world.requests);
