@@ -94,7 +94,7 @@ fn the_first_node_to_recover_from_an_outage_keeps_only_its_share() {
     world.restart(0);
     for _ in 0..30 {
         world.advance(ms(1000));
-        assert!(world.history.held_by(0).len() <= 9);
+        assert!(world.status(0).instances.iter().all(|instance| instance.weight == 1));
     }
     world.check_settled().unwrap();
 }

@@ -46,7 +46,9 @@ fn a_crash_loop_does_not_delay_the_failover() {
     for (seed, uptime) in (0..).zip([500, 2000, 6000, 9500, 10_500].repeat(4)) {
         let mut world = leased(seed, 3, if seed % 2 == 0 { SHARDS } else { 1 }, ms(10_000));
         world.nodes.iter_mut().for_each(|node| node.seedless = seed >= 10 && uptime > 1000);
+        let victim = an_owner(&world);
         let took = crash_loop(&mut world, uptime);
+        assert_eq!(world.nodes[victim].starts, [], "seed {seed}: the shards went to a process that will crash again");
         assert!(took <= ms(13_000), "seed {seed}, uptime {uptime}: {took:?}");
     }
 }
