@@ -188,6 +188,12 @@ impl Swim {
         self.fast_rejoin.awaits_name(&self.shared)
     }
 
+    /// Returns whether an earlier process with this node's name may still be running.
+    #[must_use]
+    pub const fn may_have_twin(&self) -> bool {
+        self.twin.may_be_running()
+    }
+
     /// Recreates a member from `state` after the actor that ran its core has died.
     ///
     /// The incarnation and the member table are restored. Queued and in-flight messages are lost, so the node

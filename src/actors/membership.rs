@@ -75,8 +75,6 @@ pub(crate) struct Membership {
     addresses: AddressReports,
     /// Problems about zones without a bridge.
     zones: ZoneReports,
-    /// Whether an earlier process with this node's name may still be running.
-    has_duplicate: bool,
     /// Whether fast rejoining is on in the core.
     fast_rejoin: bool,
 }
@@ -114,7 +112,6 @@ impl Membership {
             detours: ProbeFallbackReports::default(),
             addresses: AddressReports::default(),
             zones: ZoneReports::default(),
-            has_duplicate: false,
             fast_rejoin: false,
         }
     }
@@ -134,6 +131,7 @@ impl Membership {
         if std::mem::replace(&mut self.fast_rejoin, fast_rejoin) != fast_rejoin {
             self.swim.handle(self.shared.env.now(), Input::SetFastRejoin(fast_rejoin));
         }
+        self.shared.may_have_twin.store(self.swim.may_have_twin(), Ordering::Release);
         self.shared.awaits_name.store(self.swim.awaits_name(), Ordering::Release);
         self.publish_changes();
         self.report_probe_fallbacks();
@@ -212,7 +210,6 @@ impl Membership {
                 self.addresses.undialable(self.shared.env.instant(), &self.shared.events, &alive, reason);
             }
             Output::Twin { addr, running } => {
-                self.has_duplicate = running;
                 if running {
                     self.raise_name_taken(&addr.to_string());
                 } else {
@@ -279,7 +276,7 @@ impl Membership {
     /// Raises `name_taken` because the node at the address `theirs` uses this node's name. The problem blocks readiness
     /// only if the other node had the name first.
     fn raise_name_taken(&self, theirs: &str) {
-        let severity = if self.has_duplicate { Severity::NotReady } else { Severity::Warning };
+        let severity = if self.swim.may_have_twin() { Severity::NotReady } else { Severity::Warning };
         let text = format!(
             "another node uses this node's name {} from {theirs} (this node is at {}). Members reject the one that \
              joined later. Give each node its own node.id",

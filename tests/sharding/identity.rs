@@ -39,7 +39,7 @@ fn seedless_node_is_found_before_it_takes_shards() {
 
 #[test]
 fn successor_on_another_address_runs_no_shard_twice() {
-    for downtime in [0, 10] {
+    for downtime in [0, 7] {
         let (mut cluster, service) = start();
         cluster.kill(2);
         cluster.advance(SECOND * downtime);
@@ -47,8 +47,20 @@ fn successor_on_another_address_runs_no_shard_twice() {
         service.join(&cluster, successor, identity);
         let table = service.table(successor);
         service.tables.lock().insert(2, table);
-        cluster.advance(SECOND * 70);
+        cluster.advance(SECOND * 6);
+        assert!(service.has_settled(&[0, 1]), "the peers stand in, down for {downtime} s");
+        cluster.advance(SECOND * 64);
         assert!(service.has_settled(&[0, 1, 2]), "down for {downtime} s");
         assert_eq!(service.check_history(), Ok(()), "down for {downtime} s");
     }
+}
+
+#[test]
+fn second_process_with_the_same_id_disturbs_no_shard() {
+    let (mut cluster, service) = start();
+    let second = cluster.add();
+    service.join(&cluster, second, identity);
+    cluster.advance(SECOND * 90);
+    assert!(service.has_settled(&[0, 1, 2]));
+    assert_eq!(service.check_history(), Ok(()));
 }

@@ -290,7 +290,10 @@ impl ShardMachine {
                 self.config.shards,
             )
         });
-        let is_eligible = self.config.weight.is_some() && self.board_loaded && self.roster.ring.joined;
+        let is_eligible = self.config.weight.is_some()
+            && self.board_loaded
+            && self.roster.ring.joined
+            && !self.roster.ring.awaits_name;
         let settle_time = if self.rules.has(Rule::Settle) { SETTLE_TIME } else { Duration::ZERO };
         let may_be_found =
             self.leases.is_none() && self.roster.ring.alone && now + SETTLE_TIME <= self.began + LONE_SETTLE_TIME;

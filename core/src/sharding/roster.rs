@@ -30,6 +30,8 @@ pub struct RingView {
     pub joined: bool,
     /// Whether the ring is in gossip and this node knows no other member. Peers may exist that have yet to find it.
     pub alone: bool,
+    /// Whether peers still gossip to a previous address of this node, which therefore misses their claims.
+    pub awaits_name: bool,
     /// Whether this node's instance is read-only.
     pub read_only: bool,
 }

@@ -44,6 +44,8 @@ pub(crate) struct MembershipShared {
     pub(crate) fast_rejoin: AtomicBool,
     /// Whether peers still reserve this node's name for another address. Read by shard tables.
     pub(crate) awaits_name: AtomicBool,
+    /// Whether an earlier process with this node's name may still be running. Read by shard tables.
+    pub(crate) may_have_twin: AtomicBool,
     /// The members that merge the old content of a recreated key. Read by the store.
     pub(crate) merging_peers: Arc<Mutex<MergingPeers>>,
     pub(crate) events: EventHub,

@@ -97,6 +97,7 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         needs_full_encoding: Arc::default(),
         fast_rejoin: false.into(),
         awaits_name: false.into(),
+        may_have_twin: false.into(),
         merging_peers: Arc::default(),
         local: LocalNode { name: "me".into(), addr: addr(1), meta: Bytes::new() },
         queue: Arc::default(),

@@ -62,10 +62,15 @@ fn read_ring(registry: &Registry, table: &Table, has_cluster: bool) -> RingView 
     let pulses = snapshot.heartbeats().map(|(instance, heartbeat)| {
         (instance.id.clone(), Pulse { heartbeat: heartbeat.timestamp, healthy: heartbeat.fresh })
     });
+    let membership = registry.primary_gossip().map(|(_, membership)| membership);
+    let awaits_name = membership.is_some_and(|one| one.awaits_name.load(Ordering::Acquire));
+    // While the previous process may be running, the instance and its claim are not this node's.
+    let is_second = awaits_name && membership.is_some_and(|one| one.may_have_twin.load(Ordering::Acquire));
     RingView {
         instances: pulses.collect(),
-        joined: has_cluster && !awaits_name(registry) && own.is_some_and(|own| own.state == InstanceState::Active),
-        alone: registry.primary_gossip().is_some() && !has_peer(registry),
+        joined: has_cluster && !is_second && own.is_some_and(|own| own.state == InstanceState::Active),
+        alone: membership.is_some() && !has_peer(registry),
+        awaits_name,
         read_only: own.is_some_and(|own| own.read_only),
     }
 }
@@ -79,11 +84,6 @@ fn has_found_cluster(registry: &Registry) -> bool {
         || has_peer(registry)
         || seeds.iter().any(|seed| matches!(&*seed.outcome, "member" | "answered"))
         || (!seeds.is_empty() && seeds.iter().all(|seed| seed.outcome == "ourselves"))
-}
-
-/// Returns whether peers still gossip to a previous address of this node, which therefore misses their claims.
-fn awaits_name(registry: &Registry) -> bool {
-    registry.primary_gossip().is_some_and(|(_, membership)| membership.awaits_name.load(Ordering::Acquire))
 }
 
 fn has_peer(registry: &Registry) -> bool {

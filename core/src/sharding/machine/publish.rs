@@ -40,9 +40,10 @@ impl ShardMachine {
     pub(super) fn publish(&mut self, now: Duration) {
         let own = self.roster.members.get(&self.config.own.id);
         let is_absent = matches!(self.stage, Stage::Waiting | Stage::Left);
-        // If this node is refused or leaves before publishing, it must still withdraw the claim that its previous
-        // process left on the board.
-        let must_withdraw = (self.conflict.is_some() || self.stage == Stage::Left) && own.is_some();
+        // If this node cannot take part or leaves before publishing, it must still withdraw the claim that its previous
+        // process left on the board. Otherwise its heartbeats would keep that claim alive.
+        let is_delayed = self.leases.is_none() && self.roster.ring.joined && self.roster.ring.awaits_name;
+        let must_withdraw = (self.conflict.is_some() || is_delayed || self.stage == Stage::Left) && own.is_some();
         if self.config.weight.is_none() || (is_absent && self.publisher.claim.is_none() && !must_withdraw) {
             return;
         }

@@ -115,9 +115,8 @@ pub(super) struct World {
     pub(super) store_is_full: bool,
     /// How long the ring takes to detect a crash.
     pub(super) death_timeout: Duration,
-    /// The numbers of store requests, of conflicts among them, and of published claims.
+    /// The numbers of store requests and of published claims.
     pub(super) requests: usize,
-    pub(super) conflicts: usize,
     pub(super) publications: usize,
     queue: BTreeMap<(Duration, u64), (usize, u64, Event)>,
     serial: u64,
@@ -149,7 +148,6 @@ impl World {
             store_is_full: false,
             death_timeout: DEATH_TIMEOUT,
             requests: 0,
-            conflicts: 0,
             publications: 0,
             queue: BTreeMap::new(),
             serial: 0,
@@ -291,7 +289,6 @@ impl World {
                     _ => (request.lane, self.store.apply(request)),
                 };
                 self.requests += 1;
-                self.conflicts += usize::from(response == Response::Conflict);
                 if matches!(lane, Lane::Own(_)) && self.is_unlucky(0.005) {
                     // The node is paused with the reply to its renewal unread.
                     self.nodes[index].paused_until = now + self.random(12_000);
@@ -364,7 +361,7 @@ impl World {
             instances: pulses.collect(),
             joined: true,
             alone: node.seedless && node.heard.len() == 1,
-            read_only: false,
+            ..RingView::default()
         };
         if now >= node.hung_until {
             let local = node.local(now);

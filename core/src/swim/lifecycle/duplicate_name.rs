@@ -43,6 +43,10 @@ impl Twin {
         Self { starting_until: Some(now + STARTUP_PERIOD), check: None }
     }
 
+    pub(crate) const fn may_be_running(&self) -> bool {
+        self.check.is_some()
+    }
+
     /// Handles the member list in a peer's push/pull request. If the twin first appears in such a request, this node
     /// started before the twin.
     pub(crate) fn requested(&mut self, nodes: &[PushNode], shared: &Shared) {
