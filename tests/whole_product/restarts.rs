@@ -56,7 +56,7 @@ struct Restarts<'a> {
 }
 
 pub(crate) fn run(world: &mut World) -> Result<()> {
-    // The replacements do not run the migration's table, so a leaving node would wait for them in vain.
+    // The replacements do not run the migration's table, so a leaving node would time out waiting for them.
     for table in (0..NODES).flat_map(|slot| world.node(slot).shard_tables()) {
         world.fleet.cluster.run(table.stop())?;
     }

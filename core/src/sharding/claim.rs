@@ -39,7 +39,7 @@ pub struct Claim {
     pub(super) ready: bool,
     /// The shards that the participant runs or is stopping, in order.
     pub(super) held: Vec<Held>,
-    /// The shards whose last run on this participant ended without an orderly stop, in order, and then its [`Note`]s.
+    /// The sorted shards that ended on this participant without an orderly stop, followed by its [`Note`]s.
     pub(super) unclean: Vec<u32>,
     pub(super) session: Option<Session>,
     /// The sum of the epochs in the latest lease table that the participant accepted. A new process uses it to detect

@@ -1,4 +1,4 @@
-//! Set reconciliation for digests. Costs a few bytes per difference and nothing for common elements.
+//! Set reconciliation for digests. The traffic grows with the number of differences, not with the size of the sets.
 //!
 //! Each digest is added to the first symbol, and to later symbols with decreasing probability. Subtracting two
 //! sketches gives a sketch of the differences. A symbol that holds a single digest reveals it, and removing that
