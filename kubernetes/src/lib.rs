@@ -1,0 +1,1 @@
+//! Kubernetes Lease objects as a lease store.
