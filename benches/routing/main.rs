@@ -3,8 +3,12 @@
 //! ```text
 //! cargo bench --bench routing
 //! ```
+//!
+//! The comparison with nginx needs `nginx` on the `PATH`.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]
+
+mod proxies;
 
 use std::convert::Infallible;
 use std::hint::black_box;
@@ -33,15 +37,27 @@ fn key(request: &Parts) -> Option<u32> {
     request.uri.path().strip_prefix("/users/").map(key_hash)
 }
 
-async fn host(id: &str, memory: &Memory) -> (Node, String) {
+async fn listen() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let ring = RingConfig::named("users").with(|ring| ring.replication_factor = 1);
-    let config = Config::builder(id).store(StoreKind::InMemory).address(&address).ring_with(ring).build().unwrap();
-    let node = Node::builder(config).memory_store(memory.clone()).start().await.unwrap();
+    (listener, address)
+}
+
+fn app() -> Router {
+    Router::new().route("/users/{user}", get(async || "served"))
+}
+
+async fn node(id: &str, address: &str, join: bool, memory: &Memory) -> Node {
+    let ring = RingConfig::named("users").with(|ring| (ring.join, ring.replication_factor) = (join, 1));
+    let config = Config::builder(id).store(StoreKind::InMemory).address(address).ring_with(ring).build().unwrap();
+    Node::builder(config).memory_store(memory.clone()).start().await.unwrap()
+}
+
+async fn host(id: &str, join: bool, memory: &Memory) -> (Node, String) {
+    let (listener, address) = listen().await;
+    let node = node(id, &address, join, memory).await;
     let layer = RouteLayer::new(node.ring("users").unwrap(), key);
-    let app = Router::new().route("/users/{user}", get(async || "served")).layer(layer);
-    tokio::spawn(async move { axum::serve(listener, app).await });
+    tokio::spawn(async move { axum::serve(listener, app().layer(layer)).await });
     (node, address)
 }
 
@@ -70,10 +86,18 @@ async fn requests(client: &reqwest::Client, url: &str) -> f64 {
     times[REQUESTS / 2].as_nanos() as f64
 }
 
+fn main() -> anyhow::Result<()> {
+    if let Some(owner) = std::env::args().skip_while(|argument| argument != proxies::BE_GATEWAY).nth(1) {
+        return proxies::gateway(&owner);
+    }
+    latencies();
+    proxies::compare()
+}
+
 #[tokio::main]
-async fn main() {
+async fn latencies() {
     let memory = Memory::default();
-    let ((a, here), (b, there)) = (host("a", &memory).await, host("b", &memory).await);
+    let ((a, here), (b, there)) = (host("a", true, &memory).await, host("b", true, &memory).await);
     let ring = a.ring("users").unwrap();
     ring.wait_for_instances(2).await.unwrap();
     let is_ours = |path: &String| ring.owner(key_hash(&path[7..]), Operation::Write).unwrap().id.as_ref() == "a";
