@@ -1,6 +1,7 @@
 //! Checks that requests are routed to their key's owner from any node, including after a node dies.
 
 mod edge_cases;
+mod grpc_timeouts;
 mod modes;
 mod protocols;
 mod shards;

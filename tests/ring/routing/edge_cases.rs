@@ -5,13 +5,14 @@ use std::future::{Ready, poll_fn, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use annulus::sharding::Sharding;
 use annulus::testing::{Cluster, RING};
 use axum::Router;
 use axum::body::Body;
 use axum::http::request::Parts;
-use axum::http::{Request, Response};
+use axum::http::{Request, Response, Version};
 use futures_util::stream;
 use http_body_util::BodyExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -75,6 +76,33 @@ async fn transfer_encoding_overrides_content_length() {
     let body = Body::from_stream(stream::iter(["whole ", "body"].map(Ok::<_, Infallible>)));
     let request = Request::post("/upload").header("content-length", "2").header("transfer-encoding", "chunked");
     assert_eq!(send(layer, request.body(body).unwrap()).await, (200, "whole body".to_owned()));
+}
+
+#[tokio::test]
+async fn http2_cookie_fields_are_joined_for_http1() {
+    let (listener, address) = listen().await;
+    let (_nodes, layer) = owner_and_gateway(&address).await;
+    let first_field = async |head: Parts| head.headers["cookie"].as_bytes().to_vec();
+    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(first_field)).await });
+    let request = Request::get("/").version(Version::HTTP_2).header("cookie", "a=1").header("cookie", "b=2; c=3");
+    assert_eq!(send(layer, request.body(Body::empty()).unwrap()).await, (200, "a=1; b=2; c=3".to_owned()));
+}
+
+#[tokio::test]
+async fn upload_survives_an_owner_that_pauses_for_longer_than_the_tcp_user_timeout() {
+    const BYTES: usize = 32 << 20;
+    let (listener, address) = listen().await;
+    let (_nodes, layer) = owner_and_gateway(&address).await;
+    let count = async |body: Body| {
+        tokio::time::sleep(Duration::from_secs(15)).await;
+        body.collect().await.unwrap().to_bytes().len().to_string()
+    };
+    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(count)).await });
+    let upload = |layer| send(layer, Request::post("/").body(Body::from(vec![0_u8; BYTES])).unwrap());
+    let layers = [layer.clone(), layer.most_buffered(BYTES as u64)];
+    for response in futures_util::future::join_all(layers.map(upload)).await {
+        assert_eq!(response, (200, BYTES.to_string()));
+    }
 }
 
 #[test]
