@@ -8,6 +8,7 @@ mod consul_outage;
 mod consul_tls;
 mod contract;
 mod etcd;
+mod failover;
 mod json_values;
 mod memory;
 mod quorum_loss;

@@ -23,6 +23,7 @@ enum Fault {
     AcceptsStaleWrites,
     ReusesVersions,
     ComparesBeforeWriting,
+    BlocksWithoutALock,
     IgnoresCaseInListings,
     TruncatesValues,
     SilentWatch,
@@ -36,6 +37,12 @@ enum Fault {
     ForeignKeys,
     RepeatsTheExpectedVersion,
     Refuses,
+}
+
+impl Fault {
+    fn writes_atomically(self) -> bool {
+        !matches!(self, Self::AcceptsStaleWrites | Self::ComparesBeforeWriting | Self::BlocksWithoutALock)
+    }
 }
 
 /// A backend in memory that is correct apart from its current fault. It has no working notifications.
@@ -112,12 +119,17 @@ impl Backend for Faulty {
             }
             match fault {
                 Fault::ComparesBeforeWriting => tokio::time::sleep(Duration::from_millis(5)).await,
+                Fault::BlocksWithoutALock => std::thread::sleep(Duration::from_millis(1)),
                 Fault::TruncatesValues => value.truncate(10_000),
                 Fault::RepeatsTheExpectedVersion => return Ok(Some(expected.unwrap_or(0))),
                 Fault::Refuses => return Err(Refusal("read-only account".to_owned()).into()),
                 _ => {}
             }
             let mut last_version = self.last_version.lock();
+            // Another thread may have written since the first comparison.
+            if fault.writes_atomically() && self.version(key) != expected {
+                return Ok(None);
+            }
             *last_version += 1;
             let version = if fault == Fault::ReusesVersions { expected.unwrap_or(0) + 1 } else { *last_version };
             self.values.lock().insert(key.to_owned(), Versioned { value, version });
@@ -174,7 +186,7 @@ async fn correct_backends_conform_and_are_left_empty() {
 
 #[tokio::test(start_paused = true)]
 async fn the_suite_names_exactly_the_rules_that_a_fault_breaks() {
-    let cases: [(Fault, &[&str], &str); 7] = [
+    let cases: [(Fault, &[&str], &str); 8] = [
         (
             Fault::AcceptsStaleWrites,
             &["stale_writes", "delete_and_recreate", "concurrent_writers"],
@@ -182,6 +194,7 @@ async fn the_suite_names_exactly_the_rules_that_a_fault_breaks() {
         ),
         (Fault::ReusesVersions, &["delete_and_recreate"], "had version 1, and was created again with 1"),
         (Fault::ComparesBeforeWriting, &["concurrent_writers"], "30 appends succeeded"),
+        (Fault::BlocksWithoutALock, &["concurrent_writers"], "both succeeded"),
         (Fault::IgnoresCaseInListings, &["listing"], "case-sensitive"),
         (Fault::TruncatesValues, &["limits"], "10000 bytes"),
         (Fault::SilentWatch, &["notifications"], "did not yield"),

@@ -56,8 +56,9 @@ enum Direction {
     Response,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct State {
+    upstream: SocketAddr,
     line: RelayMode,
     /// How often the relay has closed its connections. A flag would not do, because the relay may reopen before a
     /// connection's task notices.
@@ -116,10 +117,10 @@ impl Relay {
     async fn launch(upstream: SocketAddr, hold: Option<Hold>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let (state, states) = watch::channel(State::default());
+        let (state, states) = watch::channel(State { upstream, line: RelayMode::Open, closed: 0 });
         let (hold, holds) = watch::channel(hold);
         let seen = Arc::<Stats>::default();
-        let task = tokio::spawn(accept(listener, upstream, states, holds, seen.clone()));
+        let task = tokio::spawn(accept(listener, states, holds, seen.clone()));
         Self { addr, state, hold, seen, _task: AbortOnDropHandle::new(task) }
     }
 
@@ -134,6 +135,11 @@ impl Relay {
             state.line = line;
             state.closed += usize::from(line == RelayMode::Closed);
         });
+    }
+
+    /// Sends new connections to another server, as a load balancer does after a failover. Existing ones stay.
+    pub fn redirect(&self, upstream: SocketAddr) {
+        self.state.send_modify(|state| state.upstream = upstream);
     }
 
     /// Breaks all existing connections. New ones work.
@@ -169,7 +175,6 @@ impl Relay {
 
 async fn accept(
     listener: TcpListener,
-    upstream: SocketAddr,
     states: watch::Receiver<State>,
     holds: watch::Receiver<Option<Hold>>,
     seen: Arc<Stats>,
@@ -188,7 +193,7 @@ async fn accept(
                 let _ = states.changed().await;
                 return;
             }
-            let Ok(mut server) = TcpStream::connect(upstream).await else { return };
+            let Ok(mut server) = TcpStream::connect(state.upstream).await else { return };
             let relayed = states.clone();
             tokio::select! {
                 () = broken(&mut states, state) => seen.hit(),

@@ -67,6 +67,32 @@ impl Etcd {
         panic!("{version} did not start: {problem}");
     }
 
+    /// Starts a cluster of three members of the newest version, and returns them with the leader last.
+    ///
+    /// # Panics
+    /// As [`Etcd::start_version`].
+    pub fn start_cluster() -> Option<[Self; 3]> {
+        let Some(program) = &program(VERSIONS[0]) else {
+            skip_or_fail("etcd is missing; run scripts/fetch-peers");
+            return None;
+        };
+        let ports = PortLease::new(9).release();
+        let peers = [0, 1, 2].map(|number| format!("m{number}=http://127.0.0.1:{}", ports[number * 3 + 1])).join(",");
+        let start = &|number: usize| {
+            let arguments = vec![format!("--name=m{number}"), format!("--initial-cluster={peers}")];
+            Self::launch(program, ports[number * 3..][..3].to_vec(), arguments, tempfile::tempdir().unwrap()).unwrap()
+        };
+        // Each member waits for a quorum, so they must start together.
+        let mut members = std::thread::scope(|scope| {
+            [0, 1, 2].map(|number| scope.spawn(move || start(number))).map(|thread| thread.join().unwrap())
+        });
+        members.sort_by_cached_key(|member| {
+            let status = member.call("/v3/maintenance/status", &json!({}));
+            status["leader"] == status["header"]["member_id"]
+        });
+        Some(members)
+    }
+
     fn launch(
         program: &Path,
         ports: Vec<u16>,

@@ -1,6 +1,8 @@
 //! A real Redis server on a free loopback port, which stops when dropped.
 
 use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -43,6 +45,23 @@ impl Redis {
     /// Returns the URL for clients.
     pub fn url(&self) -> String {
         format!("redis://127.0.0.1:{}", self.port)
+    }
+
+    /// Returns the address for clients.
+    pub fn addr(&self) -> SocketAddr {
+        SocketAddr::from(([127, 0, 0, 1], self.port))
+    }
+
+    /// Makes the server a replica of `primary`. Its clients stay connected.
+    ///
+    /// # Panics
+    /// If the server rejects the command.
+    pub fn demote(&self, primary: SocketAddr) {
+        let mut stream = TcpStream::connect(self.addr()).unwrap();
+        write!(stream, "REPLICAOF {} {}\r\n", primary.ip(), primary.port()).unwrap();
+        let mut response = [0; 3];
+        stream.read_exact(&mut response).unwrap();
+        assert_eq!(&response, b"+OK");
     }
 
     /// Kills the server. Its port refuses connections from then on.
