@@ -5,6 +5,7 @@ pub mod consul;
 pub mod dns;
 pub mod etcd;
 pub mod http;
+pub mod kubernetes;
 pub mod postgres;
 pub mod prometheus;
 pub mod redis;
