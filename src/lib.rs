@@ -104,7 +104,7 @@
 //!
 //! This crate is the public API. It runs the protocol state machines of `annulus-core` in supervised actors, and
 //! re-exports the stable types of that crate. Do not depend on `annulus-core` directly. The `annulus` command is in the
-//! crate `annulus-cli`.
+//! crate `annulus-cli`, and the lease store for Kubernetes in `annulus-kubernetes`.
 
 #![forbid(unsafe_code)]
 #![cfg_attr(docsrs, feature(doc_cfg))]

@@ -52,7 +52,8 @@ impl Sharding {
     /// Runs `job` on one instance at a time, under a lease of 10 s.
     ///
     /// The job's future is dropped when the job moves or the lease lapses. If the job returns or panics, it starts again
-    /// after a second. For another lease duration or an orderly stop, [build](Sharding::builder) a table of one shard.
+    /// after a second. For another lease duration, use [`Sharding::singleton_with_lease`]. For an orderly stop,
+    /// [build](Sharding::builder) a table of one shard.
     ///
     /// ```no_run
     /// # use annulus::sharding::{LeaseStore, Sharding, ShardingError};
@@ -78,6 +79,23 @@ impl Sharding {
     where
         F: Future<Output = ()> + Send + 'static,
     {
+        Self::singleton_with_lease(ring, name, store, SINGLETON_LEASE, job).await
+    }
+
+    /// Like [`Sharding::singleton`], with a lease of this duration. See [`ShardingBuilder::leases`] for its effects.
+    ///
+    /// # Errors
+    /// As [`ShardingBuilder::start`].
+    pub async fn singleton_with_lease<F>(
+        ring: &RingHandle,
+        name: impl Into<String>,
+        store: impl Into<LeaseStore>,
+        lease: Duration,
+        job: impl Fn(OwnedShard) -> F + Send + Sync + 'static,
+    ) -> Result<Self, ShardingError>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
         let until_stopped = move |shard: OwnedShard| {
             let job = job(shard.clone());
             async move {
@@ -88,7 +106,7 @@ impl Sharding {
                 }
             }
         };
-        Self::builder(ring, name, 1).leases(store, SINGLETON_LEASE).start(until_stopped).await
+        Self::builder(ring, name, 1).leases(store, lease).start(until_stopped).await
     }
 }
 

@@ -233,7 +233,7 @@ fn every_test_file_belongs_to_a_test_binary() {
 #[test]
 fn every_module_file_is_named_after_its_module() {
     let mut files = Vec::new();
-    for folder in ["benches", "cli", "core/src", "src", "testkit", "tests"] {
+    for folder in ["benches", "cli", "core/src", "kubernetes", "src", "testkit", "tests"] {
         collect(&annulus_testkit::root().join(folder), &mut files);
     }
     files.retain(|file| {

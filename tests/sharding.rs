@@ -3,6 +3,7 @@
 mod counters;
 mod handoff;
 mod identity;
+mod kubernetes;
 mod leases;
 mod servers;
 mod settings;

@@ -76,6 +76,9 @@ pub struct Capabilities {
     pub max_value_size: usize,
     /// The longest key, in bytes. Annulus rejects longer keys without calling the backend. Default: no limit.
     pub max_key_size: usize,
+    /// The most shards of a table whose leases the backend holds. A table is one value that grows with the fleet, so set
+    /// this if values are limited to less than 512 KiB. Larger tables fail at start. Default: no limit.
+    pub max_shards: u32,
     /// The interval at which Annulus polls each watched key. A shorter interval delivers changes sooner and sends more
     /// requests. Annulus polls more often if a short heartbeat timeout requires it, but at most every 20 ms. Default:
     /// 1 s.
@@ -88,6 +91,7 @@ impl Default for Capabilities {
             linearizable: false,
             max_value_size: usize::MAX,
             max_key_size: usize::MAX,
+            max_shards: u32::MAX,
             poll_interval: Duration::from_secs(1),
         }
     }
@@ -110,6 +114,12 @@ impl Capabilities {
     #[must_use]
     pub const fn max_key_size(self, max_key_size: usize) -> Self {
         Self { max_key_size, ..self }
+    }
+
+    /// Sets the most shards of a table with leases.
+    #[must_use]
+    pub const fn max_shards(self, max_shards: u32) -> Self {
+        Self { max_shards, ..self }
     }
 
     /// Sets the polling interval.
