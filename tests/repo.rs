@@ -35,7 +35,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("shared_map", &[]),
             ("text", &[]),
             ("wording", &[]),
-            ("test_support", &["swim", "kv", "ring", "wire", "clock"]),
+            ("test_support", &["sharding", "swim", "kv", "ring", "wire", "clock"]),
             ("wire", &["clock"]),
             ("swim", &["wire", "clock", "hash"]),
             ("kv", &["wire", "clock"]),

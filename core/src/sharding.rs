@@ -16,6 +16,8 @@
 //! machine is suspended. Wall clocks are never compared.
 
 mod claim;
+mod figures;
+pub mod frame;
 mod leases;
 mod machine;
 mod placement;
@@ -27,6 +29,7 @@ mod table;
 pub use self::claim::{BOARD_CODEC, Board, Claim, Publication};
 pub use self::leases::{Lane, Operation, Record, Request, Response};
 pub use self::machine::{Config, Input, Origin, Output, ShardMachine, ShardingEvent, StopReason, Summary};
+pub use self::machine::{Endpoint, Sample, StuckPolicy};
 pub use self::placement::{MAX_SHARDS, place, shard_of_key};
 pub use self::roster::{Pulse, RingView};
 pub use self::status::{InstanceShards, ShardState, ShardStatus, ShardingCounters, ShardingStatus};

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::sharding::{Config, Input, MAX_SHARDS, Peer};
+use annulus_core::sharding::{Config, Input, MAX_SHARDS, Peer, StuckPolicy};
 use rand::RngExt as _;
 use tokio::sync::mpsc;
 
@@ -180,6 +180,8 @@ impl ShardingBuilder {
             lease,
             handoff_timeout: self.handoff_timeout,
             stop_in_minority: self.stop_in_minority,
+            stuck: StuckPolicy::DEFAULT,
+            message_port: None,
         };
         let (table, tickets) = Table::new(registry, ring.clone(), config, backend, self.limits);
         registry.add(table.clone()).map_err(|reason| match reason {

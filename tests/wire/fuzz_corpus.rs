@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use annulus_core::sharding::frame::{Frame, MessageErrorKind, Request, Verb};
 use annulus_core::wire::compact::{Beat, Compact, CompactMessage, Symbol};
 use annulus_core::wire::message::StreamMessage;
 use annulus_core::wire::{
@@ -25,7 +26,7 @@ use serde_json::Value;
 /// Runs one target over one input.
 type Target = fn(&[u8]);
 
-const TARGETS: [(&str, Target); 10] = [
+const TARGETS: [(&str, Target); 11] = [
     ("packet", targets::packet),
     ("stream", targets::stream),
     ("label", targets::label),
@@ -36,6 +37,7 @@ const TARGETS: [(&str, Target); 10] = [
     ("push_pull", targets::push_pull),
     ("grafana_frame", targets::grafana_frame),
     ("compact", targets::compact),
+    ("message_frame", targets::message_frame),
 ];
 
 /// The named seeds of each target.
@@ -154,6 +156,22 @@ fn seeds() -> Result<Seeds> {
         ("kept", CompactMessage::Stored { id: 1, unix_millis: 1_800_000_000_000 }),
     ] {
         seeds.add("compact", name, Compact { from: "n1".into(), body: said }.encode());
+    }
+    let request = |verb| {
+        Frame::Request(Request { id: 1, verb, shard: 2, timeout_ms: 3, name: b"add", payload: b"\x82\x61a\x01" })
+    };
+    let requests = [Verb::ASK, Verb::TELL, Verb::FETCH_STATE, Verb::DISCARD_STATE, Verb::PING].map(request);
+    let others = [
+        Frame::Hello(1, b"label"),
+        Frame::Reply(0, b""),
+        Frame::Reply(1, b"\x01"),
+        Frame::Failure(1, MessageErrorKind::Full, b"full"),
+        Frame::Close,
+    ];
+    let mut stream = Vec::new();
+    for (index, frame) in requests.iter().chain(&others).enumerate() {
+        frame.encode(&mut stream);
+        seeds.add("message_frame", &index.to_string(), stream.clone());
     }
     Ok(seeds)
 }

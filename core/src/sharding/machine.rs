@@ -10,6 +10,8 @@
 //! moved to V. Likewise, B published V before it moved to W. But a node's terms only grow, so each view's term would
 //! have to exceed the other's, which is impossible.
 
+mod activity;
+mod endpoints;
 mod handoff;
 mod message;
 mod publish;
@@ -21,6 +23,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::activity::Activity;
+pub use self::activity::{Sample, StuckPolicy};
+pub use self::endpoints::Endpoint;
 use self::handoff::Slot;
 pub use self::message::{Input, Origin, Output, ShardingEvent, StopReason, Summary};
 use self::publish::Publisher;
@@ -68,6 +73,10 @@ pub struct Config {
     pub handoff_timeout: Duration,
     /// Whether to stop all shards while this node sees fewer than half of the last stable membership.
     pub stop_in_minority: bool,
+    /// The treatment of shards that make no progress.
+    pub stuck: StuckPolicy,
+    /// The port on which this node accepts the table's messages.
+    pub message_port: Option<u16>,
 }
 
 impl Config {
@@ -103,6 +112,7 @@ pub struct ShardMachine {
     leases: Option<Leases>,
     publisher: Publisher,
     standby: Standby,
+    activity: Activity,
     /// When this node may stop the shards that move to each peer under the current view.
     turns: BTreeMap<Arc<str>, Duration>,
     /// Whether the table has leases and all live peers have published [`Note::Current`]. Only the two sides of a
@@ -142,6 +152,7 @@ impl ShardMachine {
             leases: config.lease.map(leases),
             publisher: Publisher::default(),
             standby: Standby::default(),
+            activity: Activity::default(),
             turns: BTreeMap::new(),
             pairwise: false,
             slots: (0..config.shards).map(|_| Slot::default()).collect(),

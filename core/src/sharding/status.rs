@@ -34,6 +34,15 @@ impl ShardingStatus {
     pub fn count(&self, state: ShardState) -> usize {
         self.shards.iter().filter(|shard| shard.state() == state).count()
     }
+
+    /// Returns up to `limit` shards that receive requests, starting with the highest rate.
+    #[must_use]
+    pub fn hottest(&self, limit: usize) -> Vec<&ShardStatus> {
+        let mut shards: Vec<_> = self.shards.iter().filter(|shard| shard.requests_per_minute > Some(0)).collect();
+        shards.sort_by_key(|shard| std::cmp::Reverse(shard.requests_per_minute));
+        shards.truncate(limit);
+        shards
+    }
 }
 
 /// One node's totals for a shard table.
@@ -82,6 +91,9 @@ pub struct ShardStatus {
     pub epoch: u64,
     /// How often the shard has changed its owner.
     pub moves: u64,
+    /// The recent rate of requests and messages, or `None` if no owner reports it. The rate of another instance's shard
+    /// can be two heartbeats old.
+    pub requests_per_minute: Option<u64>,
 }
 
 impl ShardStatus {

@@ -11,6 +11,7 @@ use crate::clock::Now;
 use crate::kv::gossip::Input;
 use crate::kv::{Codecs, GossipConfig, GossipStore, Value};
 use crate::ring::{Desc, Instance, RingCodec};
+use crate::sharding::frame::{Frame, MAX_MESSAGE, from_payload};
 use crate::wire::NodeName;
 use crate::wire::compact::Compact;
 use crate::wire::grafana::{self, Connection, FrameDecoder};
@@ -359,5 +360,19 @@ pub fn compact(data: &[u8]) {
     while let Some(output) = store.poll_output() {
         said += 1;
         assert!(said < 1000, "one message leads to many: {output:?}");
+    }
+}
+
+/// Decodes a stream of message frames. A frame needs all of its bytes, and is the same after encoding it again.
+pub fn message_frame(mut data: &[u8]) {
+    while let Ok(Some((frame, size))) = Frame::decode(data, MAX_MESSAGE) {
+        assert_eq!(Frame::decode(&data[..size - 1], MAX_MESSAGE), Ok(None));
+        let mut again = Vec::new();
+        frame.encode(&mut again);
+        assert_eq!(Frame::decode(&again, MAX_MESSAGE), Ok(Some((frame, again.len()))));
+        if let Frame::Request(request) = frame {
+            let _ = from_payload::<serde_json::Value>(request.payload);
+        }
+        data = &data[size..];
     }
 }

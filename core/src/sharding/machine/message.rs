@@ -131,6 +131,8 @@ pub struct Summary {
     pub refusal: Option<String>,
     /// Any other reason why this node cannot take part normally.
     pub problem: Option<String>,
+    /// A description of the shards that block their thread or make no progress.
+    pub stuck: Option<String>,
     /// Whether every shard runs on its target.
     pub settled: bool,
     /// Whether a drain was requested.

@@ -83,7 +83,7 @@ impl ShardMachine {
         let urgent_for = std::mem::take(&mut self.urgent_for);
         self.outputs.push_back(Output::Publish(Box::new(Publication {
             id: id.to_string(),
-            claim,
+            claim: claim.with_figures(self.config.message_port, self.activity.rates()),
             obsolete: if self.agreement == Agreement::Full { self.roster.obsolete(now, id) } else { Vec::new() },
             urgent_for: urgent_for.iter().filter(|peer| *peer != id).map(ToString::to_string).collect(),
         })));

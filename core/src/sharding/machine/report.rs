@@ -66,6 +66,7 @@ impl ShardMachine {
             checked: self.board_loaded && !self.roster.ring.instances.is_empty() && leases.is_none_or(|l| l.checked),
             problem: if refusal.is_some() { None } else { self.problem() },
             refusal,
+            stuck: self.stuck_problem(),
             settled: is_placed && (is_router || self.stage == Stage::Left || self.agreement == Agreement::Full),
             draining: self.draining,
             drained: self.is_drained(),
@@ -173,6 +174,7 @@ impl ShardMachine {
             target: slot.target.as_ref().map(|peer| peer.id.to_string()),
             epoch: slot.epoch,
             moves: slot.moves,
+            requests_per_minute: self.rate(shard, slot),
         };
         let summary = self.summary();
         ShardingStatus {
@@ -180,7 +182,7 @@ impl ShardMachine {
             leases: self.leases.is_some() || self.roster.live().any(|member| member.claim.leases),
             draining: self.draining || self.roster.ring.read_only,
             minority: self.minority,
-            problem: summary.refusal.or(summary.problem),
+            problem: summary.refusal.or(summary.problem).or(summary.stuck),
             counters: self.counters,
             instances,
             shards: (0..).zip(&self.slots).map(shard).collect(),

@@ -142,6 +142,8 @@ impl World {
                 lease: leases.then_some(LEASE),
                 handoff_timeout: ms(if leases { 12_000 } else { 30_000 }),
                 stop_in_minority: false,
+                stuck: crate::sharding::StuckPolicy::DEFAULT,
+                message_port: None,
             },
             removed: None,
             unreliable: false,

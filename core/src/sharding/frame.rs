@@ -1,0 +1,267 @@
+//! The frames that carry messages between nodes. This is a wire format.
+//!
+//! A frame is its length as a `u32`, a kind byte, and the fields of its [`Frame`] variant in order. Numbers are
+//! big-endian. A name is preceded by its length as a `u16`, and the last field extends to the end of the frame.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The maximum size of an encoded message or reply, in bytes.
+pub const MAX_MESSAGE: usize = 1 << 20;
+/// The maximum size of the encoded state that a shard hands over, in bytes.
+pub const MAX_STATE: usize = 16 << 20;
+/// The maximum length of a message's name, in bytes.
+pub const MAX_NAME: usize = 255;
+/// The bytes that a frame may have beyond its payload.
+pub const MAX_HEADER: usize = 512;
+
+const HELLO: u8 = 1;
+const REQUEST: u8 = 2;
+const REPLY: u8 = 3;
+const FAILURE: u8 = 4;
+const CLOSE: u8 = 5;
+
+/// The reason why a message failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MessageErrorKind {
+    /// The message was not delivered by its deadline, because no owner was reachable or the owner was busy.
+    Unavailable = 1,
+    /// The owner has no handler for the message's name.
+    UnknownMessage = 2,
+    /// The sender could not encode the message, or the owner could not decode it.
+    Encoding = 3,
+    /// The encoded message exceeds 1 MiB.
+    TooLarge = 4,
+    /// A queue on the way to the handler is full.
+    Full = 5,
+    /// The owner accepts no messages. It runs an older release, or has registered no handler.
+    Unsupported = 6,
+    /// The connection was rejected because of a cluster label or a certificate.
+    Refused = 7,
+    /// The sending node has ended.
+    Closed = 8,
+    /// No reply arrived by the deadline. The message may have been handled.
+    Timeout = 9,
+    /// The connection or the handler ended before the reply. The message may have been handled.
+    Interrupted = 10,
+    /// The message was handled, but its reply exceeds 1 MiB or could not be encoded or decoded.
+    BadReply = 11,
+}
+
+impl MessageErrorKind {
+    /// Decodes a kind. A code from a later release leaves the outcome unknown.
+    fn from_code(code: u8) -> Self {
+        let known = [
+            Self::Unavailable,
+            Self::UnknownMessage,
+            Self::Encoding,
+            Self::TooLarge,
+            Self::Full,
+            Self::Unsupported,
+            Self::Refused,
+            Self::Closed,
+            Self::Timeout,
+            Self::BadReply,
+        ];
+        known.into_iter().find(|kind| *kind as u8 == code).unwrap_or(Self::Interrupted)
+    }
+}
+
+/// The purpose of a request. A receiver responds to an unknown verb with [`MessageErrorKind::Unsupported`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Verb(u8);
+
+impl Verb {
+    /// Handle the message, and reply with the result.
+    pub const ASK: Self = Self(1);
+    /// Queue the message, and reply at once.
+    pub const TELL: Self = Self(2);
+    /// Reply with the state that the shard has handed over.
+    pub const FETCH_STATE: Self = Self(3);
+    /// Discard that state, because it has arrived.
+    pub const DISCARD_STATE: Self = Self(4);
+    /// Reply at once.
+    pub const PING: Self = Self(5);
+}
+
+/// A request to the owner of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Request<'a> {
+    /// The number that the response repeats.
+    pub id: u64,
+    /// The purpose.
+    pub verb: Verb,
+    /// The shard.
+    pub shard: u32,
+    /// The time left until the caller's deadline.
+    pub timeout_ms: u32,
+    /// The message's name, of at most [`MAX_NAME`] bytes.
+    pub name: &'a [u8],
+    /// The message, as CBOR.
+    pub payload: &'a [u8],
+}
+
+/// A frame that borrows from a connection's buffer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Frame<'a> {
+    /// The client's first frame, with the incarnation of the participant that it wants and its own cluster label. The
+    /// client sends requests only after the reply, whose id is 0.
+    Hello(u64, &'a [u8]),
+    /// A request.
+    Request(Request<'a>),
+    /// A request's id and its result.
+    Reply(u64, &'a [u8]),
+    /// A request's id, the reason for its failure, and an explanation in UTF-8.
+    Failure(u64, MessageErrorKind, &'a [u8]),
+    /// The server's last frame. Requests without a response were not handled and never will be.
+    Close,
+}
+
+/// The reason why bytes are not a frame. The connection cannot continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FrameError {
+    /// The frame declares this length, which exceeds the limit.
+    #[error("received a frame of {0} bytes, which exceeds the limit")]
+    TooLarge(usize),
+    /// The frame has an unknown kind, or is too short for its kind.
+    #[error("received a malformed frame")]
+    Malformed,
+}
+
+impl<'a> Frame<'a> {
+    /// Returns the first frame in `bytes` and its size, or `None` if it is incomplete. Does not allocate.
+    ///
+    /// # Errors
+    /// Returns [`FrameError`] if the frame is malformed, or longer than `max_payload` plus [`MAX_HEADER`].
+    pub fn decode(mut bytes: &'a [u8], max_payload: usize) -> Result<Option<(Self, usize)>, FrameError> {
+        let Some(length) = take(&mut bytes).map(|length| u32::from_be_bytes(length) as usize) else { return Ok(None) };
+        if length > max_payload + MAX_HEADER {
+            return Err(FrameError::TooLarge(length));
+        }
+        let Some(body) = bytes.get(..length) else { return Ok(None) };
+        Ok(Some((Self::parse(body).ok_or(FrameError::Malformed)?, size_of::<u32>() + length)))
+    }
+
+    fn parse(mut body: &'a [u8]) -> Option<Self> {
+        let [kind] = take(&mut body)?;
+        if kind == CLOSE {
+            return Some(Self::Close);
+        }
+        let id = u64::from_be_bytes(take(&mut body)?);
+        match kind {
+            HELLO => Some(Self::Hello(id, body)),
+            REPLY => Some(Self::Reply(id, body)),
+            FAILURE => {
+                body.split_first().map(|(code, text)| Self::Failure(id, MessageErrorKind::from_code(*code), text))
+            }
+            REQUEST => {
+                let [verb] = take(&mut body)?;
+                let [shard, timeout_ms] = [take(&mut body)?, take(&mut body)?].map(u32::from_be_bytes);
+                let name_len = u16::from_be_bytes(take(&mut body)?);
+                let (name, payload) = body.split_at_checked(name_len.into())?;
+                Some(Self::Request(Request { id, verb: Verb(verb), shard, timeout_ms, name, payload }))
+            }
+            _ => None,
+        }
+    }
+
+    /// Appends the frame to `out`.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let mut put = |fields: &[&[u8]]| {
+            let length: usize = fields.iter().map(|field| field.len()).sum();
+            out.extend_from_slice(&(length as u32).to_be_bytes());
+            fields.iter().for_each(|field| out.extend_from_slice(field));
+        };
+        match *self {
+            Self::Hello(incarnation, label) => put(&[&[HELLO], &incarnation.to_be_bytes(), label]),
+            Self::Request(Request { id, verb, shard, timeout_ms, name, payload }) => put(&[
+                &[REQUEST],
+                &id.to_be_bytes(),
+                &[verb.0],
+                &shard.to_be_bytes(),
+                &timeout_ms.to_be_bytes(),
+                &(name.len() as u16).to_be_bytes(),
+                name,
+                payload,
+            ]),
+            Self::Reply(id, payload) => put(&[&[REPLY], &id.to_be_bytes(), payload]),
+            Self::Failure(id, kind, text) => put(&[&[FAILURE], &id.to_be_bytes(), &[kind as u8], text]),
+            Self::Close => put(&[&[CLOSE]]),
+        }
+    }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*first)
+}
+
+/// Encodes a message, reply or state as CBOR.
+///
+/// # Errors
+/// Returns the error of the value's `Serialize` implementation.
+pub fn to_payload(value: &impl Serialize) -> Result<Vec<u8>, String> {
+    let mut payload = Vec::with_capacity(128);
+    serde_cbor::to_writer(&mut payload, value).map_err(|error| error.to_string())?;
+    Ok(payload)
+}
+
+/// Decodes a payload. Nesting is limited to 128 levels.
+///
+/// # Errors
+/// Returns a description of the mismatch, which is shortened because it can quote the payload.
+pub fn from_payload<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
+    serde_cbor::from_slice(payload).map_err(|error| error.to_string().chars().take(200).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+    use crate::test_support::fuzz::message_frame;
+    use crate::test_support::seeds::seeds;
+
+    #[test]
+    fn frames_survive_any_split_and_damaged_frames_never_panic() {
+        for seed in seeds(0..2000) {
+            let mut rng = StdRng::seed_from_u64(seed);
+            let bytes: Vec<u8> = (0..rng.random_range(0..100)).map(|_| rng.random()).collect();
+            let (id, (name, payload)) = (rng.random(), bytes.split_at(rng.random_range(0..=bytes.len())));
+            let (verb, shard, timeout_ms) = (Verb(rng.random()), rng.random(), rng.random());
+            let frame = [
+                Frame::Hello(id, name),
+                Frame::Request(Request { id, verb, shard, timeout_ms, name, payload }),
+                Frame::Reply(id, payload),
+                Frame::Failure(id, MessageErrorKind::from_code(rng.random_range(0..13)), payload),
+                Frame::Close,
+            ][seed as usize % 5];
+            let mut stream = Vec::new();
+            frame.encode(&mut stream);
+            let size = stream.len();
+            frame.encode(&mut stream);
+            for end in 0..=stream.len() {
+                assert_eq!(Frame::decode(&stream[..end], 0), Ok((end >= size).then_some((frame, size))), "seed {seed}");
+            }
+            for _ in 0..20 {
+                let mut damaged = stream.clone();
+                damaged[rng.random_range(0..size)] = rng.random::<u8>() >> rng.random_range(0..8_u32);
+                message_frame(&damaged);
+            }
+        }
+    }
+
+    #[test]
+    fn the_encoding_is_stable_and_an_oversized_frame_is_refused_by_its_length() {
+        let (request, mut out) =
+            (Request { id: 7, verb: Verb::ASK, shard: 3, timeout_ms: 256, name: b"a", payload: &[0xf6] }, Vec::new());
+        Frame::Request(request).encode(&mut out);
+        assert_eq!(hex::encode(out), "00000016 02 0000000000000007 01 00000003 00000100 0001 61 f6".replace(' ', ""));
+        assert_eq!(Frame::decode(&[0, 0, 2, 1], 1), Ok(None));
+        assert_eq!(Frame::decode(&[0, 0, 2, 2], 1), Err(FrameError::TooLarge(514)));
+        assert_eq!(Frame::decode(&[0, 0, 0, 1, REPLY], 1), Err(FrameError::Malformed));
+    }
+}
