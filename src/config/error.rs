@@ -99,7 +99,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// A key does not exist. Unknown keys are rejected so that typos are noticed.
-    #[error("{origin}: unknown key `{key}`{}", hint(suggestion))]
+    #[error("{origin}: unknown key `{key}`{}", hint(key, suggestion))]
     UnknownKey {
         /// The source that contains the key.
         origin: Origin,
@@ -141,7 +141,10 @@ pub enum ConfigError {
     Invalid(Vec<ConfigProblem>),
 }
 
-fn hint(suggestion: &Option<String>) -> String {
+fn hint(key: &str, suggestion: &Option<String>) -> String {
+    if let Some(character) = super::text::hidden::describe_first(key) {
+        return format!(", which contains {character}; type that line again");
+    }
     match suggestion {
         Some(key) => format!(", did you mean `{key}`?"),
         None => "; `annulus config reference` lists all keys".to_owned(),

@@ -1,9 +1,10 @@
 //! Merges layers into a [`Config`]. In increasing precedence: defaults, presets, files, environment, `--set`.
 
 pub(super) mod expand_env;
+mod ignored;
 pub(super) mod layer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use self::expand_env::Variables;
 use self::layer::{ConfigLayer, CustomStores};
 use super::error::{ConfigError, ConfigProblem, Origin};
 use super::text::{self, FileError};
-use super::validate::duplicates;
+use super::validate::{self, duplicates};
 use super::yaml_writer::{self, Line};
 use super::{Config, StoreName, schema};
 
@@ -26,7 +27,8 @@ const PREFIX: &str = "ANNULUS__";
 /// Loads a [`Config`] from several sources. Created by [`Config::loader`].
 ///
 /// Regardless of call order, the environment overrides files, and `--set` overrides both. A later file or `--set`
-/// overrides an earlier one. Lists are replaced, not appended to. An empty value (`key:`) sets nothing.
+/// overrides an earlier one. Lists are replaced, not appended to. An empty value (`key:`) sets nothing, and causes a
+/// [warning](Config::warnings) if a default applies instead.
 ///
 /// Values in the environment and in `--set` are strings. Lists are comma-separated, and rings are addressed by index:
 /// `ANNULUS__RINGS__0__REPLICATION_FACTOR=2` or `--set rings.0.replication_factor=2`.
@@ -102,7 +104,8 @@ impl Loader {
     /// Expands `${NAME}` and `${NAME:-default}` in files from this process's environment, like `-config.expand-env` in
     /// Mimir, Loki and Tempo. Without this, placeholders in names, addresses and paths are rejected.
     ///
-    /// An unset variable without a default is an error. `HOSTNAME` is available even if the shell did not export it.
+    /// An unset variable without a default is an error. On Linux, `HOSTNAME` is available even if the shell did not
+    /// export it.
     pub fn expand_env(mut self) -> Self {
         self.expand.get_or_insert_default().extend_from(Variables::from_process());
         self
@@ -145,11 +148,14 @@ impl Loader {
         for assignment in &self.presets {
             sources.assign(Origin::Default, assignment, custom)?;
         }
+        // The variables that no file refers to.
+        let mut unused: BTreeSet<&str> = self.environment.iter().filter_map(|(name, _)| name.to_str()).collect();
         for path in &self.files {
-            let table = parse_file(path, self.expand.as_ref(), &mut warnings)?;
-            sources.add(Origin::File(path.clone()), |origin, mark| {
-                ConfigLayer::from_table(&table, origin, mark, custom)
-            })?;
+            let (format, bytes) = (format_of(path)?, read_file(path)?);
+            let table = parse_text(&bytes, format, path, self.expand.as_ref(), &mut warnings)?;
+            sources.add_table(Origin::File(path.clone()), &table, custom)?;
+            let text = text::decode(&bytes).unwrap_or_default();
+            unused.retain(|name| !expand_env::refers_to(&text, name));
         }
         for (name, key, value) in variables(&self.environment)? {
             sources.add(Origin::Environment(name), |origin, mark| {
@@ -160,12 +166,20 @@ impl Loader {
             sources.assign(Origin::Set, assignment, custom)?;
         }
         let mut loaded = sources.merge()?;
-        loaded.config.source_warnings = warnings;
         let lookup = |name: &str| self.environment.iter().rfind(|(set, _)| set == name).map(|(_, value)| value.clone());
         for variable in super::consul_environment::apply(&mut loaded.config.kv, lookup)? {
             loaded.origins.insert(variable.key.to_owned(), Origin::Environment(variable.name.to_owned()));
         }
-        loaded.config.validate()?;
+        warnings.extend(ignored::empty_values(&loaded, &sources.empty));
+        warnings.extend(unused.iter().filter_map(|name| ignored::misnamed_variable(&loaded, name)));
+        let mut problems = validate::problems(&loaded.config);
+        if !problems.is_empty() {
+            // A warning about an invalid key probably names the cause.
+            warnings.retain(|warning| problems.iter().any(|problem| problem.key == warning.key));
+            problems.append(&mut warnings);
+            return Err(ConfigError::Invalid(problems));
+        }
+        loaded.config.source_warnings = warnings;
         let own: Vec<ConfigProblem> =
             self.files.iter().flat_map(|file| duplicates::config_file_conflicts(&loaded.config, file)).collect();
         if own.is_empty() { Ok(loaded) } else { Err(ConfigError::Invalid(own)) }
@@ -193,14 +207,18 @@ impl Loader {
 /// Any valid name is accepted as a custom store; the node fails to start if that store is not registered.
 pub fn nested<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Config, D::Error> {
     let (table, mut sources) = (text::TopLevel::deserialize(deserializer)?, Sources::default());
-    let added = sources.add(Origin::Host, |origin, mark| ConfigLayer::from_table(&table, origin, mark, None));
-    added.and_then(|()| sources.merge()).map(|loaded| loaded.config).map_err(D::Error::custom)
+    sources.add_table(Origin::Host, &table, None).map_err(D::Error::custom)?;
+    let mut loaded = sources.merge().map_err(D::Error::custom)?;
+    loaded.config.source_warnings = ignored::empty_values(&loaded, &sources.empty);
+    Ok(loaded.config)
 }
 
 /// The layers in order of precedence, and their origins. Values refer to an origin by index.
 #[derive(Default)]
 struct Sources {
     origins: Vec<Origin>,
+    /// The keys that a source lists without a value.
+    empty: BTreeMap<String, Origin>,
     builder: ::config::ConfigBuilder<::config::builder::DefaultState>,
 }
 
@@ -216,6 +234,18 @@ impl Sources {
         Ok(())
     }
 
+    /// Adds a parsed file.
+    fn add_table(
+        &mut self,
+        origin: Origin,
+        table: &text::TopLevel,
+        custom: CustomStores<'_>,
+    ) -> Result<(), ConfigError> {
+        self.add(origin.clone(), |origin, mark| ConfigLayer::from_table(table, origin, mark, custom))?;
+        self.empty.extend(ignored::empty_keys("", table).into_iter().map(|key| (key, origin.clone())));
+        Ok(())
+    }
+
     /// Adds one `section.key=value`.
     fn assign(&mut self, origin: Origin, assignment: &str, custom: CustomStores<'_>) -> Result<(), ConfigError> {
         let bad = || ConfigError::BadSet { argument: assignment.split('=').next().unwrap_or("").to_owned() };
@@ -223,14 +253,20 @@ impl Sources {
         self.add(origin, |origin, mark| ConfigLayer::from_text(key.trim(), value, origin, mark, custom))
     }
 
-    fn merge(self) -> Result<Loaded, ConfigError> {
+    fn merge(&self) -> Result<Loaded, ConfigError> {
         // Each layer has already been checked, so an error here is a bug and has no source location.
         let impossible = |e: ::config::ConfigError| {
             invalid("configuration", format!("cannot be assembled: {e}; please report this"))
         };
-        let tree = self.builder.build().map_err(impossible)?.cache;
+        let tree = self.builder.build_cloned().map_err(impossible)?.cache;
         check_ring_indexes(&tree)?;
-        let config: Config = tree.clone().try_deserialize().map_err(impossible)?;
+        let mut config: Config = tree.clone().try_deserialize().map_err(impossible)?;
+        // `[${POD_IP}]:9095` works for both address families, but only an IPv6 address keeps its brackets.
+        if let Some((host, port)) = config.node.address.strip_prefix('[').and_then(|rest| rest.split_once("]:"))
+            && !host.contains(':')
+        {
+            config.node.address = format!("{host}:{port}");
+        }
         let mut origins = BTreeMap::new();
         for (key, _) in leaves(&config) {
             let origin = origin_of(&tree, &key).and_then(|mark| mark.parse::<usize>().ok());
@@ -265,8 +301,7 @@ impl Loaded {
 pub(super) fn check_text(text: &str, file: &Path, expand: Option<&Variables>) -> Result<Loaded, ConfigError> {
     let table = parse_text(text.as_bytes(), FileFormat::Yaml, file, expand, &mut Vec::new())?;
     let mut sources = Sources::default();
-    sources
-        .add(Origin::File(file.to_owned()), |origin, mark| ConfigLayer::from_table(&table, origin, mark, Some(&[])))?;
+    sources.add_table(Origin::File(file.to_owned()), &table, Some(&[]))?;
     let loaded = sources.merge()?;
     loaded.config.validate()?;
     Ok(loaded)
@@ -287,20 +322,14 @@ pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, ConfigError> {
     })
 }
 
-fn parse_file(
-    path: &Path,
-    expand: Option<&Variables>,
-    warnings: &mut Vec<ConfigProblem>,
-) -> Result<text::TopLevel, ConfigError> {
-    let file = path.to_owned();
+fn format_of(path: &Path) -> Result<FileFormat, ConfigError> {
     let extension = path.extension().and_then(|e| e.to_str()).unwrap_or_default().to_ascii_lowercase();
-    let format = match extension.as_str() {
-        "yaml" | "yml" => FileFormat::Yaml,
-        "toml" => FileFormat::Toml,
-        "json" => FileFormat::Json,
-        _ => return Err(ConfigError::Format { file }),
-    };
-    parse_text(&read_file(path)?, format, path, expand, warnings)
+    match extension.as_str() {
+        "yaml" | "yml" => Ok(FileFormat::Yaml),
+        "toml" => Ok(FileFormat::Toml),
+        "json" => Ok(FileFormat::Json),
+        _ => Err(ConfigError::Format { file: path.to_owned() }),
+    }
 }
 
 /// Parses a file's content, first expanding variables if `expand` is given.

@@ -19,7 +19,11 @@ values and their sources.
 
 - **Environment variables** are `ANNULUS__` followed by the key in capitals, with `__` for each dot:
   `ANNULUS__MEMBERLIST__JOIN_MEMBERS=a:7946,b:7946`. Rings are addressed by index:
-  `ANNULUS__RINGS__0__REPLICATION_FACTOR=2`. An empty variable for a number or duration is ignored.
+  `ANNULUS__RINGS__0__REPLICATION_FACTOR=2`. An empty variable for a number or duration is ignored. A name with other
+  underscores or case, such as `ANNULUS_NODE_ID`, is ignored with a warning.
+- **Templates** may put numbers and booleans in quotes, and write store names and other fixed words in any case. A key
+  without a value sets nothing, and causes a warning if a default applies instead. In `node.address`, `[${POD_IP}]:9095`
+  works for IPv4 and IPv6.
 - **Durations** need a unit: `200ms`, `15s`, `1m30s`, `30d`, `0s`. Months and years are rejected.
 - **Booleans** are `true` and `false`. `yes`, `no`, `on`, `off`, `y` and `n` also work for boolean settings, and are
   ordinary strings elsewhere.

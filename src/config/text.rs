@@ -3,6 +3,7 @@
 //! Parsers are recursive, and a YAML alias copies a node. A small file could therefore overflow the stack or exhaust
 //! memory, so size, nesting and alias expansion are limited. A parser panic is returned as an error.
 
+pub(super) mod hidden;
 pub(super) mod json;
 mod merge;
 mod tree;
@@ -65,13 +66,14 @@ pub(super) fn parse(text: &str, format: FileFormat, warnings: &mut Vec<ConfigPro
         return Ok(TopLevel::new());
     }
     match format {
-        FileFormat::Yaml => return merge::merged(tree::build(text, false, warnings)?),
+        FileFormat::Yaml => return merge::merged(only_document(tree::build(text, false, warnings)?)?),
         FileFormat::Toml => check_dots(text)?,
         // JSON needs no depth check here, because serde_json itself stops at 128 levels.
         _ => check_repeated_keys(text, warnings)?,
     }
     let parsed = std::panic::catch_unwind(|| format.parse(None, text).map_err(|e| without_excerpt(&e.to_string())));
-    let table = parsed.unwrap_or_else(|_| Err("the parser failed on this file".to_owned()))?;
+    let table = parsed.unwrap_or_else(|_| Err("the parser failed on this file".to_owned()));
+    let table = table.map_err(|reason| hidden::explain(text, reason))?;
     if table.values().any(|value| deeper_than(value, MAX_DEPTH - 1)) {
         return Err(format!("nested deeper than {MAX_DEPTH} levels"));
     }
@@ -80,7 +82,20 @@ pub(super) fn parse(text: &str, format: FileFormat, warnings: &mut Vec<ConfigPro
 
 /// Parses a YAML document in which every scalar but null is a string, so that `007` and `2.10` keep their text.
 pub(super) fn parse_verbatim(text: &str) -> Result<TopLevel, String> {
-    merge::merged(tree::build(text, true, &mut Vec::new())?)
+    only_document(parse_documents(text)?)
+}
+
+/// Like [`parse_verbatim`], but returns every document that is not empty.
+pub(super) fn parse_documents(text: &str) -> Result<Vec<TopLevel>, String> {
+    tree::build(text, true, &mut Vec::new())?.into_iter().map(merge::merged).collect()
+}
+
+/// Returns the document of a file that must have at most one.
+pub(super) fn only_document(mut documents: Vec<TopLevel>) -> Result<TopLevel, String> {
+    if documents.len() > 1 {
+        return Err("the file has several YAML documents, separated by `---`; keep one, or merge them".to_owned());
+    }
+    Ok(documents.pop().unwrap_or_default())
 }
 
 /// Converts the line ends to LF if any of them is a lone CR, which `str::lines` does not recognise.
@@ -99,7 +114,7 @@ fn check_repeated_keys(text: &str, warnings: &mut Vec<ConfigProblem>) -> Result<
             warn(warnings, entry.path.chars().take(200).collect(), reason);
         }
     };
-    json::keys(text, &mut check).map_err(|error| error.to_string())
+    json::keys(text, &mut check).map_err(|error| hidden::explain(text, error.to_string()))
 }
 
 /// Adds a warning, unless its key is under an `x-` key, whose content is ignored anyway.

@@ -97,6 +97,75 @@ fn every_yaml_file_accepts_the_same_styles() {
 }
 
 #[test]
+fn values_from_a_template_equal_their_plain_forms() {
+    for (text, templated, plain) in [
+        ("rings: [{name: r, num_tokens: @}]", "'64'", "64"),
+        ("rings: [{name: r, join: @}]", "\"False\"", "false"),
+        ("kv: {consul: {watch_rate_limit: @}}", "'0.5'", "0.5"),
+        ("kv: {store: @}", "InMemory", "inmemory"),
+        ("memberlist: {profile: @}", "'WAN '", "wan"),
+        ("kv: {consul: {watch_burst_size: @}}", "1.048576e+06", "1048576"),
+        ("kv: {consul: {watch_burst_size: @}}", "'2e+06'", "2000000"),
+    ] {
+        let with = |value| yaml(&format!("{NODE}{}", text.replace('@', value)));
+        assert_eq!(with(templated), with(plain), "{templated}");
+    }
+}
+
+#[test]
+fn an_empty_value_causes_a_warning_if_a_default_replaces_it() {
+    let dir = TempDir::new().unwrap();
+    let empty = "kv:\n  prefix:\n  consul:\n    acl_token:\nmemberlist:\n  cluster_label:\n  join_members:\nhttp:\n\
+                 rings:\n- name: r\n  replication_factor:\n";
+    let loader = Config::loader().file(write(&dir, "a.yaml", format!("{NODE}{empty}")));
+    let warnings = loader.clone().load().unwrap().config.warnings();
+    assert_eq!(keys(&warnings), ["kv.prefix", "rings[0].replication_factor"]);
+    assert!(warnings[1].reason.contains("the default, 3, applies"), "{warnings:?}");
+    let filled = loader.set("kv.prefix=a/").set("rings.0.replication_factor=3").load().unwrap();
+    assert_eq!(filled.config.warnings(), []);
+    assert_eq!(yaml(&filled.to_yaml()).warnings(), []);
+}
+
+#[test]
+fn a_misnamed_variable_is_reported_and_not_applied() {
+    let dir = TempDir::new().unwrap();
+    let file = write(&dir, "a.yaml", format!("{NODE}rings: [{{name: r}}]\nkv: {{root: '${{ANNULUS_KV_ROOT}}'}}"));
+    let loader = Config::loader().file(file).expand_env_from([("ANNULUS_KV_ROOT", "a/")]).set("node.zone=z");
+    let load = |name: &str| loader.clone().environment_from([(name, "77")]).load().unwrap();
+    for (name, correct) in [
+        ("ANNULUS_KV__CONSUL__ACL_TOKEN", "ANNULUS__KV__CONSUL__ACL_TOKEN"),
+        ("ANNULUS_RINGS_0_NUM_TOKENS", "ANNULUS__RINGS__0__NUM_TOKENS"),
+        ("ANNULUS_RINGS__1__NAME", "ANNULUS__RINGS__1__NAME"),
+        ("annulus__node__id", "ANNULUS__NODE__ID"),
+    ] {
+        let reasons: Vec<_> = load(name).config.warnings().into_iter().map(|warning| warning.reason).collect();
+        assert_eq!(reasons, [format!("the environment variable {name} is ignored; rename it to {correct}")]);
+        assert_eq!(load(name).rows(), load("OTHER").rows());
+    }
+    // These belong to the command, a Kubernetes service, the file and `--set`.
+    for name in ["ANNULUS_NODE", "ANNULUS_HTTP_PORT", "ANNULUS_KV_ROOT", "ANNULUS_NODE_ZONE"] {
+        assert_eq!(load(name).config.warnings(), [], "{name}");
+    }
+    let error = Config::loader().environment_from([("ANNULUS_NODE_ID", "a")]).load().unwrap_err().to_string();
+    assert!(error.contains("rename it to ANNULUS__NODE__ID"), "{error}");
+}
+
+#[test]
+fn an_invisible_character_is_named_as_the_cause() {
+    for (name, text, cause) in [
+        ("a.yaml", "# a\u{a0}b\nnode:\n  id:\u{202f}a\n  zone: b", "line 3 contains a non-breaking space (U+202F)"),
+        ("a.yaml", "node:\n\u{a0}\u{a0}id: a", "non-breaking space (U+00A0)"),
+        ("a.yaml", "node:\n  id\u{200b}: a", "invisible character (U+200B)"),
+        ("a.yaml", "kv:\n  consul:\n    acl_token:\u{a0}hunter2", "non-breaking space"),
+        ("a.toml", "[node]\nid\u{a0}= 'a'", "line 2 contains a non-breaking space"),
+        ("a.json", "{\"node\":\u{2003}{}}", "line 1 contains an invisible character (U+2003)"),
+    ] {
+        let error = load(name, text).unwrap_err().to_string();
+        assert!(error.contains(cause) && !error.contains("hunter2"), "{text:?}: {error}");
+    }
+}
+
+#[test]
 fn strings_keep_tabs_and_boolean_words() {
     let config = yaml(
         "node:\n  id:\ton\n  zone: no\nkv:\n  etcd:\n    username: 'a:\tb:\t \t \tc'\n    password: |-\n      a:\tb\n",

@@ -66,9 +66,8 @@ impl Variables {
         if !can_be_parsed(&harmless) {
             return None;
         }
-        let stands_in = |line: &str, name: &str| ["}", ":"].iter().any(|end| line.contains(&format!("${{{name}{end}")));
         let used = self.0.iter().filter_map(|(name, value)| {
-            let line = text.lines().position(|line| stands_in(line, name))?;
+            let line = text.lines().position(|line| refers_to(line, name))?;
             Some((line + 1, name, value))
         });
         let (line, name, _) = used.take(MAX_VARIABLES_TRIED).find(|(_, name, value)| {
@@ -128,6 +127,11 @@ impl Variables {
         }
         Ok(value.to_owned())
     }
+}
+
+/// Returns `true` if the text has a placeholder for the variable.
+pub(super) fn refers_to(text: &str, name: &str) -> bool {
+    ["}", ":"].iter().any(|end| text.contains(&format!("${{{name}{end}")))
 }
 
 /// Returns the offset of the line's comment: an unquoted `#` at the start of the line or after whitespace.

@@ -9,8 +9,8 @@ use ::config::{Map, Source, Value, ValueKind};
 
 use crate::config::error::{ConfigError, Origin};
 use crate::config::schema::{self, Kind};
-use crate::config::text::TopLevel;
 use crate::config::text::yaml::boolean_word;
+use crate::config::text::{TopLevel, hidden};
 use crate::config::units::{ByteSize, parse_duration, split_list, unit_hint};
 use crate::config::validate::placeholders;
 use crate::config::{StoreName, dskit, interfaces, store_names};
@@ -236,13 +236,14 @@ impl Walk<'_> {
         }
         let expected = kind.describe();
         let wrong = || self.wrong_type(key, &expected, value, kind.is_secret());
+        let word = || text.map(|text| text.trim().to_ascii_lowercase());
         let made = match kind {
-            Kind::Bool => ValueKind::Boolean(self.boolean(value).ok_or_else(wrong)?),
+            Kind::Bool => ValueKind::Boolean(boolean(value).ok_or_else(wrong)?),
             Kind::Integer(low, high) => {
-                let number = self.integer(value).filter(|n| (low..=high).contains(n)).ok_or_else(wrong)?;
+                let number = integer(value).filter(|n| (low..=high).contains(n)).ok_or_else(wrong)?;
                 ValueKind::U64(number)
             }
-            Kind::Number => ValueKind::Float(self.number(value).filter(|n| n.is_finite()).ok_or_else(wrong)?),
+            Kind::Number => ValueKind::Float(number(value).filter(|n| n.is_finite()).ok_or_else(wrong)?),
             Kind::Duration => {
                 // A plain 0 needs no unit.
                 let text = if matches!(value.kind, ValueKind::I64(0)) { Some("0s") } else { text };
@@ -254,7 +255,7 @@ impl Walk<'_> {
                 ValueKind::String(text.to_owned())
             }
             Kind::Size => {
-                let plain = self.integer(value).map(ByteSize);
+                let plain = integer(value).map(ByteSize);
                 let size = plain.or_else(|| text.and_then(|text| text.parse().ok())).ok_or_else(wrong)?;
                 ValueKind::String(size.to_string())
             }
@@ -265,11 +266,11 @@ impl Walk<'_> {
                 ValueKind::String(text.ok_or_else(in_quotes)?.to_owned())
             }
             Kind::Choice(words) => {
-                ValueKind::String(text.filter(|text| words.contains(text)).ok_or_else(wrong)?.to_owned())
+                ValueKind::String(word().filter(|word| words.contains(&word.as_str())).ok_or_else(wrong)?)
             }
             Kind::Store => {
                 let is_known = |name: &StoreName| !name.is_custom() || self.custom.is_none_or(|all| all.contains(name));
-                let Some(name) = text.and_then(|text| text.parse().ok()).filter(is_known) else {
+                let Some(name) = word().and_then(|word| word.parse().ok()).filter(is_known) else {
                     let expected = store_names::expected(text.unwrap_or_default(), self.custom.unwrap_or_default());
                     return Err(self.wrong_type(key, &expected, value, false));
                 };
@@ -277,9 +278,9 @@ impl Walk<'_> {
             }
             Kind::IntegerList(most) => {
                 let number = |item: &Value| {
-                    let text = if let ValueKind::String(text) = &item.kind { Some(text) } else { None };
-                    let number = self.integer(item).or_else(|| text?.trim().parse().ok());
-                    number.filter(|number| *number <= most).map(|number| self.with_origin(ValueKind::U64(number)))
+                    integer(item)
+                        .filter(|number| *number <= most)
+                        .map(|number| self.with_origin(ValueKind::U64(number)))
                 };
                 let numbers = self.list(value).and_then(|items| items.iter().map(number).collect::<Option<_>>());
                 ValueKind::Array(numbers.ok_or_else(wrong)?)
@@ -316,36 +317,6 @@ impl Walk<'_> {
         Ok(Some(self.with_origin(made)))
     }
 
-    fn boolean(&self, value: &Value) -> Option<bool> {
-        match (&value.kind, self.written) {
-            (ValueKind::Boolean(value), _) => Some(*value),
-            (ValueKind::String(text), ValueSyntax::Text) => {
-                let word = text.trim().to_ascii_lowercase();
-                word.parse().ok().or_else(|| boolean_word(&word))
-            }
-            (ValueKind::String(text), ValueSyntax::Typed) => boolean_word(text),
-            _ => None,
-        }
-    }
-
-    fn integer(&self, value: &Value) -> Option<u64> {
-        match (&value.kind, self.written) {
-            (ValueKind::I64(number), _) => u64::try_from(*number).ok(),
-            (ValueKind::U64(number), _) => Some(*number),
-            (ValueKind::String(text), ValueSyntax::Text) => text.trim().parse().ok(),
-            _ => None,
-        }
-    }
-
-    fn number(&self, value: &Value) -> Option<f64> {
-        match (&value.kind, self.written) {
-            (ValueKind::Float(number), _) => Some(*number),
-            (ValueKind::String(text), ValueSyntax::Text) => text.trim().parse().ok(),
-            // Convert through `u32`, which `f64` represents exactly. No rate limit comes near 2³².
-            _ => self.integer(value).and_then(|n| u32::try_from(n).ok()).map(f64::from),
-        }
-    }
-
     /// Returns the unchecked items of a list or a comma-separated string.
     fn list(&self, value: &Value) -> Option<Vec<Value>> {
         match &value.kind {
@@ -358,7 +329,40 @@ impl Walk<'_> {
     }
 }
 
-fn join(section: &str, name: &str) -> String {
+fn boolean(value: &Value) -> Option<bool> {
+    match &value.kind {
+        ValueKind::Boolean(value) => Some(*value),
+        ValueKind::String(text) => {
+            let word = text.trim().to_ascii_lowercase();
+            word.parse().ok().or_else(|| boolean_word(&word))
+        }
+        _ => None,
+    }
+}
+
+fn integer(value: &Value) -> Option<u64> {
+    // Helm writes integers from a million upwards as floats, such as `1.048576e+06`. Smaller floats are rejected,
+    // because `1.000` may mean a thousand.
+    let large = |float: f64| ((1e6..1e15).contains(&float) && float.fract() == 0.0).then_some(float as u64);
+    match &value.kind {
+        ValueKind::I64(number) => u64::try_from(*number).ok(),
+        ValueKind::U64(number) => Some(*number),
+        ValueKind::Float(number) => large(*number),
+        ValueKind::String(text) => text.trim().parse().ok().or_else(|| large(text.trim().parse().ok()?)),
+        _ => None,
+    }
+}
+
+fn number(value: &Value) -> Option<f64> {
+    match &value.kind {
+        ValueKind::Float(number) => Some(*number),
+        ValueKind::String(text) => text.trim().parse().ok(),
+        // Convert through `u32`, which `f64` represents exactly. No rate limit comes near 2³².
+        _ => integer(value).and_then(|n| u32::try_from(n).ok()).map(f64::from),
+    }
+}
+
+pub(super) fn join(section: &str, name: &str) -> String {
     if section.is_empty() { name.to_owned() } else { format!("{section}.{name}") }
 }
 
@@ -370,6 +374,10 @@ fn describe(value: &Value, secret: bool) -> String {
         ValueKind::Array(_) => "a list".to_owned(),
         _ if secret => "a value of another type".to_owned(),
         ValueKind::String(text) => {
+            // Such a character can turn `password: secret` into one string, so the text is not shown.
+            if let Some(character) = hidden::describe_first(text) {
+                return format!("a string with {character}");
+            }
             let unexpanded = if placeholders::placeholder(text).is_some() { ", an unexpanded placeholder" } else { "" };
             format!("the string {:?}{unexpanded}", text.chars().take(60).collect::<String>())
         }

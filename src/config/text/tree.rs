@@ -39,17 +39,17 @@ struct Builder {
     open: Vec<Open>,
     anchors: HashMap<usize, Node>,
     copied: usize,
-    root: Option<TopLevel>,
+    documents: Vec<TopLevel>,
     warnings: Vec<ConfigProblem>,
 }
 
-/// Parses a file with at most one document that is not empty. Merge keys are left in the tree. With `verbatim`,
+/// Returns the documents of a file that are not empty. Merge keys are left in the tree. With `verbatim`,
 /// numbers and booleans remain strings.
-pub(super) fn build(text: &str, verbatim: bool, warnings: &mut Vec<ConfigProblem>) -> Result<TopLevel, String> {
+pub(super) fn build(text: &str, verbatim: bool, warnings: &mut Vec<ConfigProblem>) -> Result<Vec<TopLevel>, String> {
     let mut builder = Builder { verbatim, ..Builder::default() };
     yaml::read(text, |event| builder.event(event))?;
     warnings.append(&mut builder.warnings);
-    Ok(builder.root.unwrap_or_default())
+    Ok(builder.documents)
 }
 
 impl Builder {
@@ -124,7 +124,11 @@ impl Builder {
                 ));
             }
             (ValueKind::Table(table), Some(key)) => drop(table.insert(key, Value::new(None, node.kind))),
-            _ if node.height > 0 => return Err("a key must be a name, not a list or a section".to_owned()),
+            _ if node.height > 0 => {
+                return Err(
+                    "a key must be a name, not a list or a section; is this an unrendered `{{ template }}`?".to_owned()
+                );
+            }
             _ => parent.key = Some(node.kind.to_string()),
         }
         Ok(())
@@ -133,10 +137,7 @@ impl Builder {
     fn finish_document(&mut self, kind: ValueKind) -> Result<(), String> {
         match kind {
             ValueKind::Nil => {}
-            _ if self.root.is_some() => {
-                return Err("the file has several YAML documents; remove the `---` between them".to_owned());
-            }
-            ValueKind::Table(table) => self.root = Some(table),
+            ValueKind::Table(table) => self.documents.push(table),
             _ => return Err("the top level must be a map of sections".to_owned()),
         }
         Ok(())

@@ -26,7 +26,8 @@ pub(in crate::config) fn read(text: &str, mut visit: impl FnMut(Event) -> Result
     let text = if padded { Cow::Owned(text.replace(TAB, PADDED_TAB)) } else { Cow::Borrowed(text) };
     let (mut parser, mut depth) = (Parser::new_from_str(&text), 0_usize);
     let read = || loop {
-        let (mut event, mark) = parser.next_token().map_err(|error| error.to_string())?;
+        let (mut event, mark) =
+            parser.next_token().map_err(|error| super::hidden::explain(&text, error.to_string()))?;
         match &mut event {
             Event::StreamEnd => return Ok(()),
             Event::Scalar(value, ..) if padded => *value = value.replace(PADDED_TAB, TAB),
