@@ -39,7 +39,7 @@ impl Format {
     ) -> anyhow::Result<()> {
         match self {
             Self::Text => print_text(&text()?),
-            Self::Json => print_text(&serde_json::to_string(json)?),
+            Self::Json => print_text(&escape_controls(&serde_json::to_string(json)?)),
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Renders dotted keys and their values as YAML.
 
+use annulus_core::escape::{is_hidden, printable};
+
 /// One line of output.
 pub(super) enum Line<'a> {
     /// A dotted key such as `rings[0].name`, its value as YAML, and a trailing comment.
@@ -29,16 +31,26 @@ pub(super) fn yaml<'a>(lines: impl IntoIterator<Item = Line<'a>>) -> String {
         }
         let indent = "  ".repeat(path.len());
         match line {
-            Line::Comment(_, text) => comment(text, &indent, &mut out),
+            Line::Comment(_, text) => comment(&printable(text), &indent, &mut out),
             Line::Key(_, value, comment) => {
                 let lead = if dash { format!("{}- ", "  ".repeat(path.len() - 1)) } else { indent };
-                let comment = if comment.is_empty() { String::new() } else { format!("  # {comment}") };
-                out.push_str(&format!("{lead}{name}: {value}{comment}\n"));
+                let comment = if comment.is_empty() { String::new() } else { format!("  # {}", printable(comment)) };
+                out.push_str(&format!("{lead}{name}: {}{comment}\n", escaped(value)));
             }
         }
         open = path;
     }
     out
+}
+
+/// Escapes the characters that a terminal would hide or interpret. They must be inside double quotes.
+fn escaped(value: &str) -> String {
+    let escape = |character: char| match u32::from(character) {
+        _ if !is_hidden(character) => character.to_string(),
+        code @ ..=0xffff => format!("\\u{code:04x}"),
+        code => format!("\\U{code:08x}"),
+    };
+    value.chars().map(escape).collect()
 }
 
 /// Column at which comments wrap.

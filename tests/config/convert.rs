@@ -17,7 +17,14 @@ fn load(converted: &Converted) -> Config {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("annulus.yaml");
     std::fs::write(&file, &converted.yaml).unwrap();
-    let variables = [("HOSTNAME", "pod-0"), ("STORE", "memberlist"), ("SEED", "seed"), ("PORT", "7000")];
+    let variables = [
+        ("HOSTNAME", "pod-0"),
+        ("STORE", "memberlist"),
+        ("SEED", "seed"),
+        ("PORT", "7000"),
+        ("V4", "10.0.0.7"),
+        ("V6", "2001:db8::7"),
+    ];
     let loaded = Config::loader().file(file).expand_env_from(variables).load();
     loaded.unwrap_or_else(|error| panic!("{error}\n{}", converted.yaml)).config
 }
@@ -222,4 +229,75 @@ fn a_cortex_response_converts_without_the_identity_of_its_process() {
     let hidden = body.replace("acl_token: \"\"", "acl_token: '********'");
     assert_eq!(problem_keys(&Converter::cortex().text(hidden).convert().unwrap()), ["kv.consul.acl_token"]);
     assert_eq!(convert(Program::Mimir, body).joined_rings, ["collectors/ring"]);
+}
+
+fn has_note(converted: &Converted, part: &str) -> bool {
+    converted.notes.iter().any(|note| note.contains(part))
+}
+
+#[test]
+fn a_variable_may_hold_any_kind_of_host() {
+    for (host, address) in [
+        ("${V6}", "[2001:db8::7]:7000"),
+        ("[${V6}]", "[2001:db8::7]:7000"),
+        ("${UNSET:-fd00::1}", "[fd00::1]:7000"),
+        ("${V4}", "10.0.0.7:7000"),
+        ("${HOSTNAME}", "pod-0:7000"),
+        ("${HOSTNAME}.svc", "pod-0.svc:7000"),
+        ("${UNSET:-}", ":7000"),
+    ] {
+        let text = format!("ingester: {{ring: {{instance_addr: '{host}', instance_port: ${{PORT}}}}}}");
+        assert_eq!(load(&convert(Program::Mimir, &text)).node.address, address);
+    }
+}
+
+#[test]
+fn the_config_map_is_found_among_other_objects() {
+    let map = |name: &str, file: &str| {
+        format!("{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}, data: {{a.yaml: '{file}'}}}}")
+    };
+    let objects = [
+        "{apiVersion: apps/v1, kind: StatefulSet}".to_owned(),
+        map("loki", "memberlist: {cluster_label: east}"),
+        map("runtime", "overrides: {}"),
+    ];
+    let stream = objects.join("\n---\n# Source: chart\n---\n");
+    for text in [&stream, &format!("apiVersion: v1\nkind: List\nitems: [{}]", objects.join(", "))] {
+        let converted = convert(Program::Loki, text);
+        assert_eq!(load(&converted).memberlist.cluster_label, "east");
+        assert!(has_note(&converted, "loki/a.yaml"), "{:?}", converted.notes);
+    }
+    let two = Converter::new(Program::Loki).text(format!("{stream}\n---\n{}", map("west", "target: all")));
+    let error = two.convert().unwrap_err().to_string();
+    assert!(error.contains("(loki/a.yaml, west/a.yaml)"), "{error}");
+}
+
+#[test]
+fn hidden_characters_are_escaped_and_keep_their_value() {
+    for character in ['\u{7f}', '\u{85}', '\u{202e}', '\u{2028}', '\u{e0041}'] {
+        let escaped = format!("\"a\\U{:08x}b\"", u32::from(character));
+        let converted = convert(Program::Mimir, &format!("memberlist: {{cluster_label: {escaped}, {escaped}: 1}}"));
+        assert!(!converted.yaml.contains(character), "{:?}", converted.yaml);
+        assert_eq!(load(&converted).memberlist.cluster_label, format!("a{character}b"));
+    }
+    let pasted = convert(Program::Mimir, "memberlist:\n\u{a0}\u{a0}cluster_label: a");
+    assert!(has_note(&pasted, "line 2 contains a non-breaking space"), "{:?}", pasted.notes);
+}
+
+#[test]
+fn assumptions_about_tempo_are_stated() {
+    let replicas = |target: &str, count: &str| {
+        format!("target: {target}\ningester: {{lifecycler: {{ring: {{replication_factor: {count}}}}}}}")
+    };
+    for (text, note, is_stated) in [
+        ("target: querier", "Tempo 2 is assumed", true),
+        ("target: querier\nlive_store: {ring: {heartbeat_period: 5s}}", "Tempo 3 is assumed", true),
+        ("target: live-store", "is assumed", false),
+        (replicas("distributor", "2").as_str(), "one success", true),
+        (replicas("distributor", "${REPLICAS}").as_str(), "one success", true),
+        (replicas("distributor", "3").as_str(), "one success", false),
+        (replicas("all", "2").as_str(), "one success", false),
+    ] {
+        assert_eq!(has_note(&convert(Program::Tempo, text), note), is_stated, "{text}");
+    }
 }

@@ -82,7 +82,7 @@ impl Converter {
         Self { file: url.into(), is_response: true, ..self.text(body) }
     }
 
-    /// Reads the input from a file: the program's YAML, a ConfigMap that contains it, or command-line arguments.
+    /// Reads the input from a file: the program's YAML, manifests with its ConfigMap, or command-line arguments.
     ///
     /// # Errors
     /// Returns an error if the file cannot be read or is not text.
@@ -122,10 +122,14 @@ impl Converter {
     pub fn convert(self) -> Result<Converted, ConfigError> {
         let syntax = |reason: String| ConfigError::Syntax { file: self.file.clone(), reason };
         let text = text::decode(self.text.as_deref().unwrap_or_default().as_bytes()).map_err(syntax)?;
+        let hidden = text::hidden::locate(&text);
+        let mut notes = Vec::from_iter(hidden.map(|place| format!("In the input, {place}, which may hide a setting.")));
         let input = match self.expand.as_ref().filter(|_| !self.is_response) {
-            None => input::read(&text),
-            Some(variables) => input::read(&variables.expand(&text).map_err(syntax)?).map_err(|reason| {
-                variables.find_breaking_variable(&text, |text| input::read(text).is_ok()).unwrap_or(reason)
+            None => input::read(&text, &mut notes),
+            Some(variables) => input::read(&variables.expand(&text).map_err(syntax)?, &mut notes).map_err(|reason| {
+                variables
+                    .find_breaking_variable(&text, |text| input::read(text, &mut Vec::new()).is_ok())
+                    .unwrap_or(reason)
             }),
         };
         let (mut settings, mut arguments) = (Settings::default(), Vec::new());
@@ -147,6 +151,9 @@ impl Converter {
         apply_flags(&flags, &mut settings);
         let mut translator = Translator::new(dialect, settings, &self.file);
         translator.is_observer = self.is_observer;
+        for note in notes {
+            translator.note(note);
+        }
         for (applies, note) in [
             (is_cortex, "Mimir has no ingester.lifecycler block, so the input is converted as Cortex's."),
             (self.is_response, "The ID, addresses and tokens files of the running process are left out."),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use annulus_core::escape::is_hidden;
 use yaml_rust2::{Yaml, YamlEmitter};
 
 use crate::config::schema;
@@ -95,7 +96,7 @@ pub(super) fn render(value: &Yaml) -> String {
     match value {
         Yaml::Array(items) => format!("[{}]", items.iter().map(render).collect::<Vec<_>>().join(", ")),
         // The emitter does not quote some strings that need it, such as `0o17`. A JSON string is valid YAML.
-        Yaml::String(text) if text.contains(char::is_control) || Yaml::from_str(text) != *value => {
+        Yaml::String(text) if text.contains(is_hidden) || Yaml::from_str(text) != *value => {
             serde_json::Value::from(text.as_str()).to_string()
         }
         _ => {

@@ -1,12 +1,12 @@
-//! Reads the converter's input: a YAML file, a ConfigMap that contains one, or command-line arguments.
+//! Reads the converter's input: a YAML file, Kubernetes manifests that contain one, or command-line arguments.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ::config::{Value, ValueKind};
 
 use super::values::{items, plain};
 use super::{SECTIONS, arguments};
-use crate::config::text::{TopLevel, parse_verbatim};
+use crate::config::text::{TopLevel, only_document, parse_documents};
 
 /// The content of the input.
 pub(super) enum Input {
@@ -41,11 +41,11 @@ const USE_URL: &str = "or pass the URL of a running process's /config page";
 /// the text is parsed.
 const MASKS: [(char, char); 3] = [('{', '\u{f0000}'), ('}', '\u{f0001}'), (',', '\u{f0002}')];
 
-/// Detects the form of the input and parses it.
+/// Detects the form of the input and parses it. Appends any assumptions to `notes`.
 ///
 /// # Errors
 /// Returns the reason if the text is malformed, or is not a configuration of one of the programs.
-pub(super) fn read(text: &str) -> Result<Input, String> {
+pub(super) fn read(text: &str, notes: &mut Vec<String>) -> Result<Input, String> {
     // Tempo starts its status pages with the request line.
     let text = text.strip_prefix("GET /status/config\n").unwrap_or(text);
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
@@ -53,12 +53,12 @@ pub(super) fn read(text: &str) -> Result<Input, String> {
     if arguments::is_flag(first.trim_start_matches(['"', '\''])) {
         return Ok(Input::Arguments(arguments::commands(text)?.concat()));
     }
-    let table = if first.starts_with("- ") || first.starts_with('[') {
+    let documents = if first.starts_with("- ") || first.starts_with('[') {
         let list: Vec<&str> = text.lines().filter(|line| *line != "---").collect();
         parse(&format!("args:\n {}", list.join("\n ")))?
     } else {
         match parse(text) {
-            Ok(table) => table,
+            Ok(documents) => documents,
             Err(reason) if first.contains(": ") || first.ends_with(':') => return Err(reason),
             Err(reason) => {
                 let arguments = arguments::in_script(text).unwrap_or_default();
@@ -66,12 +66,13 @@ pub(super) fn read(text: &str) -> Result<Input, String> {
             }
         }
     };
+    let is_manifest = documents.iter().any(|document| document.contains_key("apiVersion"));
+    let table = if is_manifest { unwrap_manifests(&documents, notes)? } else { only_document(documents)? };
     if let Some(list) = table.get("args").filter(|_| table.len() == 1) {
         let arguments = items(&unmask(list)).filter(|items| items.iter().any(|item| arguments::is_flag(item)));
         let arguments = arguments.ok_or("the list does not consist of command-line arguments")?;
         return Ok(Input::Arguments(arguments.into_iter().skip_while(|word| !arguments::is_flag(word)).collect()));
     }
-    let table = if table.contains_key("apiVersion") { unwrap_manifest(&table)? } else { table };
     if is_helm_values(&table) {
         return Err(format!(
             "this is a Helm values file, which lacks the settings that the chart adds; convert the ConfigMap that \
@@ -89,7 +90,7 @@ pub(super) fn read(text: &str) -> Result<Input, String> {
 }
 
 /// Parses YAML that may contain unexpanded variables. The result's values must be passed to [`unmask`].
-fn parse(text: &str) -> Result<TopLevel, String> {
+fn parse(text: &str) -> Result<Vec<TopLevel>, String> {
     let mut masked = String::with_capacity(text.len());
     let (mut previous, mut inside) = (' ', false);
     for c in text.chars() {
@@ -98,7 +99,7 @@ fn parse(text: &str) -> Result<TopLevel, String> {
         inside &= c != '}';
         previous = c;
     }
-    parse_verbatim(&masked)
+    parse_documents(&masked)
 }
 
 fn unmask(value: &Value) -> Value {
@@ -121,32 +122,55 @@ fn is_helm_values(table: &TopLevel) -> bool {
     })
 }
 
-/// Returns the only configuration file in a ConfigMap.
-fn unwrap_manifest(manifest: &TopLevel) -> Result<TopLevel, String> {
-    let is_config_map = manifest.get("kind").and_then(plain).is_some_and(|kind| kind == "ConfigMap");
-    let Some(ValueKind::Table(data)) = manifest.get("data").filter(|_| is_config_map).map(|data| &data.kind) else {
+/// Returns the only configuration file in the ConfigMaps among these Kubernetes objects.
+fn unwrap_manifests(objects: &[TopLevel], notes: &mut Vec<String>) -> Result<TopLevel, String> {
+    let files: BTreeSet<_> = objects.iter().flat_map(config_map_files).collect();
+    if files.is_empty() {
         return Err(format!(
-            "this Kubernetes manifest is not a ConfigMap with data; pass the ConfigMap or the container's args, {USE_URL}"
+            "this Kubernetes manifest is not a ConfigMap with data, and contains none; pass the ConfigMap or the \
+             container's args, {USE_URL}"
         ));
-    };
+    }
     let is_runtime_file = |table: &TopLevel| table.keys().all(|key| key == "overrides" || key == "multi_kv_config");
-    let mut files = BTreeMap::new();
-    for (name, value) in data {
-        match parse(&plain(value).unwrap_or_default()) {
-            Ok(table) if is_configuration(&table) && !is_runtime_file(&table) => {
-                drop(files.insert(name.as_str(), table));
+    let mut found = Vec::new();
+    for (name, text) in files {
+        match parse(&text) {
+            Ok(documents) => {
+                let tables = documents.into_iter().filter(|table| is_configuration(table) && !is_runtime_file(table));
+                found.extend(tables.map(|table| (name.clone(), table)));
             }
             Err(reason) if name.ends_with(".yaml") || name.ends_with(".yml") => {
-                return Err(format!("{name} in the ConfigMap: {reason}"));
+                return Err(format!("ConfigMap entry {name}: {reason}"));
             }
-            _ => {}
+            Err(_) => {}
         }
     }
-    if files.len() > 1 {
-        let names: Vec<&str> = files.into_keys().collect();
-        return Err(format!("the ConfigMap has several configurations ({}); pass one of them", names.join(", ")));
+    if found.len() > 1 {
+        let names: Vec<String> = found.into_iter().map(|(name, _)| name).collect();
+        return Err(format!("found several configurations ({}) in ConfigMaps; pass one of them", names.join(", ")));
     }
-    files.into_values().next().ok_or_else(|| format!("the ConfigMap has no configuration; pass another, {USE_URL}"))
+    let (name, table) =
+        found.pop().ok_or_else(|| format!("no ConfigMap has a configuration; pass another, {USE_URL}"))?;
+    if objects.len() > 1 || objects.iter().any(|object| object.contains_key("items")) {
+        notes.push(format!("Only the ConfigMap entry {name} is read. Pass the container's args after `--`."));
+    }
+    Ok(table)
+}
+
+/// Returns the name and text of each file in a ConfigMap, or in the ConfigMaps of a list that `kubectl get` printed.
+fn config_map_files(object: &TopLevel) -> Vec<(String, String)> {
+    if let Some(ValueKind::Array(items)) = object.get("items").map(|items| &items.kind) {
+        return items.iter().filter_map(as_table).flat_map(config_map_files).collect();
+    }
+    let is_config_map = object.get("kind").and_then(plain).is_some_and(|kind| kind == "ConfigMap");
+    let name = object.get("metadata").and_then(|metadata| plain(as_table(metadata)?.get("name")?));
+    let prefix = name.map(|name| format!("{name}/")).unwrap_or_default();
+    let data = object.get("data").filter(|_| is_config_map).and_then(as_table).into_iter().flatten();
+    data.map(|(file, text)| (format!("{prefix}{file}"), plain(text).unwrap_or_default())).collect()
+}
+
+fn as_table(value: &Value) -> Option<&TopLevel> {
+    if let ValueKind::Table(table) = &value.kind { Some(table) } else { None }
 }
 
 /// Collects all values under their full dotted keys.

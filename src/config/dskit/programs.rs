@@ -55,7 +55,7 @@ pub(super) struct Dialect {
     pub(super) extra: Extra,
     /// Returns the target that the program runs if `-target` is not set.
     pub(super) default_target: fn(&Settings) -> &'static str,
-    /// Adds the values that the program derives from other settings. Returns comments on settings that it ignores.
+    /// Adds the values that the program derives from other settings. Returns notes for the user to review.
     pub(super) derive: fn(&mut Settings) -> Vec<String>,
 }
 

@@ -371,7 +371,10 @@ impl Translator {
         let port = port.or(listened).unwrap_or_else(|| DEFAULT_GRPC_PORT.to_owned());
         let port = integer(&port).map_or(port, |number| number.to_string());
         let host = host.unwrap_or_default();
-        let host = if host.contains(':') && !is_variable(&host) { format!("[{host}]") } else { host };
+        // The loader removes the brackets if a variable turns out not to hold an IPv6 address.
+        let may_be_ipv6 =
+            if is_variable(&host) { host.starts_with("${") && host.ends_with('}') } else { host.contains(':') };
+        let host = if may_be_ipv6 && !host.starts_with('[') { format!("[{host}]") } else { host };
         self.draft.put("node.address", string(&format!("{host}:{port}")));
         if !host.is_empty() && self.draft.drop("node.instance_interface_names") {
             let text = "The interface names are left out, because the address is set explicitly.";

@@ -1,6 +1,7 @@
 //! Grafana Tempo. Version 2 has ingesters and compactors, which version 3 replaces with live stores and workers.
 
 use super::{Dialect, FAST_HEARTBEAT, FORGET, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, Ring, Settings, TOKENS};
+use crate::config::dskit::values::integer;
 
 pub(super) const TEMPO: Dialect = Dialect {
     name: "tempo",
@@ -85,14 +86,38 @@ fn has_shared_store(settings: &Settings) -> bool {
     settings.is_set("memberlist.join_members") || TEMPO.rings.iter().any(is_shared)
 }
 
+/// States which version is assumed, unless the target exists in only one.
+fn version_note(settings: &Settings) -> Option<String> {
+    let (assumed, other, section) = if is_version_3(settings) { (3, 2, "ingester") } else { (2, 3, "live_store") };
+    let removal = if assumed == 2 { ", and remove any ingester and compactor sections" } else { "" };
+    (settings.runs("live-store") == settings.runs("ingester")).then(|| {
+        format!(
+            "Tempo {assumed} is assumed from the input's sections. Tempo {other} has other rings: to convert for it, \
+             add a setting under {section}{removal}"
+        )
+    })
+}
+
+/// States the difference in quorums if the ingester ring has, or may have, two replicas.
+fn quorum_note(settings: &Settings) -> Option<String> {
+    let replicas = settings.text("ingester.lifecycler.ring.replication_factor")?;
+    (integer(&replicas) == Some(2) || replicas.contains("${")).then(|| {
+        "With a replication factor of 2, Tempo needs one success, but the node's quorum is both replicas. Its lookups \
+         of a key fail while either owner is unhealthy"
+            .to_owned()
+    })
+}
+
 /// Applies the settings that Tempo forces when it runs a target with several components, such as `all`.
 fn derive(settings: &mut Settings) -> Vec<String> {
     let version_3 = is_version_3(settings);
     if settings.runs(SCALABLE) && !version_3 && !settings.is_set("compactor.ring.kvstore.store") {
         settings.values.insert("compactor.ring.kvstore.store".to_owned(), "memberlist".into());
     }
+    let mut notes = Vec::from_iter(version_note(settings));
     if !settings.runs("all") {
-        return Vec::new();
+        notes.extend(quorum_note(settings));
+        return notes;
     }
     let imposed: &[(&str, &str)] = if version_3 {
         &[("live_store.ring.kvstore.store", "inmemory"), ("live_store.partition_ring.kvstore.store", "inmemory")]
@@ -104,5 +129,8 @@ fn derive(settings: &mut Settings) -> Vec<String> {
         ]
     };
     settings.values.extend(imposed.iter().map(|&(key, value)| (key.to_owned(), value.into())));
-    vec!["With the target all, Tempo keeps its rings in memory, so the node cannot share them with Tempo".to_owned()]
+    notes.push(
+        "With the target all, Tempo keeps its rings in memory, so the node cannot share them with Tempo".to_owned(),
+    );
+    notes
 }
