@@ -19,7 +19,7 @@ mod systemd {
         pub(crate) async fn leaving(&self) {}
     }
 }
-pub(crate) mod wait_for_port;
+mod wait_for_port;
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -65,7 +65,7 @@ pub(crate) struct Agent {
     /// Keep new ring instances JOINING until this TCP port accepts connections, but no longer than the ring's
     /// `hand_over_timeout`. Use it when the agent is a sidecar, with the port of your server.
     #[arg(long, env = "ANNULUS_WAIT_FOR_PORT", hide_env_values = true, value_name = "HOST:PORT")]
-    #[arg(value_parser = wait_for_port::address)]
+    #[arg(value_parser = crate::address::host_port)]
     wait_for_port: Option<String>,
 }
 

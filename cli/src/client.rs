@@ -210,8 +210,7 @@ impl NodeArgs {
     }
 
     fn client_for(&self, node: &str) -> anyhow::Result<Client> {
-        let url = node.trim_end_matches('/');
-        let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+        let url = crate::address::url(node).map_err(anyhow::Error::msg).context("--node")?;
         let endpoint = Endpoint::new("--node", &url, self.ca_cert.as_deref())?;
         let token = match &self.token_file {
             None => None,

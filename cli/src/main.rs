@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `agent.rs`, `agent/` | `annulus agent`: runs one node until it receives a signal |
 //! | `commands/` | the other subcommands, by name: `annulus migrate plan` is in `commands/migrate/plan.rs` |
+//! | `arguments.rs`, `address.rs` | parse the command line and the addresses in it |
 //! | `client.rs`, `client/` | the HTTP client |
 //! | `input.rs` | reads files and standard input |
 //! | `output.rs`, `output/` | print text, tables, JSON and the log, and escape names that come from the network |
@@ -13,7 +14,9 @@
 //! Exit codes: 0 for success, 1 for a refusal or failure (with the reason on standard error), 2 for a usage error.
 //! `inspect` exits with 3 if its verdict is unknown.
 
+mod address;
 mod agent;
+mod arguments;
 mod client;
 mod commands;
 #[cfg(test)]
@@ -120,7 +123,7 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli: Cli = arguments::parse();
     let code = match run(cli) {
         Ok(code) => code,
         // The reader, such as `head`, closed the pipe. That is not a failure.

@@ -68,12 +68,3 @@ impl PortWaiter {
         }
     }
 }
-
-/// Validates a `HOST:PORT` argument.
-pub(crate) fn address(text: &str) -> Result<String, String> {
-    let is_port = |port: &str| port.parse::<u16>().is_ok_and(|port| port > 0);
-    match text.rsplit_once(':') {
-        Some((host, port)) if !host.is_empty() && is_port(port) => Ok(text.to_owned()),
-        _ => Err("must be HOST:PORT, such as 127.0.0.1:9095".to_owned()),
-    }
-}

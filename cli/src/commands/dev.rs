@@ -35,6 +35,7 @@ use self::cluster::Cluster;
 use self::control::{Action, Target};
 use self::old_store::{OldStore, Server};
 use self::overview::Overview;
+use crate::address;
 use crate::agent::log_filter;
 use crate::output::Format;
 use crate::output::log::{Log, print_stderr};
@@ -56,12 +57,12 @@ pub(crate) struct Dev {
 
     /// Like --migration, but start from this Consul server (no TLS, no ACL token). The cluster uses a unique key
     /// prefix and deletes it on exit.
-    #[arg(long, value_name = "HOST:PORT", value_parser = old_store::address, conflicts_with = "etcd")]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address::host_port, conflicts_with = "etcd")]
     consul: Option<String>,
 
     /// Like --migration, but start from this etcd server (no TLS, no login). The cluster uses a unique key prefix and
     /// deletes it on exit.
-    #[arg(long, value_name = "HOST:PORT", value_parser = old_store::address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = address::host_port)]
     etcd: Option<String>,
 
     /// Filter for the nodes' log on standard error: a level, or directives such as `annulus::actors=debug,info`.

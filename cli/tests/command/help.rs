@@ -53,7 +53,7 @@ fn every_leaf_subcommand_has_an_example_that_parses() {
     for (command, help) in helps("") {
         let examples = examples(&help);
         let name: Vec<_> = command.split_whitespace().map(str::to_owned).collect();
-        if !help.contains("\nCommands:") && !examples.iter().any(|example| example.starts_with(&name)) {
+        if !help.to_lowercase().contains("commands:\n") && !examples.iter().any(|example| example.starts_with(&name)) {
             without_example.push(command);
         }
         for example in examples {
@@ -63,6 +63,16 @@ fn every_leaf_subcommand_has_an_example_that_parses() {
         }
     }
     assert!(without_example.is_empty(), "no example: {without_example:?}");
+}
+
+#[test]
+fn every_command_is_in_a_group_and_can_be_completed() {
+    let print = |arguments| String::from_utf8(annulus(arguments).output().unwrap().stdout).unwrap();
+    let help = print("-h");
+    let other = help.split_once("Other commands:\n").unwrap().1.lines().take_while(|line| !line.is_empty());
+    assert_eq!(other.filter_map(|line| line.split_whitespace().next()).collect::<Vec<_>>(), ["completions", "version"]);
+    assert!(help.contains("Migration commands:\n  migrate ") && !help.contains("\nCommands:"), "{help}");
+    assert!(print("completions fish").contains("-a \"migrate\""));
 }
 
 #[test]
@@ -96,6 +106,7 @@ The exit code is 0 for success, 1 for a refusal or failure (with the reason on s
 With `--output json`, a command prints one JSON object and nothing else; commands that watch print one object per line.
 Text output escapes names that come from the network.
 
+An address is a URL or `HOST:PORT`, with an IPv6 host in brackets.
 Every command accepts the global options, which are listed once, under [`annulus`](#annulus).
 "
     .to_owned();

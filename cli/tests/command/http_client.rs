@@ -38,6 +38,59 @@ fn proxy_variables_redirects_and_url_credentials_are_ignored() {
     assert_eq!(other.accept().unwrap_err().kind(), ErrorKind::WouldBlock);
 }
 
+#[test]
+fn commands_accept_a_host_and_port_with_or_without_a_scheme() {
+    for (command, address, path) in [
+        ("members --node", " localhost:PORT\r", "/api/v1/members"),
+        ("members --node", "HTTP://127.1:PORT/", "/api/v1/members"),
+        ("config convert --from tempo", "localhost:PORT", "/status/config"),
+        ("config convert --from loki", "127.0.0.1:PORT/loki/config?mode=diff", "/loki/config"),
+    ] {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = address.replace("PORT", &listener.local_addr().unwrap().port().to_string());
+        let server = respond_once(listener, "410 Gone", "");
+        assert_fails(annulus_command().args(command.split(' ')).arg(address), "410 Gone");
+        assert!(server.join().unwrap()[0].to_lowercase().starts_with(&format!("get {path} ")), "{command}");
+    }
+}
+
+/// Each command also has an argument that ends it before any request, so a missed slip is not contacted.
+#[test]
+fn every_command_explains_a_mistyped_address() {
+    let commands = [
+        "members --token-file /nonexistent --node @",
+        "dev --etcd @ --help",
+        "dev kill node-1 --control @ --help",
+        "agent --wait-for-port @ --help",
+    ];
+    for (address, cause) in [
+        ("3100", "such as 127.0.0.1:3100"),
+        ("http://:3100/", "only a port"),
+        ("1m30s", "is a duration"),
+        ("http//localhost:3100", "scheme is mistyped"),
+        ("https:/localhost", "scheme is mistyped"),
+        ("http://http://localhost", "two schemes"),
+        ("localhost 3100", "contains a space"),
+        ("localhost:80800", "1 to 65535"),
+    ] {
+        for command in commands {
+            let output = annulus_command().args(command.split(' ').map(|word| word.replace('@', address))).output();
+            let output = output.unwrap();
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && stderr.contains(cause), "{command} with {address}: {stderr}");
+        }
+    }
+    assert_fails(members("::1:3100").args(["--token-file", "/nonexistent"]), "needs brackets");
+}
+
+#[test]
+fn a_duration_after_watch_is_its_interval() {
+    let run = |arguments: &str| annulus_command().args(arguments.split(' ')).output().unwrap();
+    assert!(run("members --watch 500ms --help").status.success());
+    let output = run("inspect --against /nonexistent --watch 1m");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("required arguments"), "{output:?}");
+}
+
 #[cfg(target_os = "linux")]
 #[test]
 fn system_certificates_are_needed_only_for_https_and_tls_errors_are_explained() {

@@ -1026,7 +1026,8 @@ fn a_second_signal_ends_an_agent_at_once() {
 pub(crate) fn helps(command: &str) -> Vec<(String, String)> {
     let arguments: Vec<_> = command.split_whitespace().chain(["--help"]).collect();
     let help = stdout(&run(&arguments));
-    let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+    let is_list = |part: &&str| part.lines().next().is_some_and(|line| line.to_lowercase().ends_with("commands:"));
+    let listed = help.split("\n\n").filter(is_list).flat_map(str::lines);
     // Names are indented by two spaces. Continuation lines are indented further.
     let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next()).filter(|name| !name.is_empty());
     let below: Vec<_> = names.filter(|name| *name != "help").map(|name| format!("{command} {name}")).collect();

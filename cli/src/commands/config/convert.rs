@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use annulus::config::dskit::{Converter, Program};
 use annulus_core::escape::hide_password;
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use reqwest::Method;
 use serde_json::json;
 
+use crate::address;
 use crate::client::connection::{Endpoint, RequestError, read_body};
 use crate::output::{Format, escape};
 
@@ -67,13 +68,18 @@ impl ConvertArgs {
         let converter = if self.expand_env { converter.expand_env() } else { converter }.flags(self.flags);
         let converter = if self.observer { converter.observer() } else { converter };
         let page = if self.from == Source::Grafana(Program::Tempo) { "/status/config" } else { "/config" };
-        let url = self.file.as_deref().and_then(Path::to_str).filter(|name| name.contains("://"));
-        let converter = match (url, &self.file) {
+        let url = self.file.as_deref().filter(|file| !file.exists()).and_then(Path::to_str);
+        let url =
+            url.filter(|name| address::is_likely(name)).map(address::url).transpose().map_err(anyhow::Error::msg)?;
+        let converter = match (&url, &self.file) {
             (Some(url), _) => {
                 let shown = hide_password(url.split('?').next().unwrap_or(url)).to_string();
                 let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
                 let body = runtime.block_on(download(url, page, ca_cert));
                 converter.response(&shown, body.with_context(|| format!("cannot read {}", escape(&shown)))?)
+            }
+            (None, Some(file)) if file.try_exists().is_ok_and(|exists| !exists) => {
+                bail!("{}: there is no such file; pass a file, or a URL such as http://HOST:PORT{page}", file.display())
             }
             (None, Some(file)) => converter.file(file)?,
             (None, None) => converter,

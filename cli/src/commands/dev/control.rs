@@ -4,7 +4,6 @@
 //! is done. The port is separate from the nodes' HTTP ports because it must work while any node is down. Like those
 //! ports, it accepts requests from every local user.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,8 +37,9 @@ pub(super) struct Target {
     name: String,
 
     /// Control address of the cluster. `annulus dev` prints an `export` line that sets it.
-    #[arg(long, env = "ANNULUS_DEV", hide_env_values = true, value_name = "IP:PORT")]
-    control: Option<SocketAddr>,
+    #[arg(long, env = "ANNULUS_DEV", hide_env_values = true, value_name = "HOST:PORT")]
+    #[arg(value_parser = crate::address::host_port)]
+    control: Option<String>,
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -70,7 +70,7 @@ impl Request {
 impl Target {
     /// Sends a request to the cluster and prints the result.
     pub(super) async fn request(&self, action: Action, output: Format) -> anyhow::Result<()> {
-        let address = self.control.context(
+        let address = self.control.as_deref().context(
             "ANNULUS_DEV is not set; run `annulus dev` in another terminal and paste the `export` line it prints",
         )?;
         let connected = timeout(REQUEST_TIMEOUT, TcpStream::connect(address)).await;

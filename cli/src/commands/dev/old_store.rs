@@ -9,7 +9,6 @@ use annulus::stores::etcd::{EtcdOptions, EtcdStore};
 use annulus::stores::memory::Memory;
 use anyhow::{Context, bail};
 
-use crate::agent::wait_for_port;
 use crate::output::escape;
 
 /// Timeout of each request that checks or cleans the server.
@@ -32,15 +31,6 @@ pub(super) struct Server {
     pub(super) address: String,
     pub(super) prefix: String,
     client: SharedStore,
-}
-
-/// Parses the argument of `--consul` or `--etcd`: `HOST:PORT`, optionally with `http://`.
-pub(super) fn address(text: &str) -> Result<String, String> {
-    let address = text.strip_prefix("http://").unwrap_or(text).trim_end_matches('/');
-    match wait_for_port::address(address) {
-        Ok(address) if !address.contains(['/', ',', ' ']) => Ok(address),
-        _ => Err("expected one HOST:PORT without TLS, such as 127.0.0.1:8500".to_owned()),
-    }
 }
 
 impl OldStore {

@@ -60,6 +60,7 @@ struct Sample {
 impl QueryArgs {
     pub(crate) fn query(self) -> anyhow::Result<Option<Query>> {
         let Some((expression, url)) = self.check_query.zip(self.prometheus) else { return Ok(None) };
+        let url = crate::address::url(&url).map_err(|reason| anyhow::anyhow!("--prometheus: {reason}"))?;
         Ok(Some(Query {
             server: Endpoint::new("--prometheus", &url, None)?,
             target: format!("/api/v1/query?query={}", utf8_percent_encode(&expression, NON_ALPHANUMERIC)),

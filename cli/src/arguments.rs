@@ -1,0 +1,58 @@
+//! Adds two things that clap lacks: groups of commands in the help, and `--watch 5s` without an equals sign.
+
+use std::ffi::OsString;
+use std::fmt::Write as _;
+
+use annulus::config::parse_duration;
+use clap::{Command, Parser};
+
+/// The headings of the help, each with its commands. The remaining commands follow under [`OTHER`].
+const GROUPS: [(&str, &[&str]); 5] = [
+    ("Setup", &["dev", "agent", "config", "deploy"]),
+    ("Health", &["status", "members", "problems", "explain", "wait", "decode", "debug"]),
+    ("Data", &["ring", "partitions", "shards", "kv"]),
+    ("Migration", &["migrate", "inspect", "label"]),
+    ("Encryption", &["keygen", "keys"]),
+];
+const OTHER: &str = "Other";
+
+/// Parses the command line. Exits after printing the help or a usage error.
+pub(crate) fn parse<T: Parser>() -> T {
+    let matches = with_groups(T::command()).get_matches_from(join_intervals(std::env::args_os()));
+    T::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+}
+
+/// Replaces clap's list of commands with one list for each group.
+fn with_groups(root: Command) -> Command {
+    let group_of = |name: &str| GROUPS.iter().find(|(_, names)| names.contains(&name)).map_or(OTHER, |group| group.0);
+    let (mut lists, style) = (String::new(), *root.get_styles().get_header());
+    for group in GROUPS.iter().map(|group| group.0).chain([OTHER]) {
+        let commands = root.get_subcommands().filter(|command| group_of(command.get_name()) == group).cloned();
+        let list = Command::new(group).subcommands(commands).disable_help_subcommand(true);
+        let list = list.help_template("{subcommands}").render_help();
+        let _ = writeln!(lists, "{style}{group} commands:{style:#}\n{}", list.ansi());
+    }
+    root.mut_subcommands(|command| command.hide(true))
+        .override_usage("annulus [OPTIONS] <COMMAND>")
+        .before_help(lists.trim_end().to_owned())
+        .help_template("{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}{all-args}{after-help}")
+}
+
+/// Rewrites `--watch 5s` as `--watch=5s`. The value is optional, so clap would take it for an address or a name.
+fn join_intervals(arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let (mut arguments, mut joined) = (arguments.peekable(), Vec::new());
+    while let Some(mut argument) = arguments.next_if(|argument| argument != "--") {
+        if let Some(value) = arguments.next_if(|next| argument == "--watch" && next.to_str().is_some_and(is_interval)) {
+            argument.push("=");
+            argument.push(value);
+        }
+        joined.push(argument);
+    }
+    joined.extend(arguments);
+    joined
+}
+
+/// Returns `true` for a duration such as `5s`. Days do not count, because `1234d` may be a container's host name.
+pub(crate) fn is_interval(text: &str) -> bool {
+    !text.ends_with(|last: char| last == 'd' || last.is_ascii_digit()) && parse_duration(text).is_ok()
+}
