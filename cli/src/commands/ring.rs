@@ -179,8 +179,11 @@ fn all(rings: &[RingStatus], view: &View) -> anyhow::Result<String> {
 
 fn instances(ring: &RingStatus, view: &View) -> anyhow::Result<String> {
     let table = table(&ring.instances).arranged(view)?.into_text();
+    let has_zones = ring.instances.iter().any(|instance| !instance.zone.is_empty());
+    let legend =
+        if has_zones { "OWNERSHIP is the share of the keys within a zone; each zone adds up to 100 %.\n" } else { "" };
     Ok(format!(
-        "{table}\n{}, digest {}\n",
+        "{table}\n{legend}{}, digest {}\n",
         annulus_core::plural::count(ring.instances.len(), "instance"),
         cell(&ring.digest)
     ))

@@ -49,6 +49,7 @@ fn refusing_address() -> (TcpSocket, SocketAddr) {
 fn a_killed_node_is_detected_and_restarts_with_its_tokens_and_addresses() {
     let (cluster, overview) = DevCluster::start("");
     assert_eq!(column(&cluster.json("ring ingester")["instances"], "zone"), ["zone-a", "zone-b", "zone-c"]);
+    assert!(String::from_utf8_lossy(&cluster.run("ring").stdout).contains("share of the keys within a zone"));
     let before = cluster.wait_for_health("node-3", true);
     assert_eq!(before["token_list"].as_array().unwrap().len(), 128);
     let member = || find(&cluster.json("members")["members"], "name", "node-3");
@@ -63,7 +64,8 @@ fn a_killed_node_is_detected_and_restarts_with_its_tokens_and_addresses() {
     assert_fails(&cluster.run("dev kill node-3"), 1, "node-3 is not running");
     assert_fails(&cluster.run("dev restart node-4"), 1, "the nodes are node-1, node-2, node-3");
 
-    cluster.json("dev restart node-3");
+    let by_name = overview["control"].as_str().unwrap().replace("127.0.0.1", "localhost");
+    cluster.json(&format!("dev restart node-3 --control {by_name}"));
     cluster.json(&ask_node_3);
     let after = cluster.wait_for_health("node-3", true);
     assert_eq!((&after["token_list"], &after["address"]), (&before["token_list"], &before["address"]));
