@@ -96,9 +96,9 @@
 //!
 //! # Platforms
 //!
-//! Annulus needs Rust 1.89 or later. It is tested on Linux on x86-64. Other platforms, including macOS and Windows, are
-//! untested. The `process_…` metrics exist only on Linux. Connecting to Consul through a Unix socket and checking the
-//! permissions of token files work only on Unix.
+//! Annulus needs Rust 1.89 or later. It is tested on Linux on x86-64. For macOS and Windows, the default features pass
+//! `cargo check`, but nothing has been run. The `process_…` metrics exist only on Linux. Connecting to Consul through a
+//! Unix socket and checking the permissions of token files work only on Unix.
 //!
 //! # Crates
 //!

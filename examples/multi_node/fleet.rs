@@ -257,7 +257,7 @@ impl Fleet {
              rings:\n  - name: {RING}\n    key: ring\n    replication_factor: 3\n    zone_awareness_enabled: true\n\
              \x20   num_tokens: 128\n    heartbeat_period: {beat}\n    heartbeat_timeout: {beat_timeout}\n\
              \x20   min_ready_duration: 0s\n    unregister_on_shutdown: false\n    auto_forget_unhealthy_periods: 1\n\
-             runtime_config: {{ file: [\"{runtime}\"], period: {reload} }}\n\
+             runtime_config: {{ file: [{runtime}], period: {reload} }}\n\
              migration: {{ enabled: {guided}, steady_for: 2s, teardown: {teardown} }}\n\
              http: {{ listen: \"127.0.0.1:{http}\", drills_enabled: true }}\n",
             id = slot.id,
@@ -269,7 +269,8 @@ impl Fleet {
             root = self.root,
             beat = millis(t.heartbeat_period),
             beat_timeout = millis(t.heartbeat_timeout),
-            runtime = slot.runtime_file.display(),
+            // A JSON string is valid YAML, and escapes the backslashes of a Windows path.
+            runtime = serde_json::Value::from(slot.runtime_file.to_string_lossy()),
             reload = millis(t.reload),
             guided = self.guided && wiring == Wiring::Both,
             teardown = wiring == Wiring::Gossip { teardown: true },

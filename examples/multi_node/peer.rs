@@ -303,6 +303,7 @@ impl Agent {
 /// Returns the path of the `annulus` binary: `ANNULUS_BIN` if set, or else the one in this example's target directory.
 /// Builds it first if it is missing or older than the example.
 pub async fn agent_binary() -> anyhow::Result<PathBuf> {
+    anyhow::ensure!(cfg!(unix), "--processes stops agents with SIGTERM, so it needs Unix");
     if let Some(named) = std::env::var_os("ANNULUS_BIN") {
         return Ok(named.into());
     }

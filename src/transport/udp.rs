@@ -141,6 +141,9 @@ impl UdpSockets {
                         taken += 1;
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                    // Windows reports here that an earlier packet reached a closed port. Backing off would let one
+                    // dead peer delay the packets of all others.
+                    Err(error) if error.kind() == io::ErrorKind::ConnectionReset => break,
                     Err(error) => {
                         add(&counters.packet_errors, 1);
                         failed = Err(error);
