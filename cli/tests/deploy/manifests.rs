@@ -84,7 +84,7 @@ fn shown_in_head(component: &str) -> String {
 }
 
 /// Loads a pod's configuration as the program in that pod would.
-fn load(pod: Pod) -> Config {
+pub(crate) fn load(pod: Pod) -> Config {
     let folder = tempfile::tempdir().unwrap();
     let pod = pod.below(folder.path());
     pod.write();
@@ -117,14 +117,14 @@ fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
     let Some(kit) = kit() else { return };
     assert!(kit.len() > 15, "{:?}", kit.keys());
     let components = kustomizations("Component");
-    let with_server: Vec<_> = components.iter().map(|one| render_text(&shown_in_head(one)).unwrap()).collect();
-    assert_eq!(components, ["embedded", "sidecar"]);
-    for pod in with_server.iter().flat_map(|rendered| rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS))) {
+    let with_component: Vec<_> = components.iter().map(|one| render_text(&shown_in_head(one)).unwrap()).collect();
+    assert_eq!(components, ["embedded", "namespace-label", "pinned-zones", "sidecar"]);
+    for pod in with_component.iter().flat_map(|rendered| rendered.pods("10.0.0.5", &BTreeMap::from(SECRETS))) {
         // The header comment of the `embedded` component tells servers to read these files, so they must exist.
         let files = ["/etc/annulus/annulus.yaml", "/etc/annulus/store.yaml"];
         assert!(files.iter().all(|file| pod.files.contains_key(*file)), "{}: {:?}", pod.name, pod.files.keys());
     }
-    for rendered in kit.values().chain(&with_server) {
+    for rendered in kit.values().chain(&with_component) {
         let (folder, templates) = (&rendered.folder, templates(rendered));
         let zones: BTreeSet<_> =
             templates.iter().map(|pod| pod["metadata"]["labels"]["annulus/zone"].as_str().unwrap()).collect();
@@ -133,6 +133,10 @@ fn selectors_services_and_ports_are_consistent_in_every_kustomization() {
         for set in rendered.of_kind("StatefulSet") {
             let own = |pod: &&&Value| takes(&set["spec"]["selector"], &pod["metadata"]["labels"]);
             assert_eq!(templates.iter().filter(own).count(), 1, "{folder}: {}", set["metadata"]["name"]);
+            // rollout-operator finds StatefulSets by their group, and pods by their name label.
+            assert_eq!(set["metadata"]["labels"]["rollout-group"], "annulus", "{folder}");
+            assert_eq!(set["spec"]["template"]["metadata"]["labels"]["name"], set["metadata"]["name"], "{folder}");
+            assert!(set["spec"]["replicas"].is_null(), "{folder} would conflict with kubectl scale");
             let service = rendered.of_kind("Service").find(|one| one["metadata"]["name"] == set["spec"]["serviceName"]);
             let service =
                 &service.unwrap_or_else(|| panic!("{folder}: {} has no service", set["metadata"]["name"]))["spec"];
@@ -381,6 +385,22 @@ fn label_rollout_manifests_match_the_guide() {
         }
     }
     assert_differ(kit, "label/3-verify", "base", &[], false);
+}
+
+#[test]
+fn a_new_fleet_gets_its_label_from_its_namespace_and_can_change_it() {
+    let Some(kit) = kit() else { return };
+    let label =
+        |one: &Rendered| load(one.pods("10.0.0.5", &BTreeMap::from(SECRETS)).remove(0)).memberlist.cluster_label;
+    assert_eq!(["new", "new-local"].map(|folder| label(&kit[folder])), ["annulus.default"; 2]);
+    assert_eq!(label(&kit["base"]), "prod.example");
+
+    let readme = fs::read_to_string(root().join("deploy/README.md")).unwrap();
+    let shown = readme.split("```").filter_map(|text| text.strip_prefix("yaml")).find(|text| text.contains("relabel/"));
+    let last_round = render_text(&shown.unwrap().replace("1-accept", "3-verify")).unwrap();
+    assert_eq!(label(&last_round), "prod.new");
+    let selector = |one: &Rendered| one.of_kind("StatefulSet").next().unwrap()["spec"]["selector"].clone();
+    assert_eq!(selector(&last_round), selector(&kit["new"]));
 }
 
 #[test]

@@ -17,19 +17,21 @@ case "$*" in
     "get statefulset.apps/"*metadata.generation*) echo 3 ;;
     "get statefulset.apps/"*updateRevision*) echo new ;;
     "get statefulset.apps/"*spec.replicas*) echo 1 ;;
+    "get statefulset.apps/"*metadata.namespace*) echo here ;;
     "wait statefulset.apps/"*observedGeneration*=3) ;;
-    "get pod/"*controller-revision-hash*) cut -d ' ' -f 1 "$pod" ;;
+    "get pod/"*controller-revision-hash* | "get pod/"*metadata.uid*) cut -d ' ' -f 1 "$pod" ;;
     "get pod/"*Ready*) cut -d ' ' -f 2 "$pod" ;;
     "wait pod/"*--for=create*) [ -e "$pod" ] ;;
-    "wait pod/"*--for=condition=Ready*) sed -i 's/new False/new True/' "$pod" && grep -q True "$pod" ;;
     "wait pods -l "*--for=condition=Ready*) sed -i 's/new False/new True/' ./* && [ -z "$(grep -L True ./*)" ] ;;
-    "delete pod/"*) echo "$pod of $(grep -l True ./* | wc -l) that serve" >> "$LOG"; echo "new False" > "$pod" ;;
+    "create --raw /api/v1/namespaces/here/pods/"*"/eviction -f -")
+        pod=$(basename "${3%/eviction}")
+        echo "$pod of $(grep -l True ./* | wc -l) that serve" >> "$LOG"; echo "new False" > "$pod" ;;
     "get pods -l "*) ;;
     *) echo "what is kubectl $*?" >&2; exit 9 ;;
 esac
 "#;
 
-/// Rolls pods with these states in zones a, b and c. Returns whether it succeeded, and the log of deletions.
+/// Rolls pods with these states in zones a, b and c. Returns whether it succeeded, and the log of evictions.
 fn roll(pods: [&str; 3], namespace: &str) -> (bool, String) {
     let folder = tempfile::tempdir().unwrap();
     let (program, all, log) = (folder.path().join("kubectl"), folder.path().join("pods"), folder.path().join("log"));
@@ -58,9 +60,11 @@ fn ready_pod_is_restarted_only_while_all_others_are_ready() {
     // Pod c is not ready on the old revision, so it restarts before the healthy pods.
     let first = "annulus-zone-c-0 of 2 that serve\nannulus-zone-a-0 of 3 that serve\n";
     assert_eq!(roll(["old True", "new True", "old False"], "ring"), (true, first.to_owned()));
+    // Broken pods restart together, without waiting for each other.
+    assert_eq!(roll(["old False"; 3], ""), (true, all.replace("of 3", "of 0")));
     // A new pod from an interrupted run is still starting.
     let rest = "annulus-zone-a-0 of 3 that serve\n";
     assert_eq!(roll(["old True", "new False", "new True"], ""), (true, rest.to_owned()));
-    // If a pod never becomes ready, no other pod is deleted.
+    // If a pod never becomes ready, no other pod is evicted.
     assert_eq!(roll(["old True", "new Unknown", "new True"], ""), (false, String::new()));
 }

@@ -1,4 +1,4 @@
-# A ring in gossip, with one node in each of three zones. Runs as is; ../sidecar or ../embedded adds your server.
+# A ring in gossip, with one node in each of three zones. Start a new fleet from ../new, which builds on this.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

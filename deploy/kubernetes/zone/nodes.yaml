@@ -2,13 +2,16 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: annulus
+  labels:
+    # Grafana's rollout-operator restarts the StatefulSets of a group one at a time.
+    rollout-group: annulus
 spec:
   serviceName: annulus-gossip
-  replicas: 1
+  # `replicas` defaults to 1. Setting it here would make the next apply conflict with `kubectl scale`.
   # Start all pods together. With ordered startup, the first pod would wait minutes for a peer before becoming ready.
   podManagementPolicy: Parallel
   # A rolling update would restart one pod in every zone at once, taking down all replicas of some keys. With OnDelete,
-  # a change applies only when a pod is deleted, and `deploy/kubernetes/roll` deletes them one at a time.
+  # a change applies only when a pod is deleted, and `deploy/kubernetes/roll` evicts them one at a time.
   updateStrategy:
     type: OnDelete
   selector:
@@ -18,6 +21,7 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: annulus
+        rollout-group: annulus
       annotations:
         kubectl.kubernetes.io/default-container: annulus
         # For Prometheus setups that discover targets by annotation, without the operator.
@@ -52,7 +56,7 @@ spec:
               mismatchLabelKeys: [annulus/zone]
         podAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
-            # Keeps a ring zone's pods in one availability zone. Otherwise none might be left for another ring zone.
+            # Keeps a ring zone's pods in one availability zone while it has room. ../pinned-zones makes this strict.
             - weight: 100
               podAffinityTerm:
                 topologyKey: topology.kubernetes.io/zone

@@ -99,7 +99,7 @@ impl Rendered {
         let sets = self.of_kind("StatefulSet");
         sets.flat_map(|set| {
             let name = set["metadata"]["name"].as_str().unwrap();
-            let count = set["spec"]["replicas"].as_u64().unwrap();
+            let count = set["spec"]["replicas"].as_u64().unwrap_or(1);
             let template = &set["spec"]["template"];
             (0..count)
                 .map(move |number| Pod::of(&format!("{name}-{number}"), template, address, &self.objects, secrets))
@@ -129,6 +129,9 @@ impl Pod {
             let value = match from["fieldRef"]["fieldPath"].as_str() {
                 Some("status.podIP") => Some(address.to_owned()),
                 Some("metadata.name") => Some(name.to_owned()),
+                Some("metadata.namespace") => {
+                    Some(pod["metadata"]["namespace"].as_str().unwrap_or("default").to_owned())
+                }
                 Some(path) => {
                     let label = path.strip_prefix("metadata.labels['").and_then(|path| path.strip_suffix("']"));
                     let label = &pod["metadata"]["labels"][label.unwrap_or_else(|| panic!("{path}"))];

@@ -6,3 +6,8 @@ labels:
   # The node's zone in the ring is read from this label.
   - pairs: { annulus/zone: zone-c }
     includeSelectors: true
+patches:
+  # For rollout-operator. An entry in `labels` would also change the volume claims, which are immutable.
+  - target: { kind: StatefulSet }
+    patch: |-
+      - { op: add, path: /spec/template/metadata/labels/name, value: annulus-zone-c }
