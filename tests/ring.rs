@@ -2,6 +2,7 @@
 
 mod balance;
 mod cortex;
+mod fleet_faults;
 mod hand_over;
 mod instance_problems;
 mod lookups;

@@ -8,6 +8,8 @@
 //! - [`fan_out`]: calling replicas until a quorum responds.
 //! - [`plan`]: the effect of a planned change.
 //! - [`health`]: instance health during store outages and clock errors, the ring's verdict, and merged clusters.
+//! - [`settings`]: comparing the settings that decide owners across nodes.
+//! - [`fleet`]: one list of all members and instances.
 //! - `heartbeat_tracker`: compact heartbeats.
 //! - [`partition`]: partitions of a data set that instances own jointly.
 //! - [`lifecycle`]: an instance's states from PENDING to LEFT.
@@ -28,6 +30,7 @@
 pub mod codec;
 pub mod desc;
 pub mod fan_out;
+pub mod fleet;
 pub mod health;
 mod heartbeat_tracker;
 pub mod lifecycle;
@@ -37,6 +40,7 @@ pub mod parity;
 pub mod partition;
 pub mod plan;
 mod protobuf;
+pub mod settings;
 pub mod tokens;
 
 pub use codec::RingCodec;

@@ -1,5 +1,6 @@
 //! A running node: its actors and their shared state.
 
+mod address_check;
 pub(crate) mod advertised_address;
 pub(crate) mod backends;
 pub(crate) mod check;
@@ -9,6 +10,7 @@ mod gossip_stack;
 pub(super) mod host_name_check;
 mod migration_setup;
 pub(crate) mod partition_rings;
+mod placement_check;
 pub(crate) mod rings;
 mod sharding_setup;
 pub(super) mod shutdown;

@@ -129,6 +129,10 @@ impl Store for NodeBoundStore {
         self.ending(self.inner.watch_prefix(prefix))
     }
 
+    fn refuses_writes(&self) -> BoxFuture<'_, Result<Option<String>, StoreError>> {
+        self.run(|store| async move { store.refuses_writes().await })
+    }
+
     fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
         let asked = self.run(|store| async move {
             store.ask_failed_servers().await;

@@ -84,11 +84,18 @@ pub(super) fn of(system: &System) -> Verdict {
         command: shell_command("annulus ring", &[&ring.ring]),
     };
     let mut findings: Vec<Finding> = rings.iter().filter(|ring| ring.health != Health::Healthy).map(of_ring).collect();
-    findings.extend(of_problems(&system.events.current_problems()));
+    let problems = system.events.current_problems();
+    findings.extend(of_problems(&problems));
     if !findings.iter().any(|finding| finding.starting) {
         findings.extend(of_readiness(system));
     }
     findings.sort_by_key(|finding| (std::cmp::Reverse(finding.health), finding.starting));
+    // A lost address can cause all other findings, so it comes first.
+    if let Some(lost) = problems.iter().find(|problem| problem.code == ProblemCode::AddressLost.as_str()) {
+        let health = findings.first().map_or(Health::Degraded, |worst| worst.health);
+        let text = format!("This node has lost its address {}, so healthy peers may look dead.", lost.subject);
+        findings.insert(0, Finding { health, starting: false, text, command: "annulus problems".to_owned() });
+    }
     let summary = match rings.as_slice() {
         _ if !findings.is_empty() => findings.iter().map(|finding| &*finding.text).collect::<Vec<_>>().join(" "),
         [] => "This node has no problems.".to_owned(),

@@ -182,6 +182,15 @@ pub trait Backend: Send + Sync + 'static {
         })
     }
 
+    /// Returns the reason if the server currently refuses the writes of all clients, for example because it is full.
+    /// Must not write. The default returns `None`.
+    ///
+    /// A node that only reads a ring calls this when heartbeats stop. If it gets a reason, it keeps using the last known
+    /// ring instead of counting every instance as dead.
+    fn refuses_writes(&self) -> BackendFuture<'_, Option<String>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
     /// Subscribes to writes and deletions under `prefix`. The default returns `None`, which leaves only polling.
     ///
     /// A notification makes Annulus read at once. Polling continues, so a lost notification only delays a change. The
@@ -215,6 +224,10 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
 
     fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
         (**self).delete_if(key, version)
+    }
+
+    fn refuses_writes(&self) -> BackendFuture<'_, Option<String>> {
+        (**self).refuses_writes()
     }
 
     fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {

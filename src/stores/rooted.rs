@@ -82,6 +82,7 @@ impl Store for RootedStore {
         fn kind() -> StoreKind;
         fn name() -> StoreName;
         fn watch_age(now: Now) -> Option<Duration>;
+        fn refuses_writes() -> BoxFuture<'_, Result<Option<String>, StoreError>>;
         fn failed_servers() -> Vec<FailedServer>;
         fn ask_failed_servers() -> BoxFuture<'_, ()>;
     }

@@ -50,6 +50,22 @@ async fn a_full_etcd_is_not_a_failed_server() {
 }
 
 #[tokio::test]
+async fn an_ordinary_account_sees_that_etcd_refuses_writes() {
+    for version in annulus_testkit::servers::etcd::VERSIONS {
+        let Some(mut etcd) = Etcd::start_version(version) else { return };
+        etcd.enable_accounts("reader", "secret", "notes/");
+        let store = open(EtcdOptions { username: "reader".into(), password: "secret".into(), ..config(etcd.host()) });
+        for (action, is_full) in [("GET", false), ("ACTIVATE", true), ("DEACTIVATE", false)] {
+            etcd.call(
+                "/v3/maintenance/alarm",
+                &serde_json::json!({ "action": action, "memberID": "1", "alarm": "NOSPACE" }),
+            );
+            assert_eq!(store.refuses_writes().await.unwrap().is_some(), is_full, "{version} after {action}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn etcd_3_5_passes_the_store_suite() {
     suite("etcd-3.5").await;
 }

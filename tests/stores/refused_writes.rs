@@ -1,10 +1,11 @@
-//! Checks that problems last while a store serves reads but refuses writes.
+//! Checks problems and lookups while a store serves reads but refuses writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use annulus::Operation;
 use annulus::kv::StoreName;
 use annulus::sharding::Sharding;
 use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Notifications, Refusal, Versioned};
@@ -16,6 +17,8 @@ const SECOND: Duration = Duration::from_secs(1);
 struct Fillable {
     data: MemoryBackend,
     is_full: Arc<AtomicBool>,
+    /// Whether the server reports that it is full to clients that do not write.
+    reports: bool,
 }
 
 impl Backend for Fillable {
@@ -38,6 +41,11 @@ impl Backend for Fillable {
             }
             self.data.write(key, value, expected).await
         })
+    }
+
+    fn refuses_writes(&self) -> BackendFuture<'_, Option<String>> {
+        let is_reported = self.reports && self.is_full.load(Ordering::Relaxed);
+        Box::pin(async move { Ok(is_reported.then(|| "the disk is full".to_owned())) })
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
@@ -102,4 +110,68 @@ fn problems_keep_their_age_until_the_store_accepts_writes() {
         store.is_full.store(false, Ordering::Relaxed);
         cluster.until("the problems are cleared", || reported() == [false; 2]);
     }
+}
+
+/// Starts a reader, which is node 0, and three instances.
+fn with_reader(store: &Fillable, is_migrating: bool) -> Cluster {
+    let builder = Cluster::builder(4).backend("full", store.clone()).configure(move |number, config| {
+        config.rings[0].join = number > 0;
+        config.kv.root = "team/".into();
+        if is_migrating {
+            let [old, new] = ["full", "memberlist"].map(|name| name.parse::<StoreName>().unwrap());
+            config.kv.set_multi(old, new);
+        }
+    });
+    let cluster = builder.start();
+    cluster.advance(100 * SECOND);
+    cluster
+}
+
+fn can_look_up(cluster: &Cluster) -> bool {
+    cluster.node(0).ring(RING).unwrap().get(7, Operation::Write).is_ok()
+}
+
+fn problem_texts(cluster: &Cluster) -> String {
+    cluster.run(async { cluster.node(0).problems() }).iter().map(ToString::to_string).collect()
+}
+
+#[test]
+fn a_reader_keeps_its_ring_while_the_store_reports_that_it_is_full() {
+    for is_migrating in [false, true] {
+        let store = Fillable { reports: true, ..Fillable::default() };
+        let mut cluster = with_reader(&store, is_migrating);
+        for is_full in [true, false, true, false] {
+            store.is_full.store(is_full, Ordering::Relaxed);
+            for second in 0..200 {
+                cluster.advance(SECOND);
+                let text = problem_texts(&cluster);
+                assert!(can_look_up(&cluster) && !text.contains("dead"), "after {second} s: {text}");
+                assert!(second < 30 || text.contains("the disk is full") == is_full, "after {second} s: {text}");
+            }
+        }
+        // Real deaths are still detected, and a later refusal does not undo them.
+        (1..4).for_each(|number| cluster.kill(number));
+        for is_full in [false, true] {
+            store.is_full.store(is_full, Ordering::Relaxed);
+            cluster.advance(100 * SECOND);
+            assert!(!can_look_up(&cluster), "{}", problem_texts(&cluster));
+        }
+    }
+}
+
+#[test]
+fn a_reader_suspects_the_store_when_all_heartbeats_stop_together() {
+    let store = Fillable::default();
+    let mut cluster = with_reader(&store, false);
+    store.is_full.store(true, Ordering::Relaxed);
+    for _ in 0..200 {
+        cluster.advance(SECOND);
+        assert!(!problem_texts(&cluster).contains("forget"), "{}", problem_texts(&cluster));
+    }
+    assert!(problem_texts(&cluster).contains("the store may be at fault"), "{}", problem_texts(&cluster));
+
+    store.is_full.store(false, Ordering::Relaxed);
+    cluster.until("the problem is cleared", || problem_texts(&cluster).is_empty());
+    cluster.kill(3);
+    cluster.until("a single death is not blamed on the store", || problem_texts(&cluster).contains("forget"));
 }

@@ -99,6 +99,7 @@ impl Restarts<'_> {
         while !condition(self) {
             ensure!(self.cluster().elapsed() < end, "timed out waiting until {what}: {:?}", self.running);
             self.cluster().advance(SECOND);
+            self.world.check_false_alarms()?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use annulus::sharding::Sharding;
 use annulus::testing::RING;
-use annulus::{JSON_PREFIX, Node, Operation};
+use annulus::{JSON_PREFIX, Node, Operation, ProblemCode};
 use anyhow::{Result, ensure};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -115,7 +115,21 @@ impl World {
         }
         self.fleet.cluster.advance(Duration::from_millis(self.rng.random_range(50..4000)));
         self.oracle.lock().verdict()?;
+        self.check_false_alarms()?;
         self.check_owners()
+    }
+
+    /// Fails if a node reports a misconfiguration, or suspects the store in a run without faults.
+    pub(crate) fn check_false_alarms(&self) -> Result<()> {
+        let codes = [ProblemCode::AddressLost, ProblemCode::PlacementDiffers, ProblemCode::SharedAddress];
+        for node in self.fleet.cluster.nodes() {
+            for problem in self.fleet.cluster.run(async { node.problems() }) {
+                let is_false = codes.iter().any(|code| problem.code == code.as_str())
+                    || (!self.setup.faults && problem.text.contains("the store may be at fault"));
+                ensure!(!is_false, "{} raised a false alarm: {problem}", node.id());
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn pass(&mut self, time: Duration) -> Result<()> {

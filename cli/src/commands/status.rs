@@ -4,7 +4,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use annulus::ProblemCode;
-use annulus::http::types::{Fleet, Health, Problem, Verdict};
+use annulus::http::types::{Fleet, Health, Problem, RingVerdict, Verdict};
+use annulus_core::ring::fleet::{ListedNode, NodeState, SeenInstance, SeenMember, list_nodes};
 use annulus_core::wording::rounded_duration;
 
 use crate::client::{ApiResponse, NodeArgs};
@@ -12,12 +13,17 @@ use crate::output::table::{Highlight, Table, View};
 use crate::output::verdict::{WithVerdict, headline, notice};
 use crate::output::{Format, cell, escape, stage};
 
-/// Maximum rows of dead instances for each ring.
-const MAX_DEAD_ROWS: usize = 20;
+/// The response of `/api/v1/fleet`. Older nodes send no roster.
+#[derive(serde::Deserialize)]
+struct WithRoster {
+    #[serde(flatten)]
+    fleet: Fleet,
+    roster: Option<Vec<ListedNode>>,
+}
 
 pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<ExitCode> {
-    let response: ApiResponse<WithVerdict<Fleet>> = target.client()?.get("/api/v1/fleet").await?;
-    let (fleet, verdict) = (&response.body, response.verdict.as_ref());
+    let response: ApiResponse<WithVerdict<WithRoster>> = target.client()?.get("/api/v1/fleet").await?;
+    let (fleet, verdict) = (&response.body.fleet, response.verdict.as_ref());
     output.try_print(&response, || text(&response, view))?;
     // Older nodes send no verdict. For those, use their counts of healthy instances.
     let all_are_fine = || {
@@ -31,16 +37,29 @@ pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyho
     Ok(if fine { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Adds a row for each dead instance, and returns how many were left out.
-fn add_dead(table: &mut Table, verdict: &Verdict) -> usize {
-    for ring in &verdict.rings {
-        for dead in ring.dead.iter().take(MAX_DEAD_ROWS) {
-            let time = dead.dead_for_s.map(|seconds| rounded_duration(Duration::from_secs(seconds)));
-            let rings = time.map_or_else(|| ring.ring.clone(), |time| format!("{} (for {time})", ring.ring));
-            table.marked(Highlight::Bad, [cell(&dead.id), cell("dead"), cell(rings), cell("-"), cell("-"), cell("-")]);
-        }
+/// Builds the list of nodes from the response of an older node.
+fn derive_roster(fleet: &Fleet, rings: &[RingVerdict]) -> Vec<ListedNode> {
+    let members = fleet.nodes.iter().map(|node| SeenMember {
+        name: &node.name,
+        id: node.summary.as_ref().map(|summary| summary.node.as_str()),
+        ip: None,
+        state: match (&node.summary, &node.error) {
+            (Some(_), _) => NodeState::Responding,
+            (None, Some(_)) => NodeState::Silent,
+            (None, None) => NodeState::Alive,
+        },
+    });
+    list_nodes(&Vec::from_iter(members), &Vec::from_iter(rings.iter().flat_map(SeenInstance::dead_in)))
+}
+
+/// Formats the rings in which a node counts as dead.
+fn dead_rings(node: &ListedNode) -> String {
+    let rings = node.dead_in.join(", ");
+    match node.dead_for_s {
+        Some(seconds) => format!("{rings} (for {})", rounded_duration(Duration::from_secs(seconds))),
+        None if rings.is_empty() => "-".to_owned(),
+        None => rings,
     }
-    verdict.rings.iter().map(|ring| ring.dead_instances.saturating_sub(MAX_DEAD_ROWS)).sum()
 }
 
 /// Returns whether `problem` only reports dead instances that the verdict already lists. Every node reports the same
@@ -54,35 +73,42 @@ fn repeats(problem: &Problem, verdict: &Verdict) -> bool {
     verdict.rings.iter().any(|ring| ring.ring == problem.subject && ring.health == health && ring.dead_instances > 0)
 }
 
-fn text(response: &ApiResponse<WithVerdict<Fleet>>, view: &View) -> anyhow::Result<String> {
-    let (fleet, verdict) = (&response.body, response.verdict.as_ref());
+fn text(response: &ApiResponse<WithVerdict<WithRoster>>, view: &View) -> anyhow::Result<String> {
+    let (fleet, verdict) = (&response.body.fleet, response.verdict.as_ref());
     let mut table = Table::new(&["NODE", "STATE", "RINGS (HEALTHY/ALL)", "STORE", "PROBLEMS", "VERSION"]);
-    let unlisted = verdict.map_or(0, |verdict| add_dead(&mut table, verdict));
-    for (index, node) in fleet.nodes.iter().enumerate() {
-        let is_observer = response.lists_observer(&node.name);
-        let Some(said) = &node.summary else {
-            let unknown = match node.api {
-                Some(_) => "silent",
-                None if is_observer => "observer",
-                None => "another program",
-            };
-            let cells = [cell(&node.name), cell(unknown), cell("-"), cell("-"), cell("-"), cell("-")];
-            table.marked(if node.api.is_some() { Highlight::Bad } else { Highlight::Normal }, cells);
+    let ring_verdicts = verdict.map(|verdict| verdict.rings.as_slice()).unwrap_or_default();
+    let roster = response.body.roster.clone().unwrap_or_else(|| derive_roster(fleet, ring_verdicts));
+    let listed: usize = roster.iter().map(|node| node.dead_in.len()).sum();
+    let unlisted =
+        ring_verdicts.iter().map(|ring| ring.dead_instances).fold(0, usize::saturating_add).saturating_sub(listed);
+    for node in &roster {
+        let note = match &node.member {
+            _ if node.is_dead_only_in_rings() => " (dead in ring)",
+            Some(name) if response.lists_observer(name) => " (observer)",
+            _ => "",
+        };
+        let is_bad = node.state.is_faulty() || !node.dead_in.is_empty();
+        let index = fleet.nodes.iter().position(|one| Some(&one.name) == node.member.as_ref());
+        let summary = index.and_then(|index| Some((index, fleet.nodes[index].summary.as_ref()?)));
+        let Some((index, said)) = summary.filter(|_| !node.state.is_faulty()) else {
+            let state = format!("{}{note}", node.state);
+            let cells = [cell(&node.id), cell(state), cell(dead_rings(node)), cell("-"), cell("-"), cell("-")];
+            table.marked(if is_bad { Highlight::Bad } else { Highlight::Normal }, cells);
             continue;
         };
         let rings = said.rings.iter().map(|ring| format!("{} {}/{}", ring.name, ring.healthy, ring.instances));
         let store = response.store_names_in(&format!("/nodes/{index}/summary")).of(said.store);
         let stage = said.preflight.as_ref().map_or(String::new(), |preflight| format!(" ({})", stage(preflight)));
         let mark = match said.problems.is_empty() {
-            _ if said.state != "ready" => Highlight::Bad,
+            _ if is_bad || said.state != "ready" => Highlight::Bad,
             true => Highlight::Normal,
             false => Highlight::Warning,
         };
         table.marked(
             mark,
             [
-                cell(&node.name),
-                cell(if is_observer { format!("{} (observer)", said.state) } else { said.state.clone() }),
+                cell(&node.id),
+                cell(format!("{}{note}", said.state)),
                 cell(rings.collect::<Vec<_>>().join(", ")),
                 cell(format!("{store}{stage}")),
                 cell(said.problems.len()),
@@ -95,6 +121,9 @@ fn text(response: &ApiResponse<WithVerdict<Fleet>>, view: &View) -> anyhow::Resu
         text.push_str(&format!(
             "\nDead instances not listed: {unlisted}. `annulus ring --where healthy=no` shows all.\n"
         ));
+    }
+    if roster.iter().any(|node| node.state == NodeState::Alive && node.member.is_some()) {
+        text.push_str("\nNodes shown as alive were not queried: they announce no API (http.listen, http.advertise).\n");
     }
     let is_new = |problem: &&Problem| verdict.is_none_or(|verdict| !repeats(problem, verdict));
     let of_nodes =

@@ -122,6 +122,7 @@ async fn status_lists_a_dead_instance_first_and_exits_with_1() {
         assert!(*code == 1 && text.starts_with("degraded: node-3 has been dead for "), "{text}");
     }
     let first_row: Vec<&str> = status.1.lines().nth(3).unwrap().split_whitespace().take(3).collect();
+    assert_eq!(status.1.lines().filter(|line| line.starts_with("node-3 ")).count(), 1, "{}", status.1);
     assert_eq!(first_row, ["node-3", "dead", RING], "{}", status.1);
     assert!(
         !status.1.contains("ring_degraded (") && status.1.ends_with("Next: annulus ring ingester\n"),
@@ -244,7 +245,8 @@ async fn status_from_one_node_summarizes_the_whole_fleet() {
     .await;
     let status = annulus(&["status", "--node", &url]).await;
     let text = String::from_utf8_lossy(&status.stdout);
-    assert!(text.contains(&id(2)) && text.contains("another program") && text.contains("3/3"), "{text}");
+    let is_alive = |line: &str| line.split_whitespace().take(2).eq(["node-3", "alive"]);
+    assert!(text.contains(&id(2)) && text.lines().any(is_alive) && text.contains("3/3"), "{text}");
 
     // The command also connects over TLS if it is given the CA.
     let refused = annulus(&["status", "--node", &secure]).await;

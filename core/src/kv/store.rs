@@ -212,6 +212,12 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// Queries whether the store currently refuses the writes of all clients, and returns its reason. Writes nothing.
+    /// Returns `None` (the default) if the store reports no such state.
+    fn refuses_writes(&self) -> BoxFuture<'_, Result<Option<String>, StoreError>> {
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
     /// Returns the servers that failed and are being bypassed in favour of another. The default is empty, for stores
     /// with at most one server.
     fn failed_servers(&self) -> Vec<FailedServer> {

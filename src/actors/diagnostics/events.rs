@@ -246,6 +246,11 @@ impl EventHub {
         &self.0.problems
     }
 
+    /// Returns whether a problem with this code is active, for any subject.
+    pub(crate) fn is_raised(&self, code: ProblemCode) -> bool {
+        self.problems().contains(code.as_str())
+    }
+
     /// Returns all active problems, ordered by code and subject.
     pub(crate) fn current_problems(&self) -> Vec<Problem> {
         self.problems().list(self.0.env.instant())

@@ -5,12 +5,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use annulus_core::kv::{FailedServer, SharedStore};
-use tokio::sync::watch;
 
 use super::events::EventHub;
 use super::problem_code::ProblemCode;
 use super::problems::Severity;
-use crate::actors::supervision::exit::Exit;
 
 /// Interval between checks of the failed servers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -18,21 +16,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Number of checks between probes of the failed servers.
 const CHECKS_PER_PROBE: u32 = 10;
 
-/// Monitors the servers of a store until the node ends.
-pub(crate) async fn run_checks(store: SharedStore, events: EventHub, mut exit: watch::Receiver<Option<Exit>>) {
+/// Monitors the servers of a store periodically.
+pub(crate) async fn run_checks(store: SharedStore, events: EventHub) {
     let mut reported = BTreeSet::new();
-    let work = async {
-        loop {
-            for _ in 0..CHECKS_PER_PROBE {
-                report(&mut reported, store.failed_servers(), &events);
-                tokio::time::sleep(CHECK_INTERVAL).await;
-            }
-            store.ask_failed_servers().await;
+    loop {
+        for _ in 0..CHECKS_PER_PROBE {
+            report(&mut reported, store.failed_servers(), &events);
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
-    };
-    tokio::select! {
-        () = work => {}
-        _ = exit.wait_for(Option::is_some) => {}
+        store.ask_failed_servers().await;
     }
 }
 

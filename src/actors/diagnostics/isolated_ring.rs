@@ -11,14 +11,12 @@ use annulus_core::ring::codec::RING_CODEC_ID;
 use annulus_core::wire::message::NodeName;
 use annulus_core::wording::list;
 use arc_swap::ArcSwap;
-use tokio::sync::watch;
 
 use super::events::EventHub;
 use super::problem_code::ProblemCode;
 use super::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::ring::watcher::shared::RingShared;
-use crate::actors::supervision::exit::Exit;
 
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,42 +32,35 @@ pub(crate) struct JoinedRing {
     pub(crate) patience: Duration,
 }
 
-/// Checks the joined rings until the node ends. `name` is this node's member name.
+/// Checks the joined rings periodically. `name` is this node's member name.
 pub(crate) async fn run_checks(
     rings: Vec<JoinedRing>,
     name: NodeName,
     members: Arc<ArcSwap<Members>>,
     contents: Contents,
     events: EventHub,
-    mut exit: watch::Receiver<Option<Exit>>,
 ) {
     let mut since = vec![None; rings.len()];
-    let work = async {
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let now = events.env().instant();
-            let foreign = contents.unknown_keys(now, RING_CODEC_ID);
-            for (ring, since) in rings.iter().zip(&mut since) {
-                let RingShared { name: ring_name, key, own, .. } = &*ring.shared;
-                let own = own.as_deref().unwrap_or_default();
-                let has_other_instances = ring.shared.snapshot.load().desc().live().any(|(id, _)| **id != *own);
-                let others = members.load().list.iter().filter(|one| one.is_live() && one.name != name).count();
-                match isolation_warning(key, has_other_instances, others, &foreign) {
-                    None => {
-                        *since = None;
-                        events.clear(ProblemCode::UnknownRing, ring_name);
-                    }
-                    Some(text) if now - *since.get_or_insert(now) >= ring.patience.max(CHECK_INTERVAL) => {
-                        events.raise(ProblemCode::UnknownRing, ring_name, Severity::Warning, text);
-                    }
-                    Some(_) => {}
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let now = events.env().instant();
+        let foreign = contents.unknown_keys(now, RING_CODEC_ID);
+        for (ring, since) in rings.iter().zip(&mut since) {
+            let RingShared { name: ring_name, key, own, .. } = &*ring.shared;
+            let own = own.as_deref().unwrap_or_default();
+            let has_other_instances = ring.shared.snapshot.load().desc().live().any(|(id, _)| **id != *own);
+            let others = members.load().list.iter().filter(|one| one.is_live() && one.name != name).count();
+            match isolation_warning(key, has_other_instances, others, &foreign) {
+                None => {
+                    *since = None;
+                    events.clear(ProblemCode::UnknownRing, ring_name);
                 }
+                Some(text) if now - *since.get_or_insert(now) >= ring.patience.max(CHECK_INTERVAL) => {
+                    events.raise(ProblemCode::UnknownRing, ring_name, Severity::Warning, text);
+                }
+                Some(_) => {}
             }
         }
-    };
-    tokio::select! {
-        () = work => {}
-        _ = exit.wait_for(Option::is_some) => {}
     }
 }
 

@@ -125,6 +125,12 @@ problem_codes! {
         remedy: "Report the panic message.",
         alert: "AnnulusActorRestarts",
     }
+    AddressLost = "address_lost" {
+        explanation: "The host no longer has an IP address that this node advertises. Peers cannot reach the node \
+            there, and healthy peers may look dead to it. An address that the host never had, as with NAT, is not \
+            reported.",
+        remedy: "Restore the address, or restart the node with the new one. Do not forget its peers.",
+    }
     AdminTokenUnreadable = "admin_token_unreadable" {
         explanation: "The file in `http.admin_token_file` is unusable. The last token that was read still applies.",
         remedy: "Fix the file as the message describes.",
@@ -356,10 +362,19 @@ problem_codes! {
             every 5 s.",
         remedy: "Fix the store error in the message.",
     }
+    PlacementDiffers = "placement_differs" {
+        explanation: "Gossip members use different settings for a ring, so they can choose different owners for a \
+            key. Nodes compare `replication_factor`, `zone_awareness_enabled`, `excluded_zones` and `placement`, and \
+            a partition ring's `instance_ring` and `multi_partition_ownership`. An observer's settings raise the \
+            problem only on that observer. Nodes without gossip, earlier releases and other programs are not \
+            compared; `annulus status` names them in the notice `placement_unchecked`.",
+        remedy: "Finish the rollout, or give all nodes the same settings, including the nodes that only read the ring.",
+    }
     PrimaryRefusesWrites = "primary_refuses_writes" {
         explanation: "The store serves reads but rejects this node's heartbeats. If the store rejects the heartbeats \
             of all nodes, lookups continue but failed instances go unnoticed. If it rejects only this node's, the \
-            other nodes consider this node dead.",
+            other nodes consider this node dead. A node that only reads the ring has this problem if the store \
+            reports that it refuses writes, as etcd does when it is full.",
         remedy: "Check the store's access policy, space and quorum, and this node's ACL token or account. If writes \
             are mirrored to a second store, you can flip to that store.",
         alert: "AnnulusStoreFailure",
@@ -461,6 +476,12 @@ problem_codes! {
             leases differs from the other instances, or the lease table is older than one already in use.",
         remedy: "Configure all instances alike. If the lease store lost data, see [the lease store lost its \
             data](sharding.md#the-lease-store-lost-its-data).",
+    }
+    SharedAddress = "shared_address" {
+        explanation: "Several ACTIVE instances send heartbeats with the same host and port, so one server receives \
+            the requests for all their replicas. The verdict counts them as one instance. Host names are not \
+            resolved for this comparison.",
+        remedy: "Set `node.address` on each node to its own address, not to that of a service or load balancer.",
     }
     StoreLost = "store_lost" {
         explanation: "A ring's store is unreachable or has no leader, or its data cannot be read. Lookups use the last \

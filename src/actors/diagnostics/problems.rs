@@ -147,6 +147,11 @@ impl ProblemRegistry {
         registry.current.remove(&(code, subject.to_owned())).is_some()
     }
 
+    /// Returns whether a problem with this code is active, for any subject.
+    pub(crate) fn contains(&self, code: &str) -> bool {
+        self.0.lock().current.keys().any(|(active, _)| *active == code)
+    }
+
     /// Removes and returns the expired problems.
     pub(crate) fn expire(&self, now: Instant) -> Vec<(&'static str, String)> {
         let mut registry = self.0.lock();

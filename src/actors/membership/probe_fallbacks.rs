@@ -46,12 +46,14 @@ impl ProbeFallbackReports {
         let rounds = u32::try_from(others).unwrap_or(u32::MAX).saturating_mul(3);
         let lasts = PROBLEM_TTL.max(probe_interval.saturating_mul(rounds));
         let mut now = BTreeSet::new();
+        // Responses to a lost address cannot arrive, so neither UDP nor the peers are at fault.
+        let has_address = !events.is_raised(ProblemCode::AddressLost);
         for (way, code) in
             [(ProbeWay::Stream, ProblemCode::UdpBlocked), (ProbeWay::Helpers, ProblemCode::DirectPathLost)]
         {
             let names: Vec<&NodeName> = detours
                 .iter()
-                .filter(|(_, detour)| detour.way == way && detour.times >= MIN_FALLBACK_PROBES)
+                .filter(|(_, detour)| has_address && detour.way == way && detour.times >= MIN_FALLBACK_PROBES)
                 .map(|(name, _)| name)
                 .collect();
             // If most members are affected, this node is the likely cause.
@@ -138,5 +140,7 @@ mod tests {
             [("udp_blocked".into(), "me".to_owned())]
         );
         assert!(update(&[]).is_empty());
+        events.raise(ProblemCode::AddressLost, "10.0.0.1", Severity::Warning, "");
+        assert_eq!(update(&[("a", ProbeWay::Stream, 2)]), [("address_lost".into(), "10.0.0.1".to_owned())]);
     }
 }

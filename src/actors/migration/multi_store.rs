@@ -268,6 +268,13 @@ impl Store for MultiStore {
         })
     }
 
+    fn refuses_writes(&self) -> BoxFuture<'_, Result<Option<String>, StoreError>> {
+        Box::pin(async move {
+            let (side, _) = self.current().await?;
+            self.shared.side(side).refuses_writes().await
+        })
+    }
+
     fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
         self.get(key)
     }

@@ -7,6 +7,7 @@ pub(crate) mod route_counts;
 pub(crate) mod shadow;
 pub(crate) mod shared;
 pub(crate) mod verdict;
+pub(crate) mod write_check;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -19,6 +19,7 @@ use tokio::sync::watch;
 
 use super::advertised_address::advertised;
 use super::error::StartError;
+use super::placement_check;
 use super::spawner::Spawner;
 use super::tls_setup::GossipTlsSetup;
 use crate::actors::diagnostics::events::EventHub;
@@ -142,7 +143,9 @@ pub(super) fn start_gossip(
         StoreKind::Memberlist => own_types.then_some(Mirroring::GossipOnly),
         _ => own_types.then_some(Mirroring::Off),
     };
-    let trailer = Trailer { compact, own_types, observer, mirroring, api: None, front: front.unwrap_or_default() };
+    let ring_settings = own_types.then(|| placement_check::announcement(config));
+    let trailer =
+        Trailer { compact, own_types, observer, mirroring, ring_settings, api: None, front: front.unwrap_or_default() };
     let store_config = GossipConfig {
         left_timeout: config.memberlist.left_ingesters_timeout,
         obsolete_timeout: config.memberlist.obsolete_entries_timeout,

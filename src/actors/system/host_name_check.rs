@@ -6,38 +6,24 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::actors::supervision::exit::Exit;
 
 /// Interval between DNS lookups.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Checks `name` against the advertised address `advertised` until the node ends.
-pub(crate) async fn run_checks(
-    name: String,
-    advertised: IpAddr,
-    events: EventHub,
-    mut exit: watch::Receiver<Option<Exit>>,
-) {
-    let work = async {
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            // A failed lookup proves nothing either way.
-            let Ok(found) = tokio::net::lookup_host((name.as_str(), 0)).await else { continue };
-            let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-            match mismatch_warning(&name, advertised, &found) {
-                Some(text) => events.raise(ProblemCode::AdvertisedNameMoved, &name, Severity::Warning, text),
-                None => events.clear(ProblemCode::AdvertisedNameMoved, &name),
-            }
+/// Checks `name` against the advertised address `advertised` periodically.
+pub(crate) async fn run_checks(name: String, advertised: IpAddr, events: EventHub) {
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        // A failed lookup proves nothing either way.
+        let Ok(found) = tokio::net::lookup_host((name.as_str(), 0)).await else { continue };
+        let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+        match mismatch_warning(&name, advertised, &found) {
+            Some(text) => events.raise(ProblemCode::AdvertisedNameMoved, &name, Severity::Warning, text),
+            None => events.clear(ProblemCode::AdvertisedNameMoved, &name),
         }
-    };
-    tokio::select! {
-        () = work => {}
-        _ = exit.wait_for(Option::is_some) => {}
     }
 }
 

@@ -25,9 +25,9 @@ use crate::actors::ring::heartbeat::read_only::ReadOnlyFile;
 use crate::actors::ring::heartbeat::shared::{HeartbeatShared, LifecycleMetrics, OwnInstance};
 use crate::actors::ring::heartbeat::tokens_file;
 use crate::actors::ring::heartbeat::{Heartbeat, reports};
-use crate::actors::ring::watcher::RingWatcher;
 use crate::actors::ring::watcher::shadow::ShadowRing;
 use crate::actors::ring::watcher::shared::{RingLinks, RingShared, RingSource};
+use crate::actors::ring::watcher::{RingWatcher, write_check};
 use crate::config::spread_minimizing::{self, SpreadPosition};
 use crate::config::{Config, RingConfig, TokenStrategy};
 use crate::stores::timed::NodeStore;
@@ -108,6 +108,9 @@ pub(super) fn start_ring(
     });
     let (heartbeat, heartbeat_actor) = joined.unzip();
     spawner.spawn_in(watcher_context, format!("ring-watcher/{}", ring.name), RingWatcher::new(shared.clone()));
+    if !ring.join {
+        spawner.spawn_task(write_check::run_checks(shared.clone()));
+    }
     RingEntry { config: ring.clone(), shared, shadow, heartbeat, heartbeat_actor, zones: Mutex::default() }
 }
 

@@ -10,6 +10,7 @@ use crate::actors::protocol::{Drill, Fault};
 use crate::actors::supervision::guard::{self, ChildEvent, ChildStatus, RestartPolicy};
 use crate::actors::supervision::supervisor::{Supervisor, Tree};
 use crate::env::Env;
+use crate::task;
 
 /// A fault injector for each actor, by name.
 pub(crate) type Drills = Arc<Mutex<Vec<(String, Box<dyn Fn(Fault) + Send + Sync>)>>>;
@@ -25,6 +26,18 @@ pub(super) struct Spawner {
 impl Spawner {
     pub(super) fn new(env: Env, tree: Arc<Tree>) -> Self {
         Self { env, tree, drills: Drills::default() }
+    }
+
+    /// Runs `work` on the node's thread until the node ends.
+    pub(super) fn spawn_task(&self, work: impl Future<Output = ()> + 'static) {
+        let mut exit = self.tree.exit();
+        task::spawn_local(async move {
+            tokio::select! {
+                biased;
+                _ = exit.wait_for(Option::is_some) => {}
+                () = work => {}
+            }
+        });
     }
 
     pub(super) fn spawn<A>(&self, name: impl Into<String>, actor: A) -> Addr<A>

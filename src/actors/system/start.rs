@@ -25,7 +25,7 @@ use super::sharding_setup;
 use super::spawner::Spawner;
 use super::stores::{open_custom_store, open_non_gossip_store};
 use super::tls_setup::GossipTlsSetup;
-use super::{StartOptions, System};
+use super::{StartOptions, System, address_check, placement_check};
 use crate::actors::config_watcher::{ConfigShared, ConfigWatcher, RuntimeView};
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::failed_servers::run_checks;
@@ -104,11 +104,16 @@ impl System {
         let spawner = Spawner::new(env.clone(), Tree::new(events.clone()));
         spawner.spawn_supervisor();
         if let Some((name, own)) = extras.advertised_name.zip(own) {
-            task::spawn_local(host_name_check::run_checks(name, own.ip(), events.clone(), spawner.tree.exit()));
+            spawner.spawn_task(host_name_check::run_checks(name, own.ip(), events.clone()));
+        }
+        // The addresses of a custom transport need not belong to this host's network.
+        if extras.transport.is_none() {
+            for ip in address_check::advertised_ips(&config, own) {
+                spawner.spawn_task(address_check::run_checks(ip, address_check::try_bind, events.clone()));
+            }
         }
         for (_, store) in others.iter().filter(|(name, _)| *name == StoreKind::Etcd) {
-            let (store, exit) = (store.clone(), spawner.tree.exit());
-            task::spawn_local(run_checks(store, events.clone(), exit));
+            spawner.spawn_task(run_checks(store.clone(), events.clone()));
         }
         let handshakes = tls.as_ref().map(|tls| tls.handshakes.clone());
         let certificate_expiries = Expiries::default();
@@ -168,10 +173,16 @@ impl System {
         let start = |ring| start_partition_ring(&spawner, &config, ring, &rings, &store, &events);
         let partition_rings = config.partition_rings.iter().map(start).collect();
         if let Some(gossip) = &gossip {
-            let (contents, exit) = (gossip.contents.clone(), spawner.tree.exit());
+            spawner.spawn_task(placement_check::run_checks(config.clone(), members.clone(), events.clone()));
+            let contents = gossip.contents.clone();
             let (name, members) = (gossip.shared.local.name.clone(), members.clone());
-            let look = isolated_ring::run_checks(joined_rings(&rings), name, members, contents, events.clone(), exit);
-            task::spawn_local(look);
+            spawner.spawn_task(isolated_ring::run_checks(
+                joined_rings(&rings),
+                name,
+                members,
+                contents,
+                events.clone(),
+            ));
         }
         let runtime_recipient = match (&guide, &two_stores) {
             (Some((_, guide)), _) => Some(Recipient::<RuntimeReloaded>::from(guide.clone())),

@@ -1,11 +1,14 @@
 //! Collects a summary from every node, using the API addresses that members announce.
 
+pub(in crate::http) mod roster;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::StoreNames;
+use annulus_core::ring::fleet::ListedNode;
 use futures_util::{StreamExt, stream};
 
 use super::health::{WithVerdict, state};
@@ -48,6 +51,14 @@ struct SummaryResponse {
     store_names: StoreNames,
 }
 
+/// The summaries plus the list of all nodes. This is a wrapper because released response types must stay unchanged.
+#[derive(serde::Serialize)]
+struct WithRoster<'a> {
+    #[serde(flatten)]
+    body: &'a Fleet,
+    roster: Vec<ListedNode>,
+}
+
 /// Returns this node's summary.
 pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
     Ok(json_with_names(
@@ -59,7 +70,8 @@ pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
 /// Returns the summaries of all nodes.
 pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
     let fleet = call.fleet.query(call.node()).await;
-    let response = WithVerdict { body: &*fleet, verdict: Some(call.fleet.verdict(call.node(), &fleet)) };
+    let (verdict, roster) = call.fleet.evaluate(call.node(), &fleet);
+    let response = WithVerdict { body: WithRoster { body: &fleet, roster }, verdict: Some(verdict) };
     let response = WithObservers { body: response, observers: observers(call.node()) };
     let names: Vec<_> = fleet.nodes.iter().map(|one| call.fleet.names_of(call.node(), &one.name)).collect();
     if names.iter().all(StoreNames::is_empty) {
@@ -135,9 +147,17 @@ impl FleetCache {
         })
     }
 
+    /// Returns the fleet's verdict, and the list of all its nodes.
+    pub(crate) fn evaluate(&self, node: &Node, fleet: &Fleet) -> (Verdict, Vec<ListedNode>) {
+        let mut verdict = self.verdict(node, fleet);
+        let roster = roster::list(node, fleet, &verdict);
+        verdict.notices.extend(roster::unchecked_settings(node, &roster));
+        (verdict, roster)
+    }
+
     /// Returns the health verdict of the whole fleet. This is this node's own verdict, unless the other nodes' results
     /// in `fleet` show something worse.
-    pub(crate) fn verdict(&self, node: &Node, fleet: &Fleet) -> Verdict {
+    fn verdict(&self, node: &Node, fleet: &Fleet) -> Verdict {
         let mut verdict = node.verdict();
         if fleet.wrong == [PENDING] {
             return verdict;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use annulus_core::ring::fleet::without_random_suffix;
 use annulus_core::swim::{Member, ProbeWay, Trailer};
 
 use crate::http::call::Call;
@@ -64,12 +65,6 @@ fn add_zones(node: &Node, members: &mut [MemberStatus]) {
             false => zone_of(&member.name).or_else(|| zone_of(without_random_suffix(&member.name)?)),
         };
     }
-}
-
-/// Returns a member's name without the suffix that `randomize_node_name` adds, or `None` if it has no such suffix.
-fn without_random_suffix(name: &str) -> Option<&str> {
-    let (id, suffix) = name.rsplit_once('-')?;
-    (suffix.len() == 8 && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(id)
 }
 
 /// Explains why there are fewer members than ring instances. Until a migration to gossip completes, instances register

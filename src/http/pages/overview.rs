@@ -2,6 +2,7 @@
 
 mod changes;
 
+use annulus_core::ring::fleet::{ListedNode, NodeState};
 use maud::{Markup, html};
 
 use super::display::{count, name, rounded_duration, rounded_millis, visible};
@@ -10,15 +11,18 @@ use super::parts::{self, Tone, badge, card, message, names, node_link, snippet, 
 use super::{migration, partitions, rings, shards};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
-use crate::http::handlers::members::membership;
+use crate::http::handlers::fleet::roster::queried;
 use crate::http::response::Response;
-use crate::http::types::{Fleet, FleetNode, MemberState};
+use crate::http::types::{Fleet, FleetNode};
 use crate::node::{ActorStatus, Node, Severity, Verdict};
+
+/// Maximum rows in the table of nodes.
+const MAX_ROWS: usize = 200;
 
 pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
     let (node, root) = (call.node(), call.root.as_str());
     let fleet = call.fleet.query_or_cached(node).await;
-    let (verdict, partitioned) = (call.fleet.verdict(node, &fleet), node.partition_rings());
+    let ((verdict, roster), partitioned) = (call.fleet.evaluate(node, &fleet), node.partition_rings());
     let troubled = other_nodes_with_problems(node, &fleet);
     let findings = html! {
         @for wrong in &fleet.wrong { p.finding { span.warn { "▲ " } (visible(wrong)) } }
@@ -40,7 +44,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         @if !partitioned.is_empty() { (partitions::rings(&partitioned, root)) }
         (shards::summary(node, root))
         div.split {
-            (card("nodes", "Nodes", &nodes(node, &fleet)))
+            (card("nodes", "Nodes", &nodes(node, &fleet, &roster)))
             (card("this-node", "This node", &facts(node, root)))
         }
     };
@@ -101,37 +105,32 @@ fn problems(node: &Node, root: &str) -> Markup {
 }
 
 /// Renders the table of nodes. Nodes that need attention come first.
-fn nodes(own: &Node, fleet: &Fleet) -> Markup {
-    let mut nodes: Vec<_> = fleet.nodes.iter().collect();
-    nodes.sort_by_key(|node| (node.error.is_none(), !has_problems(node)));
-    // `fleet` contains only the members that may be alive, so take the dead ones from the member list.
-    let members = membership(own).members;
-    let is_listed = |name: &str| fleet.nodes.iter().any(|node| node.name == name);
-    let dead = members.iter().filter(|member| member.state == MemberState::Dead && !is_listed(&member.name));
+fn nodes(own: &Node, fleet: &Fleet, roster: &[ListedNode]) -> Markup {
+    let result = |node: &ListedNode| queried(fleet, node.member.as_ref()?);
+    let mut nodes: Vec<_> = roster.iter().map(|node| (node, result(node))).collect();
+    nodes.sort_by_key(|(node, result)| {
+        (!node.state.is_faulty(), node.dead_in.is_empty(), !result.is_some_and(has_problems))
+    });
     let rows = html! {
-        @for member in dead {
-            tr {
-                th scope="row" { (name(&member.name)) }
-                td colspan="3" {
-                    (badge(Tone::Bad, "dead")) span.quiet { " for " (rounded_millis(member.since_ms)) }
-                }
-            }
-        }
-        @for node in nodes {
+        @for &(node, result) in nodes.iter().take(MAX_ROWS) {
+            @let api = result.and_then(|result| result.api.as_ref());
+            @let summary = result.and_then(|result| result.summary.as_ref()).filter(|_| !node.state.is_faulty());
             tr {
                 th scope="row" {
-                    @match &node.api { Some(api) => (node_link(&node.name, api)), None => (name(&node.name)) }
-                    @if node.name == own.id() { span.quiet { " (this node)" } }
+                    @match api { Some(api) => (node_link(&node.id, api)), None => (name(&node.id)) }
+                    @if node.id == own.id() { span.quiet { " (this node)" } }
                 }
-                @match &node.summary {
+                @match summary {
                     None => td colspan="3" {
-                        @if node.api.is_some() { (badge(Tone::Bad, "no response")) }
-                        @else { span.quiet { "unknown: no API announced" } }
+                        @let tone = if node.state.is_faulty() { Tone::Bad } else { Tone::Neutral };
+                        (badge(tone, node.state.to_string())) (expired_heartbeats(node))
+                        @if node.state == NodeState::Alive && result.is_some() { span.quiet { " no API announced" } }
                     },
                     Some(summary) => {
                         @let tone = if summary.state == "ready" { Tone::Good } else { Tone::Warn };
-                        td { (badge(tone, visible(&summary.state))) }
-                        td { @if has_problems(node) { (badge(Tone::Warn, summary.problems.len())) } @else { "none" } }
+                        @let problems = summary.problems.len();
+                        td { (badge(tone, visible(&summary.state))) (expired_heartbeats(node)) }
+                        td { @if problems > 0 { (badge(Tone::Warn, problems)) } @else { "none" } }
                         td { (visible(&summary.version)) }
                     },
                 }
@@ -140,7 +139,20 @@ fn nodes(own: &Node, fleet: &Fleet) -> Markup {
     };
     html! {
         (table("Nodes", &["Node", "State", "Problems", "Version"], &rows))
+        @if nodes.len() > MAX_ROWS { p.quiet { code { "annulus status" } " lists all " (nodes.len()) " nodes." } }
         @if let Some(unseen) = &fleet.unseen { p.quiet { "Note: " (message(unseen)) "." } }
+    }
+}
+
+/// Renders how long a node has been dead. For a node that still runs, also names the rings that count it as dead.
+fn expired_heartbeats(node: &ListedNode) -> Markup {
+    html! {
+        @if node.is_dead_only_in_rings() {
+            " " (badge(Tone::Bad, html! { "dead in " (names(&node.dead_in, 0)) }))
+        }
+        @if let Some(seconds) = node.dead_for_s {
+            span.quiet { " for " (rounded_millis(seconds.saturating_mul(1000))) }
+        }
     }
 }
 

@@ -166,6 +166,12 @@ impl Backend for Guarded {
         })
     }
 
+    fn refuses_writes(&self) -> BackendFuture<'_, Option<String>> {
+        Box::pin(self.call("refuses_writes", "", |backend, _| async move {
+            backend.refuses_writes().await.map(|reason| reason.map(|reason| describe(&Refusal(reason))))
+        }))
+    }
+
     fn watch<'a>(&'a self, prefix: &'a str) -> BackendFuture<'a, Option<Notifications>> {
         Box::pin(self.call("watch", prefix, |backend, prefix| async move {
             backend.watch(&prefix).await.map(|notifications| notifications.map(forward))

@@ -63,6 +63,11 @@ impl Backend for EtcdBackend {
         Box::pin(async move { Ok(self.client.write(key, value, expected.unwrap_or(0)).await?) })
     }
 
+    fn refuses_writes(&self) -> BackendFuture<'_, Option<String>> {
+        let reason = "etcd is over its space quota (alarm NOSPACE)";
+        Box::pin(async move { Ok(self.client.is_full().await?.then(|| reason.to_owned())) })
+    }
+
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
         Box::pin(async move { Ok(self.client.delete(key).await?) })
     }

@@ -12,9 +12,9 @@ use super::EtcdOptions;
 use super::channel::{Rpc, RpcClient, describe, is_size_error};
 use super::error::{malformed, unavailable};
 use super::proto::{
-    COMPARE_MOD, Compare, DeleteRangeRequest, DeleteRangeResponse, EVENT_DELETE, Event, KeyValue, PutRequest,
-    RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
-    WatchResponse, path,
+    ALARM_NOSPACE, AlarmRequest, AlarmResponse, COMPARE_MOD, Compare, DeleteRangeRequest, DeleteRangeResponse,
+    EVENT_DELETE, Event, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader, TxnRequest,
+    TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse, path,
 };
 use crate::stores::remote::Pair;
 use crate::stores::target::Target;
@@ -149,6 +149,13 @@ impl Client {
         let call = Rpc { operation: "delete", key, path: path::TXN, idempotent: false };
         let answer: TxnResponse = self.rpc.unary(&call, conditional(bytes, revision, delete)?).await?;
         position_of(answer.header).map(|_| answer.succeeded)
+    }
+
+    /// Returns whether etcd has raised the alarm under which it refuses all writes.
+    pub(super) async fn is_full(&self) -> Result<bool, StoreError> {
+        let call = Rpc { operation: "status check", key: "", path: path::ALARM, idempotent: true };
+        let answer: AlarmResponse = self.rpc.unary(&call, AlarmRequest {}).await?;
+        Ok(answer.alarms.iter().any(|member| member.alarm == ALARM_NOSPACE))
     }
 
     /// Watches a key or prefix from revision `start`.

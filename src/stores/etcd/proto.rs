@@ -12,6 +12,7 @@ pub(super) mod path {
     pub(in super::super) const TXN: &str = "/etcdserverpb.KV/Txn";
     pub(in super::super) const DELETE_RANGE: &str = "/etcdserverpb.KV/DeleteRange";
     pub(in super::super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+    pub(in super::super) const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
     pub(in super::super) const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 }
 
@@ -191,4 +192,24 @@ pub(super) struct AuthenticateRequest {
 pub(super) struct AuthenticateResponse {
     #[prost(string, tag = "2")]
     pub(super) token: String,
+}
+
+/// Lists all alarms. The omitted fields default to the action `GET`, for every member and type.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct AlarmRequest {}
+
+/// The value `NOSPACE` of etcd's `AlarmType`.
+pub(super) const ALARM_NOSPACE: i32 = 1;
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(super) struct AlarmMember {
+    /// AlarmType
+    #[prost(int32, tag = "2")]
+    pub(super) alarm: i32,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct AlarmResponse {
+    #[prost(message, repeated, tag = "2")]
+    pub(super) alarms: Vec<AlarmMember>,
 }

@@ -33,6 +33,7 @@ macro_rules! delegate_store {
                     fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
                     fn watch_age(now: Now) -> Option<Duration>;
                     fn retains_lost_data(key: &str) -> bool;
+                    fn refuses_writes() -> BoxFuture<'_, Result<Option<String>, StoreError>>;
                     fn failed_servers() -> Vec<FailedServer>;
                     fn ask_failed_servers() -> BoxFuture<'_, ()>;
                 }

@@ -308,6 +308,12 @@ impl Store for RemoteStore {
         self.backend.failed_servers()
     }
 
+    fn refuses_writes(&self) -> BoxFuture<'_, Result<Option<String>, StoreError>> {
+        Box::pin(
+            async move { self.backend.refuses_writes().await.map_err(|error| self.error("status check", "", &error)) },
+        )
+    }
+
     fn ask_failed_servers(&self) -> BoxFuture<'_, ()> {
         self.backend.probe_failed_servers()
     }

@@ -1,8 +1,9 @@
 //! Gossip members as evidence for the gates: which member runs each instance, and whether that member mirrors.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
+use crate::ring::fleet::{ip_of, without_random_suffix};
 use crate::swim::{Member, Mirroring, Trailer};
 
 /// A live gossip member.
@@ -59,7 +60,8 @@ pub(crate) enum Match<'a> {
 pub(crate) fn match_instances<'a>(instances: &[(&str, &str)], peers: &'a [Peer]) -> Vec<Match<'a>> {
     let mut unmatched: BTreeMap<&str, &Peer> = peers.iter().map(|peer| (&*peer.name, peer)).collect();
     let mut found: Vec<_> = instances.iter().map(|(id, _)| unmatched.remove(id)).collect();
-    let mut by_stem: BTreeMap<_, _> = unmatched.keys().filter_map(|name| Some((stem(name)?, *name))).collect();
+    let mut by_stem: BTreeMap<_, _> =
+        unmatched.keys().filter_map(|name| Some((without_random_suffix(name)?, *name))).collect();
     for ((id, _), found) in instances.iter().zip(&mut found).filter(|(_, found)| found.is_none()) {
         *found = by_stem.remove(id).and_then(|name| unmatched.remove(name));
     }
@@ -105,17 +107,6 @@ struct Host<'a> {
     unmatched: Vec<&'a Peer>,
     /// The number of instances whose IDs match no member.
     open: usize,
-}
-
-/// Returns `name` without its suffix of eight hexadecimal digits, or `None` if it has no such suffix.
-fn stem(name: &str) -> Option<&str> {
-    let (stem, suffix) = name.rsplit_once('-')?;
-    (suffix.len() == 8 && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())).then_some(stem)
-}
-
-fn ip_of(addr: &str) -> Option<IpAddr> {
-    let ip: IpAddr = addr.parse::<SocketAddr>().map(|addr| addr.ip()).or_else(|_| addr.parse()).ok()?;
-    Some(ip.to_canonical())
 }
 
 #[cfg(test)]

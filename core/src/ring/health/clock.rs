@@ -106,6 +106,13 @@ impl HealthClock {
         self.frozen.is_none() && self.writes.stalled_since(now).is_some()
     }
 
+    /// Returns `true` if the store is reachable but heartbeats have stopped. This becomes true early enough to find the
+    /// cause before the clock would have to stop.
+    #[must_use]
+    pub fn heartbeats_overdue(&self, now: Now) -> bool {
+        self.frozen.is_none() && self.writes.is_overdue(now)
+    }
+
     /// Resumes the clock if it was stopped for lack of writes.
     fn resume(&mut self, now: Now) {
         if self.frozen.is_none()

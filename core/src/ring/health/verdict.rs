@@ -73,7 +73,8 @@ pub struct RingVerdict {
     pub unwritable: f64,
     /// The share of the key space that cannot be read.
     pub unreadable: f64,
-    /// The largest share that the failure of one more instance would add to `unwritable`.
+    /// The largest share that the failure of one more instance would add to `unwritable`. Instances with the same
+    /// address fail together.
     pub at_risk: f64,
 }
 
@@ -102,11 +103,22 @@ pub enum RingFault {
     TooFewInstances,
     /// The ring has too few zones to tolerate a failure.
     TooFewZones,
+    /// Running instances have the same address.
+    SharedAddress,
 }
 
 impl RingFault {
     /// All faults.
-    pub const ALL: [Self; 4] = [Self::Degraded, Self::Failing, Self::TooFewInstances, Self::TooFewZones];
+    pub const ALL: [Self; 5] =
+        [Self::Degraded, Self::Failing, Self::TooFewInstances, Self::TooFewZones, Self::SharedAddress];
+}
+
+/// The first thing to check when instances look dead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Suspect {
+    Instances,
+    Store,
+    OwnAddress,
 }
 
 /// Derives a ring's verdict from its snapshots. It remembers whether the ring is still starting.
@@ -129,6 +141,9 @@ pub struct HealthMonitor {
     /// The instances that gossip has declared dead, each with a Unix time. A heartbeat after that time shows that the
     /// instance is alive.
     gossip_deaths: BTreeMap<Arc<str>, i64>,
+    /// The instances that share an address, each with the Unix time at which that was first seen.
+    sharing_since: BTreeMap<Arc<str>, i64>,
+    address_lost: bool,
 }
 
 impl HealthMonitor {
@@ -146,6 +161,8 @@ impl HealthMonitor {
             failure_is_fault: false,
             few_zones_since: None,
             gossip_deaths: BTreeMap::new(),
+            sharing_since: BTreeMap::new(),
+            address_lost: false,
         }
     }
 
@@ -163,6 +180,28 @@ impl HealthMonitor {
             since.map(|since| (one.id.clone(), since))
         };
         self.gossip_deaths = snapshot.heartbeats().filter_map(death).collect();
+    }
+
+    /// Records whether this node has lost an address that it advertises. Its peers may then only appear dead.
+    pub const fn set_address_lost(&mut self, lost: bool) {
+        self.address_lost = lost;
+    }
+
+    /// Returns whether two instances have sent heartbeats since they began to share an address. Until then, one may be
+    /// a crashed instance whose address was reused.
+    fn confirm_shared_address(&mut self, snapshot: &Snapshot, now: Now) -> bool {
+        let (known, mut confirmed) = (std::mem::take(&mut self.sharing_since), false);
+        for group in snapshot.shared_addresses() {
+            let mut running = 0;
+            for one in group {
+                let last = snapshot.heartbeat(&one.id).map_or(0, |last| last.timestamp);
+                let since = known.get(&one.id).copied().unwrap_or_else(|| now.unix_secs().max(last));
+                self.sharing_since.insert(one.id.clone(), since);
+                running += usize::from(last > since);
+            }
+            confirmed |= running > 1;
+        }
+        confirmed
     }
 
     /// Returns the instances that gossip has declared dead, but that lookups still use.
@@ -185,9 +224,10 @@ impl HealthMonitor {
         // redundancy only with three or more replicas.
         let lacks_redundancy = shares.at_risk > 0.0 && options.replication_factor > 2;
         let (blocks_shards, unreachable) = (shards_lack_quorum(snapshot), self.unreachable(snapshot));
+        let shares_address = !snapshot.shared_addresses().is_empty();
         let health = if shares.unwritable > 0.0 || shares.unreadable > 0.0 || blocks_shards {
             Health::Failing
-        } else if outage || !dead.is_empty() || !unreachable.is_empty() || lacks_redundancy {
+        } else if outage || !dead.is_empty() || !unreachable.is_empty() || lacks_redundancy || shares_address {
             Health::Degraded
         } else {
             Health::Healthy
@@ -201,6 +241,7 @@ impl HealthMonitor {
         let starting = !self.was_healthy
             && !outage
             && !blocks_shards
+            && !shares_address
             && unreachable.is_empty()
             && waited <= options.heartbeat_timeout
             && dead.iter().all(|(one, _)| is_expected(one));
@@ -218,7 +259,7 @@ impl HealthMonitor {
         };
         verdict.summary = match starting {
             true => summary::starting(&verdict, snapshot, waited),
-            false => summary::running(&verdict, snapshot, &unreachable, outage),
+            false => summary::running(&verdict, snapshot, &unreachable, outage, now),
         };
         verdict
     }
@@ -249,7 +290,13 @@ impl HealthMonitor {
         // Allow one heartbeat timeout for zones that start or restart one by one.
         let few_zones = has_held_for(&mut self.few_zones_since, has_too_few_zones(snapshot), timeout, now.mono);
         let faults = fault.into_iter().chain(few_zones.then_some(RingFault::TooFewZones));
-        faults.map(|fault| (fault, summary::problem(fault, &verdict, snapshot, &self.key))).collect()
+        let faults = faults.chain(self.confirm_shared_address(snapshot, now).then_some(RingFault::SharedAddress));
+        let suspect = match self.address_lost {
+            true => Suspect::OwnAddress,
+            false if stopped_together(snapshot, now) => Suspect::Store,
+            false => Suspect::Instances,
+        };
+        faults.map(|fault| (fault, summary::problem(fault, &verdict, snapshot, &self.key, suspect))).collect()
     }
 }
 
@@ -263,6 +310,18 @@ fn has_held_for(since: &mut Option<Instant>, holds: bool, duration: Duration, no
 /// Returns whether a dead instance stopped gracefully within the heartbeat timeout, and so may be restarting.
 fn has_just_stopped(one: &RingInstance, last: Heartbeat, timeout: Duration, now: Now) -> bool {
     one.state == InstanceState::Leaving && now.unix_secs().abs_diff(last.timestamp) <= timeout.as_secs()
+}
+
+/// Returns whether an instance's heartbeats ended at about the time when all heartbeats stopped arriving. This holds
+/// from the first expiry on, while the other instances still count as alive.
+fn stopped_together(snapshot: &Snapshot, now: Now) -> bool {
+    let window = i64::try_from(snapshot.options().heartbeat_timeout.as_secs() / 2).unwrap_or(i64::MAX);
+    let valid = || snapshot.heartbeats().filter(|(_, last)| !last.dated_ahead);
+    let Some(newest) = valid().map(|(_, last)| last.timestamp).max() else { return false };
+    now.unix_secs().saturating_sub(newest) > window
+        && valid().any(|(one, last)| {
+            !last.fresh && one.state != InstanceState::Leaving && newest.saturating_sub(last.timestamp) <= window
+        })
 }
 
 fn dead_instance(one: &RingInstance, last: Heartbeat, now: Now) -> DeadInstance {

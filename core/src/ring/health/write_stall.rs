@@ -42,6 +42,11 @@ impl WriteStallDetector {
         self.moved = Some(now);
     }
 
+    /// Returns whether two thirds of the timeout have passed without a write.
+    pub(crate) fn is_overdue(&self, now: Now) -> bool {
+        self.moved.is_some_and(|moved| now.mono.saturating_duration_since(moved.mono) > self.timeout / 3 * 2)
+    }
+
     /// Returns the time of the last write, if writes have stopped.
     pub(crate) fn stalled_since(&self, now: Now) -> Option<Now> {
         let moved = self.moved.filter(|_| self.refused)?;

@@ -3,6 +3,7 @@
 //! Lookups refer to instances by number to save space. An instance keeps its number while it is in the ring, so data
 //! indexed by number stays valid as others join and leave. A new instance takes the smallest free number.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::options::RingOptions;
@@ -98,6 +99,19 @@ impl Roster {
     /// Returns the index, in id order, of the instance with this number. The number must be in use.
     pub(crate) fn place_of(&self, number: u32) -> u32 {
         self.places[number as usize]
+    }
+
+    /// Returns the numbers of the instances that have the same host and port, in groups of two or more.
+    pub(crate) fn shared_addresses(&self) -> Vec<Vec<u32>> {
+        let normalized = |addr: &str| {
+            let parsed = addr.parse::<SocketAddr>().map_err(|_| addr.to_ascii_lowercase());
+            parsed.map(|addr| (addr.ip().to_canonical(), addr.port()))
+        };
+        let addressed = self.numbered().filter(|(_, one)| !one.addr.is_empty());
+        let mut all: Vec<_> = addressed.map(|(number, one)| (normalized(&one.addr), number)).collect();
+        all.sort_by(|a, b| a.0.cmp(&b.0));
+        let groups = all.chunk_by(|a, b| a.0 == b.0).filter(|group| group.len() > 1);
+        groups.map(|group| group.iter().map(|(_, number)| *number).collect()).collect()
     }
 
     /// Returns a roster of only `members`, which must be in id order. They keep their numbers.

@@ -6,8 +6,8 @@
 //!
 //! Source: dskit de1ec7541c44, ring/ring.go, `findInstancesForKey`; ring/replication_strategy.go, `Filter`.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 mod availability;
@@ -64,6 +64,8 @@ struct Layout {
     /// How many replicas of a key may fail when all are healthy and none extends the set.
     spare: Option<usize>,
     shards: ShardCache,
+    /// The result of [`Roster::shared_addresses`], computed on first use.
+    shared_addresses: OnceLock<Vec<Vec<u32>>>,
     /// A counter that rotates the first instance called by minimised quorum requests.
     turns: AtomicUsize,
 }

@@ -44,6 +44,9 @@ const MIGRATION_RULES: u8 = 1;
 /// would wait forever for a member with that entry to acknowledge the steps of a guided migration.
 const OBSERVER: u8 = 7;
 
+/// The entry type for the settings of the node's rings.
+const RING_SETTINGS: u8 = 8;
+
 /// A node's report of the stores that it writes to.
 ///
 /// A node that sends this report also runs a version whose flip never brings back removed data.
@@ -86,6 +89,8 @@ pub struct Trailer {
     pub mirroring: Option<Mirroring>,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
+    /// The encoded settings that decide owners in the node's rings. `None` for earlier versions.
+    pub ring_settings: Option<Bytes>,
 }
 
 impl Trailer {
@@ -102,6 +107,7 @@ impl Trailer {
                 OBSERVER => (trailer.observer, trailer.own_types) = (true, true),
                 MIRRORING => trailer.mirroring = Mirroring::read(value),
                 PREFIX_LEN => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
+                RING_SETTINGS => trailer.ring_settings = Some(Bytes::copy_from_slice(value)),
                 _ => {}
             }
         }
@@ -118,13 +124,14 @@ impl Trailer {
         let room = room.saturating_sub(front.len()).min(255);
         let (front_len, api) = ([front.len() as u8], self.api.as_deref().unwrap_or_default().as_bytes());
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
-        let all: [(u8, &[u8], bool); 6] = [
+        let all: [(u8, &[u8], bool); 7] = [
             (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types && !self.observer),
             (OBSERVER, &[], self.observer),
             (COMPACT, &[], self.compact),
             (MIRRORING, &mirroring, self.mirroring.is_some()),
             (API, api, !api.is_empty()),
+            (RING_SETTINGS, self.ring_settings.as_deref().unwrap_or_default(), self.ring_settings.is_some()),
         ];
         let mut entries = Vec::new();
         for (number, value, is_said) in all {
@@ -274,7 +281,7 @@ mod tests {
 
     #[test]
     fn unknown_trailer_entries_are_skipped() {
-        let all = Bytes::from_static(b"app\x09\x01x\x02\x02:1\x08\x00\x09ann\xb5");
+        let all = Bytes::from_static(b"app\x09\x01x\x02\x02:1\x7f\x00\x09ann\xb5");
         assert_eq!((application(&all), Trailer::of(&all)), (Bytes::from_static(b"app"), Some(api(":1"))));
     }
 

@@ -34,6 +34,7 @@ impl VerdictReports {
         self.checked = Some(now.mono);
         let outage = ring.has_outage(now);
         observe_members(ring, snapshot, now);
+        ring.monitor.lock().set_address_lost(ring.events.is_raised(ProblemCode::AddressLost));
         let faults = ring.monitor.lock().faults(snapshot, outage, now);
         for fault in RingFault::ALL {
             match faults.iter().find(|(found, _)| *found == fault) {
@@ -54,6 +55,7 @@ pub(crate) const fn code(fault: RingFault) -> ProblemCode {
         RingFault::Failing => ProblemCode::RingFailing,
         RingFault::TooFewInstances => ProblemCode::TooFewInstances,
         RingFault::TooFewZones => ProblemCode::TooFewZones,
+        RingFault::SharedAddress => ProblemCode::SharedAddress,
     }
 }
 

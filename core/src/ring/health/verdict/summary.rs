@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
-use super::{RingFault, RingVerdict, has_too_few_zones, majority, replicas, shards_lack_quorum};
+use super::{
+    RingFault, RingVerdict, Suspect, has_too_few_zones, majority, replicas, shards_lack_quorum, stopped_together,
+};
+use crate::clock::Now;
 use crate::escape::shell_command;
 use crate::plural::count;
 use crate::ring::{InstanceState, Operation, Snapshot};
-use crate::wording::{list_names, percent, rounded_duration};
+use crate::wording::{list_names, list_with, percent, rounded_duration};
 
 /// Maximum instances named in a verdict.
 const MAX_NAMED: usize = 3;
@@ -34,21 +37,32 @@ pub(super) fn starting(verdict: &RingVerdict, snapshot: &Snapshot, waited: Durat
 
 /// Describes the state of a ring that is not starting, and its effect on lookups. `unreachable` lists the instances
 /// that gossip has declared dead, but that lookups still use.
-pub(super) fn running(verdict: &RingVerdict, snapshot: &Snapshot, unreachable: &[&str], outage: bool) -> String {
+pub(super) fn running(
+    verdict: &RingVerdict,
+    snapshot: &Snapshot,
+    unreachable: &[&str],
+    outage: bool,
+    now: Now,
+) -> String {
     let mut sentences = Vec::new();
     if outage {
         sentences.push("The store is unreachable or rejects heartbeats, so failures go unnoticed.".to_owned());
     }
     sentences.extend(deaths(verdict, snapshot));
+    if !outage && stopped_together(snapshot, now) {
+        sentences.push("All heartbeats stopped together, so the store may be at fault.".to_owned());
+    }
+    let shared = shared_addresses(snapshot);
     if !unreachable.is_empty() {
         sentences.push(format!(
             "Gossip has declared {} dead, unless this node is cut off. Lookups still return {}, so requests may fail.",
             list_names(unreachable.iter().copied(), unreachable.len(), MAX_NAMED),
             if unreachable.len() == 1 { "that instance" } else { "those instances" }
         ));
-    } else if verdict.dead_instances == 0 {
+    } else if verdict.dead_instances == 0 && (shared.is_none() || lookups_fail(verdict)) {
         sentences.extend(shortage(verdict, snapshot, outage));
     }
+    sentences.extend(shared);
     let blocks_shards = shards_lack_quorum(snapshot);
     if blocks_shards {
         sentences.push("All writes to tenants' shards fail, because too many instances are read-only.".to_owned());
@@ -60,6 +74,15 @@ pub(super) fn running(verdict: &RingVerdict, snapshot: &Snapshot, unreachable: &
         _ => sentences.push(impact(verdict)),
     }
     sentences.join(" ")
+}
+
+fn shared_addresses(snapshot: &Snapshot) -> Option<String> {
+    let groups = snapshot.shared_addresses();
+    let clauses = groups.iter().map(|group| {
+        let names = list_names(group.iter().map(|one| &*one.id), group.len(), MAX_NAMED);
+        format!("{names} have the same address, {}, and count as one instance", group[0].addr)
+    });
+    (!groups.is_empty()).then(|| list_with("; ", clauses, MAX_NAMED) + ".")
 }
 
 fn lookups_fail(verdict: &RingVerdict) -> bool {
@@ -117,10 +140,24 @@ fn impact(verdict: &RingVerdict) -> String {
 }
 
 /// Returns the text of a problem: the fault, its effect and the remedy. `key` is the ring's key in the store.
-pub(super) fn problem(fault: RingFault, verdict: &RingVerdict, snapshot: &Snapshot, key: &str) -> String {
+pub(super) fn problem(
+    fault: RingFault,
+    verdict: &RingVerdict,
+    snapshot: &Snapshot,
+    key: &str,
+    suspect: Suspect,
+) -> String {
     let (summary, replicas, needed) = (&verdict.summary, replicas(snapshot), majority(snapshot));
     let forget = |arguments: &[&str]| shell_command("annulus ring forget", arguments);
     let remedy = match (fault, verdict.dead.as_slice()) {
+        (RingFault::SharedAddress, _) => "Set node.address on each node to its own address".to_owned(),
+        (RingFault::Degraded, _) | (_, [_, ..]) if suspect == Suspect::OwnAddress => {
+            "The instances may be running. Restore this node's address first (see address_lost)".to_owned()
+        }
+        _ if suspect == Suspect::Store => {
+            "The instances may be running. Check that the store accepts writes and that its updates reach this node"
+                .to_owned()
+        }
         _ if shards_lack_quorum(snapshot) => "Make more instances writable, or add instances".to_owned(),
         (RingFault::TooFewInstances | RingFault::Failing, [])
             if snapshot.instances().iter().any(|one| one.state == InstanceState::READONLY) =>
@@ -140,7 +177,7 @@ pub(super) fn problem(fault: RingFault, verdict: &RingVerdict, snapshot: &Snapsh
         ),
     };
     match fault {
-        RingFault::Degraded | RingFault::Failing => format!("{summary} {remedy}"),
+        RingFault::Degraded | RingFault::Failing | RingFault::SharedAddress => format!("{summary} {remedy}"),
         RingFault::TooFewInstances => format!(
             "{} of {} instances are healthy, and a lookup needs {needed} (replication_factor {replicas}). {summary} \
              {remedy}",

@@ -275,3 +275,38 @@ fn store_outage_is_never_healthy_and_raises_no_fault_of_its_own() {
     ring.instances.clear();
     ring.expect(Health::Failing, &[], &format!("{outage} The ring is empty. All writes and reads fail."));
 }
+
+#[test]
+fn instances_with_one_address_count_as_one() {
+    for addresses in [["Svc:80", "svc:80", "svc:81"], ["[fd00::1]:80", "[fd00:0::1]:80", "[fd00::2]:80"]] {
+        let mut ring = Scenario::new(3, 3);
+        ring.instances.iter_mut().zip(addresses).for_each(|(one, address)| one.addr = address.into());
+        let cause = format!("n1 and n2 have the same address, {}, and count as one instance.", addresses[0]);
+        let summary = format!("{cause} Writes work; one failure stops 100 % of them.");
+        ring.expect(Health::Degraded, &[], &summary);
+        ring.elapsed = 15;
+        ring.expect(Health::Degraded, &[RingFault::SharedAddress], &summary);
+    }
+}
+
+#[test]
+fn reusing_the_address_of_a_crashed_instance_is_not_sharing_it() {
+    let mut ring = Scenario::new(4, 3);
+    ring.instances[2..].iter_mut().for_each(|one| one.addr = "10.0.0.3:80".into());
+    ring.kill(3, 1);
+    for elapsed in 0..120 {
+        ring.elapsed = elapsed;
+        assert!(ring.check().1.iter().all(|(fault, _)| *fault != RingFault::SharedAddress), "after {elapsed} s");
+    }
+}
+
+#[test]
+fn a_node_that_lost_its_address_does_not_advise_forgetting_its_peers() {
+    let mut ring = Scenario::new(3, 3);
+    (2..=3).for_each(|number| ring.kill(number, 70));
+    for lost in [true, false] {
+        ring.monitor.set_address_lost(lost);
+        let (_, text) = &ring.check().1[0];
+        assert_eq!((text.contains("address_lost"), text.contains("forget")), (lost, !lost), "{text}");
+    }
+}

@@ -1,7 +1,7 @@
 //! Builds snapshots, from scratch or incrementally from the previous one.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -39,6 +39,7 @@ impl Layout {
             digest,
             spare,
             shards: ShardCache::new(digest),
+            shared_addresses: OnceLock::new(),
             turns: AtomicUsize::new(0),
         }
     }

@@ -52,11 +52,20 @@ fn random_ring(rng: &mut SmallRng) -> (Desc, RingOptions) {
     (desc, options)
 }
 
+/// Spreads the instances over this many addresses.
+fn assign_addresses(desc: &mut Desc, addresses: usize) {
+    let ids: Vec<_> = desc.instances.iter().map(|(id, _)| id.clone()).collect();
+    for (index, id) in ids.iter().enumerate() {
+        desc.instances.get_mut(id).unwrap().addr = format!("host-{}:80", index % addresses).into();
+    }
+}
+
 #[test]
 fn shares_equal_those_of_real_lookups_on_random_rings() {
     let mut partial = [0; 3];
     for seed in seeds(0..3000) {
-        let (desc, options) = random_ring(&mut SmallRng::seed_from_u64(seed));
+        let (mut desc, options) = random_ring(&mut SmallRng::seed_from_u64(seed));
+        assign_addresses(&mut desc, [usize::MAX, usize::MAX, 2, 5][seed as usize % 4]);
         let placement = if seed < 2000 { Placement::Dskit } else { Placement::Cortex };
         let snapshot = Snapshot::build_with(&desc, &options, placement, at(1000));
         let unwritable = failing_share(&snapshot, Operation::Write);
@@ -64,7 +73,9 @@ fn shares_equal_those_of_real_lookups_on_random_rings() {
         let mut at_risk = 0.0_f64;
         for one in snapshot.instances() {
             let mut desc = desc.clone();
-            desc.instances.get_mut(&one.id).unwrap().timestamp = 1;
+            for other in snapshot.instances().iter().filter(|other| other.addr == one.addr) {
+                desc.instances.get_mut(&other.id).unwrap().timestamp = 1;
+            }
             let after = snapshot.with_health(&desc, at(1000));
             at_risk = at_risk.max(failing_share(&after, Operation::Write) - unwritable);
         }
@@ -79,6 +90,7 @@ fn shares_equal_those_of_real_lookups_on_random_rings() {
 #[test]
 fn result_is_kept_until_health_or_topology_changes() {
     let mut desc = ring([("a", instance("", &[10])), ("b", instance("", &[20])), ("c", instance("", &[30]))]);
+    assign_addresses(&mut desc, 3);
     let is_cached = |snapshot: &Snapshot| snapshot.health.availability.get().is_some();
     let first = Snapshot::build(&desc, &options(3, false), at(1000));
     assert_eq!(first.availability().at_risk, 0.0);
