@@ -39,6 +39,7 @@ use std::time::Duration;
 use self::fleet::Fleet;
 pub use self::input::{
     GossipSettings, Metrics, MultiClient, Process, ProcessRing, Program, Replication, RingSpec, RingValue, RuntimeFile,
+    StoreBlock, StoreClient,
 };
 pub use self::label::{LabelReport, LabelRound};
 use self::observation::{RingLog, Timing};
@@ -65,6 +66,7 @@ pub struct Inspection {
     processes: BTreeMap<String, Endpoint>,
     rings: BTreeMap<String, Ring>,
     members: Option<Members>,
+    is_partial: bool,
 }
 
 /// The responses of one process's HTTP port.
@@ -123,6 +125,11 @@ impl Inspection {
         let ring = self.rings.entry(spec.key.clone()).or_default();
         ring.given = spec;
         ring.old_store = old_store.or(ring.old_store);
+    }
+
+    /// Records that the operator has selected some of the rings, so that the others may remain in the old store.
+    pub const fn set_partial(&mut self, is_partial: bool) {
+        self.is_partial = is_partial;
     }
 
     /// Records a scrape of an added process. Call it before the first sample and after the last.

@@ -69,6 +69,15 @@ impl RuntimeConfig {
         Self::parse_with(bytes, file, StoreNames::default())
     }
 
+    /// Parses several files. The settings of a later file replace those of an earlier one.
+    pub(super) fn parse_merged(files: &[(&Path, &[u8])]) -> Result<Self, RuntimeError> {
+        let mut merged = document::Document::default();
+        for (file, bytes) in files {
+            merged.merge(document::Document::parse(&document::decode(bytes, file)?, file, StoreNames::default())?);
+        }
+        Ok(merged.into_config())
+    }
+
     /// Like [`RuntimeConfig::parse`], but also accepts the custom stores in `names`.
     pub(crate) fn parse_with(bytes: &[u8], file: &Path, names: StoreNames) -> Result<Self, RuntimeError> {
         Ok(document::Document::parse(&document::decode(bytes, file)?, file, names)?.into_config())

@@ -33,7 +33,7 @@ use std::time::Duration;
 
 use annulus::config::parse_duration;
 use annulus_core::clock::Now;
-use annulus_core::inspect::{Ownership, Safety};
+use annulus_core::inspect::{Ownership, RuntimeFile, Safety};
 use serde_json::{Value, json};
 
 use self::access::{Access, AccessArgs};
@@ -75,7 +75,12 @@ pub(crate) struct Inspect {
     #[arg(long, value_name = "FILE", requires = "urls")]
     authorization_file: Option<PathBuf>,
 
-    /// Inspect only the ring with this key, such as collectors/ring. May be repeated.
+    /// A current copy of the processes' runtime file, for Loki, which does not serve it. Repeat the option if
+    /// `runtime_config.file` lists several files.
+    #[arg(long = "runtime-file", value_name = "FILE")]
+    runtime_files: Vec<PathBuf>,
+
+    /// Inspect only the ring with this key or name, such as collectors/ring or ingester. May be repeated.
     #[arg(long = "ring", value_name = "KEY")]
     rings: Vec<String>,
 
@@ -127,6 +132,8 @@ struct Context<'a> {
     access: Access,
     http: Http,
     contacts: Contacts,
+    /// The merged content of the files of `--runtime-file`.
+    runtime_copy: Result<RuntimeFile, String>,
 }
 
 /// The result of one run, before the comparison with `--against`.
@@ -157,7 +164,8 @@ impl Inspect {
         let http = Http::new(ca_cert, self.timeout);
         let targets = http.given_targets(&self.urls, self.authorization_file.as_deref())?;
         let access = Access::new(&self.access, self.timeout)?;
-        let context = Context { options: &self, access, http, contacts: Contacts::default() };
+        let runtime_copy = Ok(process::read_runtime_copy(&self.runtime_files)?);
+        let mut context = Context { options: &self, runtime_copy, access, http, contacts: Contacts::default() };
 
         let (mut is_first, mut to_save) = (true, self.save.as_deref());
         loop {
@@ -184,6 +192,11 @@ impl Inspect {
                 Some(pause) => {
                     printed?;
                     tokio::time::sleep(pause).await;
+                    // A pipe would be empty at a second read.
+                    if self.runtime_files.iter().all(|file| file.is_file() || !file.exists()) {
+                        context.runtime_copy =
+                            process::read_runtime_copy(&self.runtime_files).map_err(|error| format!("{error:#}"));
+                    }
                 }
                 // A closed pipe must not turn the verdict's exit code into success.
                 None if printed.as_ref().is_err_and(crate::output::is_broken_pipe) => return Ok(exit_code.into()),
@@ -192,8 +205,8 @@ impl Inspect {
         }
     }
 
-    fn selects(&self, ring_key: &str) -> bool {
-        self.rings.is_empty() || self.rings.iter().any(|key| key == ring_key)
+    fn selects(&self, key: &str, name: &str) -> bool {
+        self.rings.is_empty() || self.rings.iter().any(|given| given == key || given == name)
     }
 }
 

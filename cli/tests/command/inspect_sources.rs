@@ -4,6 +4,8 @@
 
 #![cfg(unix)]
 
+mod programs;
+
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::process::Stdio;

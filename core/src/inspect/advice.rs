@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::fleet::{Fleet, RingView, User};
-use super::gates::gossiping;
+use super::fleet::{Fleet, Node, RingView, User};
+use super::gates::{gossiping, group, unused_blocks};
 use super::input::{Process, ProcessRing, Program};
 use super::label::LabelRound;
 use super::observation::Store;
 use super::report::{Change, ConfigFile};
 use super::stage::{Stage, Step};
 use crate::kv::StoreKind;
+use crate::migration::summarize_names;
 
 /// The placeholder for a cluster label.
 const LABEL: &str = "ENVIRONMENT.APPLICATION";
@@ -17,9 +18,12 @@ const LABEL: &str = "ENVIRONMENT.APPLICATION";
 const RESTART: &str = "Merge this into the configuration of every process that registers in or reads these \
     rings, and restart the processes one at a time. A command-line flag takes precedence over the file.";
 
-const NEW_LABEL: &str = "No cluster_label is included, because the configuration shows that other processes may gossip \
-    already, and a label would cut them off. If none does, set one now: adding it later takes three more restarts. If \
-    some do, use their label and join_members.";
+const NEW_LABEL: &str = "No cluster_label is included, because some processes may gossip already, and a label would cut \
+    them off. If none does, set one now: adding it later takes three more restarts. If some do, use their label and \
+    join_members.";
+
+const UNUSED_BLOCKS: &str = "This includes blocks that a process does not use now, so that a ring that is turned on \
+    later does not need the old store. Apply it to all processes.";
 
 const LOKI_INHERITANCE: &str = "With join_members set, Loki's rings inherit nothing from the ingester's ring, and \
     every ring without an explicit store moves to memberlist at once. Unless you use common.ring, give each ring its \
@@ -106,13 +110,10 @@ fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User
         users.iter().map(|(_, user)| user.node).filter(|node| !node.gossips()).map(|node| node.process).collect();
     let mut gossip = Vec::new();
     if joining.iter().any(|process| process.gossip.label.as_deref() == Some("")) {
-        // A process that joins a cluster without a label must not have one, or it could not communicate. The cluster
-        // may consist of processes that were not queried.
-        let is_first = !fleet.nodes.iter().any(|node| node.process.mentions_gossip())
-            && fleet.members.is_none_or(|members| members.latest.is_err());
+        // A process that joins a cluster without a label must not have one, or it could not communicate.
         match label {
             Some(label) => gossip.push(("cluster_label", quoted(label))),
-            None if is_first => {
+            None if !may_gossip(fleet) => {
                 gossip.push(("cluster_label", quoted(LABEL)));
                 notes.push(format!("Replace {LABEL} with a name that no other cluster uses."));
             }
@@ -138,21 +139,20 @@ fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User
     }
     let follows = |(_, user): &(&RingView<'_>, &User<'_>)| user.follows_runtime_file();
     match stage {
-        Stage::Wired => notes.push(
-            "An instance keeps its tokens across a restart only if it has a tokens file or does not unregister."
-                .to_owned(),
-        ),
         Stage::Finished => {
+            let unused = unused_blocks(fleet);
+            notes.extend((!unused.is_empty()).then(|| UNUSED_BLOCKS.to_owned()));
+            blocks.extend(unused.into_iter().map(|path| (path, vec![("store", StoreKind::Memberlist.to_string())])));
             if users.iter().any(follows) {
                 notes.push("Keep multi_kv_config in the runtime file until the last process has restarted.".to_owned());
             }
-            notes.push("An HA tracker has its own kvstore setting, which this migration does not change.".to_owned());
         }
-        _ if stage.is_multi() && !users.iter().any(follows) => {
+        Stage::Dual | Stage::Flipped | Stage::Sealed if !users.iter().any(follows) => {
             notes.push("These rings do not follow a runtime file.".to_owned());
         }
         _ => {}
     }
+    notes.extend(lost_tokens(users.iter().map(|(_, user)| user.node)));
     Change {
         file: ConfigFile::Static,
         purpose: purpose(fleet, stage),
@@ -160,6 +160,36 @@ fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User
         yaml: yaml(&blocks),
         notes,
     }
+}
+
+/// Returns `true` if a gossip cluster exists, or may exist among processes that were not queried.
+fn may_gossip(fleet: &Fleet<'_>) -> bool {
+    // `join_members` alone starts no gossip, but suggests that it is used by processes with other settings.
+    let is_complete = fleet.endpoints.values().all(|endpoint| endpoint.error().is_none())
+        && fleet.rings.iter().all(|ring| ring.unchecked().is_empty());
+    fleet.members.is_some_and(|members| members.latest.is_ok())
+        || fleet.nodes.iter().any(|node| {
+            node.gossips()
+                || node.endpoint.metrics().is_some_and(|metrics| metrics.has_gossip_peers)
+                || node.process.other_rings.iter().any(ProcessRing::has_gossip)
+                || (node.process.gossip.has_join_members && !is_complete)
+        })
+}
+
+/// Returns a note for each ring in which a restart of these processes moves keys.
+fn lost_tokens<'a>(restarted: impl Iterator<Item = Node<'a>>) -> Vec<String> {
+    let settings = restarted.flat_map(|node| {
+        let rings = node.process.rings.iter().chain(&node.process.other_rings);
+        rings.filter_map(move |ring| Some(((&ring.spec.name, ring.unset_tokens_file.as_ref()?), node.name())))
+    });
+    let notes = group(settings).into_iter().filter_map(|((ring, setting), names)| {
+        let (_, list) = summarize_names(names.into_iter())?;
+        Some(format!(
+            "This restart will move keys in ring {ring}, because the tokens of {list} are not kept. Set {setting} to a \
+             file on a persistent disk now, so that later restarts move none."
+        ))
+    });
+    notes.collect()
 }
 
 /// Writes out the store settings that Loki's rings may have inherited. Without `common.ring`, they copy the ingester's
@@ -192,7 +222,7 @@ fn keep_loki_stores<'a>(fleet: &Fleet<'a>, blocks: &mut Blocks<'a>) {
 }
 
 /// Returns the change that takes every process to a round of the label rollout.
-pub(super) fn label_round(round: LabelRound, label: Option<&str>) -> Change {
+pub(super) fn label_round(fleet: &Fleet<'_>, round: LabelRound, label: Option<&str>) -> Change {
     let (purpose, is_sent, is_verified) = match round {
         LabelRound::None => ("Return to gossip without a label", false, true),
         LabelRound::Accept => ("Accept any cluster label", false, false),
@@ -207,6 +237,7 @@ pub(super) fn label_round(round: LabelRound, label: Option<&str>) -> Change {
     if is_sent && label.is_none() {
         notes.push(format!("Replace {LABEL} with a name that no other cluster uses."));
     }
+    notes.extend(lost_tokens(fleet.nodes.iter().copied()));
     let yaml = yaml(&Blocks::from([("memberlist", settings)]));
     Change { file: ConfigFile::Static, purpose: purpose.to_owned(), rings: Vec::new(), yaml, notes }
 }

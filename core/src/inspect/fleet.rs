@@ -21,6 +21,8 @@ pub(super) struct Fleet<'a> {
     pub(super) members: Option<&'a Members>,
     /// The range of stages in the rings that [count](RingView::counts).
     pub(super) stages: Option<Stages>,
+    /// Whether the operator has selected some of the rings.
+    pub(super) is_partial: bool,
 }
 
 /// The lowest and the highest stage in a group of processes.
@@ -81,12 +83,24 @@ impl<'a> Fleet<'a> {
         }
         let counted = rings.iter().filter(|ring| ring.counts).filter_map(|ring| ring.stages);
         let stages = Stages::of(counted.flat_map(|stages| [stages.low, stages.high]));
-        Self { endpoints, nodes, rings, members: inspection.members.as_ref(), stages }
+        Self {
+            endpoints,
+            nodes,
+            rings,
+            members: inspection.members.as_ref(),
+            stages,
+            is_partial: inspection.is_partial,
+        }
     }
 
     /// Returns `true` if any counted process has reached `stage`.
     pub(super) fn has_reached(&self, stage: Stage) -> bool {
         self.stages.is_some_and(|stages| stages.high >= stage)
+    }
+
+    /// Returns `true` if the ring with this key is inspected.
+    pub(super) fn has_ring(&self, key: &str) -> bool {
+        self.rings.iter().any(|ring| ring.key == key)
     }
 
     /// Iterates over the users of all rings.
@@ -114,9 +128,11 @@ impl Stages {
 impl<'a> Node<'a> {
     /// Iterates over the rings that the process's target uses, and those for which its metrics have a client.
     pub(super) fn rings(self) -> impl Iterator<Item = &'a ProcessRing> {
-        let clients = self.endpoint.metrics().map_or(&[][..], |metrics| metrics.clients.as_slice());
         let revealed = self.process.other_rings.iter().filter(move |ring| {
-            ring.store == StoreKind::Multi && clients.iter().any(|client| client.is_of(&ring.spec.key))
+            self.endpoint.metrics().is_some_and(|metrics| {
+                (ring.store == StoreKind::Multi && metrics.clients.iter().any(|client| client.is_of(&ring.spec.key)))
+                    || metrics.store_clients.iter().any(|client| client.is_of(ring))
+            })
         });
         self.process.rings.iter().chain(revealed)
     }

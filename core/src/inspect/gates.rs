@@ -2,6 +2,7 @@
 //!
 //! A gate that a node also evaluates for itself has the same name here, and the same message where that applies.
 
+mod leftovers;
 mod members;
 mod mirroring;
 mod processes;
@@ -9,14 +10,15 @@ mod stores;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use self::members::{all_queried, gossiping};
+pub(super) use self::leftovers::unused_blocks;
+pub(super) use self::members::{gossiping, remedy_for_unqueried};
 pub(super) use self::mirroring::next_scrape;
 pub(super) use self::processes::stages;
 use super::fleet::{Fleet, RingView};
 use super::report::GateReport;
 pub(super) use crate::migration::gates::{
-    AGREEMENT, FOREIGN, HEALTH, HEARTBEATS, LABEL, MEMBERS, MIRRORING, OTHERS, PARITY, READERS, RING, RUNTIME, SOURCES,
-    STAGE,
+    AGREEMENT, FOREIGN, HEALTH, HEARTBEATS, LABEL, LEFTOVERS, MEMBERS, MIRRORING, OTHERS, PARITY, READERS, RING,
+    RUNTIME, SOURCES, STAGE,
 };
 use crate::migration::gates::{GATES, Transition};
 use crate::migration::{GateState, summarize_names};
@@ -37,6 +39,7 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     gates.extend(fleet.rings.iter().filter_map(mirroring::evaluate));
     gates.extend(stores::evaluate(fleet));
     gates.extend(members::evaluate(fleet));
+    gates.extend(leftovers::evaluate(fleet));
     gates
 }
 

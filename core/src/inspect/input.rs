@@ -46,12 +46,29 @@ pub struct Process {
     /// The other enabled rings in its configuration. The process counts as a reader of such a ring if its metrics have
     /// a client for it, because the rings that a target reads vary between versions.
     pub other_rings: Vec<ProcessRing>,
+    /// Every `kvstore` block that mentions Consul or etcd, including those of `rings` and `other_rings`.
+    pub blocks: Vec<StoreBlock>,
     /// Whether the process runs a querier.
     pub is_querier: bool,
     /// The `memberlist` section.
     pub gossip: GossipSettings,
     /// Whether `runtime_config.file` is set.
     pub has_runtime_file: bool,
+}
+
+/// The settings for Consul or for etcd in one `kvstore` block.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreBlock {
+    /// The block's path, such as `common.ring.kvstore`.
+    pub path: String,
+    /// Consul or etcd.
+    pub store: StoreKind,
+    /// Whether the block selects the store, alone or as part of `multi`. Otherwise only the store's settings remain.
+    pub is_selected: bool,
+    /// Whether the store's address is the program's default.
+    pub has_default_address: bool,
+    /// Whether the block is known to configure a ring, so that it accepts memberlist.
+    pub is_ring: bool,
 }
 
 /// A process's `memberlist` section.
@@ -78,6 +95,8 @@ pub struct ProcessRing {
     pub path: String,
     /// The process's id in the ring, or `None` if it only reads the ring.
     pub instance_id: Option<String>,
+    /// The path of the empty `tokens_file_path` setting, if a restart of the process moves keys for that reason.
+    pub unset_tokens_file: Option<String>,
     /// The value of `store`.
     pub store: StoreKind,
     /// The value of `prefix`.
@@ -121,12 +140,29 @@ pub struct Replication {
 pub struct Metrics {
     /// The process's multi store clients.
     pub clients: Vec<MultiClient>,
+    /// The clients of single stores that have sent a request, including those inside a multi store client.
+    pub store_clients: Vec<StoreClient>,
+    /// Whether the process's gossip cluster has other members.
+    pub has_gossip_peers: bool,
     /// The hash of the active runtime file.
     pub runtime_hash: Option<String>,
     /// Whether the last reload of the runtime file succeeded.
     pub runtime_reload_ok: Option<bool>,
-    /// The content of the runtime file, if the process serves it.
-    pub runtime: Option<RuntimeFile>,
+    /// The content of the runtime file with that hash, or the reason why it is not known and the remedy.
+    pub runtime: Option<Result<RuntimeFile, String>>,
+}
+
+/// A client in the metric `kv_request_duration_seconds`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StoreClient {
+    /// The `kv_name` label.
+    pub name: String,
+    /// The key of the client's ring, if it is known.
+    pub ring: Option<String>,
+    /// The store to which the client sends requests.
+    pub store: StoreKind,
+    /// Whether the client belongs to the HA tracker, whose keys are not a ring.
+    pub is_ha_tracker: bool,
 }
 
 /// The `multi_kv_config` section of a runtime file. `None` leaves a setting unchanged.
@@ -172,7 +208,7 @@ impl Process {
         self.has_runtime_file
             && match self.program {
                 Program::Cortex => ring.path.starts_with("ingester."),
-                Program::Mimir => true,
+                Program::Mimir => !ring.path.starts_with("usage_tracker."),
                 Program::Loki => LOKI_RUNTIME_RINGS.iter().any(|section| ring.path.starts_with(section)),
                 Program::Tempo => false,
             }
@@ -206,6 +242,13 @@ impl Metrics {
     pub(super) fn clients_of(&self, key: &str) -> Vec<&MultiClient> {
         let own: Vec<_> = self.clients.iter().filter(|client| client.is_of(key)).collect();
         if own.is_empty() { self.clients.iter().filter(|client| client.name.is_empty()).collect() } else { own }
+    }
+}
+
+impl StoreClient {
+    /// Returns `true` if the client uses `ring` in its old store.
+    pub(super) fn is_of(&self, ring: &ProcessRing) -> bool {
+        self.ring.as_ref() == Some(&ring.spec.key) && ring.old_store() == Some(self.store)
     }
 }
 

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::fleet::Fleet;
-use super::gates::{Check, LABEL, all_queried, gossiping, group, minority};
+use super::gates::{Check, LABEL, gossiping, group, minority, remedy_for_unqueried};
 use super::report::{GateReport, Safety};
 use super::stage::Stage;
 use crate::migration::GateState::Closed;
@@ -134,15 +134,15 @@ impl Labels {
             _ if !has_one_label => (Some(Safety::Unsafe), None),
             _ if !is_uniform => (Some(Safety::Unsafe), Some(current)),
             None => (None, None),
-            Some(next) if all_queried(fleet) => (Some(Safety::Safe), Some(next)),
             // The first round only widens what a process accepts, so it is safe whatever the others do.
             Some(LabelRound::Accept) => (Some(Safety::Safe), Some(LabelRound::Accept)),
-            Some(_) => {
-                let warning = "the next round is safe only if every member has completed this one. Add the URLs of \
-                               all gossip members";
-                check.note(warning.to_owned());
-                (Some(Safety::Unknown), None)
-            }
+            Some(next) => match remedy_for_unqueried(fleet) {
+                None => (Some(Safety::Safe), Some(next)),
+                Some(remedy) => {
+                    check.note(format!("the next round is safe only if every member has completed this one. {remedy}"));
+                    (Some(Safety::Unknown), None)
+                }
+            },
         };
         let gate = check.finish(format!("every queried process verifies the label {:?}", label.unwrap_or_default()));
         let report = LabelReport {

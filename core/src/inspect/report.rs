@@ -258,6 +258,7 @@ fn summary(fleet: &Fleet<'_>, verdict: Safety, step: Option<Step>) -> String {
         (Some(step), Safety::Safe) => format!("It is safe to {step}."),
         (Some(step), Safety::Unsafe) => format!("It is not safe to {step}."),
         (Some(step), Safety::Unknown) => format!("It is not known whether it is safe to {step}."),
+        (None, Safety::Safe) if fleet.is_partial => "The selected rings use only memberlist.".to_owned(),
         (None, Safety::Safe) => "The migration is complete: these rings use only memberlist.".to_owned(),
         (None, Safety::Unsafe) => "The migration is not complete.".to_owned(),
         (None, Safety::Unknown) => "It is not known whether the migration is complete.".to_owned(),
@@ -285,7 +286,7 @@ fn changes(
         }
     }
     if let Some(round) = labels.target.filter(|_| is_closed(LABEL)) {
-        remedies.push(advice::label_round(round, label));
+        remedies.push(advice::label_round(fleet, round, label));
     }
     if !remedies.is_empty() {
         return (remedies, true);

@@ -5,7 +5,9 @@
 mod advice;
 mod convergence;
 mod coverage;
+mod evidence;
 mod faults;
+mod leftovers;
 mod model;
 mod ownership;
 mod properties;

@@ -80,11 +80,11 @@ const NO_EXTRA: Extra = Extra { memberlist: &[], store: &[], ring: &[] };
 const TOKENS: &str = "num_tokens";
 const REPLICAS: &str = "replication_factor";
 const FORGET: &str = "auto_forget_unhealthy_periods";
-const ONE_TOKEN: (&str, &str) = (TOKENS, "1");
+pub(super) const ONE_TOKEN: (&str, &str) = (TOKENS, "1");
 const ONE_REPLICA: (&str, &str) = (REPLICAS, "1");
 const FAST_HEARTBEAT: (&str, &str) = ("heartbeat_period", "5s");
 const RANDOM_NAME: (&str, &str) = ("memberlist.randomize_node_name", "true");
 const LZW: (&str, &str) = ("memberlist.compression", "lzw");
 
-/// The components of Cortex, Mimir and Loki that send writes or queries to ingesters.
+/// The components of Cortex and Mimir that send writes or queries to ingesters.
 const INGESTER_CLIENTS: &[&str] = &["distributor", "querier", "ruler"];

@@ -13,6 +13,8 @@ pub(super) struct Ring {
     pub(super) form: RingKind,
     /// The component that joins the ring.
     pub(super) component: &'static str,
+    /// Returns whether a process joins the ring, if that does not follow from `component`.
+    joins: Option<fn(&Settings) -> bool>,
     /// The components that only read the ring.
     pub(super) readers: &'static [&'static str],
     /// Returns `false` if the settings turn the ring off.
@@ -51,6 +53,7 @@ impl Ring {
             flags: None,
             form: RingKind::Own,
             component,
+            joins: None,
             readers: &[],
             enabled: |_| true,
             key: component,
@@ -87,8 +90,22 @@ impl Ring {
         Self { enabled, ..self }
     }
 
+    pub(super) const fn joined_if(self, joins: fn(&Settings) -> bool) -> Self {
+        Self { joins: Some(joins), ..self }
+    }
+
     pub(super) const fn defaults(self, defaults: &'static [(&'static str, &'static str)]) -> Self {
         Self { defaults, ..self }
+    }
+
+    /// Returns `true` if the process joins the ring, provided that it is enabled.
+    pub(super) fn is_joined(&self, settings: &Settings) -> bool {
+        self.joins.map_or_else(|| settings.runs(self.component), |joins| joins(settings))
+    }
+
+    /// Returns `true` if the process joins or reads the ring, provided that it is enabled.
+    pub(super) fn is_used(&self, settings: &Settings) -> bool {
+        self.is_joined(settings) || self.readers.iter().any(|reader| settings.runs(reader))
     }
 
     /// Returns the ring's name in the converted file.

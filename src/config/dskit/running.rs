@@ -2,23 +2,33 @@
 //!
 //! The response has all defaults and inherited values resolved. Secrets and the paths of TLS files are never read.
 
+mod blocks;
 mod prune;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use annulus_core::inspect::{GossipSettings, Process, ProcessRing, Program, Replication, RingSpec, RuntimeFile};
 use annulus_core::kv::StoreKind;
 
 use super::input::flatten;
-use super::programs::{CORTEX, Dialect};
+use super::programs::{CORTEX, Dialect, ONE_TOKEN};
 use super::rings::{Ring, RingKind};
 use super::settings::Settings;
 use super::values::{duration, items, plain};
+use crate::config::runtime::RuntimeConfig;
 use crate::config::text::parse_verbatim;
 
 const DEFAULT_GOSSIP_PORT: u16 = 7946;
+
+/// The settings of a ring with which an instance has the same tokens after a restart, even without a tokens file.
+const KEEPS_TOKENS: [(&str, &str); 3] = [
+    ("unregister_on_shutdown", "false"),
+    ("keep_instance_in_the_ring_on_shutdown", "true"),
+    ("token_generation_strategy", "spread-minimizing"),
+];
 
 /// The settings of a running Cortex, Mimir, Loki or Tempo process.
 #[derive(Clone, Debug)]
@@ -32,6 +42,10 @@ pub struct RunningConfig {
     pub prefixes: BTreeSet<String>,
     /// The process's gossip port, or `None` if none of its rings uses gossip.
     pub gossip: Option<GossipEndpoint>,
+    /// The paths in `runtime_config.file`, in the order in which the process merges the files.
+    pub runtime_paths: Vec<String>,
+    /// The path under which the process serves its pages, such as `/mimir`, or an empty string.
+    pub path_prefix: String,
     /// The location of each ring in `process.other_rings`, in the same order.
     other_locations: Vec<RingLocation>,
 }
@@ -106,7 +120,7 @@ impl RunningConfig {
         let exists = |ring: &&Ring| settings.is_set(&format!("{}.store", ring.store())) && (ring.enabled)(&settings);
         for ring in dialect.rings.iter().filter(exists) {
             prefixes.insert(prefix(&settings, ring));
-            if settings.runs(ring.component) || ring.readers.iter().any(|reader| settings.runs(reader)) {
+            if ring.is_used(&settings) {
                 let (used, location) = read_ring(&settings, ring)?;
                 if used.store != StoreKind::InMemory {
                     rings.push(used);
@@ -118,15 +132,25 @@ impl RunningConfig {
             }
         }
         let gossips = rings.iter().any(|ring| stores(ring).any(|store| store == StoreKind::Memberlist));
+        let runtime_paths = list(&settings, "runtime_config.file");
         let process = Process {
             program,
             rings,
             other_rings,
+            blocks: blocks::find(&settings, dialect),
             is_querier: settings.runs("querier"),
             gossip: gossip_settings(&settings, dialect, gossips),
-            has_runtime_file: settings.is_set("runtime_config.file"),
+            has_runtime_file: !runtime_paths.is_empty(),
         };
-        Ok(Self { process, locations, prefixes, gossip: gossips.then(|| gossip_endpoint(&settings)), other_locations })
+        Ok(Self {
+            process,
+            locations,
+            prefixes,
+            gossip: gossips.then(|| gossip_endpoint(&settings)),
+            runtime_paths,
+            path_prefix: path_prefix(&settings),
+            other_locations,
+        })
     }
 
     /// Returns the key of the ring that belongs to a `kv_name` label of the process's metrics, such as
@@ -146,16 +170,21 @@ impl RunningConfig {
     }
 }
 
-/// Parses the `multi_kv_config` section of a `/runtime_config` response.
+/// Merges the `multi_kv_config` sections of runtime files, each given as a name for errors and its content.
 ///
 /// # Errors
-/// Returns the reason if the section is malformed.
-pub fn runtime_file(section: &str) -> Result<RuntimeFile, String> {
-    let settings = settings(section)?;
-    Ok(RuntimeFile {
-        primary: store_kind(&settings, "multi_kv_config.primary")?,
-        mirror_enabled: settings.switch("multi_kv_config.mirror_enabled"),
-    })
+/// Returns the reason if a file is malformed.
+pub fn runtime_file(files: &[(&Path, &[u8])]) -> Result<RuntimeFile, String> {
+    let config = RuntimeConfig::parse_merged(files).map_err(|error| error.to_string())?.multi_kv_config;
+    Ok(RuntimeFile { primary: config.primary, mirror_enabled: config.mirror_enabled })
+}
+
+/// Returns `server.http_path_prefix`, unless it has characters that could change the meaning of a URL.
+fn path_prefix(settings: &Settings) -> String {
+    let given = settings.text("server.http_path_prefix").unwrap_or_default();
+    let path = given.trim_matches('/');
+    let is_plain = path.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.~".contains(&byte));
+    if is_plain && !path.is_empty() && !path.contains("..") { format!("/{path}") } else { String::new() }
 }
 
 fn settings(text: &str) -> Result<Settings, String> {
@@ -224,7 +253,8 @@ fn read_ring(settings: &Settings, ring: &Ring) -> Result<(ProcessRing, RingLocat
     let side = |key: &str| if store == StoreKind::Multi { store_kind(settings, &at(key)) } else { Ok(None) };
     let mut used = ProcessRing {
         spec: ring_spec(settings, ring),
-        instance_id: settings.text(&id_key(ring)).filter(|_| settings.runs(ring.component) && !is_partition_ring),
+        instance_id: settings.text(&id_key(ring)).filter(|_| ring.is_joined(settings) && !is_partition_ring),
+        unset_tokens_file: unset_tokens_file(settings, ring),
         store,
         prefix: prefix(settings, ring),
         addresses: Vec::new(),
@@ -234,13 +264,29 @@ fn read_ring(settings: &Settings, ring: &Ring) -> Result<(ProcessRing, RingLocat
         path: path.clone(),
     };
     let server = stores(&used).find(|store| matches!(store, StoreKind::Consul | StoreKind::Etcd)).map(|kind| {
-        let mut addresses =
-            list(settings, &at(if kind == StoreKind::Consul { "consul.host" } else { "etcd.endpoints" }));
-        addresses.sort();
+        let addresses = addresses(settings, &path, kind);
         StoreServer { kind, addresses, tls: settings.is_on(&at(&format!("{kind}.tls_enabled"))) }
     });
     used.addresses.extend(server.iter().flat_map(|server| server.addresses.iter().cloned()));
     Ok((used, RingLocation { server, is_partition_ring, component: ring.component, default_key: ring.key }))
+}
+
+/// Returns Consul's address or etcd's endpoints in a `kvstore` block, in sorted order.
+fn addresses(settings: &Settings, block: &str, store: StoreKind) -> Vec<String> {
+    let key = if store == StoreKind::Consul { "consul.host" } else { "etcd.endpoints" };
+    let mut addresses = list(settings, &format!("{block}.{key}"));
+    addresses.sort();
+    addresses
+}
+
+/// Returns the path of a ring's `tokens_file_path` if it is empty and no other setting keeps the process's tokens.
+fn unset_tokens_file(settings: &Settings, ring: &Ring) -> Option<String> {
+    let key = format!("{}.tokens_file_path", ring.path);
+    let is_kept = settings.is_set(&key)
+        || KEEPS_TOKENS.iter().any(|(key, value)| settings.is(&format!("{}.{key}", ring.path), value));
+    // A ring with one token per instance serves only to discover instances or to elect one.
+    let owns_keys = ring.is_joined(settings) && !ring.defaults.contains(&ONE_TOKEN);
+    (owns_keys && !is_kept && settings.values.contains_key(&key)).then_some(key)
 }
 
 fn ring_spec(settings: &Settings, ring: &Ring) -> RingSpec {

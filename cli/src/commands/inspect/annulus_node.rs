@@ -67,9 +67,12 @@ pub(super) async fn inspect(context: &Context<'_>, found: Vec<Found>) -> Outcome
         }
     }
     let options = context.options;
-    sources.retain(|key, _| options.selects(key));
-    errors
-        .extend(options.rings.iter().filter(|key| !sources.contains_key(*key)).map(|key| format!("no node has {key}")));
+    let missing = options
+        .rings
+        .iter()
+        .filter(|given| sources.iter().all(|(key, (_, name))| key != *given && *name != given.as_str()));
+    errors.extend(missing.map(|given| format!("no node has {given}")));
+    sources.retain(|key, (_, name)| options.selects(key, name));
     let statuses = concurrently(sources.values().map(|&(target, name)| read_ring(target, name))).await;
 
     let (mut inspection, now) = (Inspection::new(), Now::read());

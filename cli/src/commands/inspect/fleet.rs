@@ -9,6 +9,7 @@ use annulus_core::inspect::{Inspection, RingSpec, RingValue};
 use annulus_core::migration::PeerKind;
 use annulus_core::ring::codec::RING_CODEC_ID;
 use annulus_core::ring::partition::PARTITION_RING_CODEC_ID;
+use annulus_core::wording::list;
 use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
@@ -50,8 +51,6 @@ pub(super) struct Fleet<'a> {
 struct Ring {
     server: Choice,
     is_partition_ring: bool,
-    /// Whether a process's configuration describes the ring.
-    is_configured: bool,
     /// Set only for the entry [`UNLISTED`].
     listing_error: Option<String>,
 }
@@ -122,18 +121,33 @@ impl<'a> Fleet<'a> {
         let mut configured = BTreeMap::new();
         for config in self.processes.iter().map(|process| &process.config) {
             let rings = config.process.rings.iter().zip(&config.locations);
+            let rings = rings.filter(|(ring, _)| context.options.selects(&ring.spec.key, &ring.spec.name));
             configured.extend(rings.map(|(ring, location)| (ring.spec.key.clone(), location.is_partition_ring)));
         }
-        for (key, is_partition_ring) in configured.into_iter().filter(|(key, _)| context.options.selects(key)) {
+        for (key, is_partition_ring) in configured {
             let server = stores::choose(context, &self.processes, &key, &self.servers()).await;
-            self.rings.insert(key, Ring { server, is_partition_ring, is_configured: true, listing_error: None });
+            self.rings.insert(key, Ring { server, is_partition_ring, listing_error: None });
         }
-        for key in &context.options.rings {
-            self.add_unconfigured(key, None).await;
+        for given in &context.options.rings {
+            let key = self.key_of(given);
+            self.add_unconfigured(&key, None).await;
         }
         if context.options.rings.is_empty() {
             self.list_rings().await;
         }
+    }
+
+    /// Returns the key for a value of `--ring`. A value that no process knows is taken to be a key.
+    fn key_of(&self, given: &str) -> String {
+        let processes = self.processes.iter().map(|process| &process.config.process);
+        let rings = processes.flat_map(|process| process.rings.iter().chain(&process.other_rings));
+        let known: BTreeMap<&str, &str> = rings.map(|ring| (&*ring.spec.key, &*ring.spec.name)).collect();
+        let found = known.iter().find(|(key, name)| **key == given || **name == given).map(|(key, _)| *key);
+        if found.is_none() && !known.is_empty() {
+            let keys = list(known.keys(), MAX_LISTED_KEYS);
+            self.context.contacts.note(&format!("no queried process has the ring {given}; their rings are {keys}"));
+        }
+        found.unwrap_or(given).to_owned()
     }
 
     /// Returns the distinct servers of the known rings.
@@ -156,7 +170,7 @@ impl<'a> Fleet<'a> {
             Some(server) => Ok(server),
             None => stores::choose(self.context, &[], key, &[]).await,
         };
-        let ring = Ring { server, is_partition_ring: names_partitions(key), is_configured: false, listing_error: None };
+        let ring = Ring { server, is_partition_ring: names_partitions(key), listing_error: None };
         self.rings.insert(key.to_owned(), ring);
     }
 
@@ -226,7 +240,7 @@ impl<'a> Fleet<'a> {
     /// Records that the keys could not be listed, so that the verdict is not safe.
     fn add_unlisted(&mut self, server: Choice, reason: String) {
         if !self.rings.contains_key(UNLISTED) {
-            let ring = Ring { server, is_partition_ring: false, is_configured: false, listing_error: Some(reason) };
+            let ring = Ring { server, is_partition_ring: false, listing_error: Some(reason) };
             self.rings.insert(UNLISTED.to_owned(), ring);
         }
     }
@@ -240,7 +254,8 @@ impl<'a> Fleet<'a> {
         let scheme = if is_https { "https" } else { "http" };
         let hosts = inspection.unchecked().into_iter().filter_map(|instance| host_of(&instance.addr));
         let hosts = hosts.chain(view.map(|view| self.hosts_outside_rings(&view)).unwrap_or_default());
-        let urls = hosts.map(|host| format!("{scheme}://{}", host_port(&host, port)));
+        let path = self.processes.first().map_or("", |process| process.config.path_prefix.as_str());
+        let urls = hosts.map(|host| format!("{scheme}://{}{path}", host_port(&host, port)));
         let urls: BTreeSet<String> = urls.filter(|url| !self.tried.contains(url)).collect();
 
         let is_local = self.is_local().await;
@@ -287,12 +302,17 @@ impl<'a> Fleet<'a> {
         self.processes.iter().all(|process| process.is_local) && join_all(checks).await.into_iter().all(|local| local)
     }
 
+    fn selects(&self, key: &str) -> bool {
+        self.context.options.rings.is_empty() || self.rings.contains_key(key)
+    }
+
     /// Returns an inspection that has the processes and rings, but no samples.
     fn inspection(&self) -> Inspection {
         let (options, mut inspection) = (self.context.options, Inspection::new());
+        inspection.set_partial(!options.rings.is_empty());
         for process in &self.processes {
             let mut described = process.config.process.clone();
-            described.other_rings.extend(described.rings.extract_if(.., |ring| !options.selects(&ring.spec.key)));
+            described.other_rings.extend(described.rings.extract_if(.., |ring| !self.selects(&ring.spec.key)));
             inspection.add_process(&process.target.url, Ok(described));
         }
         for (url, reason) in &self.failures {
@@ -304,7 +324,7 @@ impl<'a> Fleet<'a> {
                 // This entry has no heartbeats, so it must not lengthen the window.
                 let (name, heartbeat_period) = ("(not listed)".to_owned(), Some(Duration::ZERO));
                 inspection.add_ring(RingSpec { name, key: key.clone(), heartbeat_period, ..RingSpec::default() }, None);
-            } else if !ring.is_configured || heartbeat_period.is_some() || heartbeat_timeout.is_some() {
+            } else {
                 let spec = RingSpec { key: key.clone(), heartbeat_period, heartbeat_timeout, ..RingSpec::default() };
                 inspection.add_ring(spec, ring.server.as_ref().ok().map(|server| server.kind));
             }
@@ -345,9 +365,7 @@ impl<'a> Fleet<'a> {
         let mut start_times = Vec::new();
         for (process, Scraped { mut metrics, start_time }) in self.processes.iter().zip(scraped) {
             if let Ok(metrics) = &mut metrics {
-                metrics
-                    .clients
-                    .retain(|client| client.ring.as_ref().is_none_or(|key| self.context.options.selects(key)));
+                metrics.clients.retain(|client| client.ring.as_ref().is_none_or(|key| self.selects(key)));
             }
             inspection.record_metrics(&process.target.url, metrics);
             start_times.push(start_time);

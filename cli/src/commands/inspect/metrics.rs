@@ -1,16 +1,18 @@
-//! Extracts the state of dskit's multi-store clients and of the runtime file from a `/metrics` response.
+//! Extracts the state of dskit's store clients, of gossip and of the runtime file from a `/metrics` response.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus::config::StoreKind;
-use annulus_core::inspect::{Metrics, MultiClient};
+use annulus_core::inspect::{Metrics, MultiClient, StoreClient};
 use memchr::memmem;
 
 /// Maximum number of clients, and of runtime file hashes, of one process.
 const MAX_SERIES: usize = 64;
 
 /// Parts of the names of the relevant metrics.
-const NAME_PARTS: [&str; 3] = ["multikv_", "runtime_config_", "process_start_time"];
+const NAME_PARTS: [&str; 5] = ["multikv_", "runtime_config_", "process_start_time", REQUESTS, MEMBERS];
+const REQUESTS: &str = "kv_request_duration_seconds_count";
+const MEMBERS: &str = "memberlist_client_cluster_members_count";
 
 const NOT_METRICS: &str = "the response is not in Prometheus's text format";
 
@@ -20,6 +22,9 @@ pub(super) struct Scrape {
     has_lines: bool,
     /// By `kv_name` label.
     clients: BTreeMap<String, Client>,
+    /// The `kv_name` label and the store of each client that has sent a request.
+    store_clients: BTreeSet<(String, StoreKind)>,
+    has_gossip_peers: bool,
     hashes: BTreeSet<String>,
     reload_ok: Option<bool>,
     /// The value of `process_start_time_seconds`, which distinguishes processes.
@@ -63,6 +68,10 @@ impl<'a> Sample<'a> {
         Some(Self { name, labels, value: rest.split_whitespace().next()?.parse().ok()? })
     }
 
+    fn kv_name(&self) -> String {
+        format!("{:.128}", self.label("kv_name"))
+    }
+
     fn label(&self, name: &str) -> &'a str {
         self.labels.iter().find(|(label, _)| *label == name).map_or("", |(_, value)| *value)
     }
@@ -102,19 +111,23 @@ impl Scrape {
             self.hashes.insert(format!("{:.128}", sample.label("sha256")));
         } else if sample.name.ends_with("runtime_config_last_reload_successful") {
             self.reload_ok = Some(self.reload_ok != Some(false) && sample.value > 0.0);
+        } else if sample.name.ends_with(REQUESTS) {
+            let store = sample.label("type").parse::<StoreKind>().ok().filter(|store| *store != StoreKind::Multi);
+            self.store_clients.extend(store.map(|store| (sample.kv_name(), store)));
+        } else if sample.name.ends_with(MEMBERS) {
+            self.has_gossip_peers |= sample.value > 1.0;
         } else if sample.name == "process_start_time_seconds" {
             self.start_time = Some(sample.value.to_string());
         }
-        if self.clients.len().max(self.hashes.len()) > MAX_SERIES {
+        if self.clients.len().max(self.store_clients.len()).max(self.hashes.len()) > MAX_SERIES {
             return Err(format!("the response has more than {MAX_SERIES} store clients or runtime files"));
         }
         Ok(())
     }
 
     fn client_sample(&mut self, metric: &str, sample: &Sample<'_>) -> Result<(), String> {
-        let kv_name = format!("{:.128}", sample.label("kv_name"));
-        // The HA tracker's keys are not a ring.
-        if kv_name.replace(['-', '_'], "").contains("hatracker") {
+        let kv_name = sample.kv_name();
+        if is_ha_tracker(&kv_name) {
             return Ok(());
         }
         if !sample.value.is_finite() || sample.value < 0.0 {
@@ -156,8 +169,24 @@ impl Scrape {
             });
         }
         let runtime_hash = (!self.hashes.is_empty()).then(|| Vec::from_iter(self.hashes).join(","));
-        Ok(Metrics { clients, runtime_hash, runtime_reload_ok: self.reload_ok, runtime: None })
+        let store_clients = self.store_clients.into_iter().map(|(name, store)| {
+            let is_ha_tracker = is_ha_tracker(&name);
+            StoreClient { ring: ring_of(&name).filter(|_| !is_ha_tracker), name, store, is_ha_tracker }
+        });
+        Ok(Metrics {
+            clients,
+            store_clients: store_clients.collect(),
+            has_gossip_peers: self.has_gossip_peers,
+            runtime_hash,
+            runtime_reload_ok: self.reload_ok,
+            runtime: None,
+        })
     }
+}
+
+/// The HA tracker's keys are not a ring.
+fn is_ha_tracker(kv_name: &str) -> bool {
+    kv_name.replace(['-', '_'], "").contains("hatracker")
 }
 
 #[cfg(test)]

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::path::{Path, PathBuf};
 
 use annulus::config::dskit::running::{RunningConfig, runtime_file};
+use annulus::config::runtime::MAX_RUNTIME_FILE_BYTES;
 use annulus_core::inspect::{Metrics, RuntimeFile};
 use reqwest::StatusCode;
 
 use super::Context;
 use super::annulus_node::NodeConfig;
 use super::contacts::is_loopback;
-use super::http::{Target, concurrently};
+use super::http::{Failure, Target, concurrently};
 use super::metrics::Scrape;
 
 const MAX_CONFIG_BYTES: usize = 1 << 20;
@@ -38,6 +40,8 @@ pub(super) struct Process {
     pub(super) is_local: bool,
     /// A hash of the whole configuration, which includes the process's IDs and addresses.
     pub(super) digest: u64,
+    /// The content of the runtime file for use if the process does not serve it, or the way to supply that content.
+    pub(super) runtime_copy: Result<RuntimeFile, String>,
     config_path: &'static str,
 }
 
@@ -63,7 +67,27 @@ async fn read_config(context: &Context<'_>, target: &Target) -> Result<Discovere
     let config = RunningConfig::parse(&body).map_err(|reason| format!("GET {config_path}: {reason}"))?;
     let digest = digest(&body);
     let is_local = is_loopback(&target.url, context.options.timeout).await;
-    Ok(Discovered::Dskit(Box::new(Process { target: target.clone(), config, is_local, digest, config_path })))
+    let runtime_copy = match &config.runtime_paths[..] {
+        paths if paths.len() == context.options.runtime_files.len() => context.runtime_copy.clone(),
+        [_] => Err("pass one copy of the file with --runtime-file".to_owned()),
+        paths => Err(format!("pass --runtime-file for each of {:.400}, in that order", paths.join(", "))),
+    };
+    Ok(Discovered::Dskit(Box::new(Process {
+        target: target.clone(),
+        config,
+        is_local,
+        digest,
+        runtime_copy,
+        config_path,
+    })))
+}
+
+/// Reads and merges the files of `--runtime-file`.
+pub(super) fn read_runtime_copy(paths: &[PathBuf]) -> anyhow::Result<RuntimeFile> {
+    let contents = paths.iter().map(|path| crate::input::bytes(Some(path), MAX_RUNTIME_FILE_BYTES));
+    let contents = contents.collect::<anyhow::Result<Vec<_>>>()?;
+    let files: Vec<_> = paths.iter().zip(&contents).map(|(path, bytes)| (path.as_path(), bytes.as_slice())).collect();
+    runtime_file(&files).map_err(anyhow::Error::msg)
 }
 
 fn digest(body: &str) -> u64 {
@@ -98,13 +122,11 @@ pub(super) async fn scrape(processes: &[Process], earlier: Option<&[Option<Strin
     }
     let files = concurrently(by_hash.values().map(|indexes| processes[indexes[0]].runtime_file())).await;
     for (indexes, file) in by_hash.values().zip(files) {
-        match file {
-            Ok(file) => indexes.iter().for_each(|index| {
-                if let Ok(metrics) = &mut all[*index].metrics {
-                    metrics.runtime = file;
-                }
-            }),
-            Err(reason) => all[indexes[0]].metrics = Err(reason),
+        for &index in indexes {
+            let copy = |reason| processes[index].runtime_copy.clone().map_err(|remedy| format!("{reason}; {remedy}"));
+            if let Ok(metrics) = &mut all[index].metrics {
+                metrics.runtime = Some(file.clone().or_else(copy));
+            }
         }
     }
     all
@@ -130,8 +152,8 @@ impl Process {
         Ok(digest(&self.target.text(self.config_path, MAX_CONFIG_BYTES).await?))
     }
 
-    /// Returns the `multi_kv_config` section, or `None` if the process does not serve it.
-    async fn runtime_file(&self) -> Result<Option<RuntimeFile>, String> {
+    /// Returns the `multi_kv_config` section of `/runtime_config`.
+    async fn runtime_file(&self) -> Result<RuntimeFile, String> {
         let (mut section, mut inside) = (String::new(), false);
         let mut keep = |line: &str| {
             inside = line.starts_with("multi_kv_config:") || (inside && line.starts_with(' '));
@@ -143,10 +165,13 @@ impl Process {
         };
         let read = self.target.lines("/runtime_config", |lines| lines.lines().try_for_each(&mut keep)).await;
         match read {
-            Err(failure) if failure.status.is_some_and(|status| status.is_client_error()) => Ok(None),
+            // With its UI enabled, Loki redirects every unknown path.
+            Err(Failure { status: Some(status), .. }) if status.is_redirection() || status == StatusCode::NOT_FOUND => {
+                Err("/runtime_config is not served".to_owned())
+            }
             Err(failure) => Err(failure.reason),
-            Ok(()) if section.is_empty() => Ok(None),
-            Ok(()) => runtime_file(&section).map(Some).map_err(|reason| format!("GET /runtime_config: {reason}")),
+            Ok(()) if section.is_empty() => Err("/runtime_config has no multi_kv_config".to_owned()),
+            Ok(()) => runtime_file(&[(Path::new("/runtime_config"), section.as_bytes())]),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Formats a report for a terminal. Every string that may come from the network is escaped.
 
+use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 
 use annulus::migration::GateState;
@@ -43,7 +44,7 @@ pub(super) fn report(report: &Report) -> String {
         }
         let _ = write!(out, "\n{}", table.into_text());
     }
-    let _ = write!(out, "\n{}", gates(&report.gates));
+    let _ = write!(out, "\n{}", gates(&report.gates, report.rings.len()));
 
     if report.verdict == Safety::Safe || report.remedy {
         out.extend(report.changes.iter().map(|one| change(one, if report.remedy { "To fix this" } else { "Next" })));
@@ -63,31 +64,62 @@ fn names(names: &[String]) -> String {
     escape(&list(names, MAX_NAMES))
 }
 
-/// Lists the gates that need attention with their reasons, and the others by name.
-fn gates(gates: &[GateReport]) -> String {
-    let is_quiet = |gate: &GateReport| gate.state == GateState::Open && gate.warning.is_none() && !gate.overridden;
-    let (mut out, mut open) = (String::new(), Vec::new());
-    for gate in gates {
-        let name = gate.name.to_string();
-        if is_quiet(gate) {
-            if !open.contains(&name) && gates.iter().filter(|other| other.name == gate.name).all(is_quiet) {
-                open.push(name);
-            }
-            continue;
-        }
-        let (state, mark, reason) = match (gate.state, &gate.warning) {
-            _ if gate.overridden => ("overridden".to_owned(), Highlight::Warning, &gate.reason),
-            (GateState::Open, Some(warning)) => ("warning".to_owned(), Highlight::Warning, warning),
-            (GateState::Closed, _) => ("closed".to_owned(), Highlight::Bad, &gate.reason),
-            _ => ("unknown".to_owned(), Highlight::Warning, &gate.reason),
+/// Lists the gates that need attention by cause, and the others by name. Gates in the same state have one cause if
+/// they give the same reason or blame the same processes.
+fn gates(gates: &[GateReport], rings: usize) -> String {
+    let mut causes: Vec<Vec<&GateReport>> = Vec::new();
+    for gate in gates.iter().filter(|gate| !messages(gate).is_empty()) {
+        let is_related = |other: &&GateReport| {
+            state(other).0 == state(gate).0
+                && (messages(other) == messages(gate) || (!gate.blame.is_empty() && other.blame == gate.blame))
         };
-        let ring = gate.ring.as_ref().map(|ring| format!(" ({})", escape(ring))).unwrap_or_default();
-        let _ = writeln!(out, "{}\n  {}", paint((&format!("{state}: {name}{ring}"), mark)), escape(reason));
+        match causes.iter_mut().find(|cause| cause.iter().any(is_related)) {
+            Some(cause) => cause.push(gate),
+            None => causes.push(vec![gate]),
+        }
     }
+    let mut out = String::new();
+    for cause in &causes {
+        let ((state, mark), names) = (state(cause[0]), distinct(cause.iter().map(|gate| gate.name)));
+        let _ = writeln!(out, "{}", paint((&format!("{state}: {}", names.join(", ")), mark)));
+        for message in distinct(cause.iter().copied().flat_map(messages)) {
+            let with_message = cause.iter().filter(|gate| messages(gate).contains(&message));
+            let keys = distinct(with_message.filter_map(|gate| gate.ring.as_deref()));
+            let scope = match keys.len() {
+                0 => String::new(),
+                2.. if keys.len() == rings => " (all rings)".to_owned(),
+                _ => format!(" ({})", keys.join(", ")),
+            };
+            let _ = writeln!(out, "  {}{}", escape(message), escape(&scope));
+        }
+    }
+    let mut open = distinct(gates.iter().map(|gate| gate.name));
+    open.retain(|name| causes.iter().flatten().all(|gate| gate.name != *name));
     if !open.is_empty() {
         let _ = writeln!(out, "open: {}", open.join(", "));
     }
     out
+}
+
+/// Returns a gate's reason unless the gate is open, and its warning.
+fn messages(gate: &GateReport) -> Vec<&str> {
+    let reason = (gate.state != GateState::Open).then_some(gate.reason.as_str());
+    reason.into_iter().chain(gate.warning.as_deref()).collect()
+}
+
+const fn state(gate: &GateReport) -> (&'static str, Highlight) {
+    match gate.state {
+        _ if gate.overridden => ("overridden", Highlight::Warning),
+        GateState::Open => ("warning", Highlight::Warning),
+        GateState::Closed => ("closed", Highlight::Bad),
+        _ => ("unknown", Highlight::Warning),
+    }
+}
+
+/// Removes repeated items, and keeps the order.
+fn distinct<'a>(items: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    let mut seen = BTreeSet::new();
+    items.filter(|item| seen.insert(*item)).collect()
 }
 
 fn change(change: &Change, heading: &str) -> String {

@@ -10,9 +10,13 @@ use crate::inspect::stage::Stage;
 use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::{Match, Objection, Peer, match_instances};
 use crate::plural::counted;
+use crate::ring::fleet::without_random_suffix;
 
 /// The remedy for instances and members that were not queried.
 const ADD_URLS: &str = "Add their URLs, or check their configuration and use --override others=REASON";
+
+/// The remedy for a process that has two gossip members.
+const WAIT: &str = "A process that was killed keeps its old gossip name for a minute or two. Wait, and inspect again";
 
 /// An instance or a process that should have a gossip member.
 struct Candidate<'a> {
@@ -28,6 +32,8 @@ struct Candidate<'a> {
 struct Attribution<'a> {
     /// The queried processes that have such a member, for example because they use a ring that is not known.
     unexpected: Vec<Node<'a>>,
+    /// The names of the queried processes that have a second member, with another random suffix.
+    restarted: Vec<&'a str>,
     /// The names of the remaining members.
     unmatched: Vec<&'a str>,
 }
@@ -51,7 +57,11 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     }
     if fleet.has_reached(Stage::Dual) && !fleet.nodes.is_empty() {
         let mut check = Check::of_fleet(OTHERS);
-        check.blame(Unknown, attribute(fleet).unwrap_or_default().unmatched, |members, list| {
+        let Attribution { restarted, unmatched, .. } = attribute(fleet).unwrap_or_default();
+        check.blame(Unknown, restarted, |_, list| {
+            format!("gossip lists {list} more than once. {WAIT}. A name that remains may belong to another cluster")
+        });
+        check.blame(Unknown, unmatched, |members, list| {
             let subject = counted(members, "gossip member was", "gossip members were");
             format!("{subject} not queried, and may read a ring or belong to another cluster: {list}. {ADD_URLS}")
         });
@@ -60,11 +70,14 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     gates
 }
 
-/// Returns `true` if every gossip member and every live instance belongs to a process whose responses are complete.
-pub(in crate::inspect) fn all_queried(fleet: &Fleet<'_>) -> bool {
-    fleet.endpoints.values().all(|endpoint| endpoint.error().is_none())
-        && fleet.rings.iter().all(|ring| ring.primary_value().is_some() && ring.unchecked().is_empty())
-        && attribute(fleet).is_some_and(|members| members.unmatched.is_empty())
+/// Returns the remedy if a gossip member or a live instance belongs to no process whose responses are complete.
+pub(in crate::inspect) fn remedy_for_unqueried(fleet: &Fleet<'_>) -> Option<&'static str> {
+    let is_complete = fleet.endpoints.values().all(|endpoint| endpoint.error().is_none())
+        && fleet.rings.iter().all(|ring| ring.primary_value().is_some() && ring.unchecked().is_empty());
+    match attribute(fleet) {
+        Some(members) if is_complete && members.unmatched.is_empty() => (!members.restarted.is_empty()).then_some(WAIT),
+        _ => Some("Add the URLs of all gossip members"),
+    }
 }
 
 /// Returns the queried processes that run memberlist, according to their rings or to the list of members.
@@ -153,7 +166,21 @@ fn attribute<'a>(fleet: &Fleet<'a>) -> Option<Attribution<'a>> {
             unexpected.push(node);
         }
     }
-    Some(Attribution { unexpected, unmatched: names.into_iter().collect() })
+    let matched = peers.iter().map(|peer| peer.name.as_str()).filter(|name| !names.contains(name));
+    let stems: BTreeSet<_> = matched.filter_map(without_random_suffix).collect();
+    let queried: BTreeMap<_, _> =
+        fleet.nodes.iter().map(|node| (node.process.gossip.node_name.as_str(), node.name())).collect();
+    let mut attribution = Attribution { unexpected, ..Attribution::default() };
+    for name in names {
+        match without_random_suffix(name)
+            .filter(|stem| stems.contains(stem))
+            .and_then(|stem| queried.get(stem).copied())
+        {
+            Some(process) => attribution.restarted.push(process),
+            None => attribution.unmatched.push(name),
+        }
+    }
+    Some(attribution)
 }
 
 /// Returns a ring's live instances. The member of a queried instance is expected under its configured name.

@@ -15,6 +15,9 @@ use crate::plural::counted;
 /// Maximum number of URLs whose errors the `sources` gate quotes.
 const MAX_QUOTED_ERRORS: usize = 3;
 
+const NO_RUNTIME_METRICS: &str =
+    "/metrics lacks the runtime_config metrics. Check the file, and use --override runtime=REASON";
+
 pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     let mut gates = Vec::new();
     if !fleet.endpoints.is_empty() || fleet.rings.is_empty() {
@@ -57,7 +60,7 @@ fn unmatched_clients(fleet: &Fleet<'_>, goal: Stage) -> Option<GateReport> {
     for node in &fleet.nodes {
         let Some(metrics) = node.endpoint.metrics() else { continue };
         let rings = node.rings().filter(|ring| ring.store == StoreKind::Multi);
-        let keys = rings.map(|ring| ring.spec.key.as_str()).filter(|key| fleet.rings.iter().any(|one| one.key == *key));
+        let keys = rings.map(|ring| ring.spec.key.as_str()).filter(|key| fleet.has_ring(key));
         let matched: Vec<_> = keys.flat_map(|key| metrics.clients_of(key)).collect();
         for client in metrics.clients.iter().filter(|client| !matched.contains(client)) {
             let stage = Stage::of_multi(client.primary, client.mirror_enabled);
@@ -186,11 +189,23 @@ fn runtime(fleet: &Fleet<'_>) -> GateReport {
     check.blame(Closed, failed.map(|node| node.name()), |_, list| {
         format!("{list} failed to reload the runtime file, and will ignore a change to it. See the process's log")
     });
-    let (mut unapplied, mut premature) = (Vec::new(), Vec::new());
+    let (mut unread, mut unapplied, mut premature) = (Vec::new(), Vec::new(), Vec::new());
     for ring in &fleet.rings {
         for user in ring.users.iter().filter(|user| user.follows_runtime_file()) {
             let (Some((first, last)), Ok(stage)) = (user.node.endpoint.scrapes(), user.stage) else { continue };
-            let Some(file) = last.runtime else { continue };
+            if last.runtime_hash.is_none() || last.runtime_reload_ok.is_none() {
+                unread.push((NO_RUNTIME_METRICS, user.name()));
+            }
+            let file = match &last.runtime {
+                Some(Ok(file)) => *file,
+                // The file has no effect on a ring that uses only memberlist.
+                _ if stage == Stage::Finished => continue,
+                other => {
+                    let reason = other.as_ref().and_then(|result| result.as_ref().err());
+                    unread.push((reason.map_or(NO_RUNTIME_METRICS, String::as_str), user.name()));
+                    continue;
+                }
+            };
             let is_unflipped = ring.stages.is_some_and(|stages| stages.high < Stage::Flipped);
             if stage == Stage::Solo && is_unflipped && file.primary == Some(StoreKind::Memberlist) {
                 premature.push(user.name());
@@ -199,6 +214,13 @@ fn runtime(fleet: &Fleet<'_>) -> GateReport {
                 unapplied.push(((stage, expected, first.runtime == last.runtime), user.name()));
             }
         }
+    }
+    for (reason, names) in group(unread.into_iter()) {
+        check.blame(Unknown, names, |_, list| {
+            format!(
+                "the runtime file of {list} is not known, and its multi_kv_config may select another store: {reason}"
+            )
+        });
     }
     for ((stage, expected, is_lasting), names) in group(unapplied.into_iter()) {
         check.blame(if is_lasting { Closed } else { Unknown }, names, |_, list| {
@@ -211,8 +233,8 @@ fn runtime(fleet: &Fleet<'_>) -> GateReport {
     check.blame(Closed, premature, |_, list| {
         format!(
             "the runtime file of {list} names memberlist as the primary, so wiring would switch reads to a store that \
-             lacks the ring"
+             lacks the ring. Remove multi_kv_config from the file"
         )
     });
-    check.finish("no process reports a runtime file that it has not applied")
+    check.finish("no runtime file would change a stage at a restart")
 }

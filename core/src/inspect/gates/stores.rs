@@ -7,6 +7,7 @@ use crate::inspect::fleet::{Fleet, RingView};
 use crate::inspect::observation::Store;
 use crate::inspect::ownership::{moved_keys, share};
 use crate::inspect::report::GateReport;
+use crate::inspect::stage::Stage;
 use crate::kv::StoreKind;
 use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::{Objection, live_entry, ppm, would_move};
@@ -21,7 +22,7 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
         let Some(primary) = ring.primary_value() else { continue };
         gates.push(content(ring, primary, has_instances));
         gates.extend((!ring.log.is_partition_ring).then(|| health(ring)));
-        gates.extend(ring.is_compared().then(|| foreign(ring)));
+        gates.extend(if ring.is_compared() { Some(foreign(ring)) } else { old_store_unread(ring) });
         if let (true, Ok(secondary)) = (ring.is_mirrored(), ring.log.store(ring.primary.other()).value()) {
             gates.extend(ring.timing.has_heartbeats.then(|| heartbeats(ring)));
             gates.push(parity(ring, primary, secondary));
@@ -120,6 +121,21 @@ fn foreign(ring: &RingView<'_>) -> GateReport {
         check.blame(Unknown, suspects, describe);
     }
     check.finish(format!("no instance writes only to {secondary}"))
+}
+
+/// Returns the gate `foreign` for a sealed ring whose old store was not read. At earlier stages, `sources` reports this.
+fn old_store_unread(ring: &RingView<'_>) -> Option<GateReport> {
+    let error =
+        ring.log.store(Store::Old).value().err().filter(|_| ring.counts && ring.stage >= Some(Stage::Sealed))?;
+    let (mut check, old) = (Check::of_ring(FOREIGN, ring), ring.store_name(Store::Old));
+    let reason = format!("{old} was not read, so an instance that still writes there would go unnoticed: {error}");
+    // A fleet that names no old store may have switched it off, or may never have had one.
+    if ring.old_store.is_some() {
+        check.fail(Unknown, reason);
+    } else {
+        check.note(reason);
+    }
+    Some(check.finish("the ring has no old store"))
 }
 
 fn parity(ring: &RingView<'_>, primary: &Desc, secondary: &Desc) -> GateReport {

@@ -1,7 +1,7 @@
 //! The YAML for each step.
 
 use super::model::World;
-use crate::inspect::{ConfigFile, Process, Program, Stage};
+use crate::inspect::{ConfigFile, Metrics, Process, Program, Stage};
 use crate::kv::StoreKind;
 
 fn changes(program: Program, stage: Stage) -> Vec<(ConfigFile, String)> {
@@ -50,16 +50,36 @@ fn add_compactor(process: &mut Process, store: StoreKind) {
 }
 
 #[test]
-fn wiring_adds_no_label_if_other_processes_may_gossip() {
-    let hints: [fn(&mut Process); 2] =
-        [|process| process.gossip.has_join_members = true, |process| add_compactor(process, StoreKind::Memberlist)];
-    for hint in hints {
+fn wiring_adds_a_label_unless_a_process_may_gossip() {
+    let wire = |hint: fn(&mut World)| {
         let mut world = World::at(Stage::Solo);
-        world.configure = hint;
+        world.configure = |process| process.gossip.has_join_members = true;
         world.members.iter_mut().for_each(|member| member.label = "");
-        let change = world.inspect().changes.remove(0);
+        hint(&mut world);
+        world.inspect().changes.remove(0)
+    };
+    assert!(wire(|_| {}).yaml.contains("cluster_label"));
+    for change in [
+        wire(|world| world.members[1].is_given = false),
+        wire(|world| world.members[1].on_scrape = |metrics| Ok(Metrics { has_gossip_peers: true, ..metrics })),
+        wire(|world| world.configure = |process| add_compactor(process, StoreKind::Memberlist)),
+    ] {
         assert!(!change.yaml.contains("cluster_label"), "{}", change.yaml);
         assert!(change.notes.concat().contains("No cluster_label is included"));
+    }
+}
+
+#[test]
+fn every_restart_that_moves_keys_names_the_setting() {
+    for (stage, label, restarts) in
+        [(Stage::Solo, "", true), (Stage::Wired, "", true), (Stage::Dual, "prod", false), (Stage::Sealed, "prod", true)]
+    {
+        let mut world = World::at(stage);
+        world.members.iter_mut().for_each(|member| member.label = label);
+        assert!(!world.inspect().changes[0].notes.concat().contains("tokens"));
+        world.configure = |process| process.rings[0].unset_tokens_file = Some("a.tokens_file_path".to_owned());
+        let notes = world.inspect().changes[0].notes.concat();
+        assert_eq!(notes.contains("tokens of i0, i1, i2 are not kept. Set a.tokens_file_path"), restarts, "{notes}");
     }
 }
 

@@ -2,9 +2,10 @@
 
 use super::model::{World, secs};
 use super::{gates, reasons};
-use crate::inspect::{Inspection, LabelRound, Report, RuntimeFile, Safety, Stage, Step};
+use crate::inspect::{Inspection, LabelRound, Metrics, Report, RuntimeFile, Safety, Stage, Step};
 use crate::kv::StoreKind;
 use crate::migration::GateState::{Closed, Unknown};
+use crate::migration::{Peer, PeerKind};
 use crate::ring::Desc;
 
 #[track_caller]
@@ -283,4 +284,30 @@ fn unreadable_source_is_unknown_with_its_reason() {
         ),
         (None, Safety::Unknown)
     );
+}
+
+#[test]
+fn old_gossip_name_of_a_killed_process_needs_a_wait_and_no_url() {
+    for (name, advice, wrong) in [("i1-ffffffff", "Wait, and", "URL"), ("i9-ffffffff", "Add their URLs", "Wait")] {
+        let mut inspection = World::at(Stage::Dual).inspect_during(|_, _| {});
+        let peer = |name: &str| Peer { name: name.to_owned(), ip: None, kind: PeerKind::Foreign };
+        inspection.record_members("prod", Ok(["i0-0badf00d", "i1-0badf00d", "i2-0badf00d", name].map(peer).into()));
+        let report = inspection.report(&[]);
+        assert_unknown(&report, "others", advice);
+        assert!(!reasons(&report).contains(wrong), "{}", reasons(&report));
+    }
+}
+
+#[test]
+fn unread_runtime_file_is_unknown_only_while_a_ring_follows_it() {
+    for stage in super::STAGES {
+        let mut world = World::at(stage);
+        world.members[1].on_scrape = |metrics| Ok(Metrics { runtime: Some(Err("not served".to_owned())), ..metrics });
+        match stage {
+            Stage::Finished => assert_eq!(world.inspect().verdict, Safety::Safe),
+            _ => assert_unknown(&world.inspect(), "runtime", "not served"),
+        }
+        world.program = crate::inspect::Program::Tempo;
+        assert_eq!(world.inspect().verdict, Safety::Safe);
+    }
 }

@@ -13,7 +13,7 @@ use rand::{RngExt, SeedableRng};
 use crate::clock::Now;
 use crate::inspect::{
     GossipSettings, Inspection, Metrics, MultiClient, Process, ProcessRing, Program, Replication, Report, RingSpec,
-    RingValue, RuntimeFile, Stage,
+    RingValue, RuntimeFile, Stage, StoreBlock, StoreClient,
 };
 use crate::kv::StoreKind::{Consul, Memberlist, Multi};
 use crate::migration::{Peer, PeerKind};
@@ -29,6 +29,11 @@ pub(super) const RINGS: [(&str, &str, &str); 2] = [
 
 pub(super) const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
+}
+
+/// Returns a ring's block that selects the fleet's Consul.
+pub(super) fn consul_block(path: &str) -> StoreBlock {
+    StoreBlock { path: path.to_owned(), store: Consul, is_selected: true, has_default_address: false, is_ring: true }
 }
 
 #[derive(Clone)]
@@ -53,6 +58,10 @@ pub(super) struct Member {
     pub(super) reloads: bool,
     /// The runtime file, if it is not the one that leads to the process's stage.
     pub(super) runtime: Option<RuntimeFile>,
+    /// The clients that belong to neither ring.
+    pub(super) other_clients: Vec<StoreClient>,
+    /// Changes the result of each scrape.
+    pub(super) on_scrape: fn(Metrics) -> Result<Metrics, String>,
     due: Instant,
     /// The mirror writes and errors of each ring.
     counters: [(u64, u64); 2],
@@ -149,6 +158,8 @@ impl World {
             hash: "a",
             reloads: true,
             runtime: None,
+            other_clients: Vec::new(),
+            on_scrape: Ok,
             due,
             counters: [(0, 0); 2],
         });
@@ -213,6 +224,7 @@ impl World {
             program: self.program,
             rings: Vec::new(),
             other_rings: Vec::new(),
+            blocks: Vec::new(),
             is_querier: self.has_queriers,
             gossip: GossipSettings {
                 node_name: member.id.clone(),
@@ -234,6 +246,7 @@ impl World {
                 },
                 path: path.to_owned(),
                 instance_id: member.registers.then(|| member.id.clone()),
+                unset_tokens_file: None,
                 store: match stage {
                     Stage::Solo => Consul,
                     Stage::Finished => Memberlist,
@@ -251,6 +264,7 @@ impl World {
                     (ring.primary, ring.secondary) = (ring.secondary, ring.primary);
                 }
             }
+            process.blocks.push(StoreBlock { is_selected: stage != Stage::Finished, ..consul_block(path) });
             let rings = if member.has_known_rings { &mut process.rings } else { &mut process.other_rings };
             rings.push(ring);
         }
@@ -270,7 +284,7 @@ impl World {
 
     pub(super) fn scrape(&self, inspection: &mut Inspection) {
         for member in &self.members {
-            inspection.record_metrics(&member.url(), Ok(member.metrics()));
+            inspection.record_metrics(&member.url(), (member.on_scrape)(member.metrics()));
         }
     }
 
@@ -346,13 +360,21 @@ impl Member {
             writes: self.counters[ring].0,
             errors: self.counters[ring].1,
         };
+        let store_clients = RINGS.into_iter().zip(self.stages).map(|((name, key, _), stage)| StoreClient {
+            name: name.to_owned(),
+            ring: Some(key.to_owned()),
+            store: primary(stage),
+            is_ha_tracker: false,
+        });
         let stage = self.stages[0];
         let file = RuntimeFile { primary: Some(primary(stage)), mirror_enabled: Some(stage.mirrors()) };
         Metrics {
             clients: rings.map(client).collect(),
+            store_clients: store_clients.chain(self.other_clients.clone()).collect(),
+            has_gossip_peers: self.stages != [Stage::Solo; 2] && !self.is_isolated,
             runtime_hash: Some(self.hash.to_owned()),
             runtime_reload_ok: Some(self.reloads),
-            runtime: Some(self.runtime.unwrap_or(file)),
+            runtime: Some(Ok(self.runtime.unwrap_or(file))),
         }
     }
 }

@@ -47,11 +47,13 @@ fn rollback_is_safe_only_while_the_old_store_is_a_current_copy() {
 }
 
 #[test]
-fn old_store_is_not_needed_after_the_seal() {
-    for stage in [Stage::Sealed, Stage::Finished] {
+fn old_store_must_be_readable_until_it_has_left_the_configuration() {
+    for (stage, unknown) in [(Stage::Sealed, vec!["foreign"]), (Stage::Finished, vec![])] {
         let mut world = World::at(stage);
         world.consul_fails = true;
-        assert_eq!(world.inspect().verdict, Safety::Safe);
+        let report = world.inspect();
+        assert_eq!((report.verdict == Safety::Safe, gates(&report, Unknown)), (unknown.is_empty(), unknown));
+        assert!(format!("{report:?}").contains("would go unnoticed"));
     }
 }
 

@@ -169,8 +169,9 @@ gates! {
         "Apply the printed YAML, or migrate that client's `kvstore` block";
     "agreement", Inspect, FORWARD, "The processes have the same runtime file, store and prefix",
         "Give all processes the same settings";
-    "runtime", Inspect, FORWARD, "The runtime file has loaded, and a restart would change no process's stage",
-        "Fix the file";
+    "runtime", Inspect, FORWARD,
+        "The runtime file is known and has loaded, and a restart would change no process's stage",
+        "Fix the file, or pass it with `--runtime-file`";
     LABEL = "label", Inspect, FORWARD, "The gossip cluster has one label and verifies it",
         "[Add a label](inspect.md#adding-a-cluster-label)";
     RING = "ring", Inspect, EVERY_STEP, "No ring is empty or lacks the instance of a queried process",
@@ -185,13 +186,16 @@ gates! {
         "Check that the instance mirrors and gossips";
     FOREIGN = "foreign", Inspect, FORWARD,
         "No instance writes only to the second store, as one of another cluster does",
-        "Separate the clusters with different labels";
+        "Separate the clusters with different labels. After the seal, migrate the instance";
     "parity", Inspect, EVERY_STEP, "No entry has differed between the stores for longer than mirroring takes",
         "Check the named instances";
     "others", Inspect, EVERY_STEP, "From stage `dual` on, every instance and gossip member was queried",
-        "Add its URL, or use `--http-port`";
+        "Add its URL, or use `--http-port`. After a process was killed, wait for its old gossip name to expire";
     READERS = "readers", Inspect, &[Seal, Finish], "From stage `flipped` on, a queried process runs a querier",
         "Add the queriers' URLs";
+    "leftovers", Inspect, &[Seal, Finish],
+        "From stage `flipped` on, no unknown client uses the old store. At the end, no `kvstore` block selects it",
+        "Set `store: memberlist` in unused blocks, and migrate the others";
 }
 
 /// Returns whether a flip with `require_parity` waits for an objection of one of its gates. The runtime file cannot

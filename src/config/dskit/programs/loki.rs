@@ -1,8 +1,8 @@
 //! Grafana Loki 2.4 and later.
 
 use super::{
-    Dialect, FAST_HEARTBEAT, FORGET, INGESTER_CLIENTS, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, REPLICAS,
-    Ring, Settings, TOKENS,
+    Dialect, FAST_HEARTBEAT, FORGET, LZW, NO_EXTRA, ONE_REPLICA, ONE_TOKEN, RANDOM_NAME, REPLICAS, Ring, Settings,
+    TOKENS,
 };
 use crate::config::dskit::rings::RingKind;
 
@@ -12,12 +12,12 @@ pub(super) const LOKI: Dialect = Dialect {
         Ring::lifecycler("ingester", INGESTER)
             .flags("")
             .key("ring")
-            .read_by(INGESTER_CLIENTS)
+            .read_by(INGESTER_READERS)
             .defaults(&[FAST_HEARTBEAT]),
         Ring::partitions("ingester", "ingester.kafka_ingestion.partition_ring")
             .flags("ingester.partition-ring.")
             .key("ingester-partitions-key")
-            .read_by(INGESTER_CLIENTS)
+            .read_by(INGESTER_READERS)
             .only_if(|settings| {
                 // Only Kafka ingestion makes an ingester own a partition. The querier's switch only reads the ring.
                 settings.is_on("ingester.kafka_ingestion.enabled")
@@ -64,6 +64,21 @@ pub(super) const LOKI: Dialect = Dialect {
             .read_by(&["distributor"])
             .only_if(|settings| settings.is_on("ingest_limits.enabled"))
             .defaults(&[FAST_HEARTBEAT]),
+        Ring::lifecycler("dataobj-consumer", "dataobj.consumer.lifecycler")
+            .flags("dataobj-consumer.")
+            .read_by(&["distributor"])
+            .only_if(|settings| settings.is_on("dataobj.enabled"))
+            .defaults(&[FAST_HEARTBEAT]),
+        Ring::partitions("dataobj-consumer", "dataobj.consumer.partition_ring")
+            .flags("dataobj-consumer.partition-ring.")
+            .key("dataobj-consumer-partitions-key")
+            .read_by(&["distributor"])
+            .only_if(|settings| settings.is_on("dataobj.enabled")),
+        Ring::new("ui", "ui.ring")
+            .flags("ui.ring.")
+            .only_if(|settings| settings.is_on("ui.enabled"))
+            .joined_if(|settings| settings.targets.iter().any(|target| joins_ui_ring(target)))
+            .defaults(&[ONE_TOKEN, ONE_REPLICA, (FORGET, "10")]),
     ],
     groups: &[
         (
@@ -79,13 +94,22 @@ pub(super) const LOKI: Dialect = Dialect {
                 "compactor",
                 "ingest-limits",
                 "ingest-limits-frontend",
+                "dataobj-consumer",
             ],
         ),
         ("write", &["distributor", "ingester", "pattern-ingester"]),
         ("read", &["querier", "query-frontend"]),
         ("backend", &["query-scheduler", "ruler", "compactor", "index-gateway"]),
     ],
-    other_targets: &["overrides-exporter", "table-manager", "ui"],
+    other_targets: &[
+        "dataobj-explorer",
+        "dataobj-index-builder",
+        "overrides-exporter",
+        "query-engine",
+        "query-engine-scheduler",
+        "query-engine-worker",
+        "table-manager",
+    ],
     switches: &[
         ("ingester.autoforget-unhealthy", "ingester.autoforget_unhealthy"),
         ("ingester.kafka-ingestion-enabled", "ingester.kafka_ingestion.enabled"),
@@ -97,6 +121,8 @@ pub(super) const LOKI: Dialect = Dialect {
         ("ruler.enable-sharding", "ruler.enable_sharding"),
         ("pattern-ingester.enabled", "pattern_ingester.enabled"),
         ("ingest-limits.enabled", "ingest_limits.enabled"),
+        ("dataobj.enabled", "dataobj.enabled"),
+        ("ui.enabled", "ui.enabled"),
         ("", "common.persist_tokens"),
     ],
     store: "consul",
@@ -107,6 +133,7 @@ pub(super) const LOKI: Dialect = Dialect {
 };
 
 const INGESTER: &str = "ingester.lifecycler";
+const INGESTER_READERS: &[&str] = &["distributor", "querier", "ruler", "dataobj-consumer"];
 const COMMON: &str = "common.ring";
 
 /// The settings that one ring can inherit from another. Each pair has the setting's key in a ring block and its key in
@@ -122,6 +149,11 @@ const INHERITED: &[(&str, &str)] = &[
     ("instance_availability_zone", "availability_zone"),
     ("zone_awareness_enabled", "ring.zone_awareness_enabled"),
 ];
+
+/// Almost every component joins the UI's ring, from which the UI lists the processes.
+fn joins_ui_ring(target: &str) -> bool {
+    LOKI.has_target(target) && !target.starts_with("ingest-limits") && !target.starts_with("query-engine")
+}
 
 /// Returns whether Loki's query schedulers use their ring. Unless `use_scheduler_ring` is set explicitly, they do so if
 /// no frontend or scheduler address is configured.

@@ -49,6 +49,17 @@ pub(super) const MIMIR: Dialect = Dialect {
             .read_by(&["query-frontend"])
             .only_if(|settings| settings.has_section("querier.ring"))
             .defaults(DISCOVERY),
+        Ring::new("usage-tracker", "usage_tracker.instance_ring")
+            .flags("usage-tracker.instance-ring.")
+            .key("usage-tracker-instances")
+            .read_by(&["distributor"])
+            .only_if(|settings| settings.is_on("usage_tracker.enabled"))
+            .defaults(&[ONE_TOKEN, ONE_REPLICA, (FORGET, "4")]),
+        Ring::partitions("usage-tracker", "usage_tracker.partition_ring")
+            .flags("usage-tracker.partition-ring.")
+            .key("usage-tracker-partitions")
+            .read_by(&["distributor"])
+            .only_if(|settings| settings.is_on("usage_tracker.enabled")),
     ],
     groups: &[
         (
@@ -73,6 +84,7 @@ pub(super) const MIMIR: Dialect = Dialect {
         ("ingest-storage.enabled", "ingest_storage.enabled"),
         ("query-scheduler.service-discovery-mode", "query_scheduler.service_discovery_mode"),
         ("overrides-exporter.ring.enabled", "overrides_exporter.ring.enabled"),
+        ("usage-tracker.enabled", "usage_tracker.enabled"),
         ("ruler-storage.backend", "ruler_storage.backend"),
         ("ruler-storage.filesystem.dir", "ruler_storage.filesystem.dir"),
         ("common.storage.backend", "common.storage.backend"),

@@ -11,12 +11,11 @@ pub(super) const TEMPO: Dialect = Dialect {
             .read_by(&["distributor", "querier"])
             .only_if(|settings| !is_version_3(settings))
             .defaults(&[ONE_REPLICA, FAST_HEARTBEAT, LONG_TIMEOUT]),
-        Ring::new("live-store", "live_store.ring").read_by(PARTITION_READERS).only_if(is_version_3).defaults(&[
-            ONE_TOKEN,
-            ONE_REPLICA,
-            FAST_HEARTBEAT,
-            (FORGET, "2"),
-        ]),
+        Ring::new("live-store", "live_store.ring")
+            .read_by(PARTITION_READERS)
+            .only_if(|settings| is_version_3(settings) || needs_server(settings, "live_store.ring"))
+            .joined_if(|settings| is_version_3(settings) && settings.runs("live-store"))
+            .defaults(&[ONE_TOKEN, ONE_REPLICA, FAST_HEARTBEAT, (FORGET, "2")]),
         Ring::partitions("ingester", "ingester.partition_ring")
             .key("ingester-partitions")
             .read_by(&["distributor", "block-builder", "metrics-generator"])
@@ -36,7 +35,11 @@ pub(super) const TEMPO: Dialect = Dialect {
             .defaults(COMPACTOR),
         Ring::new("metrics-generator", "metrics_generator.ring")
             .read_by(&["distributor", "querier"])
-            .only_if(|settings| !is_version_3(settings) && settings.is_set("metrics_generator.storage.path"))
+            .only_if(|settings| {
+                !is_version_3(settings)
+                    && (settings.is_set(GENERATOR_STORAGE) || needs_server(settings, "metrics_generator.ring"))
+            })
+            .joined_if(|settings| settings.runs("metrics-generator") && settings.is_set(GENERATOR_STORAGE))
             .defaults(&[(TOKENS, "256"), ONE_REPLICA, FAST_HEARTBEAT, (FORGET, "2")]),
         Ring::new("backend-worker", "backend_worker.ring")
             .flags("worker.ring.")
@@ -68,6 +71,7 @@ const COMPONENTS: &[&str] =
 const PARTITION_READERS: &[&str] = &["distributor", "querier", "block-builder", "metrics-generator"];
 const COMPACTOR: &[(&str, &str)] = &[(TOKENS, "512"), ONE_REPLICA, FAST_HEARTBEAT, (FORGET, "2")];
 const LONG_TIMEOUT: (&str, &str) = ("heartbeat_timeout", "5m");
+const GENERATOR_STORAGE: &str = "metrics_generator.storage.path";
 const RATE_STRATEGY: &str = "overrides.defaults.ingestion.rate_strategy";
 const OLD_RATE_STRATEGY: &str = "overrides.ingestion_rate_strategy";
 
@@ -78,6 +82,12 @@ fn is_version_3(settings: &Settings) -> bool {
     }
     let has = |sections: &[&str]| sections.iter().any(|section| settings.has_section(section));
     !has(&["ingester", "compactor"]) && has(&["live_store", "backend_worker", "ingest"])
+}
+
+/// Returns `true` if a ring's store needs Consul or etcd. Tempo's readers open a ring even if its component runs nowhere,
+/// and cannot start without that server.
+fn needs_server(settings: &Settings, ring: &str) -> bool {
+    ["consul", "etcd", "multi"].iter().any(|store| settings.is(&format!("{ring}.kvstore.store"), store))
 }
 
 fn has_shared_store(settings: &Settings) -> bool {

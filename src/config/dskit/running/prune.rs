@@ -8,11 +8,14 @@ use std::sync::LazyLock;
 
 use annulus_core::inspect::Program;
 
-use super::{dialect, id_key, shared_block};
+use super::blocks::HA_TRACKER_SWITCH;
+use super::{KEEPS_TOKENS, dialect, id_key, shared_block};
 
 /// Keys outside the ring blocks, besides each program's switches.
 const KEYS: &[&str] = &[
     "target",
+    HA_TRACKER_SWITCH,
+    "server.http_path_prefix",
     "runtime_config.file",
     "memberlist.advertise_addr",
     "memberlist.advertise_port",
@@ -26,30 +29,34 @@ const KEYS: &[&str] = &[
     "metrics_generator.storage.path",
 ];
 
-/// Keys of a `kvstore` block.
+/// Keys and sections of any `kvstore` block.
 const STORE_KEYS: &[&str] = &[
     "store",
     "prefix",
+    "consul",
     "consul.host",
     "consul.tls_enabled",
+    "etcd",
     "etcd.endpoints",
     "etcd.tls_enabled",
+    "multi",
     "multi.primary",
     "multi.secondary",
     "multi.mirror_enabled",
 ];
 
-/// The dotted paths of all relevant keys and of the sections that contain them.
+/// The dotted paths of the relevant keys outside `kvstore` blocks, and of the sections that contain them.
 static RELEVANT: LazyLock<HashSet<String>> = LazyLock::new(|| {
     let mut keys: Vec<String> = KEYS.iter().map(|key| (*key).to_owned()).collect();
     for dialect in [Program::Cortex, Program::Mimir, Program::Loki, Program::Tempo].map(dialect) {
         keys.extend(dialect.switches.iter().map(|(_, key)| (*key).to_owned()));
         for ring in dialect.rings {
-            let (store, block) = (ring.store(), shared_block(ring));
-            keys.extend(STORE_KEYS.iter().map(|key| format!("{store}.{key}")));
+            let block = shared_block(ring);
+            let own = KEEPS_TOKENS.iter().map(|(key, _)| *key).chain(["heartbeat_period", "tokens_file_path"]);
+            keys.extend(own.map(|key| format!("{}.{key}", ring.path)));
             let shared = ["heartbeat_timeout", "replication_factor", "zone_awareness_enabled"];
             keys.extend(shared.map(|key| format!("{block}.{key}")));
-            keys.extend([id_key(ring), ring.override_key(), format!("{}.heartbeat_period", ring.path)]);
+            keys.extend([id_key(ring), ring.override_key()]);
         }
     }
     let sections = keys.iter().flat_map(|key| key.match_indices('.').map(move |(end, _)| key[..end].to_owned()));
@@ -62,8 +69,7 @@ pub(super) fn relevant_lines(yaml: &str) -> String {
     // The indentation of each enclosing key, and the length of `path` before that key.
     let mut open: Vec<(usize, usize)> = Vec::new();
     let mut skipped_indent = None;
-    for line in yaml.lines() {
-        let indent = line.bytes().take_while(|byte| *byte == b' ').count();
+    for Line { text: line, indent, opens_store } in lines(yaml) {
         let content = &line[indent..];
         // The items of a list may have the same indentation as its key.
         let is_inside = |key: usize| indent > key || content.is_empty() || (indent == key && content.starts_with("- "));
@@ -80,7 +86,8 @@ pub(super) fn relevant_lines(yaml: &str) -> String {
                 path.push('.');
             }
             path.push_str(key);
-            if !RELEVANT.contains(&path) {
+            let is_store_key = || path.split_once("kvstore.").is_some_and(|(_, key)| STORE_KEYS.contains(&key));
+            if !(opens_store || RELEVANT.contains(&path) || is_store_key()) {
                 skipped_indent = Some(indent);
                 continue;
             }
@@ -89,6 +96,28 @@ pub(super) fn relevant_lines(yaml: &str) -> String {
         kept.push('\n');
     }
     kept
+}
+
+struct Line<'a> {
+    text: &'a str,
+    indent: usize,
+    /// Whether the line starts a `kvstore` block, or a section that contains one.
+    opens_store: bool,
+}
+
+fn lines(yaml: &str) -> impl Iterator<Item = Line<'_>> {
+    // From a block upwards, each key with less indentation encloses it.
+    let (mut lines, mut inner) = (Vec::new(), 0);
+    for text in yaml.lines().rev() {
+        let indent = text.bytes().take_while(|byte| *byte == b' ').count();
+        let content = &text[indent..];
+        let opens_store = content.starts_with("kvstore:") || (indent < inner && plain_key(content).is_some());
+        if opens_store {
+            inner = indent;
+        }
+        lines.push(Line { text, indent, opens_store });
+    }
+    lines.into_iter().rev()
 }
 
 /// Returns the key of a line that has the form `key:` or `key: value`.

@@ -59,3 +59,51 @@ fn rings_of_other_targets_are_kept_for_the_clients_in_the_metrics() {
         assert_eq!((keys(&loki), loki.process.is_querier), (vec!["p/index-gateway"], target == "read"));
     }
 }
+
+fn recorded(name: &str) -> String {
+    std::fs::read_to_string(format!("{}/tests/data/{name}.config.yaml", env!("CARGO_MANIFEST_DIR"))).unwrap()
+}
+
+#[test]
+fn pruning_keeps_every_store_block_of_loki() {
+    let body = recorded("loki/finished").replace("\ndataobj:", "\nunknown_section:");
+    let whole = RunningConfig::from_settings(settings(&body).unwrap(), false).unwrap();
+    assert_eq!(whole.process.blocks.len(), body.matches(" kvstore:").count());
+    assert_eq!(format!("{:?}", RunningConfig::parse(&body).unwrap()), format!("{whole:?}"));
+}
+
+#[test]
+fn optional_rings_are_joined_and_read_by_their_components() {
+    let store = "kvstore: { store: consul }";
+    let loki = recorded("loki/solo").replace("dataobj/\n  enabled: false", "dataobj/\n  enabled: true");
+    let tempo = recorded("tempo/distributor").replace("target: distributor", "target: all");
+    let mimir = format!(
+        "target: all\ningester:\n  ring:\n    {store}\nusage_tracker:\n  enabled: true\n  instance_ring:\n    \
+         instance_id: a\n    {store}\n  partition_ring:\n    {store}\n"
+    );
+    for (body, target, key, joins) in [
+        (&loki, "query-frontend", "ui", Some(true)),
+        (&loki, "ingest-limits", "ui", None),
+        (&loki, "dataobj-consumer", "dataobj-consumer", Some(true)),
+        (&loki, "write", "dataobj-consumer", Some(false)),
+        (&loki, "write", "dataobj-consumer-partitions-key", Some(false)),
+        (&tempo, "querier", "metrics-generator", Some(false)),
+        (&tempo, "scalable-single-binary", "metrics-generator", Some(false)),
+        (&tempo, "ingester", "metrics-generator", None),
+        (&mimir, "usage-tracker", "usage-tracker-instances", Some(true)),
+        (&mimir, "distributor", "usage-tracker-partitions", Some(false)),
+    ] {
+        let config = RunningConfig::parse(&body.replace("target: all", &format!("target: {target}"))).unwrap();
+        let ring = config.process.rings.iter().find(|ring| ring.spec.key == format!("collectors/{key}"));
+        assert_eq!(ring.map(|ring| ring.instance_id.is_some()), joins, "{key} of {target}");
+    }
+}
+
+#[test]
+fn tokens_are_kept_by_a_file_or_by_staying_in_the_ring() {
+    let unset = |body: &str| RunningConfig::parse(body).unwrap().process.rings.remove(0).unset_tokens_file;
+    let solo = recorded("loki/solo");
+    assert_eq!(unset(&solo).as_deref(), Some("ingester.lifecycler.tokens_file_path"));
+    assert_eq!(unset(&solo.replace("unregister_on_shutdown: true", "unregister_on_shutdown: false")), None);
+    assert_eq!(unset(&recorded("loki/finished")), None);
+}

@@ -65,8 +65,8 @@ impl Translator {
         let (rings, settings) = (self.dialect.rings, &self.settings);
         let enabled = || rings.iter().filter(|ring| (ring.enabled)(settings));
         let mut selected: Vec<Selected> = enabled()
-            .filter(|ring| settings.runs(ring.component) || ring.readers.iter().any(|reader| settings.runs(reader)))
-            .map(|ring| Selected { ring, join: !self.is_observer && settings.runs(ring.component) })
+            .filter(|ring| ring.is_used(settings))
+            .map(|ring| Selected { ring, join: !self.is_observer && ring.is_joined(settings) })
             .collect();
         if selected.is_empty() {
             selected.extend(enabled().next().map(|ring| Selected { ring, join: false }));
