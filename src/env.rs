@@ -116,10 +116,16 @@ impl Env {
     pub(crate) fn boot_time(&self) -> Option<Duration> {
         match &self.0 {
             #[cfg(any(target_os = "linux", target_os = "android"))]
-            None => {
-                let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-                Some(Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32))
-            }
+            None => Some(read_clock(rustix::time::ClockId::Boottime)),
+            _ => None,
+        }
+    }
+
+    /// Like [`Env::boot_time`], for a monotonic clock that is cheap to read and advances with the kernel's tick.
+    pub(crate) fn coarse_time(&self) -> Option<Duration> {
+        match &self.0 {
+            #[cfg(any(target_os = "linux", target_os = "android"))]
+            None => Some(read_clock(rustix::time::ClockId::MonotonicCoarse)),
             _ => None,
         }
     }
@@ -135,6 +141,12 @@ impl Env {
             Some(_) => task::spawn(work),
         }
     }
+}
+
+#[cfg(any(target_os = "linux", target_os = "android"))]
+fn read_clock(clock: rustix::time::ClockId) -> Duration {
+    let time = rustix::time::clock_gettime(clock);
+    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
 }
 
 impl fmt::Debug for Env {

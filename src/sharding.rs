@@ -6,6 +6,8 @@ mod actors;
 mod builder;
 mod error;
 mod lease_store;
+#[cfg(feature = "messages")]
+mod messages;
 mod router;
 mod shard;
 
@@ -14,17 +16,23 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 use std::time::Duration;
 
+#[cfg(feature = "messages")]
+pub use annulus_core::sharding::frame::MessageErrorKind;
 pub use annulus_core::sharding::{
     InstanceShards, MAX_SHARDS, Origin, Peer, ShardState, ShardStatus, ShardTable, ShardingCounters, ShardingEvent,
     ShardingStatus, StopReason,
 };
 
-pub use self::actors::StopShard;
+pub use self::actors::{ActorsBuilder, StopShard};
 pub use self::builder::ShardingBuilder;
 pub use self::error::{ShardError, ShardingError};
 pub use self::lease_store::LeaseStore;
+#[cfg(feature = "messages")]
+pub use self::messages::{MessageError, TasksBuilder};
 pub use self::router::{Location, ShardOwner, ShardRouter};
 pub use self::shard::{Local, OwnedShard, ShardGuard};
+#[cfg(feature = "messages")]
+pub use crate::actors::sharding::messages::{handler::ShardMessage, state::StateError};
 use crate::actors::sharding::run::Entry;
 use crate::node::RingHandle;
 

@@ -359,6 +359,8 @@ impl Cluster {
         let builder = (self.setup.build)(number, builder);
         let node = process.enter(|| builder.start_local());
         let node = node.unwrap_or_else(|error| panic!("node {number} failed to start: {error}"));
+        #[cfg(feature = "messages")]
+        node.sharding().sockets.simulated.get_or_init(|| Box::new(host.clone()));
         let start = |start: &Service| service.spawn(service.enter(|| start(node.clone(), host.clone())));
         let mains = self.setup.services.iter().map(start).collect();
         self.slots[number].running = Some(Running { node, transport, host, process, service, mains });

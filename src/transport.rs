@@ -30,6 +30,8 @@ pub mod io;
 mod limits;
 mod memory;
 mod net;
+#[cfg(feature = "messages")]
+pub(crate) mod ports;
 mod queue;
 mod round_robin;
 pub(crate) mod secure;

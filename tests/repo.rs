@@ -79,7 +79,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("actors", &["transport", "stores", "env", "histogram", "config", "tls", CORE]),
             ("node", &["actors", "transport", "stores", "env", "histogram", "config", CORE]),
             ("readers", &["actors", "stores", "env", "config", "tls", "connector", CORE]),
-            ("sharding", &["node", "actors", "stores", "config", CORE]),
+            ("sharding", &["node", "actors", "stores", "env", "config", CORE]),
             ("routing", &["node", "env", "sharding", "actors", "connector", "tls", CORE]),
             ("testing", &["node", "transport", "stores", "env", "config", CORE]),
             ("http", &["node", "sharding", "actors", "transport", "stores", "env", "config", "tls", "connector", CORE]),

@@ -4,8 +4,12 @@
 //! and store requests run as separate tasks, so a restart of the actor loses nothing.
 
 mod feed;
+#[cfg(feature = "messages")]
+pub(crate) mod messages;
+mod meter;
 pub(crate) mod registry;
 pub(crate) mod run;
+pub(crate) mod slice;
 mod store;
 pub(crate) mod table;
 
@@ -54,6 +58,7 @@ impl Sharder {
         let (inputs, now) = (table.take_inputs(), table.clock.now());
         if !inputs.is_empty() || now >= machine.next_deadline() {
             inputs.into_iter().for_each(|input| machine.handle(now, input));
+            machine.observe(now, |shard| table.sample(shard));
             machine.step(now);
             let outputs: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
             let (summary, deadline) = (machine.summary(), machine.next_deadline());
@@ -69,7 +74,13 @@ impl Sharder {
         match output {
             Output::Start { shard, epoch, origin } => table.start(shard, epoch, origin),
             Output::Stop(shard, reason) => table.stop(shard, reason),
-            Output::Cancel(shard) => table.stop(shard, StopReason::Lost),
+            Output::Cancel(shard) => {
+                table.stop(shard, StopReason::Lost);
+                #[cfg(feature = "messages")]
+                if let Some(exchange) = table.messages.get() {
+                    exchange.cancel(shard);
+                }
+            }
             Output::LeaseUntil(until) => table.clock.extend_lease(until),
             Output::Publish(change) => drop(task::spawn(store::publish(self.registry.clone(), table.clone(), change))),
             Output::Store(request) => drop(task::spawn(store::request(table.clone(), request))),
@@ -84,9 +95,11 @@ impl Sharder {
     fn report(&self, table: &Table, summary: Summary) {
         let events = &self.registry.events;
         let refusal = summary.refusal.as_ref().filter(|_| summary.left.is_none());
-        for (code, text) in
-            [(ProblemCode::ShardingRefused, refusal), (ProblemCode::ShardingDegraded, summary.problem.as_ref())]
-        {
+        for (code, text) in [
+            (ProblemCode::ShardingRefused, refusal),
+            (ProblemCode::ShardingDegraded, summary.problem.as_ref()),
+            (ProblemCode::ShardStuck, summary.stuck.as_ref()),
+        ] {
             match text {
                 Some(text) => {
                     events.raise(

@@ -2,9 +2,9 @@
 
 use std::io;
 
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, LocalSet};
 
 use super::Env;
 use crate::task;
@@ -22,18 +22,7 @@ impl Worker {
             return Ok(Self(None));
         }
         let (stop, stopped) = oneshot::channel::<()>();
-        let (report, started) = std::sync::mpsc::channel();
-        std::thread::Builder::new().name(name).spawn(move || {
-            match Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => {
-                    let _ = report.send(Ok(runtime.handle().clone()));
-                    let _ = runtime.block_on(stopped);
-                    runtime.shutdown_background();
-                }
-                Err(error) => drop(report.send(Err(error))),
-            }
-        })?;
-        let runtime = started.recv().map_err(io::Error::other)??;
+        let runtime = start_thread(name, |runtime| _ = runtime.block_on(stopped))?;
         Ok(Self(Some((runtime, stop))))
     }
 
@@ -43,4 +32,33 @@ impl Worker {
             None => task::spawn(work),
         }
     }
+}
+
+impl Env {
+    /// Runs the future from `main` in a `LocalSet` on a new thread, which ends with it. In a simulation, the future
+    /// runs in the current `LocalSet`.
+    pub(crate) fn spawn_thread<F: Future<Output = ()> + 'static>(
+        &self,
+        name: String,
+        main: impl FnOnce() -> F + Send + 'static,
+    ) -> io::Result<()> {
+        if self.0.is_some() {
+            task::spawn_local(main());
+            return Ok(());
+        }
+        start_thread(name, |runtime| runtime.block_on(async { LocalSet::new().run_until(main()).await })).map(drop)
+    }
+}
+
+fn start_thread(name: String, main: impl FnOnce(&Runtime) + Send + 'static) -> io::Result<Handle> {
+    let (report, started) = std::sync::mpsc::channel();
+    std::thread::Builder::new().name(name).spawn(move || match Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => {
+            let _ = report.send(Ok(runtime.handle().clone()));
+            main(&runtime);
+            runtime.shutdown_background();
+        }
+        Err(error) => drop(report.send(Err(error))),
+    })?;
+    started.recv().map_err(io::Error::other)?
 }

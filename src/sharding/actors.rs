@@ -1,17 +1,27 @@
 //! Runs one actix actor per shard.
 
-use std::fmt::Display;
-use std::rc::Rc;
+mod pump;
+mod threads;
 
-use actix::dev::ContextFut;
-use actix::{Actor, ActorContext as _, Addr, Context, Handler, MailboxError, Message};
+use std::fmt::{self, Display};
+use std::marker::PhantomData;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use actix::{Actor, Addr, Context, Handler, MailboxError, Message};
 use annulus_core::sharding::StopReason;
+use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 
+use self::pump::Running;
+use self::threads::Threads;
 use super::builder::checked;
 use super::{OwnedShard, Sharding, ShardingBuilder, ShardingError};
 use crate::actors::sharding::run::Ticket;
+use crate::actors::sharding::slice::when_woken;
 use crate::task;
+
+const MAX_THREADS: usize = 1024;
 
 /// The message that a shard's actor receives before it is stopped, after the shard's requests have finished.
 ///
@@ -52,27 +62,113 @@ impl ShardingBuilder {
         E: Display,
         F: Future<Output = Result<A, E>> + 'static,
     {
-        let (router, driver) = self.register(true)?;
         let load = Rc::new(load);
-        task::spawn_local(driver.drive(move |ticket| {
+        self.start_local(move |ticket, shard| {
             let load = load.clone();
-            task::spawn_local(async move {
-                let mut reply = None;
-                let work = async {
-                    let loaded = load(OwnedShard(ticket.run.clone())).await;
-                    run_actor(&ticket, loaded.map_err(|error| format!("failed to load: {error}"))?, &mut reply).await
-                };
-                let clean = ticket.supervise(work).await;
-                // If the actor handles `StopShard` with a future that runs outside the actor, cancelling the actor does
-                // not cancel that future. Wait for it before reporting that the shard has ended.
-                if let Some(reply) = reply {
-                    let _ = reply.await;
-                }
-                ticket.finish(clean);
-            });
-        }));
+            task::spawn_local(async move { run_shard(ticket, || load(shard)).await });
+        })
+        .await
+    }
+
+    /// Returns a builder for actors that run on several threads or receive messages from other nodes. `load` is as in
+    /// [`ShardingBuilder::start_actors`].
+    pub fn actors<A, E, F>(self, load: impl Fn(OwnedShard) -> F + Send + Sync + 'static) -> ActorsBuilder<A>
+    where
+        A: Actor<Context = Context<A>> + Handler<StopShard>,
+        E: Display,
+        F: Future<Output = Result<A, E>> + 'static,
+    {
+        let load = Arc::new(load);
+        let run = move |ticket, shard| {
+            let load = load.clone();
+            async move { run_shard(ticket, || load(shard)).await }.boxed_local()
+        };
+        ActorsBuilder { table: self, run: Arc::new(run), threads: None, actor: PhantomData }
+    }
+
+    /// Joins the table from inside a `LocalSet`.
+    #[cfg_attr(not(feature = "messages"), allow(unused_mut, reason = "only messages have a setting to change"))]
+    async fn start_local<T>(
+        mut self,
+        spawn: impl FnMut(Ticket, OwnedShard) + 'static,
+    ) -> Result<Sharding<T>, ShardingError> {
+        #[cfg(feature = "messages")]
+        {
+            self.messages.is_local = true;
+        }
+        let (router, driver) = self.register(true).await?;
+        task::spawn_local(driver.drive(spawn));
         checked(router).await.map(Sharding::new)
     }
+}
+
+type RunShard = dyn Fn(Ticket, OwnedShard) -> LocalBoxFuture<'static, ()> + Send + Sync;
+
+/// A builder for a table of actors, returned by [`ShardingBuilder::actors`].
+#[must_use]
+pub struct ActorsBuilder<A> {
+    pub(super) table: ShardingBuilder,
+    run: Arc<RunShard>,
+    threads: Option<usize>,
+    actor: PhantomData<fn() -> A>,
+}
+
+impl<A: Actor> ActorsBuilder<A> {
+    /// Runs the actors on this many new threads, from 1 to 1,024, instead of the calling thread. A shard starts on the
+    /// thread that has the fewest. The threads belong to no actix `System`. A test cluster starts none.
+    pub fn threads(self, count: usize) -> Self {
+        Self { threads: Some(count), ..self }
+    }
+
+    /// Joins the table, and runs one actor for each shard that this node gets.
+    ///
+    /// # Errors
+    /// As [`ShardingBuilder::start`], and if a thread or the message port cannot be started.
+    ///
+    /// # Panics
+    /// Panics if called outside an actix system or a [`tokio::task::LocalSet`].
+    pub async fn start(self) -> Result<Sharding<Addr<A>>, ShardingError> {
+        let Self { table, run, threads, .. } = self;
+        let Some(count) = threads else {
+            return table.start_local(move |ticket, shard| drop(task::spawn_local(run(ticket, shard)))).await;
+        };
+        let invalid = |reason| ShardingError::Invalid { table: table.name.clone(), setting: "threads", reason };
+        if !(1..=MAX_THREADS).contains(&count) {
+            return Err(invalid(format!("must be between 1 and {MAX_THREADS}, but is {count}")));
+        }
+        let threads = Threads::start(&table.ring.sharding().0.env, count, move |(ticket, shard)| run(ticket, shard))
+            .map_err(|error| invalid(format!("could not be started: {error}")))?;
+        table.start_local(move |ticket, shard| threads.spawn((ticket, shard))).await
+    }
+}
+
+impl<A> fmt::Debug for ActorsBuilder<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ActorsBuilder")
+            .field("table", &self.table)
+            .field("threads", &self.threads)
+            .finish_non_exhaustive()
+    }
+}
+
+async fn run_shard<A, E, F>(ticket: Ticket, load: impl FnOnce() -> F)
+where
+    A: Actor<Context = Context<A>> + Handler<StopShard>,
+    E: Display,
+    F: Future<Output = Result<A, E>>,
+{
+    let mut reply = None;
+    let work = async {
+        let actor = load().await.map_err(|error| format!("failed to load: {error}"))?;
+        run_actor(&ticket, actor, &mut reply).await
+    };
+    let clean = ticket.supervise(work).await;
+    // If the actor handles `StopShard` with a future that runs outside the actor, cancelling the actor does not cancel
+    // that future. Wait for it before reporting that the shard has ended.
+    if let Some(reply) = reply {
+        let _ = reply.await;
+    }
+    ticket.finish(clean);
 }
 
 /// The unfinished response to [`StopShard`].
@@ -83,8 +179,7 @@ async fn run_actor<A>(ticket: &Ticket, actor: A, reply: &mut Reply) -> Result<()
 where
     A: Actor<Context = Context<A>> + Handler<StopShard>,
 {
-    let mut actor = Running(Context::new().into_future(actor));
-    let address = actor.0.address();
+    let (mut actor, address) = Running::new(ticket, actor);
     ticket.serve(address.clone());
     let stop = async {
         let reason = ticket.run.stopping().await;
@@ -92,24 +187,12 @@ where
         *reply = None;
         stopped
     };
-    let mut stop = std::pin::pin!(stop);
+    let mut stop = std::pin::pin!(when_woken(stop));
     let stopped = tokio::select! {
         biased;
         stopped = &mut stop => Some(stopped),
         // The actor may have stopped itself in its handler for `StopShard`.
-        () = &mut actor.0 => futures_util::FutureExt::now_or_never(&mut stop),
+        () = &mut actor => stop.as_mut().now_or_never(),
     };
     stopped.and_then(Result::ok).ok_or_else(|| "the actor stopped by itself".to_owned())
-}
-
-/// An actor with its context. Dropping it stops the actor.
-struct Running<A: Actor<Context = Context<A>>>(ContextFut<A, Context<A>>);
-
-impl<A: Actor<Context = Context<A>>> Drop for Running<A> {
-    fn drop(&mut self) {
-        // Dropping the context polls the actor once more, and a second panic would abort the process.
-        if std::thread::panicking() {
-            self.0.ctx().terminate();
-        }
-    }
 }

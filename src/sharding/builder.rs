@@ -11,6 +11,8 @@ use rand::RngExt as _;
 use tokio::sync::mpsc;
 
 use super::{LeaseStore, OwnedShard, ShardRouter, Sharding, ShardingError};
+#[cfg(feature = "messages")]
+use crate::actors::sharding::messages::{Exchange, Settings, inbox::Inbox};
 use crate::actors::sharding::registry::NotAdded;
 use crate::actors::sharding::run::Ticket;
 use crate::actors::sharding::table::{Table, WaitLimits};
@@ -23,6 +25,7 @@ const LEASES: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from
 /// The allowed handoff timeouts. Peers get a third of the timeout to agree to a move. That third must exceed the one
 /// second that a new node spends learning about its peers before it starts shards.
 const HANDOFF_TIMEOUTS: RangeInclusive<Duration> = Duration::from_secs(6)..=Duration::from_secs(86_400);
+const STUCK_TIMES: RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(86_400);
 
 /// How long starting a table waits for its settings to be checked against the stores. A conflict found within this time
 /// fails the start. A later one is reported as a problem.
@@ -32,14 +35,17 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 #[must_use]
 pub struct ShardingBuilder {
-    ring: RingHandle,
-    name: String,
+    pub(super) ring: RingHandle,
+    pub(super) name: String,
     shards: u32,
     weight: u32,
     leases: Option<(LeaseStore, Duration)>,
     handoff_timeout: Duration,
     stop_in_minority: bool,
     limits: WaitLimits,
+    stuck: StuckPolicy,
+    #[cfg(feature = "messages")]
+    pub(super) messages: Settings,
 }
 
 impl ShardingBuilder {
@@ -53,6 +59,9 @@ impl ShardingBuilder {
             handoff_timeout: Duration::from_secs(30),
             stop_in_minority: false,
             limits: WaitLimits { time: Duration::from_secs(10), count: 10_000 },
+            stuck: StuckPolicy::DEFAULT,
+            #[cfg(feature = "messages")]
+            messages: Settings::DEFAULT,
         }
     }
 
@@ -84,7 +93,7 @@ impl ShardingBuilder {
     }
 
     /// Sets how long a request waits for a shard in transit. Default: 10 s. Requests fail during a planned move if
-    /// the shard's stop and load together take longer.
+    /// the shard's stop and load together take longer. It is also the default deadline of a message.
     pub fn max_wait(self, time: Duration) -> Self {
         Self { limits: WaitLimits { time, ..self.limits }, ..self }
     }
@@ -92,6 +101,18 @@ impl ShardingBuilder {
     /// Sets how many requests may wait for shards in transit on this node. Default: 10,000.
     pub fn max_waiting(self, count: usize) -> Self {
         Self { limits: WaitLimits { count, ..self.limits }, ..self }
+    }
+
+    /// Sets how long a shard may have unfinished work without progress before the node reports `shard_stuck`, from 2 s
+    /// to 24 h. Default: 30 s. Keep it above the time of your slowest handler.
+    pub fn stuck_after(self, after: Duration) -> Self {
+        Self { stuck: StuckPolicy { after, ..self.stuck }, ..self }
+    }
+
+    /// Cancels a [stuck](ShardingBuilder::stuck_after) shard and loads it again. State that it has not saved is lost.
+    /// If the shard blocks its thread, the node gives up its shards instead.
+    pub fn restart_stuck(self) -> Self {
+        Self { stuck: StuckPolicy { restart: true, ..self.stuck }, ..self }
     }
 
     /// Joins the table, and spawns `run` on the current tokio runtime for each shard that this node gets.
@@ -132,15 +153,17 @@ impl ShardingBuilder {
         T: Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let (router, driver) = self.register(true)?;
+        let (router, driver) = self.register(true).await?;
         let load = Arc::new(load);
-        task::spawn(driver.drive(move |ticket| {
+        task::spawn(driver.drive(move |ticket, shard| {
             let load = load.clone();
             task::spawn(async move {
                 let work = async {
                     let failed = |error: E| format!("failed to load: {error}");
-                    let (handle, task) = load(OwnedShard(ticket.run.clone())).await.map_err(failed)?;
+                    let (handle, task) = load(shard).await.map_err(failed)?;
                     ticket.serve(handle);
+                    #[cfg(feature = "messages")]
+                    let task = Inbox::beside(Inbox::open(&ticket), task);
                     task.await;
                     Ok(())
                 };
@@ -157,14 +180,16 @@ impl ShardingBuilder {
     /// # Errors
     /// As [`ShardingBuilder::start`].
     pub async fn start_router(self) -> Result<ShardRouter, ShardingError> {
-        let (router, _) = self.register(false)?;
+        let (router, _) = self.register(false).await?;
         checked(router).await
     }
 
     /// Validates the settings and adds the table to the node.
-    pub(super) fn register(self, runs_shards: bool) -> Result<(ShardRouter, Driver), ShardingError> {
+    pub(super) async fn register(self, runs_shards: bool) -> Result<(ShardRouter, Driver), ShardingError> {
         let invalid = |(setting, reason)| ShardingError::Invalid { table: self.name.clone(), setting, reason };
         self.validate(runs_shards).map_err(invalid)?;
+        #[cfg(feature = "messages")]
+        let listener = self.open_port(runs_shards).await.map_err(invalid)?;
         let (registry, ring) = self.ring.sharding();
         let leases = self.leases.clone().filter(|_| runs_shards);
         let lease = leases.as_ref().map(|(_, duration)| *duration);
@@ -180,16 +205,22 @@ impl ShardingBuilder {
             lease,
             handoff_timeout: self.handoff_timeout,
             stop_in_minority: self.stop_in_minority,
-            stuck: StuckPolicy::DEFAULT,
+            stuck: self.stuck,
             message_port: None,
         };
+        #[cfg(feature = "messages")]
+        let (incarnation, config) =
+            (config.incarnation, Config { message_port: listener.as_ref().map(|listener| listener.port), ..config });
         let (table, tickets) = Table::new(registry, ring.clone(), config, backend, self.limits);
-        registry.add(table.clone()).map_err(|reason| match reason {
+        #[cfg(feature = "messages")]
+        Exchange::start(&table, registry.sockets.clone(), self.messages, listener, incarnation);
+        registry.add(table.clone()).inspect_err(|_| table.ended.cancel()).map_err(|reason| match reason {
             NotAdded::Duplicate => ShardingError::AlreadyStarted(self.name.clone()),
             NotAdded::Closed => ShardingError::Closed,
         })?;
-        let driver = Driver { table: runs_shards.then(|| table.clone()), tickets, lease };
-        Ok((ShardRouter { table, ring: Arc::new(self.ring) }, driver))
+        let router = ShardRouter { table, ring: Arc::new(self.ring) };
+        let driver = Driver { router: runs_shards.then(|| router.clone()), tickets, lease };
+        Ok((router, driver))
     }
 
     fn validate(&self, runs_shards: bool) -> Result<(), (&'static str, String)> {
@@ -203,9 +234,10 @@ impl ShardingBuilder {
             }
         }
         let lease = self.leases.as_ref().map(|(_, duration)| ("leases", *duration, LEASES));
-        for (setting, value, range) in
-            lease.into_iter().chain([("handoff_timeout", self.handoff_timeout, HANDOFF_TIMEOUTS)])
-        {
+        for (setting, value, range) in lease.into_iter().chain([
+            ("handoff_timeout", self.handoff_timeout, HANDOFF_TIMEOUTS),
+            ("stuck_after", self.stuck.after, STUCK_TIMES),
+        ]) {
             if !range.contains(&value) {
                 let [least, most, value] = [*range.start(), *range.end(), value].map(humantime::format_duration);
                 return Err((setting, format!("must have a duration between {least} and {most}, not {value}")));
@@ -250,7 +282,7 @@ pub(super) async fn checked(router: ShardRouter) -> Result<ShardRouter, Sharding
 /// The table's task on the application's runtime. If that runtime shuts down, the node leaves the table.
 pub(super) struct Driver {
     /// `None` if this node only routes by the table and so needs no driver task.
-    table: Option<Arc<Table>>,
+    router: Option<ShardRouter>,
     tickets: mpsc::UnboundedReceiver<Ticket>,
     lease: Option<Duration>,
 }
@@ -258,8 +290,9 @@ pub(super) struct Driver {
 impl Driver {
     /// Calls `spawn` for each shard that this node must start. Also sends `Input::Alive` periodically, so that the
     /// table's state machine knows that the application's runtime is responsive.
-    pub(super) async fn drive(mut self, mut spawn: impl FnMut(Ticket)) {
-        let Some(table) = self.table.clone() else { return };
+    pub(super) async fn drive(mut self, mut spawn: impl FnMut(Ticket, OwnedShard)) {
+        let Some(router) = self.router.clone() else { return };
+        let table = &router.table;
         let mut pulse = tokio::time::interval(self.lease.unwrap_or(*LEASES.end()) / 8);
         pulse.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -267,7 +300,10 @@ impl Driver {
                 biased;
                 () = table.ended.cancelled() => return,
                 _ = pulse.tick() => table.send(Input::Alive),
-                Some(ticket) = self.tickets.recv() => spawn(ticket),
+                Some(ticket) = self.tickets.recv() => {
+                    let shard = OwnedShard(ticket.run.clone(), router.clone());
+                    spawn(ticket, shard);
+                }
             }
         }
     }
@@ -275,8 +311,8 @@ impl Driver {
 
 impl Drop for Driver {
     fn drop(&mut self) {
-        if let Some(table) = &self.table {
-            table.send(Input::Leave);
+        if let Some(router) = &self.router {
+            router.table.send(Input::Leave);
         }
     }
 }

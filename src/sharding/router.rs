@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use annulus_core::sharding::{Input, Peer, ShardTable, ShardingEvent, ShardingStatus, shard_of_key};
 use futures_core::Stream;
@@ -11,7 +10,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use super::{ShardError, ShardGuard};
 use crate::actors::sharding::run::Entry;
-use crate::actors::sharding::table::Table;
+use crate::actors::sharding::table::{Table, Waiter};
 use crate::node::{Node, RingHandle};
 
 /// The place where a request must be served.
@@ -126,8 +125,7 @@ impl ShardRouter {
             return Ok(location);
         }
         let (shard, limits) = (self.shard_of(key), self.table.limits);
-        let _waiter = Waiter::admit(&self.table.waiting, limits.count)
-            .ok_or(ShardError::TooManyWaiting { shard, limit: limits.count })?;
+        let _waiter = Waiter::admit(&self.table).ok_or(ShardError::TooManyWaiting { shard, limit: limits.count })?;
         match tokio::time::timeout(limits.time, self.table.wait(find)).await {
             Ok(location) => location.ok_or(ShardError::Closed),
             Err(_) => Err(ShardError::Timeout { shard, after: limits.time }),
@@ -193,7 +191,7 @@ impl ShardRouter {
     /// if the node ends first.
     pub async fn stop(&self) -> Result<(), ShardError> {
         self.table.send(Input::Leave);
-        match self.table.wait(|| self.table.summary.borrow().left).await {
+        match self.table.left().await {
             Some(true) => Ok(()),
             Some(false) => Err(ShardError::HandoffTimeout),
             None => Err(ShardError::Closed),
@@ -243,22 +241,5 @@ impl Node {
     pub fn shard_tables(&self) -> Vec<ShardRouter> {
         let router = |table: Arc<Table>| Some(ShardRouter { ring: Arc::new(self.ring(&table.ring.name)?), table });
         self.sharding().tables().into_iter().filter_map(router).collect()
-    }
-}
-
-/// A guard that counts a request as waiting for a shard until it is dropped.
-struct Waiter<'a>(&'a AtomicUsize);
-
-impl<'a> Waiter<'a> {
-    fn admit(count: &'a AtomicUsize, limit: usize) -> Option<Self> {
-        let admitted =
-            count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < limit).then(|| count + 1));
-        admitted.is_ok().then(|| Self(count))
-    }
-}
-
-impl Drop for Waiter<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -7,17 +7,24 @@ use std::sync::Arc;
 
 use annulus_core::sharding::{Origin, StopReason};
 
+use super::ShardRouter;
 use crate::actors::sharding::run::{Entry, Run, Served};
 
 /// One run of a shard on this node, passed to the shard's task or actor. Clones are cheap.
 #[derive(Clone)]
-pub struct OwnedShard(pub(super) Arc<Run>);
+pub struct OwnedShard(pub(super) Arc<Run>, pub(super) ShardRouter);
 
 impl OwnedShard {
     /// Returns the shard's number, counted from 0.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.0.shard
+    }
+
+    /// Returns the shard's table, through which the shard can reach other keys.
+    #[must_use]
+    pub const fn router(&self) -> &ShardRouter {
+        &self.1
     }
 
     /// Returns the fencing token. With leases, it is greater than that of every earlier run of this shard on any node.

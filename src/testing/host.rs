@@ -1,6 +1,6 @@
 //! Connections between the services of a test cluster.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -18,6 +18,8 @@ use crate::transport::{MemoryNetwork, MemoryStream};
 /// The hosts of a cluster by their `node.address`.
 pub(super) type Directory = Arc<Mutex<HashMap<String, Weak<HostState>>>>;
 
+type Backlog = mpsc::UnboundedSender<(Connection, SocketAddr)>;
+
 /// A service's access to the simulated network, returned by [`Cluster::host`](super::Cluster::host).
 ///
 /// Connections are subject to the partitions and delays between their nodes. They stall while either node is paused,
@@ -33,7 +35,8 @@ pub(super) struct HostState {
     network: MemoryNetwork,
     directory: Directory,
     gate: Gate,
-    listener: Mutex<Option<mpsc::UnboundedSender<(Connection, SocketAddr)>>>,
+    /// The listeners by message port, and the service's own under `None`.
+    listeners: Mutex<BTreeMap<Option<u16>, Backlog>>,
     sockets: Mutex<Vec<Weak<Mutex<Socket>>>>,
 }
 
@@ -46,8 +49,8 @@ impl Host {
         directory: Directory,
         gate: Gate,
     ) -> Self {
-        let (listener, sockets) = Default::default();
-        let state = Arc::new(HostState { number, address, link, network, directory, gate, listener, sockets });
+        let (listeners, sockets) = Default::default();
+        let state = Arc::new(HostState { number, address, link, network, directory, gate, listeners, sockets });
         state.directory.lock().insert(state.address.clone(), Arc::downgrade(&state));
         Self(state)
     }
@@ -70,12 +73,16 @@ impl Host {
     /// Panics if an earlier listener of this host still exists.
     #[must_use]
     pub fn listen(&self) -> Listener {
+        self.listen_at(None)
+    }
+
+    fn listen_at(&self, port: Option<u16>) -> Listener {
         let (sender, incoming) = mpsc::unbounded_channel();
-        let mut listener = self.0.listener.lock();
-        let is_free = listener.as_ref().is_none_or(mpsc::UnboundedSender::is_closed);
+        let mut listeners = self.0.listeners.lock();
+        let is_free = listeners.get(&port).is_none_or(mpsc::UnboundedSender::is_closed);
         assert!(is_free, "node {} is already listening", self.0.number);
         if self.0.gate.state() != RunState::Killed {
-            *listener = Some(sender);
+            listeners.insert(port, sender);
         }
         let address = self.0.address.parse().unwrap_or(self.0.link);
         Listener { incoming, address }
@@ -86,6 +93,11 @@ impl Host {
     /// # Errors
     /// Returns [`io::ErrorKind::ConnectionRefused`] if no service is listening there.
     pub async fn connect(&self, address: &str) -> io::Result<Connection> {
+        Ok(self.connect_to(address, None).await?.0)
+    }
+
+    /// Returns a connection, and the address by which the network identifies its peer.
+    async fn connect_to(&self, address: &str, port: Option<u16>) -> io::Result<(Connection, SocketAddr)> {
         let refused =
             || io::Error::new(io::ErrorKind::ConnectionRefused, format!("no service is listening at {address}"));
         let find = || self.0.directory.lock().get(address).and_then(Weak::upgrade).map(Self).ok_or_else(refused);
@@ -96,9 +108,9 @@ impl Host {
         }
         // The node may have restarted in the meantime.
         let peer = find()?;
-        let listener = peer.0.listener.lock().clone().ok_or_else(refused)?;
+        let listener = peer.0.listeners.lock().get(&port).cloned().ok_or_else(refused)?;
         listener.send((peer.adopt(remote), source)).map_err(|_| refused())?;
-        Ok(self.adopt(local))
+        Ok((self.adopt(local), link))
     }
 
     fn adopt(&self, stream: MemoryStream) -> Connection {
@@ -113,7 +125,7 @@ impl Host {
     pub(super) fn set_state(&self, state: RunState) {
         self.0.gate.set(state);
         if state == RunState::Killed {
-            self.0.listener.lock().take();
+            self.0.listeners.lock().clear();
         }
         let sockets: Vec<_> = self.0.sockets.lock().iter().filter_map(Weak::upgrade).collect();
         for socket in sockets {
@@ -123,6 +135,32 @@ impl Host {
             }
             socket.wakers.iter_mut().filter_map(Option::take).for_each(Waker::wake);
         }
+    }
+}
+
+#[cfg(feature = "messages")]
+mod ports {
+    use futures_util::stream::{self, BoxStream};
+    use futures_util::{StreamExt as _, TryFutureExt as _};
+
+    use super::{Connection, Host, SocketAddr, io};
+    use crate::transport::BoxFuture;
+    use crate::transport::ports::{Connected, Ports};
+
+    impl Ports for Host {
+        fn listen(&self) -> (u16, BoxStream<'static, Connected>) {
+            let port = self.0.listeners.lock().len() as u16 + 1;
+            let mut incoming = self.listen_at(Some(port)).incoming;
+            (port, stream::poll_fn(move |cx| incoming.poll_recv(cx)).map(boxed).boxed())
+        }
+
+        fn connect<'a>(&'a self, address: &'a str, port: u16) -> BoxFuture<'a, io::Result<Connected>> {
+            Box::pin(self.connect_to(address, Some(port)).map_ok(boxed))
+        }
+    }
+
+    fn boxed((connection, peer): (Connection, SocketAddr)) -> Connected {
+        (Box::new(connection), peer)
     }
 }
 

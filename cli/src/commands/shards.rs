@@ -16,6 +16,9 @@ use crate::output::{Format, cell, escape, optional};
 
 const DRAIN: &str = "/api/v1/shards/drain";
 
+/// The number of shards that the summary lists as the hottest.
+const HOTTEST: usize = 3;
+
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:\n  annulus shards\n  annulus shards --table counters --where owner=node-2")]
@@ -132,7 +135,7 @@ fn describe_all(status: &ShardTables, view: &View) -> anyhow::Result<String> {
 }
 
 fn shards(status: &ShardingStatus) -> Table {
-    let mut table = Table::new(&["SHARD", "OWNER", "STATE", "NEXT", "EPOCH", "MOVES"]);
+    let mut table = Table::new(&["SHARD", "OWNER", "STATE", "NEXT", "EPOCH", "MOVES", "REQ/MIN"]);
     for shard in &status.shards {
         let mark = match shard.state() {
             ShardState::Running => Highlight::Normal,
@@ -148,6 +151,7 @@ fn shards(status: &ShardingStatus) -> Table {
                 optional(shard.target.as_ref().filter(|_| shard.target != shard.owner)),
                 optional(status.leases.then_some(shard.epoch)),
                 cell(shard.moves),
+                optional(shard.requests_per_minute),
             ],
         );
     }
@@ -172,6 +176,21 @@ fn summary(node: &str, table: &ShardingStatus) -> String {
     let states = states.map(|state| format!("{} {}", table.count(state), state.as_str())).join(", ");
     let leases = if table.leases { "with" } else { "without" };
     let mut text = format!("{} {leases} leases: {states}\n", count(table.shards.len(), "shard"));
+    let hottest: Vec<_> = table
+        .hottest(HOTTEST)
+        .iter()
+        .map(|shard| {
+            format!(
+                "{} on {} ({}/min)",
+                shard.shard,
+                optional(shard.owner.as_ref()),
+                optional(shard.requests_per_minute)
+            )
+        })
+        .collect();
+    if !hottest.is_empty() {
+        text += &format!("hottest shards: {}\n", hottest.join(", "));
+    }
     if table.draining {
         text += &format!("{} accepts no shards, because it was drained or is read-only\n", cell(node));
     }

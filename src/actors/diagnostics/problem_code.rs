@@ -464,6 +464,17 @@ problem_codes! {
             expires.",
         remedy: "Start the server, or fix the address.",
     }
+    ShardStateLost = "shard_state_lost" {
+        explanation: "In the last ten minutes, a shard moved in order, but its \
+            [state](messages.md#state-that-moves-with-a-shard) did not reach the new owner.",
+        remedy: "The text names the cause. Check that the message ports are reachable, that the state is within its \
+            limit, and that all versions can decode it.",
+    }
+    ShardStuck = "shard_stuck" {
+        explanation: "A shard on this node [makes no progress or blocks its \
+            thread](messages.md#busy-and-stuck-shards). A blocked thread also stops the other shards on it.",
+        remedy: "The text names the shard. Restart the node, and fix the handler that waits or blocks.",
+    }
     ShardingDegraded = "sharding_degraded" {
         explanation: "This node cannot take part normally in a [shard table](sharding.md). It cannot reach the lease \
             store or publish its claim, has not joined, is in a minority, fails to load shards, or runs a shard that \

@@ -33,6 +33,8 @@ pub(crate) struct Registry {
     pub(crate) gossip: Option<(Arc<GossipShared>, Arc<MembershipShared>)>,
     pub(crate) mirror: Option<Arc<MirrorShared>>,
     pub(crate) members: Arc<ArcSwap<Members>>,
+    #[cfg(feature = "messages")]
+    pub(crate) sockets: Arc<super::messages::sockets::Sockets>,
     pub(crate) exit: watch::Receiver<Option<Exit>>,
     /// Notified when a table is added or has new inputs.
     pub(crate) wake: Arc<Notify>,
@@ -107,8 +109,7 @@ impl Registry {
             // The state machine also times out after `handoff_timeout`. Wait one second longer, so that it times out
             // first.
             let deadline = begun + table.handoff_timeout + Duration::from_secs(1);
-            let left = table.wait(|| table.summary.borrow().left);
-            if tokio::time::timeout_at(deadline, left).await != Ok(Some(true)) {
+            if tokio::time::timeout_at(deadline, table.left()).await != Ok(Some(true)) {
                 unfinished.push(format!("shard table {}: the handoff did not finish in time", table.name));
             }
         }

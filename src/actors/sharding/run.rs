@@ -10,6 +10,8 @@ use annulus_core::sharding::{Input, Origin, StopReason};
 use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
+use super::meter::Meter;
+use super::slice::when_woken;
 use super::table::{LeaseClock, Table};
 use crate::actors::supervision::guard::panic_message;
 
@@ -31,13 +33,19 @@ pub(crate) struct Run {
     pub(crate) shard: u32,
     pub(crate) epoch: u64,
     pub(crate) origin: Origin,
-    clock: Arc<LeaseClock>,
+    pub(crate) meter: Meter,
+    /// Set if the table has a message port.
+    #[cfg(feature = "messages")]
+    pub(super) state: OnceLock<parking_lot::Mutex<super::messages::state::RunState>>,
+    pub(super) clock: Arc<LeaseClock>,
     gate: AtomicU64,
-    reason: OnceLock<StopReason>,
+    pub(super) reason: OnceLock<StopReason>,
     /// Cancelled when the shard admits no new requests.
     closing: CancellationToken,
-    /// Cancelled when the requests have finished, and the task should stop.
-    stopping: CancellationToken,
+    /// Cancelled when the requests have finished.
+    pub(super) stopping: CancellationToken,
+    /// If set, the task stops only after this is cancelled too.
+    drained: OnceLock<CancellationToken>,
     /// Cancelled when this node no longer holds the shard. This also cancels `closing` and `stopping`.
     ended: CancellationToken,
 }
@@ -52,7 +60,21 @@ impl Run {
     ) -> Self {
         let ended = table.child_token();
         let (closing, stopping) = (ended.child_token(), ended.child_token());
-        Self { shard, epoch, origin, clock, gate: AtomicU64::new(0), reason: OnceLock::new(), closing, stopping, ended }
+        Self {
+            shard,
+            epoch,
+            origin,
+            meter: Meter::default(),
+            #[cfg(feature = "messages")]
+            state: OnceLock::new(),
+            clock,
+            gate: AtomicU64::new(0),
+            reason: OnceLock::new(),
+            closing,
+            stopping,
+            drained: OnceLock::new(),
+            ended,
+        }
     }
 
     pub(crate) fn is_held(&self) -> bool {
@@ -63,7 +85,16 @@ impl Run {
 
     pub(crate) async fn stopping(&self) -> StopReason {
         self.stopping.cancelled().await;
+        if let Some(drained) = self.drained.get() {
+            drained.cancelled().await;
+        }
         self.reason.get().cloned().unwrap_or(StopReason::Lost)
+    }
+
+    /// Delays the stop signal until the returned token is cancelled.
+    #[cfg(feature = "messages")]
+    pub(super) fn delay_stop(&self) -> CancellationToken {
+        self.drained.get_or_init(|| self.ended.child_token()).clone()
     }
 
     pub(super) fn close(&self, reason: StopReason) {
@@ -86,7 +117,11 @@ impl Run {
                 gate & CLOSING == 0 || (entry == Entry::Handle && has_routed && !self.stopping.is_cancelled());
             is_open.then_some(gate + entry as u64)
         };
-        self.is_held() && self.gate.fetch_update(Ordering::AcqRel, Ordering::Acquire, admit).is_ok()
+        let is_admitted = self.is_held() && self.gate.fetch_update(Ordering::AcqRel, Ordering::Acquire, admit).is_ok();
+        if is_admitted {
+            self.meter.count(entry);
+        }
+        is_admitted
     }
 
     /// Counts another reference to a request that was already admitted.
@@ -109,7 +144,7 @@ pub(crate) struct Served {
 
 /// An instruction to the application to run a shard. Dropping the ticket reports the shard as stopped.
 pub(crate) struct Ticket {
-    table: Arc<Table>,
+    pub(super) table: Arc<Table>,
     pub(crate) run: Arc<Run>,
     clean: bool,
 }
@@ -138,18 +173,23 @@ impl Ticket {
             run.stopping.cancel();
             run.ended.cancelled().await;
         };
+        #[cfg(feature = "messages")]
+        let work = async {
+            self.receive_state().await;
+            work.await
+        };
         let mut work = std::pin::pin!(AssertUnwindSafe(work).catch_unwind());
         // Check the lease on every poll. After the process was paused, this task can run before the actor has noticed
         // that the lease has expired.
         let held_work = std::future::poll_fn(|cx| match run.is_held() {
-            true => work.as_mut().poll(cx).map(Some),
+            true => run.meter.execute(|| work.as_mut().poll(cx)).map(Some),
             false => std::task::Poll::Ready(None),
         });
         let result = tokio::select! {
             biased;
-            () = run.ended.cancelled() => None,
+            () = when_woken(run.ended.cancelled()) => None,
             result = held_work => result,
-            () = limit_requests => None,
+            () = when_woken(limit_requests) => None,
         };
         let has_failed = result.is_some();
         let error = match result {
@@ -166,6 +206,8 @@ impl Ticket {
     }
 
     pub(crate) fn finish(mut self, clean: bool) {
+        #[cfg(feature = "messages")]
+        self.release_state(clean);
         self.clean = clean;
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use annulus_core::sharding::{
-    Config, Input, Origin, ShardMachine, ShardTable, ShardingEvent, ShardingStatus, StopReason, Summary,
+    Config, Input, Origin, Sample, ShardMachine, ShardTable, ShardingEvent, ShardingStatus, StopReason, Summary,
 };
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
@@ -32,6 +32,11 @@ pub(crate) struct LeaseClock {
 impl LeaseClock {
     pub(super) fn now(&self) -> Duration {
         self.env.boot_time().unwrap_or_else(|| self.env.instant().saturating_duration_since(self.origin))
+    }
+
+    /// Returns the time on a clock that is cheap to read, but may advance in steps of several milliseconds.
+    pub(super) fn coarse(&self) -> Duration {
+        self.env.coarse_time().unwrap_or_else(|| self.now())
     }
 
     pub(super) fn extend_lease(&self, until: Duration) {
@@ -62,7 +67,7 @@ pub(crate) struct Table {
     /// The key of the claims in the node's store.
     pub(super) key: String,
     /// The subject of the table's problems.
-    pub(super) subject: String,
+    pub(crate) subject: String,
     pub(super) leases: Option<Guarded>,
     /// The prefix of the keys in `leases`. It includes `kv.root`, because leases bypass the node's store.
     pub(super) lease_prefix: String,
@@ -79,6 +84,9 @@ pub(crate) struct Table {
     pub(crate) waiting: AtomicUsize,
     /// Cancelled when the node ends or the table is replaced. This cancels all shards.
     pub(crate) ended: CancellationToken,
+    /// Set before the table is added to the node.
+    #[cfg(feature = "messages")]
+    pub(super) messages: std::sync::OnceLock<Arc<super::messages::Exchange>>,
     /// The latest run of each shard.
     runs: Mutex<Vec<Option<Arc<Run>>>>,
     starts: mpsc::UnboundedSender<Ticket>,
@@ -120,6 +128,8 @@ impl Table {
             events: broadcast::Sender::new(EVENT_BUFFER),
             waiting: AtomicUsize::new(0),
             ended: CancellationToken::new(),
+            #[cfg(feature = "messages")]
+            messages: std::sync::OnceLock::new(),
             runs: Mutex::new(vec![None; config.shards as usize]),
             starts,
             inputs: Mutex::default(),
@@ -159,6 +169,21 @@ impl Table {
         }
     }
 
+    /// Waits until this node has left the table and closed its message port. Returns whether it left in time, or `None`
+    /// if the table ends first.
+    pub(crate) async fn left(&self) -> Option<bool> {
+        let in_time = self.wait(|| self.summary.borrow().left).await?;
+        #[cfg(feature = "messages")]
+        if let Some(exchange) = self.messages.get() {
+            exchange.closed.cancelled().await;
+        }
+        Some(in_time)
+    }
+
+    pub(super) fn sample(&self, shard: u32) -> Sample {
+        self.runs.lock()[shard as usize].as_ref().map(|run| run.meter.sample()).unwrap_or_default()
+    }
+
     pub(super) fn take_inputs(&self) -> Vec<Input> {
         std::mem::take(&mut *self.inputs.lock())
     }
@@ -181,5 +206,23 @@ impl Table {
         if let Some(run) = run {
             run.close(reason);
         }
+    }
+}
+
+/// A guard that counts a request as waiting for a shard until it is dropped.
+pub(crate) struct Waiter<'a>(&'a AtomicUsize);
+
+impl<'a> Waiter<'a> {
+    pub(crate) fn admit(table: &'a Table) -> Option<Self> {
+        let (count, limit) = (&table.waiting, table.limits.count);
+        let admitted =
+            count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| (count < limit).then(|| count + 1));
+        admitted.is_ok().then(|| Self(count))
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }

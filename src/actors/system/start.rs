@@ -38,6 +38,8 @@ use crate::actors::membership::members::Members;
 use crate::actors::migration::coordinator::shared::GuideShared;
 use crate::actors::migration::mirror::shared::MirrorLinks;
 use crate::actors::protocol::{ReloadConfig, RuntimeReloaded};
+#[cfg(feature = "messages")]
+use crate::actors::sharding::messages::sockets::Sockets;
 use crate::actors::sharding::registry::{Registry, board_codec};
 use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
@@ -115,6 +117,16 @@ impl System {
         for (_, store) in others.iter().filter(|(name, _)| *name == StoreKind::Etcd) {
             spawner.spawn_task(run_checks(store.clone(), events.clone()));
         }
+        // Message ports also use the certificates without gossip. A table that needs them does not start if they are
+        // unusable.
+        #[cfg(feature = "messages")]
+        let tls = tls.or_else(|| {
+            GossipTlsSetup::open(&config, &events)
+                .inspect_err(|error| tracing::warn!(%error, "messages cannot use TLS"))
+                .ok()?
+        });
+        #[cfg(feature = "messages")]
+        let message_sockets = Sockets::new(&swim, tls.as_ref().map(|tls| tls.secure.clone()));
         let handshakes = tls.as_ref().map(|tls| tls.handshakes.clone());
         let certificate_expiries = Expiries::default();
         for monitor in monitors.into_iter().chain(tls.map(|tls| tls.certificates)) {
@@ -204,6 +216,8 @@ impl System {
             mirror: two_stores.as_ref().map(|two_stores| two_stores.shared.clone()),
             members: members.clone(),
             exit: spawner.tree.exit(),
+            #[cfg(feature = "messages")]
+            sockets: message_sockets,
             wake: Arc::default(),
             state: Mutex::default(),
         });

@@ -17,6 +17,9 @@ use crate::sharding::{InstanceShards, ShardRouter, ShardState, ShardStatus, Shar
 /// The maximum number of shards that a page lists for one table.
 const PAGE_SIZE: usize = 512;
 
+/// The number of shards that are listed as the hottest.
+const HOTTEST: usize = 5;
+
 /// How long the form waits for a drain. The page then shows its progress.
 const DRAIN_WAIT: Duration = Duration::from_secs(2);
 
@@ -106,12 +109,15 @@ fn own_part(node: &Node, table: &ShardingStatus) -> String {
 
 fn facts(call: &Call, table: &ShardingStatus) -> Markup {
     let counters = table.counters;
+    let with_rate = |shard: &ShardStatus| Some(format!("{} ({}/min)", shard.shard, shard.requests_per_minute?));
+    let hottest: Vec<_> = table.hottest(HOTTEST).into_iter().filter_map(with_rate).collect();
     html! {
         @if let Some(problem) = &table.problem { p.alert { "▲ " (message(problem)) } }
         dl {
             dt { "Shards" } dd { (table.shards.len()) " " (condition(table)) }
             dt { "Leases" } dd { @if table.leases { "yes" } @else { "no" } }
             dt { "This node" } dd { (own_part(call.node(), table)) " " (drain_form(call, table)) }
+            @if !hottest.is_empty() { dt { "Hottest shards" } dd { (hottest.join(", ")) } }
             dt { "Waiting requests" } dd { (table.waiting) }
             dt { "Runs on this node" }
             dd {
@@ -169,6 +175,7 @@ fn shard_list(call: &Call, table: &ShardingStatus, from: usize) -> Markup {
                 td { (shard_state(shard)) }
                 td { @if table.leases { (shard.epoch) } @else { span.quiet { "none" } } }
                 td { (shard.moves) }
+                td { @if let Some(rate) = shard.requests_per_minute { (rate) } @else { span.quiet { "unknown" } } }
             }
         }
     };
@@ -184,7 +191,7 @@ fn shard_list(call: &Call, table: &ShardingStatus, from: usize) -> Markup {
                 }
             }
         }
-        (parts::table(&label, &["Shard", "Owner", "State", "Epoch", "Moves"], &rows))
+        (parts::table(&label, &["Shard", "Owner", "State", "Epoch", "Moves", "Requests per minute"], &rows))
     }
 }
 

@@ -1,0 +1,144 @@
+//! Carries messages and handed-over state to the owner of a shard. All of this runs on the application's threads.
+//!
+//! ```text
+//! call ─┬─ local owner ────────────────────────┬─▶ mailbox ─▶ inbox ─▶ handler
+//!       └─ link ─▶ connection ─▶ peer's server ┘
+//! ```
+//!
+//! A call is repeated only after [`Kind::Unavailable`]. Every step uses that kind only for a message that it has not
+//! passed on and never will, so a message is handled at most once.
+
+pub(crate) mod call;
+mod connection;
+pub(crate) mod handler;
+pub(crate) mod inbox;
+mod link;
+mod mailbox;
+mod outbox;
+mod server;
+pub(crate) mod sockets;
+pub(crate) mod state;
+
+use std::borrow::Cow;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use annulus_core::sharding::frame::MessageErrorKind as Kind;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use self::handler::Handlers;
+use self::link::Links;
+use self::mailbox::Mailbox;
+use self::sockets::{Listener, Sockets};
+use self::state::States;
+use super::table::Table;
+use crate::task;
+
+/// The reason why a request failed, and an explanation.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(crate) kind: Kind,
+    pub(crate) text: Cow<'static, str>,
+}
+
+impl Fault {
+    const IN_TRANSIT: Self = Self::fixed(Kind::Unavailable, "the shard was in transit until the deadline");
+    const EXPIRED: Self = Self::fixed(Kind::Unavailable, "the deadline passed while the message was queued");
+    const TIMEOUT: Self = Self::fixed(Kind::Timeout, "no reply arrived by the deadline");
+    const NO_REPLY: Self = Self::fixed(Kind::Interrupted, "the shard ended while it was handling the message");
+    const CLOSED: Self = Self::fixed(Kind::Closed, "the node or the table's runtime has ended");
+
+    const fn fixed(kind: Kind, text: &'static str) -> Self {
+        Self { kind, text: Cow::Borrowed(text) }
+    }
+
+    const fn new(kind: Kind, text: String) -> Self {
+        Self { kind, text: Cow::Owned(text) }
+    }
+}
+
+/// A table's settings for messages.
+#[derive(Debug)]
+pub(crate) struct Settings {
+    pub(crate) handlers: Handlers,
+    pub(crate) listen: Option<SocketAddr>,
+    pub(crate) allow_unauthenticated: bool,
+    pub(crate) max_count: usize,
+    pub(crate) max_bytes: usize,
+    /// Whether the table starts inside a `LocalSet`. Its connections then run there too, because waking a local task
+    /// from outside costs a system call.
+    pub(crate) is_local: bool,
+}
+
+impl Settings {
+    pub(crate) const DEFAULT: Self = Self {
+        handlers: Handlers::NONE,
+        listen: None,
+        allow_unauthenticated: false,
+        max_count: 1024,
+        max_bytes: 8 << 20,
+        is_local: false,
+    };
+}
+
+/// One table's messaging state on this node.
+pub(crate) struct Exchange {
+    settings: Settings,
+    sockets: Arc<Sockets>,
+    /// One for each shard, or none if the table has no message port on this node.
+    mailboxes: Box<[Arc<Mailbox>]>,
+    links: Links,
+    states: States,
+    /// The tasks to spawn on the runtime that started the table.
+    tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
+    /// Cancelled when the message port and its connections are closed.
+    pub(super) closed: CancellationToken,
+}
+
+impl Exchange {
+    /// Attaches an exchange to `table`, and starts its tasks.
+    pub(crate) fn start(
+        table: &Arc<Table>,
+        sockets: Arc<Sockets>,
+        settings: Settings,
+        listener: Option<Listener>,
+        incarnation: u64,
+    ) {
+        let spawn: fn(BoxFuture<'static, ()>) = match settings.is_local {
+            true => |work| drop(task::spawn_local(work)),
+            false => |work| drop(task::spawn(work)),
+        };
+        let (tasks, mut to_spawn) = mpsc::unbounded_channel();
+        let shards = if listener.is_some() { table.shards } else { 0 };
+        let mailboxes = (0..shards).map(|_| Arc::new(Mailbox::new(&settings))).collect();
+        let (links, states, closed) = Default::default();
+        let exchange = table
+            .messages
+            .get_or_init(|| Arc::new(Self { settings, sockets, mailboxes, links, states, tasks, closed }));
+        let open = exchange.closed.clone().drop_guard();
+        if let Some(listener) = listener {
+            spawn(
+                server::run(table.clone(), exchange.clone(), listener, incarnation).map(move |()| drop(open)).boxed(),
+            );
+        }
+        spawn(Box::pin(async move {
+            while let Some(work) = to_spawn.recv().await {
+                spawn(work);
+            }
+        }));
+    }
+
+    /// Turns the senders of a cancelled shard away. Its own task may be blocked.
+    pub(super) fn cancel(&self, shard: u32) {
+        if let Some(mailbox) = self.mailboxes.get(shard as usize) {
+            mailbox.close();
+        }
+    }
+
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let _ = self.tasks.send(work.boxed());
+    }
+}

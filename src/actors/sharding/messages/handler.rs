@@ -1,0 +1,187 @@
+//! Connects typed messages and handlers to the queues and connections, which know no types.
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::fmt;
+use std::panic::catch_unwind;
+use std::sync::Arc;
+
+use actix::Message;
+use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, Request, Verb, from_payload, to_payload};
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
+
+use super::mailbox::Mailbox;
+use super::outbox::{Outbox, Responder};
+use super::{Fault, Kind};
+
+/// A message that can be sent to the owner of a key on any node. The message and its result travel as CBOR.
+pub trait ShardMessage:
+    Message<Result: Serialize + DeserializeOwned + Send> + Serialize + DeserializeOwned + Send + 'static
+{
+    /// The name by which the owner finds the handler, of 1 to 255 bytes. Keep it the same across your releases.
+    const NAME: &'static str;
+}
+
+/// The part of a running shard that a handler works on.
+pub(crate) enum Target<'a> {
+    /// An actor and its context.
+    Actor(&'a mut dyn Any, &'a mut dyn Any),
+    /// The handle of a task.
+    Task(&'a dyn Any),
+}
+
+/// A handler's result, or the future that produces it.
+pub(crate) enum Outcome<R> {
+    Ready(R),
+    Pending(BoxFuture<'static, Option<R>>),
+}
+
+/// Returns `None` if there will be no result.
+type HandlerFn<M> = dyn Fn(Target<'_>, M) -> Option<Outcome<<M as Message>::Result>> + Send + Sync;
+
+pub(super) struct Handler<M: ShardMessage>(Arc<HandlerFn<M>>);
+
+impl<M: ShardMessage> Handler<M> {
+    pub(super) fn job(&self, message: M, caller: Option<Caller<M>>) -> Box<dyn Job> {
+        Box::new(TypedJob { handler: self.0.clone(), message, caller })
+    }
+}
+
+/// A [`Handler`] of any message type.
+pub(super) trait AnyHandler: Any + Send + Sync {
+    /// Decodes a peer's message and queues it.
+    fn receive(&self, request: &Request<'_>, mailbox: &Mailbox, outbox: &Arc<Outbox>) -> Result<(), Fault>;
+}
+
+impl<M: ShardMessage> AnyHandler for Handler<M> {
+    fn receive(&self, request: &Request<'_>, mailbox: &Mailbox, outbox: &Arc<Outbox>) -> Result<(), Fault> {
+        let message = catch_unwind(|| from_payload::<M>(request.payload))
+            .unwrap_or_else(|_| Err("its Deserialize implementation panicked".to_owned()))
+            .map_err(|error| Fault::new(Kind::Encoding, format!("the owner cannot decode the message: {error}")))?;
+        let caller = || (request.verb == Verb::ASK).then(|| Caller::Remote(Responder::new(outbox, request)));
+        let posted = mailbox.post(message, request.payload.len(), |message| self.job(message, caller()));
+        posted.map(drop).map_err(|(_, fault)| fault)
+    }
+}
+
+/// A table's handlers, with the names of their messages.
+pub(crate) struct Handlers(Vec<(&'static str, Box<dyn AnyHandler>)>);
+
+impl Handlers {
+    pub(super) const NONE: Self = Self(Vec::new());
+
+    pub(crate) fn add<M: ShardMessage>(
+        &mut self,
+        handler: impl Fn(Target<'_>, M) -> Option<Outcome<M::Result>> + Send + Sync + 'static,
+    ) {
+        self.0.push((M::NAME, Box::new(Handler::<M>(Arc::new(handler)))));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns a name that is empty, too long or used twice.
+    pub(crate) fn invalid_name(&self) -> Option<&'static str> {
+        let mut seen = BTreeSet::new();
+        self.0.iter().map(|(name, _)| *name).find(|name| !(1..=MAX_NAME).contains(&name.len()) || !seen.insert(*name))
+    }
+
+    pub(super) fn by_type<M: ShardMessage>(&self) -> Option<&Handler<M>> {
+        self.0.iter().find_map(|(_, handler)| (&**handler as &dyn Any).downcast_ref())
+    }
+
+    pub(super) fn by_name(&self, name: &[u8]) -> Option<&dyn AnyHandler> {
+        self.0.iter().find(|(known, _)| known.as_bytes() == name).map(|(_, handler)| &**handler)
+    }
+}
+
+impl fmt::Debug for Handlers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|(name, _)| name)).finish()
+    }
+}
+
+/// Encodes a message or a reply.
+pub(super) fn encode(value: &impl Serialize, noun: &str) -> Result<Vec<u8>, Fault> {
+    match to_payload(value) {
+        Ok(payload) if payload.len() <= MAX_MESSAGE => Ok(payload),
+        Ok(payload) => Err(Fault::new(
+            Kind::TooLarge,
+            format!("the {noun} has {} bytes, more than the limit of {MAX_MESSAGE}", payload.len()),
+        )),
+        Err(error) => Err(Fault::new(Kind::Encoding, format!("the {noun} cannot be encoded: {error}"))),
+    }
+}
+
+/// The sender of an ask.
+pub(super) enum Caller<M: ShardMessage> {
+    /// Receives the result, or the message if it was not handled.
+    Local(oneshot::Sender<Result<M::Result, M>>),
+    Remote(Responder),
+}
+
+impl<M: ShardMessage> Caller<M> {
+    fn reply(self, result: M::Result) {
+        match self {
+            Self::Local(sender) => drop(sender.send(Ok(result))),
+            Self::Remote(responder) => {
+                let encoded = encode(&result, "reply").map_err(|fault| Fault { kind: Kind::BadReply, ..fault });
+                responder.respond(encoded.as_deref());
+            }
+        }
+    }
+}
+
+/// A queued message of any type.
+pub(super) trait Job: Send {
+    /// Calls the handler. If the result is not ready, returns a future that waits for it and replies.
+    fn run(self: Box<Self>, target: Target<'_>) -> Option<BoxFuture<'static, ()>>;
+
+    fn has_caller(&self) -> bool;
+
+    /// Lets the caller send the message to the shard's next run.
+    fn send_back(self: Box<Self>);
+}
+
+struct TypedJob<M: ShardMessage> {
+    handler: Arc<HandlerFn<M>>,
+    message: M,
+    caller: Option<Caller<M>>,
+}
+
+impl<M: ShardMessage> Job for TypedJob<M> {
+    fn run(self: Box<Self>, target: Target<'_>) -> Option<BoxFuture<'static, ()>> {
+        let Self { handler, message, caller } = *self;
+        let caller = match caller {
+            Some(Caller::Remote(responder)) => Some(Caller::Remote(responder.admit()?)),
+            other => other,
+        };
+        let reply = move |result: Option<M::Result>| {
+            if let Some((caller, result)) = caller.zip(result) {
+                caller.reply(result);
+            }
+        };
+        match handler(target, message)? {
+            Outcome::Ready(result) => reply(Some(result)),
+            Outcome::Pending(result) => return Some(result.map(reply).boxed()),
+        }
+        None
+    }
+
+    fn has_caller(&self) -> bool {
+        self.caller.is_some()
+    }
+
+    fn send_back(self: Box<Self>) {
+        match self.caller {
+            Some(Caller::Local(sender)) => drop(sender.send(Err(self.message))),
+            Some(Caller::Remote(responder)) => responder.respond(Err(&Fault::IN_TRANSIT)),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Delivers a mailbox's messages to one run of its shard, and drains the mailbox before the run stops.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::time::{Sleep, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::handler::Target;
+use super::mailbox::{Mailbox, Queued};
+use crate::actors::sharding::run::{Run, Ticket};
+use crate::actors::sharding::slice::{Slice, when_woken};
+use crate::actors::sharding::table::Table;
+
+pub(crate) struct Inbox {
+    table: Arc<Table>,
+    run: Arc<Run>,
+    mailbox: Arc<Mailbox>,
+    /// The unfinished asynchronous handlers. Each returns the size of its message.
+    handlers: FuturesUnordered<BoxFuture<'static, usize>>,
+    stage: Stage,
+    drained: CancellationToken,
+}
+
+enum Stage {
+    /// Waits for the run's other requests to finish, because they may still send messages.
+    Open(BoxFuture<'static, ()>),
+    /// Handles the remaining messages until this timer ends.
+    Draining(Pin<Box<Sleep>>),
+    Closed,
+}
+
+impl Inbox {
+    /// Opens the mailbox of a shard that has loaded. Returns `None` if the table has no message port.
+    pub(crate) fn open(ticket: &Ticket) -> Option<Self> {
+        let (table, run) = (ticket.table.clone(), ticket.run.clone());
+        let exchange = table.messages.get()?;
+        let mailbox = exchange.mailboxes.get(run.shard as usize)?.clone();
+        // The state changes from now on, so the received copy is of no use to a later run.
+        exchange.states.discard(run.shard);
+        mailbox.open();
+        let stage = Stage::Open(when_woken(run.stopping.clone().cancelled_owned()).boxed());
+        let drained = run.delay_stop();
+        Some(Self { table, run, mailbox, handlers: FuturesUnordered::new(), stage, drained })
+    }
+
+    /// Handles the next message, or returns `false` if there is none. Call [`Inbox::poll`] before the task yields.
+    pub(crate) fn deliver(&mut self, cx: &Context<'_>, target: Target<'_>) -> bool {
+        let Some(Queued { job, bytes, .. }) = self.mailbox.pop(cx) else { return false };
+        self.run.meter.messages.fetch_add(1, Ordering::Relaxed);
+        match job.run(target) {
+            Some(handler) => {
+                self.mailbox.hold(bytes);
+                self.handlers.push(handler.map(move |()| bytes).boxed());
+            }
+            None => self.run.meter.advance(),
+        }
+        true
+    }
+
+    /// Advances the asynchronous handlers and the drain. Returns `true` if a handler is unfinished.
+    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> bool {
+        while !self.handlers.is_empty()
+            && let Poll::Ready(Some(bytes)) = self.handlers.poll_next_unpin(cx)
+        {
+            self.mailbox.finish(bytes);
+            self.run.meter.advance();
+        }
+        if let Stage::Open(requests) = &mut self.stage
+            && requests.poll_unpin(cx).is_ready()
+        {
+            self.mailbox.close();
+            self.stage = Stage::Draining(Box::pin(sleep(self.table.handoff_timeout / 8)));
+        }
+        if let Stage::Draining(limit) = &mut self.stage
+            && (self.mailbox.is_drained() || limit.poll_unpin(cx).is_ready())
+        {
+            self.close();
+        }
+        !self.handlers.is_empty()
+    }
+
+    /// Runs a shard's task, and meanwhile passes one message at a time to the handlers with the task's handle.
+    pub(crate) async fn beside(inbox: Option<Self>, task: impl Future<Output = ()>) {
+        let served = inbox.as_ref().and_then(|inbox| inbox.table.served[inbox.run.shard as usize].load_full());
+        let Some((mut inbox, served)) = inbox.zip(served) else { return task.await };
+        let (mut task, mut slice) = (pin!(task), Slice::new(&served.run));
+        poll_fn(|cx| {
+            slice.begin(cx);
+            while !inbox.poll(cx) && slice.admits(cx) && inbox.deliver(cx, Target::Task(&*served.handle)) {}
+            served.run.meter.set_working(!inbox.handlers.is_empty());
+            let ended = task.as_mut().poll(cx);
+            if ended.is_ready() {
+                // The task may have produced a result just before it ended.
+                inbox.poll(cx);
+            }
+            ended
+        })
+        .await;
+    }
+
+    fn close(&mut self) {
+        let lost = self.mailbox.clear();
+        if lost > 0 {
+            tracing::warn!(table = %self.table.name, shard = self.run.shard, lost, "a shard ended with unhandled tells");
+        }
+        self.stage = Stage::Closed;
+        self.drained.cancel();
+    }
+}
+
+impl Drop for Inbox {
+    fn drop(&mut self) {
+        self.close();
+    }
+}

@@ -1,0 +1,263 @@
+//! The connection that carries all of a table's requests to one peer.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::io;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
+
+use annulus_core::sharding::Endpoint;
+use annulus_core::sharding::frame::{Frame, MAX_STATE, Request, Verb};
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::connection::{Connection, HANDSHAKE_TIMEOUT, unexpected_frame};
+use super::{Exchange, Fault, Kind};
+use crate::actors::sharding::table::Table;
+use crate::transport::secure::Refusal;
+
+/// The maximum number of requests that wait for one peer.
+const MAX_PENDING: usize = 65_536;
+
+/// The size at which a write takes no further requests. Until a request is taken, its caller can withdraw it.
+const BATCH_BYTES: usize = 64 << 10;
+
+/// How long a failed link rejects requests before a new one replaces it.
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+
+const PING: Request<'static> = Request { id: 0, verb: Verb::PING, shard: 0, timeout_ms: 0, name: &[], payload: &[] };
+
+/// The links by instance id.
+#[derive(Default)]
+pub(super) struct Links(Mutex<BTreeMap<Arc<str>, Arc<Link>>>);
+
+/// A request to send.
+pub(super) struct Outgoing {
+    pub(super) verb: Verb,
+    pub(super) shard: u32,
+    pub(super) deadline: Instant,
+    pub(super) name: &'static str,
+    pub(super) payload: Vec<u8>,
+}
+
+type Response = Result<Vec<u8>, Fault>;
+
+struct Link {
+    endpoint: Endpoint,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    pending: BTreeMap<u64, (Outgoing, oneshot::Sender<Response>)>,
+    last_id: u64,
+    /// The requests up to this id may have reached the peer. Their payloads are freed.
+    last_sent: u64,
+    unsent_bytes: usize,
+    writer: Option<Waker>,
+    closed: Option<Fault>,
+}
+
+impl Exchange {
+    /// Sends a request to an instance once, and waits for the response until the request's deadline.
+    pub(super) async fn request(self: &Arc<Self>, table: &Arc<Table>, to: &str, request: Outgoing) -> Response {
+        let (link, deadline, (sender, response)) = (self.link(table, to)?, request.deadline, oneshot::channel());
+        let mut queued = Queued { id: Some(link.queue(request, sender, self.settings.max_bytes)?), link: &link };
+        // The timer belongs to the caller, so that the deadline also holds while the link's thread is blocked.
+        match timeout_at(deadline, response).await {
+            Ok(response) => {
+                queued.id = None;
+                response.unwrap_or(Err(Fault::NO_REPLY))
+            }
+            Err(_) if queued.withdraw() => Err(link.fault(Kind::Unavailable, "nothing could be sent by the deadline")),
+            Err(_) => Err(link.fault(Kind::Timeout, Fault::TIMEOUT.text)),
+        }
+    }
+
+    fn link(self: &Arc<Self>, table: &Arc<Table>, id: &str) -> Result<Arc<Link>, Fault> {
+        let mut links = self.links.0.lock();
+        if let Some(link) = links.get(id) {
+            return Ok(link.clone());
+        }
+        let endpoint = table.machine.lock().endpoint(id).ok_or_else(|| {
+            Fault::new(
+                Kind::Unsupported,
+                format!("instance {id} has no message port; upgrade it, or register its handlers"),
+            )
+        })?;
+        let link = Arc::new(Link { endpoint, state: Mutex::default() });
+        links.insert(link.endpoint.peer.id.clone(), link.clone());
+        drop(links);
+        self.spawn(Driver { link: link.clone(), exchange: self.clone(), table: Arc::downgrade(table) }.run());
+        Ok(link)
+    }
+}
+
+impl Link {
+    fn queue(&self, request: Outgoing, caller: oneshot::Sender<Response>, max_bytes: usize) -> Result<u64, Fault> {
+        let mut state = self.state.lock();
+        if let Some(fault) = &state.closed {
+            return Err(fault.clone());
+        }
+        if state.pending.len() >= MAX_PENDING || state.unsent_bytes >= max_bytes {
+            return Err(self.fault(Kind::Full, "the send queue is full; send less, or raise max_queued"));
+        }
+        state.last_id += 1;
+        state.unsent_bytes += request.payload.len();
+        let (id, writer) = (state.last_id, state.writer.take());
+        state.pending.insert(id, (request, caller));
+        drop(state);
+        if let Some(writer) = writer {
+            writer.wake();
+        }
+        Ok(id)
+    }
+
+    /// Encodes a batch of unsent requests. If there are none, the task is woken when one arrives.
+    fn take(&self, cx: &Context<'_>, into: &mut Vec<u8>) {
+        let (state, mut now) = (&mut *self.state.lock(), None);
+        for (&id, (request, _)) in state.pending.range_mut(state.last_sent + 1..) {
+            let left = request.deadline.saturating_duration_since(*now.get_or_insert_with(Instant::now));
+            let (payload, timeout_ms) = (std::mem::take(&mut request.payload), left.as_millis() as u32);
+            let (verb, shard, name) = (request.verb, request.shard, request.name.as_bytes());
+            Frame::Request(Request { id, verb, shard, timeout_ms, name, payload: &payload }).encode(into);
+            state.last_sent = id;
+            state.unsent_bytes -= payload.len();
+            if into.len() >= BATCH_BYTES {
+                break;
+            }
+        }
+        if into.is_empty() {
+            state.writer = Some(cx.waker().clone());
+        }
+    }
+
+    /// Removes a request. Returns its caller, and whether the request may have reached the peer.
+    fn remove(&self, id: u64) -> Option<(oneshot::Sender<Response>, bool)> {
+        let mut state = self.state.lock();
+        let (request, caller) = state.pending.remove(&id)?;
+        state.unsent_bytes -= request.payload.len();
+        Some((caller, id <= state.last_sent))
+    }
+
+    /// Fails all requests. Those that may have reached the peer get the kind `if_sent`.
+    fn close(&self, fault: &Fault, if_sent: Kind) {
+        let mut state = self.state.lock();
+        state.closed.get_or_insert_with(|| fault.clone());
+        for (id, (_, caller)) in std::mem::take(&mut state.pending) {
+            let kind = if id <= state.last_sent { if_sent } else { fault.kind };
+            let _ = caller.send(Err(Fault { kind, text: fault.text.clone() }));
+        }
+    }
+
+    fn fault(&self, kind: Kind, text: impl std::fmt::Display) -> Fault {
+        Fault::new(kind, format!("instance {}, port {}: {text}", self.endpoint.peer.id, self.endpoint.port))
+    }
+
+    fn io_fault(&self, error: &io::Error) -> Fault {
+        let is_refused = Refusal::is(error) && !Refusal::is_silent_close(error);
+        self.fault(if is_refused { Kind::Refused } else { Kind::Unavailable }, error)
+    }
+
+    fn response(&self, frame: Frame<'_>) -> io::Result<(u64, Response)> {
+        match frame {
+            Frame::Reply(id, payload) => Ok((id, Ok(payload.to_vec()))),
+            Frame::Failure(id, kind, text) => Ok((id, Err(self.fault(kind, String::from_utf8_lossy(text))))),
+            _ => Err(unexpected_frame()),
+        }
+    }
+}
+
+/// A request that is forgotten if its caller stops waiting.
+struct Queued<'a> {
+    link: &'a Link,
+    id: Option<u64>,
+}
+
+impl Queued<'_> {
+    /// Returns `true` if the request was not sent.
+    fn withdraw(&mut self) -> bool {
+        self.id.take().and_then(|id| self.link.remove(id)).is_some_and(|(_, was_sent)| !was_sent)
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.withdraw();
+    }
+}
+
+/// A link's task. It outlives the node, so that calls in progress finish while the application shuts down.
+struct Driver {
+    link: Arc<Link>,
+    exchange: Arc<Exchange>,
+    table: Weak<Table>,
+}
+
+impl Driver {
+    async fn run(self) {
+        match self.converse().await {
+            Ok(farewell) => self.link.close(&farewell, farewell.kind),
+            Err(error) => self.link.close(&self.link.io_fault(&error), Kind::Interrupted),
+        }
+        sleep(RECONNECT_DELAY).await;
+    }
+
+    /// Carries requests until the peer declares that it handles no more of them, and returns its reason.
+    async fn converse(&self) -> io::Result<Fault> {
+        let (link, sockets, deadline) = (&self.link, &self.exchange.sockets, Instant::now() + HANDSHAKE_TIMEOUT);
+        let handshake = async {
+            let mut connection = Connection::new(sockets.connect(&link.endpoint, deadline).await?);
+            connection.send(Frame::Hello(link.endpoint.incarnation, sockets.label())).await?;
+            let (_, response) = connection.receive(0, |frame| link.response(frame)).await??;
+            io::Result::Ok(response.map(|_| connection))
+        };
+        match timeout_at(deadline, handshake).await?? {
+            Ok(mut connection) => poll_fn(|cx| self.poll(&mut connection, cx)).await,
+            Err(rejection) => Ok(rejection),
+        }
+    }
+
+    fn poll(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<io::Result<Fault>> {
+        // Read first, so that nothing is written to a connection that is known to be closed.
+        if let Poll::Ready(end) = self.poll_responses(connection, cx) {
+            return Poll::Ready(end);
+        }
+        if connection.has_ticked(cx)? {
+            let current =
+                self.table.upgrade().and_then(|table| table.machine.lock().endpoint(&self.link.endpoint.peer.id));
+            if current.as_ref() != Some(&self.link.endpoint) {
+                return Poll::Ready(Err(io::Error::other("the process has been replaced")));
+            }
+            connection.queue(Frame::Request(PING));
+        }
+        ready!(connection.poll_write(cx, |cx, into| self.link.take(cx, into)))?;
+        Poll::Pending
+    }
+
+    fn poll_responses(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<io::Result<Fault>> {
+        loop {
+            match connection.next_frame(MAX_STATE)? {
+                Some(Frame::Close) => {
+                    return Poll::Ready(Ok(self.link.fault(Kind::Unavailable, "it has left the table")));
+                }
+                Some(frame) => {
+                    let (id, response) = self.link.response(frame)?;
+                    if let Some((caller, _)) = self.link.remove(id) {
+                        let _ = caller.send(response);
+                    }
+                }
+                None => ready!(connection.poll_read(cx))?,
+            }
+        }
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.link.close(&Fault::CLOSED, Kind::Interrupted);
+        self.exchange.links.0.lock().remove(&self.link.endpoint.peer.id);
+    }
+}

@@ -1,0 +1,104 @@
+//! The responses that wait to be written to one accepted connection.
+
+use std::sync::Arc;
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use annulus_core::sharding::frame::{Frame, Request};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{Fault, Kind};
+
+pub(super) struct Outbox {
+    max_bytes: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    frames: Vec<u8>,
+    writer: Option<Waker>,
+}
+
+impl Outbox {
+    pub(super) fn new(max_bytes: usize) -> Arc<Self> {
+        Arc::new(Self { max_bytes, state: Mutex::default() })
+    }
+
+    pub(super) fn respond(&self, id: u64, result: Result<&[u8], &Fault>) {
+        let mut state = self.state.lock();
+        response(id, result).encode(&mut state.frames);
+        let writer = state.writer.take();
+        drop(state);
+        if let Some(writer) = writer {
+            writer.wake();
+        }
+    }
+
+    /// Returns `true` if the peer reads too slowly. Its requests are then neither read nor handled.
+    pub(super) fn is_full(&self) -> bool {
+        self.state.lock().frames.len() >= self.max_bytes
+    }
+
+    /// Returns `true` if no [`Responder`] is left.
+    pub(super) fn has_all_responses(self: &Arc<Self>) -> bool {
+        Arc::strong_count(self) == 1
+    }
+
+    /// Moves the frames to the empty buffer `into`. If there are none, the task is woken when one arrives.
+    pub(super) fn take(&self, cx: &Context<'_>, into: &mut Vec<u8>) {
+        let mut state = self.state.lock();
+        match state.frames.is_empty() {
+            true => state.writer = Some(cx.waker().clone()),
+            false => std::mem::swap(&mut state.frames, into),
+        }
+    }
+}
+
+pub(super) fn response<'a>(id: u64, result: Result<&'a [u8], &'a Fault>) -> Frame<'a> {
+    match result {
+        Ok(payload) => Frame::Reply(id, payload),
+        Err(fault) => Frame::Failure(id, fault.kind, fault.text.as_bytes()),
+    }
+}
+
+/// The obligation to respond to a peer's ask. Dropping it reports that the outcome is unknown.
+pub(super) struct Responder {
+    outbox: Arc<Outbox>,
+    id: u64,
+    deadline: Instant,
+    has_responded: bool,
+}
+
+impl Responder {
+    pub(super) fn new(outbox: &Arc<Outbox>, request: &Request<'_>) -> Self {
+        let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into());
+        Self { outbox: outbox.clone(), id: request.id, deadline, has_responded: false }
+    }
+
+    /// Returns the responder if the ask should be handled now. Otherwise responds with the reason.
+    pub(super) fn admit(self) -> Option<Self> {
+        if Instant::now() >= self.deadline {
+            self.respond(Err(&Fault::EXPIRED));
+        } else if self.outbox.is_full() {
+            self.respond(Err(&Fault::fixed(Kind::Full, "the owner's queue of replies to this node is full")));
+        } else {
+            return Some(self);
+        }
+        None
+    }
+
+    pub(super) fn respond(mut self, result: Result<&[u8], &Fault>) {
+        self.outbox.respond(self.id, result);
+        self.has_responded = true;
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        if !self.has_responded {
+            self.outbox.respond(self.id, Err(&Fault::NO_REPLY));
+        }
+    }
+}

@@ -1,0 +1,91 @@
+//! Shares a thread fairly between the shards that run on it.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+
+use super::run::Run;
+use super::table::LeaseClock;
+
+/// A shard yields its thread after this many messages or this time, whichever comes first.
+const MESSAGES: u32 = 128;
+const TIME: Duration = Duration::from_millis(1);
+
+/// The work that a shard may do in one poll of its task.
+pub(crate) struct Slice {
+    clock: Arc<LeaseClock>,
+    /// When the slice's first message was admitted.
+    began: Option<Duration>,
+    /// 0 between slices.
+    messages_left: u32,
+    /// Completes when the runtime has polled its sockets and timers. A new message does not end this wait, because a
+    /// caller on the same thread could otherwise keep the shard running.
+    yielding: Option<BoxFuture<'static, ()>>,
+}
+
+impl Slice {
+    pub(crate) fn new(run: &Run) -> Self {
+        Self { clock: run.clock.clone(), began: None, messages_left: 0, yielding: None }
+    }
+
+    /// Begins a slice, unless the shard is still yielding.
+    pub(crate) fn begin(&mut self, cx: &mut Context<'_>) {
+        self.yielding.take_if(|yielding| yielding.poll_unpin(cx).is_ready());
+        (self.began, self.messages_left) = (None, if self.yielding.is_none() { MESSAGES } else { 0 });
+    }
+
+    /// Returns `true` if the shard may handle another message. Otherwise its task is woken when it may.
+    pub(crate) fn admits(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.messages_left == 0 {
+            return false;
+        }
+        self.messages_left -= 1;
+        let now = self.clock.coarse();
+        if self.messages_left == 0 || now >= *self.began.get_or_insert(now) + TIME {
+            self.yielding = Some(when_woken(tokio::task::yield_now()).boxed());
+            self.begin(cx);
+        }
+        self.messages_left > 0
+    }
+
+    pub(crate) const fn end(&mut self) {
+        self.messages_left = 0;
+    }
+}
+
+/// Polls `future` only after its own waker was woken. A shard's task is polled for every message, and this spares it
+/// the locks of the signals that it also waits for.
+pub(crate) async fn when_woken<F: Future>(future: F) -> F::Output {
+    let signal = Arc::new(Signal { is_woken: AtomicBool::new(true), task: Mutex::new(Waker::noop().clone()) });
+    let (mut future, waker, mut task) = (pin!(future), Waker::from(signal.clone()), Waker::noop().clone());
+    poll_fn(|cx| {
+        if !task.will_wake(cx.waker()) {
+            task.clone_from(cx.waker());
+            signal.task.lock().clone_from(&task);
+        }
+        match signal.is_woken.load(Ordering::Acquire) && signal.is_woken.swap(false, Ordering::AcqRel) {
+            true => future.as_mut().poll(&mut Context::from_waker(&waker)),
+            false => Poll::Pending,
+        }
+    })
+    .await
+}
+
+struct Signal {
+    is_woken: AtomicBool,
+    task: Mutex<Waker>,
+}
+
+impl Wake for Signal {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, Ordering::Release);
+        self.task.lock().wake_by_ref();
+    }
+}

@@ -1,0 +1,122 @@
+//! Feeds an actor its messages in slices.
+//!
+//! actix polls a mailbox until it is empty, so a busy actor would starve its thread. The actor's context therefore gets
+//! a mailbox that stays empty, while all of its addresses lead to a channel that the [`Pump`] reads.
+
+use std::any::Any;
+use std::cell::RefCell;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{self, Poll};
+
+use actix::dev::channel::{AddressReceiver, channel};
+use actix::dev::{AsyncContextParts as _, ContextFut, ContextParts, EnvelopeProxy as _};
+use actix::{Actor, ActorContext as _, ActorFuture, Addr, AsyncContext as _, Context};
+use futures_util::{FutureExt as _, StreamExt as _};
+
+#[cfg(feature = "messages")]
+use crate::actors::sharding::messages::{handler::Target, inbox::Inbox};
+use crate::actors::sharding::run::{Run, Ticket};
+use crate::actors::sharding::slice::Slice;
+
+/// An actor with its context. The future completes when the actor stops, and dropping it stops the actor.
+pub(super) struct Running<A: Actor<Context = Context<A>>> {
+    actor: ContextFut<A, Context<A>>,
+    shared: Rc<RefCell<Shared>>,
+}
+
+struct Shared {
+    run: Arc<Run>,
+    slice: Slice,
+    /// Whether the actor was ready for another message at the end of this poll.
+    is_receptive: bool,
+    #[cfg(feature = "messages")]
+    inbox: Option<Inbox>,
+}
+
+impl<A: Actor<Context = Context<A>>> Running<A> {
+    pub(super) fn new(ticket: &Ticket, actor: A) -> (Self, Addr<A>) {
+        let shared = Rc::new(RefCell::new(Shared {
+            run: ticket.run.clone(),
+            slice: Slice::new(&ticket.run),
+            is_receptive: false,
+            #[cfg(feature = "messages")]
+            inbox: Inbox::open(ticket),
+        }));
+        let mut context = Context::<A>::new();
+        let (sender, envelopes) = channel(context.parts().capacity());
+        *context.parts() = ContextParts::new(envelopes.sender_producer());
+        context.spawn(Pump { envelopes, shared: shared.clone(), is_inbox_turn: false });
+        (Self { actor: context.into_future(actor), shared }, Addr::new(sender))
+    }
+}
+
+impl<A: Actor<Context = Context<A>>> Future for Running<A> {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<()> {
+        self.shared.borrow_mut().slice.begin(cx);
+        let stopped = self.actor.poll_unpin(cx);
+        let mut shared = self.shared.borrow_mut();
+        shared.slice.end();
+        let is_working = !std::mem::take(&mut shared.is_receptive);
+        #[cfg(feature = "messages")]
+        let is_working = shared.inbox.as_mut().is_some_and(|inbox| inbox.poll(cx)) || is_working;
+        shared.run.meter.set_working(is_working);
+        stopped
+    }
+}
+
+impl<A: Actor<Context = Context<A>>> Drop for Running<A> {
+    fn drop(&mut self) {
+        // Dropping the context polls the actor once more, and a second panic would abort the process.
+        if std::thread::panicking() {
+            self.actor.ctx().terminate();
+        }
+    }
+}
+
+/// A future inside the actor's context. Like a mailbox, it is not polled while the actor waits.
+struct Pump<A: Actor> {
+    envelopes: AddressReceiver<A>,
+    shared: Rc<RefCell<Shared>>,
+    /// Alternates, so that neither source of messages starves the other.
+    is_inbox_turn: bool,
+}
+
+impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, actor: &mut A, context: &mut Context<A>, cx: &mut task::Context<'_>) -> Poll<()> {
+        let Self { envelopes, shared, is_inbox_turn } = self.get_mut();
+        let mut shared = shared.borrow_mut();
+        // A source that was found empty wakes the task when it has a message.
+        let (mut has_inbox, mut has_envelopes) = (true, true);
+        while (has_inbox || has_envelopes) && !context.waiting() && shared.slice.admits(cx) {
+            *is_inbox_turn = has_inbox && !(has_envelopes && *is_inbox_turn);
+            if *is_inbox_turn {
+                has_inbox = shared.deliver(actor, context, cx);
+            } else if let Poll::Ready(Some(mut envelope)) = envelopes.poll_next_unpin(cx) {
+                shared.run.meter.advance();
+                envelope.handle(actor, context);
+            } else {
+                has_envelopes = false;
+            }
+        }
+        shared.is_receptive = !context.waiting();
+        Poll::Pending
+    }
+}
+
+impl Shared {
+    /// Handles the next ask or tell, or returns `false` if there is none.
+    #[cfg_attr(not(feature = "messages"), allow(unused_variables, reason = "there is no inbox"))]
+    fn deliver(&mut self, actor: &mut dyn Any, context: &mut dyn Any, cx: &task::Context<'_>) -> bool {
+        #[cfg(feature = "messages")]
+        if let Some(inbox) = &mut self.inbox {
+            return inbox.deliver(cx, Target::Actor(actor, context));
+        }
+        false
+    }
+}

@@ -1,0 +1,127 @@
+//! Sends messages by key, and hands state over.
+
+mod setup;
+
+use std::fmt;
+use std::time::Duration;
+
+use annulus_core::sharding::Origin;
+use annulus_core::sharding::frame::MessageErrorKind;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+pub use self::setup::TasksBuilder;
+use super::{OwnedShard, ShardMessage, ShardRouter, StateError};
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::diagnostics::problems::Severity;
+use crate::actors::sharding::messages::{Fault, call};
+
+/// How long the loss of a state is reported as a problem.
+const LOSS_REPORTED_FOR: Duration = Duration::from_secs(600);
+
+/// The error of an [ask](ShardRouter::ask) or a [tell](ShardRouter::tell).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MessageError {
+    name: &'static str,
+    shard: u32,
+    fault: Fault,
+}
+
+impl MessageError {
+    /// Returns the reason.
+    #[must_use]
+    pub const fn kind(&self) -> MessageErrorKind {
+        self.fault.kind
+    }
+
+    /// Returns `false` if the message was not handled and never will be, so that sending it again is safe.
+    #[must_use]
+    pub const fn may_have_been_handled(&self) -> bool {
+        matches!(self.kind(), MessageErrorKind::Timeout | MessageErrorKind::Interrupted | MessageErrorKind::BadReply)
+    }
+}
+
+impl fmt::Display for MessageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let outcome = if self.may_have_been_handled() { "may have been handled" } else { "was not delivered" };
+        write!(f, "message {:?} to shard {} {outcome}: {}", self.name, self.shard, self.fault.text)
+    }
+}
+
+impl std::error::Error for MessageError {}
+
+impl ShardRouter {
+    /// Sends a message to the owner of a key, on any node, and returns the handler's result.
+    ///
+    /// The message follows a moving shard and is handled at most once. The deadline is
+    /// [`max_wait`](super::ShardingBuilder::max_wait). If you drop the future, the message may still be handled.
+    ///
+    /// # Errors
+    /// Returns [`MessageError`], which shows whether the message may have been handled.
+    pub fn ask<M: ShardMessage>(
+        &self,
+        key: u32,
+        message: M,
+    ) -> impl Future<Output = Result<M::Result, MessageError>> + Send {
+        self.ask_within(key, message, self.table.limits.time)
+    }
+
+    /// Like [`ShardRouter::ask`], with a deadline of its own of at most 24 h.
+    ///
+    /// # Errors
+    /// As [`ShardRouter::ask`].
+    pub async fn ask_within<M: ShardMessage>(
+        &self,
+        key: u32,
+        message: M,
+        timeout: Duration,
+    ) -> Result<M::Result, MessageError> {
+        let shard = self.shard_of(key);
+        call::ask(&self.table, shard, message, timeout).await.map_err(|fault| MessageError {
+            name: M::NAME,
+            shard,
+            fault,
+        })
+    }
+
+    /// Like [`ShardRouter::ask`], but returns as soon as the owner has queued the message. A shard handles its queued
+    /// tells before a planned move, and loses them in a crash.
+    ///
+    /// # Errors
+    /// As [`ShardRouter::ask`].
+    pub async fn tell<M: ShardMessage>(&self, key: u32, message: M) -> Result<(), MessageError> {
+        let shard = self.shard_of(key);
+        call::tell(&self.table, shard, message).await.map_err(|fault| MessageError { name: M::NAME, shard, fault })
+    }
+}
+
+impl OwnedShard {
+    /// Leaves a value for the shard's next owner. Call it as the shard stops. It takes effect only in a planned move.
+    ///
+    /// # Errors
+    /// Returns [`StateError`] if the value cannot be encoded in 16 MiB, or the table has no message port. The next
+    /// owner then gets [`StateError::Lost`].
+    pub fn hand_over(&self, state: &impl Serialize) -> Result<(), StateError> {
+        self.0.hand_over(state).inspect_err(|error| self.report_loss(error))
+    }
+
+    /// Returns the value that the previous owner [handed over](OwnedShard::hand_over). Call it as the shard loads. If
+    /// the load fails, the next attempt gets the same value.
+    ///
+    /// # Errors
+    /// Returns [`StateError::Absent`] for a new shard, and another [`StateError`] if state may have been lost. Trying
+    /// again does not bring it back, so start empty or read your database instead of failing the load.
+    pub fn take_state<T: DeserializeOwned>(&self) -> Result<T, StateError> {
+        self.0.take_state().inspect_err(|error| {
+            if *error != StateError::Absent && matches!(self.origin(), Origin::Released(_)) {
+                self.report_loss(error);
+            }
+        })
+    }
+
+    fn report_loss(&self, error: &StateError) {
+        let (table, events) = (&self.router().table, &self.router().ring.sharding().0.events);
+        let text = format!("shard table {}: shard {}: {error}", table.name, self.id());
+        events.raise_for(LOSS_REPORTED_FOR, ProblemCode::ShardStateLost, &table.subject, Severity::Warning, text);
+    }
+}

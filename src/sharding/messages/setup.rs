@@ -1,0 +1,153 @@
+//! Registers message handlers, and configures a table's message port.
+
+use std::any::Any;
+use std::fmt::{self, Display};
+use std::net::SocketAddr;
+
+use actix::dev::MessageResponse;
+use actix::{Actor, Context, Handler, MessageResult};
+use annulus_core::sharding::frame::MAX_NAME;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+
+use crate::actors::sharding::messages::handler::{Outcome, Target};
+use crate::actors::sharding::messages::sockets::Listener;
+use crate::sharding::{ActorsBuilder, OwnedShard, ShardMessage, Sharding, ShardingBuilder, ShardingError};
+
+impl ShardingBuilder {
+    /// Sets the address of this table's message port, and opens the port even if the table has no handlers. Peers
+    /// connect to that port number on the host of `node.address`. Default: any free port on that host.
+    pub fn listen(mut self, address: SocketAddr) -> Self {
+        self.messages.listen = Some(address);
+        self
+    }
+
+    /// Opens the message port without mutual TLS although gossip has keys or TLS. Any program that reaches the port
+    /// may then be able to send messages and to read states.
+    pub fn allow_unauthenticated(mut self) -> Self {
+        self.messages.allow_unauthenticated = true;
+        self
+    }
+
+    /// Limits each shard's mailbox. `bytes` also limits the unsent data of each connection. Default: 1,024 messages and
+    /// 8 MiB. Higher limits absorb longer bursts, but use more memory and delay moves.
+    pub fn max_queued(mut self, count: usize, bytes: usize) -> Self {
+        (self.messages.max_count, self.messages.max_bytes) = (count, bytes);
+        self
+    }
+
+    /// Returns a builder for tasks that receive messages. `load` is as in [`ShardingBuilder::start_with`].
+    pub fn tasks<T, F, E, L>(self, load: impl Fn(OwnedShard) -> L + Send + Sync + 'static) -> TasksBuilder<T>
+    where
+        L: Future<Output = Result<(T, F), E>> + Send + 'static,
+        E: Display + 'static,
+        T: Clone + Send + Sync + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        TasksBuilder { table: self, start: Box::new(move |table: Self| table.start_with(load).boxed()) }
+    }
+
+    /// Validates the settings for messages, and opens the port if the table needs one.
+    pub(in crate::sharding) async fn open_port(
+        &self,
+        runs_shards: bool,
+    ) -> Result<Option<Listener>, (&'static str, String)> {
+        let (settings, (registry, _)) = (&self.messages, self.ring.sharding());
+        if settings.max_count == 0 || settings.max_bytes == 0 {
+            return Err(("max_queued", "must not be 0".to_owned()));
+        }
+        if let Some(name) = settings.handlers.invalid_name() {
+            return Err(("handle", format!("needs distinct message names of 1 to {MAX_NAME} bytes, but got {name:?}")));
+        }
+        if !runs_shards || (settings.handlers.is_empty() && settings.listen.is_none()) {
+            return Ok(None);
+        }
+        if registry.sockets.is_weaker_than(&registry.config.memberlist) && !settings.allow_unauthenticated {
+            let reason = "is not set, but gossip is protected and the message port would not be. Set \
+                          memberlist.tls_enabled with verified certificates and tls_mode require, or call it";
+            return Err(("allow_unauthenticated", reason.to_owned()));
+        }
+        let own = &registry.config.node.address;
+        registry.sockets.listen(settings.listen, own).await.map(Some).map_err(|error| {
+            let place = settings.listen.map_or_else(|| format!("the host of {own}"), |address| address.to_string());
+            ("listen", format!("failed at {place}: {error}. Set it to a free port on an address of this machine"))
+        })
+    }
+}
+
+impl<A: Actor<Context = Context<A>>> ActorsBuilder<A> {
+    /// Lets the actors receive `M` from [`ask`](crate::sharding::ShardRouter::ask) and
+    /// [`tell`](crate::sharding::ShardRouter::tell).
+    pub fn handle<M: ShardMessage>(mut self) -> Self
+    where
+        A: Handler<M>,
+    {
+        self.table.messages.handlers.add::<M>(call_actor::<A, M>);
+        self
+    }
+}
+
+fn call_actor<A, M>(target: Target<'_>, message: M) -> Option<Outcome<M::Result>>
+where
+    A: Actor<Context = Context<A>> + Handler<M>,
+    M: ShardMessage,
+{
+    let Target::Actor(actor, context) = target else { return None };
+    let (actor, context) = (actor.downcast_mut::<A>()?, context.downcast_mut::<Context<A>>()?);
+    let mut response = Some(Handler::handle(actor, message, context));
+    // A response that already is the result needs no channel.
+    if let Some(result) = take::<M::Result>(&mut response).or_else(|| Some(take::<MessageResult<M>>(&mut response)?.0))
+    {
+        return Some(Outcome::Ready(result));
+    }
+    let (sender, mut result) = oneshot::channel();
+    MessageResponse::<A, M>::handle(response?, context, Some(sender));
+    match result.try_recv() {
+        Err(TryRecvError::Empty) => Some(Outcome::Pending(result.map(Result::ok).boxed())),
+        finished => finished.ok().map(Outcome::Ready),
+    }
+}
+
+/// Takes the value out of `option` if that is an `Option<T>`.
+fn take<T: 'static>(option: &mut dyn Any) -> Option<T> {
+    option.downcast_mut::<Option<T>>()?.take()
+}
+
+type Start<T> = dyn FnOnce(ShardingBuilder) -> BoxFuture<'static, Result<Sharding<T>, ShardingError>> + Send + Sync;
+
+/// A builder for a table of tasks that receive messages, returned by [`ShardingBuilder::tasks`].
+#[must_use]
+pub struct TasksBuilder<T> {
+    table: ShardingBuilder,
+    start: Box<Start<T>>,
+}
+
+impl<T: Clone + Send + Sync + 'static> TasksBuilder<T> {
+    /// Handles `M` with a function that gets the shard's handle. A shard runs one handler at a time, beside its task.
+    pub fn handle<M, F>(mut self, handler: impl Fn(T, M) -> F + Send + Sync + 'static) -> Self
+    where
+        M: ShardMessage,
+        F: Future<Output = M::Result> + Send + 'static,
+    {
+        self.table.messages.handlers.add::<M>(move |target, message| {
+            let Target::Task(handle) = target else { return None };
+            Some(Outcome::Pending(handler(handle.downcast_ref::<T>()?.clone(), message).map(Some).boxed()))
+        });
+        self
+    }
+
+    /// Joins the table, like [`ShardingBuilder::start_with`].
+    ///
+    /// # Errors
+    /// As [`ShardingBuilder::start`], and if the message port cannot be opened.
+    pub fn start(self) -> impl Future<Output = Result<Sharding<T>, ShardingError>> + Send {
+        (self.start)(self.table)
+    }
+}
+
+impl<T> fmt::Debug for TasksBuilder<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TasksBuilder").field("table", &self.table).finish_non_exhaustive()
+    }
+}
