@@ -8,6 +8,7 @@
     allow(dead_code, unused_imports, reason = "each client uses only some of the options")
 )]
 
+mod resolver;
 #[cfg(feature = "_tls")]
 mod tls;
 
@@ -23,6 +24,7 @@ use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower_service::Service;
 
+pub(crate) use self::resolver::Resolver;
 #[cfg(feature = "_tls")]
 pub(crate) use self::tls::{Tls, server_name};
 use crate::tls::Reload;
@@ -52,7 +54,8 @@ impl Connection for Box<dyn Io> {
 /// Connects to the server of a URI. Usable directly, or as the connector of a hyper or tonic client.
 #[derive(Clone)]
 pub(crate) struct Connector {
-    tcp: HttpConnector,
+    tcp: HttpConnector<Resolver>,
+    resolver: Resolver,
     #[cfg(feature = "_tls")]
     tls: Option<Tls>,
     #[cfg_attr(not(unix), allow(dead_code, reason = "Unix sockets are not available"))]
@@ -62,11 +65,13 @@ pub(crate) struct Connector {
 impl Connector {
     /// Returns a connector for plain TCP, with Nagle's algorithm disabled.
     pub(crate) fn new() -> Self {
-        let mut tcp = HttpConnector::new();
+        let resolver = Resolver::default();
+        let mut tcp = HttpConnector::new_with_resolver(resolver.clone());
         tcp.set_nodelay(true);
         tcp.enforce_http(false);
         Self {
             tcp,
+            resolver,
             #[cfg(feature = "_tls")]
             tls: None,
             unix_socket: None,
@@ -74,8 +79,12 @@ impl Connector {
     }
 
     /// Returns the TCP options. Their connect timeout does not cover the TLS handshake.
-    pub(crate) fn tcp_mut(&mut self) -> &mut HttpConnector {
+    pub(crate) fn tcp_mut(&mut self) -> &mut HttpConnector<Resolver> {
         &mut self.tcp
+    }
+
+    pub(crate) fn resolver(&self) -> &Resolver {
+        &self.resolver
     }
 
     /// Uses TLS on every TCP connection, regardless of the URI's scheme.

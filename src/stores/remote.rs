@@ -4,6 +4,8 @@
 //! These servers store versioned bytes and cannot merge values. A compare-and-swap therefore reads the value, computes
 //! the new one, and writes it only if the version is unchanged.
 
+#[cfg(any(feature = "consul", feature = "etcd"))]
+pub(super) mod abandoned;
 pub(super) mod custom;
 #[cfg(any(feature = "consul", feature = "etcd"))]
 pub(super) mod delegate;

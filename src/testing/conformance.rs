@@ -1,8 +1,11 @@
 //! The conformance suite for backends.
 
+mod parallel;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
@@ -10,9 +13,10 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use rand::RngExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::parallel::in_parallel;
 use crate::env::Env;
 use crate::stores::backend::{
-    Backend, BackendFuture, Capabilities, Consistency, Notifications, Versioned, describe, panic_message,
+    Backend, BackendFuture, Capabilities, Consistency, Notifications, SharedBackend, Versioned, describe, panic_message,
 };
 
 /// The timeout of one operation. Also how long a write may take to become visible in a non-linearizable backend.
@@ -22,6 +26,7 @@ const RULE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const WRITERS: usize = 6;
 const WRITES_PER_WRITER: usize = 5;
+const PARALLEL_ROUNDS: u8 = 50;
 /// Upper bounds on the tested sizes, for backends that declare larger limits or none.
 const MAX_TESTED_VALUE: usize = 2 << 20;
 const MAX_TESTED_KEY: usize = 1024;
@@ -83,7 +88,7 @@ impl std::error::Error for ConformanceError {}
 /// Returns every broken rule with an explanation. An error, a panic or a timeout in the backend breaks the rule that
 /// was being checked.
 pub async fn check_backend(first: impl Backend, second: impl Backend) -> Result<(), ConformanceError> {
-    let violations = check_rules(&first, &second).await;
+    let violations = check_rules(Arc::new(first), Arc::new(second)).await;
     if violations.is_empty() { Ok(()) } else { Err(ConformanceError { violations }) }
 }
 
@@ -160,7 +165,7 @@ const RULES: &[Rule] = &[
     },
 ];
 
-async fn check_rules(first: &dyn Backend, second: &dyn Backend) -> Vec<Violation> {
+async fn check_rules(first: SharedBackend, second: SharedBackend) -> Vec<Violation> {
     let capabilities = match catch_unwind(AssertUnwindSafe(|| first.capabilities())) {
         Ok(capabilities) => capabilities,
         Err(payload) => {
@@ -168,7 +173,7 @@ async fn check_rules(first: &dyn Backend, second: &dyn Backend) -> Vec<Violation
             return vec![Violation { rule: "limits", requirement: "`capabilities` returns the limits.", observed }];
         }
     };
-    let (a, b) = (Client { backend: first, capabilities }, Client { backend: second, capabilities });
+    let (a, b) = (Client { backend: &first, capabilities }, Client { backend: &second, capabilities });
     let prefix = format!("annulus-check/{:08x}/", Env::default().rng().random::<u32>());
     let mut violations = Vec::new();
     for (number, rule) in RULES.iter().enumerate() {
@@ -322,7 +327,27 @@ async fn concurrent_writers(a: Client<'_>, b: Client<'_>, key: &str) -> Checked 
     if versions.len() != writes.len() {
         return Err(format!("{} writes returned only {} different versions", writes.len(), versions.len()));
     }
-    a.expect(key, Some(last)).await
+    a.expect(key, Some(last)).await?;
+    parallel_writers(a, b, key, last.version).await
+}
+
+/// Has two threads replace the same version at once. Writers in one task never overlap in a backend that blocks.
+async fn parallel_writers(a: Client<'_>, b: Client<'_>, key: &str, mut version: u64) -> Checked {
+    for round in 0..PARALLEL_ROUNDS {
+        let writes = [(a, b'a'), (b, b'b')].map(|(client, name)| {
+            let (backend, key) = (client.backend.clone(), key.to_owned());
+            async move { call("write", || backend.write(&key, vec![name, round], Some(version))).await }.boxed()
+        });
+        let (first, second) = in_parallel(writes).await.map_err(|error| format!("a writer failed: {error}"))?;
+        version = match (first?, second?) {
+            (Some(written), None) | (None, Some(written)) => written,
+            (first, _) => {
+                let outcome = if first.is_some() { "succeeded" } else { "reported a conflict" };
+                return Err(format!("two threads expected the current version {version}, and both {outcome}"));
+            }
+        };
+    }
+    Ok(())
 }
 
 /// Appends `byte` to a key several times, and returns the successful writes.
@@ -396,7 +421,7 @@ async fn call<'a, T>(method: &str, operation: impl FnOnce() -> BackendFuture<'a,
 /// One client of the backend under test.
 #[derive(Clone, Copy)]
 struct Client<'a> {
-    backend: &'a dyn Backend,
+    backend: &'a SharedBackend,
     capabilities: Capabilities,
 }
 

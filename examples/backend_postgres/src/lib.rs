@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use annulus::stores::backend::{Backend, BackendError, BackendFuture, Capabilities, Consistency, Refusal, Versioned};
 use tokio::sync::Mutex;
+use tokio_postgres::config::TargetSessionAttrs;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Config, Error, NoTls, Row};
@@ -66,6 +67,8 @@ impl PostgresBackend {
     pub fn new(url: &str) -> Result<Self, Error> {
         let mut config: Config = url.parse()?;
         config.connect_timeout(TIMEOUT).tcp_user_timeout(TIMEOUT);
+        // After a failover, the old primary can return as a standby, which serves stale reads.
+        config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         Ok(Self { config, client: Mutex::new(None) })
     }
 

@@ -6,6 +6,9 @@
 //! Run Redis with `appendonly yes`, `appendfsync always` and `maxmemory-policy noeviction`. Otherwise it can lose
 //! acknowledged writes and issue their versions again.
 //!
+//! A demoted primary keeps its connections. The backend therefore reconnects when it finds itself on a replica, so the
+//! URL must lead to the current primary. That check needs Redis 6.2.
+//!
 //! ```no_run
 //! # async fn example(config: annulus::Config) -> Result<(), annulus::stores::backend::BackendError> {
 //! let redis = backend_redis::RedisBackend::new("redis://redis.internal:6379")?;
@@ -22,13 +25,16 @@ use annulus::stores::backend::{
 };
 use futures_util::StreamExt as _;
 use redis::aio::{ConnectionManager, ConnectionManagerConfig};
-use redis::{Client, RedisError, Script};
-use tokio::sync::OnceCell;
+use redis::{Client, RedisError, Script, Value};
+use tokio::sync::Mutex;
 
 const VALUES: &str = "annulus:values";
 const VERSIONS: &str = "annulus:versions";
 const COUNTER: &str = "annulus:counter";
 const CHANNEL: &str = "annulus:changes";
+
+/// Parts of the messages of READONLY and MASTERDOWN, which only a replica returns.
+const REPLICA_ERRORS: [&str; 2] = ["read only replica", "MASTER is down"];
 
 /// How long a request may take before the client gives up. A node's own request timeout is at most this long.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,7 +67,7 @@ const DELETE: &str = r"
 /// A backend for one Redis server.
 pub struct RedisBackend {
     client: Client,
-    connection: OnceCell<ConnectionManager>,
+    connection: Mutex<Option<ConnectionManager>>,
     write: Script,
     delete: Script,
 }
@@ -77,25 +83,53 @@ impl RedisBackend {
         #[cfg(target_os = "linux")]
         let info = info.set_tcp_settings(redis::io::tcp::TcpSettings::default().set_user_timeout(TIMEOUT));
         let (write, delete) = (Script::new(WRITE), Script::new(DELETE));
-        Ok(Self { client: Client::open(info)?, connection: OnceCell::new(), write, delete })
+        Ok(Self { client: Client::open(info)?, connection: Mutex::new(None), write, delete })
     }
 
     /// Returns the shared connection, which reconnects after an error.
     async fn connection(&self) -> Result<ConnectionManager, RedisError> {
+        let mut current = self.connection.lock().await;
+        if let Some(connection) = &*current {
+            return Ok(connection.clone());
+        }
         // Annulus retries with its own backoff, so fail at once.
         let config = ConnectionManagerConfig::new()
             .set_number_of_retries(0)
             .set_connection_timeout(Some(TIMEOUT))
             .set_response_timeout(Some(TIMEOUT));
-        let connect = || ConnectionManager::new_with_config(self.client.clone(), config);
-        self.connection.get_or_try_init(connect).await.cloned()
+        Ok(current.insert(ConnectionManager::new_with_config(self.client.clone(), config).await?).clone())
+    }
+
+    /// Fails if the response to `HELLO` comes from a replica, whose data may be arbitrarily old.
+    async fn check_role(&self, hello: HashMap<String, Value>) -> Result<(), BackendError> {
+        match hello.get("role") {
+            Some(Value::BulkString(role)) if role == b"replica" => Err(self.leave_replica().await),
+            _ => Ok(()),
+        }
+    }
+
+    /// Converts a Redis error. A missing permission is reported as a refused request.
+    async fn check<T>(&self, result: Result<T, RedisError>) -> Result<T, BackendError> {
+        match result {
+            Err(error) if error.code() == Some("NOPERM") => Err(Refusal(error.to_string()).into()),
+            // Scripts and transactions can wrap the error, so its code is not reliable.
+            Err(error) if REPLICA_ERRORS.iter().any(|text| error.to_string().contains(text)) => {
+                Err(self.leave_replica().await)
+            }
+            result => Ok(result?),
+        }
+    }
+
+    async fn leave_replica(&self) -> BackendError {
+        *self.connection.lock().await = None;
+        "the server is a replica; reconnecting to find the primary".into()
     }
 
     async fn remove(&self, key: &str, expected: Option<u64>) -> Result<bool, BackendError> {
         let mut connection = self.connection().await?;
         let mut script = self.delete.key(VALUES);
         script.key(VERSIONS).arg(CHANNEL).arg(key).arg(expected);
-        script.invoke_async(&mut connection).await.map_err(classify)
+        self.check(script.invoke_async(&mut connection).await).await
     }
 }
 
@@ -110,9 +144,10 @@ impl Backend for RedisBackend {
         Box::pin(async move {
             let mut connection = self.connection().await?;
             let mut read = redis::pipe();
-            read.atomic().cmd("HGET").arg(VALUES).arg(key).cmd("HGET").arg(VERSIONS).arg(key);
-            let (value, version): (Option<Vec<u8>>, Option<u64>) =
-                read.query_async(&mut connection).await.map_err(classify)?;
+            read.atomic().cmd("HELLO").cmd("HGET").arg(VALUES).arg(key).cmd("HGET").arg(VERSIONS).arg(key);
+            let (hello, value, version): (_, Option<Vec<u8>>, Option<u64>) =
+                self.check(read.query_async(&mut connection).await).await?;
+            self.check_role(hello).await?;
             Ok(value.zip(version).map(|(value, version)| Versioned { value, version }))
         })
     }
@@ -120,8 +155,11 @@ impl Backend for RedisBackend {
     fn list<'a>(&'a self, prefix: &'a str, _: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
         Box::pin(async move {
             let mut connection = self.connection().await?;
-            let versions: HashMap<String, u64> =
-                redis::cmd("HGETALL").arg(VERSIONS).query_async(&mut connection).await.map_err(classify)?;
+            let mut read = redis::pipe();
+            read.atomic().cmd("HELLO").cmd("HGETALL").arg(VERSIONS);
+            let (hello, versions): (_, HashMap<String, u64>) =
+                self.check(read.query_async(&mut connection).await).await?;
+            self.check_role(hello).await?;
             let matching = versions.into_iter().filter(|(key, _)| key.starts_with(prefix));
             Ok(matching.map(|(key, version)| (key, Some(version))).collect())
         })
@@ -132,7 +170,7 @@ impl Backend for RedisBackend {
             let mut connection = self.connection().await?;
             let mut script = self.write.key(VALUES);
             script.key(VERSIONS).key(COUNTER).arg(CHANNEL).arg(key).arg(value).arg(expected.unwrap_or(0));
-            script.invoke_async::<Option<u64>>(&mut connection).await.map_err(classify)
+            self.check(script.invoke_async::<Option<u64>>(&mut connection).await).await
         })
     }
 
@@ -152,9 +190,4 @@ impl Backend for RedisBackend {
             Ok(Some(messages.map(|message| String::from_utf8_lossy(message.get_payload_bytes()).into_owned()).boxed()))
         })
     }
-}
-
-/// Converts a Redis error. A missing permission is reported as a refused request.
-fn classify(error: RedisError) -> BackendError {
-    if error.code() == Some("NOPERM") { Refusal(error.to_string()).into() } else { error.into() }
 }

@@ -273,6 +273,7 @@ impl Client {
         let has_data = matches!(response.status(), StatusCode::OK | StatusCode::NOT_FOUND);
         let is_stale_read = consistency == Consistency::Stale && has_data;
         if is_stale_read && self.staleness.lock().observe(sent, response.headers()) > self.max_stale {
+            self.http.leave_server(&response);
             return Err(unavailable(format!(
                 "the server has had no leader for more than {:.1} s, so its data is out of date; check that a majority \
                  of Consul's servers are running and connected",

@@ -5,6 +5,7 @@
 
 use std::error::Error as StdError;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::{StoreError, StoreKind};
@@ -15,6 +16,7 @@ use hyper::header::{HeaderMap, HeaderName};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::Instant;
 
@@ -22,12 +24,19 @@ use super::ConsulOptions;
 use super::token::Token;
 use crate::config::store_address::StoreAddress;
 use crate::connector::{Connector, causes};
+use crate::stores::remote::abandoned::if_abandoned;
 
 const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 
+type Pool = Arc<legacy::Client<Connector, Full<Bytes>>>;
+
+fn new_pool(connector: &Connector) -> Pool {
+    Arc::new(legacy::Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector.clone()))
+}
+
 /// The HTTP client of one store.
 pub(super) struct Http {
-    client: legacy::Client<Connector, Full<Bytes>>,
+    pool: Mutex<Pool>,
     /// `http://HOST:PORT` or `https://HOST:PORT`, followed by the path of a reverse proxy, if any.
     base: String,
     /// The datacenter, namespace and partition query parameters added to every request.
@@ -49,6 +58,7 @@ impl std::fmt::Debug for Http {
 pub(super) struct HttpResponse {
     response: Response<Incoming>,
     end: Instant,
+    pool: Pool,
 }
 
 /// The reason why a request produced no response.
@@ -81,13 +91,13 @@ impl Http {
             #[cfg(not(feature = "consul-tls"))]
             (None, true) => return Err(unavailable("TLS requires a build with the `consul-tls` feature")),
         };
-        let client =
-            legacy::Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector.clone());
+        connector.resolver().pin(&host);
+        let pool = Mutex::new(new_pool(&connector));
         let scope = [("dc", &config.datacenter), ("ns", &config.namespace), ("partition", &config.partition)];
         let scope = scope.into_iter().filter(|(_, value)| !value.is_empty());
         let scope: Vec<String> = scope.map(|(name, value)| format!("{name}={}", escape(value))).collect();
         let scope = scope.join("&");
-        Ok(Self { client, base, scope, token, connector, host, timeout: config.http_client_timeout })
+        Ok(Self { pool, base, scope, token, connector, host, timeout: config.http_client_timeout })
     }
 
     /// Sends a request to `path`, which includes the query, and waits for the response headers.
@@ -104,10 +114,33 @@ impl Http {
             uri.parse().map_err(|_| RequestError::Other("the key does not form a valid URL".into()))?;
         request.headers_mut().extend(self.token.current().await.map(|token| (TOKEN, token)));
         let end = Instant::now() + self.timeout;
-        match tokio::time::timeout_at(end, self.client.request(request)).await {
-            Ok(Ok(response)) => Ok(HttpResponse { response, end }),
+        let pool = self.pool.lock().clone();
+        let response = tokio::time::timeout_at(end, pool.request(request));
+        // A healthy server holds a blocking query too. After a failure, a watch sends a query that does not block.
+        let blocks = path.contains("&wait=");
+        let response = if blocks { response.await } else { if_abandoned(response, || self.fail_over(&pool)).await };
+        if !matches!(&response, Ok(Ok(response)) if !response.status().is_server_error()) {
+            self.fail_over(&pool);
+        }
+        match response {
+            Ok(Ok(response)) => Ok(HttpResponse { response, end, pool }),
             Ok(Err(error)) => Err(self.failed(&error)),
             Err(_) => Err(RequestError::TimedOut),
+        }
+    }
+
+    /// Moves on from the server that sent `response`.
+    pub(super) fn leave_server(&self, response: &HttpResponse) {
+        self.fail_over(&response.pool);
+    }
+
+    /// Drops the idle connections of a failed pool, unless another request already did. New connections go to the
+    /// host's next address, or to the server that a load balancer picks.
+    fn fail_over(&self, failed: &Pool) {
+        let mut pool = self.pool.lock();
+        if Arc::ptr_eq(&pool, failed) {
+            self.connector.resolver().rotate(&self.host);
+            *pool = new_pool(&self.connector);
         }
     }
 

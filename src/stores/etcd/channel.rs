@@ -1,11 +1,11 @@
 //! gRPC calls to etcd: server failover, authentication and error classification.
 //!
-//! Calls go to one server until it fails, then to the next. A mutating call is never retried automatically, because it
-//! may have been applied even though its response was lost.
+//! Calls go to one server until it fails or a caller gives up on it, then to the next. A mutating call is never retried
+//! automatically, because it may have been applied even though its response was lost.
 
 use std::error::Error as _;
 use std::fmt::Write as _;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use annulus_core::kv::{FailedServer, StoreError, StoreKind};
@@ -26,6 +26,7 @@ use super::proto::{
     AuthenticateRequest, AuthenticateResponse, RangeRequest, RangeResponse, WatchRequest, WatchResponse, path,
 };
 use crate::config::Secret;
+use crate::stores::remote::abandoned::if_abandoned;
 use crate::stores::remote::secret_file::SecretFile;
 
 /// Response size limit, sized for all keys under a prefix. It also applies to watches, because etcd cannot split one
@@ -83,6 +84,8 @@ struct Server {
     channel: Mutex<Option<Channel>>,
     /// The last error, if the server has not responded since.
     failure: Mutex<Option<String>>,
+    /// Whether a caller gave up on this server. The next probe decides whether it has failed.
+    suspect: AtomicBool,
 }
 
 impl Server {
@@ -120,7 +123,12 @@ impl RpcClient {
         }
         let servers = config.endpoints.iter().map(|address| {
             let endpoint = endpoint(address, config)?;
-            Ok(Server { endpoint, channel: Mutex::default(), failure: Mutex::default() })
+            Ok(Server {
+                endpoint,
+                channel: Mutex::default(),
+                failure: Mutex::default(),
+                suspect: AtomicBool::new(false),
+            })
         });
         let password = match &config.password_file {
             Some(path) => Password::File(SecretFile::open("etcd's password", path, |_| Ok(())).map_err(unavailable)?),
@@ -209,6 +217,10 @@ impl RpcClient {
                 let grpc = self.grpc(at).await.map_err(Failure::Status)?;
                 let failed_before = self.server(at).failure.lock().is_some();
                 attempt(grpc, token, failed_before).await.map_err(Failure::Status)
+            });
+            let answer = if_abandoned(answer, || {
+                self.server(at).suspect.store(true, Ordering::Relaxed);
+                self.fail_over(at);
             });
             let error = match answer.await {
                 Ok(Ok(answer)) => {
@@ -300,13 +312,13 @@ impl RpcClient {
         if self.servers.len() < 2 { Vec::new() } else { self.servers.iter().filter_map(failed).collect() }
     }
 
-    /// Probes each failed server by reading a key that need not exist. A rejection also proves that the server is up.
+    /// Probes each failed or suspect server by reading a key that need not exist. A rejection also proves that it is up.
     pub(super) async fn ask_failed_servers(&self) {
         if self.servers.len() < 2 {
             return;
         }
         for (at, server) in self.servers.iter().enumerate() {
-            if server.failure.lock().is_none() {
+            if !server.suspect.swap(false, Ordering::Relaxed) && server.failure.lock().is_none() {
                 continue;
             }
             let question = async {
@@ -335,6 +347,7 @@ impl RpcClient {
     /// Moves on to the next server after a failure, unless another call already did.
     fn fail_over(&self, at: usize) {
         if self.current.compare_exchange(at, at.wrapping_add(1), Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+            self.dialer.rotate(&self.server(at).endpoint);
             *self.server(at).channel.lock() = None;
         }
     }

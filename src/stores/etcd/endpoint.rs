@@ -58,7 +58,13 @@ impl Dialer {
 
     /// Returns a channel that connects on first use.
     pub(super) fn channel(&self, endpoint: &Endpoint) -> Channel {
+        self.0.resolver().pin(endpoint.uri().host().unwrap_or_default());
         endpoint.connect_with_connector_lazy(self.0.clone())
+    }
+
+    /// Makes the next channel prefer another address, if the endpoint's host has several.
+    pub(super) fn rotate(&self, endpoint: &Endpoint) {
+        self.0.resolver().rotate(endpoint.uri().host().unwrap_or_default());
     }
 
     /// Returns the certificate files if TLS is enabled.
