@@ -5,6 +5,7 @@
 mod actors;
 mod builder;
 mod error;
+mod lease_move;
 mod lease_store;
 #[cfg(feature = "messages")]
 mod messages;
@@ -19,8 +20,8 @@ use std::time::Duration;
 #[cfg(feature = "messages")]
 pub use annulus_core::sharding::frame::MessageErrorKind;
 pub use annulus_core::sharding::{
-    InstanceShards, MAX_SHARDS, Origin, Peer, ShardState, ShardStatus, ShardTable, ShardingCounters, ShardingEvent,
-    ShardingStatus, StopReason,
+    InstanceShards, LeaseParticipant, LeaseStatus, MAX_SHARDS, Origin, Peer, ShardState, ShardStatus, ShardTable,
+    ShardingCounters, ShardingEvent, ShardingStatus, StopReason,
 };
 
 pub use self::actors::{ActorsBuilder, StopShard};

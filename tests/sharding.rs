@@ -4,6 +4,7 @@ mod counters;
 mod handoff;
 mod identity;
 mod kubernetes;
+mod lease_moves;
 mod leases;
 mod servers;
 mod settings;

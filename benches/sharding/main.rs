@@ -5,8 +5,10 @@
 //! cargo bench --bench sharding
 //! cargo bench --bench sharding -- --quick    # fewer samples; times are not compared with their aims
 //! cargo bench --bench sharding -- --restarts # only the restarts in large, simulated fleets
+//! cargo bench --bench sharding -- --leases   # only the simulated move of the leases to another store
 //! ```
 
+mod lease_move;
 mod restarts;
 
 use std::collections::BTreeMap;
@@ -287,6 +289,8 @@ fn main() -> Result<()> {
     let mut report = Report { quick, table, missed: Vec::new() };
     if std::env::args().any(|argument| argument == "--restarts") {
         restarts::measure(&mut report)?;
+    } else if std::env::args().any(|argument| argument == "--leases") {
+        lease_move::measure(&mut report)?;
     } else {
         placement(&mut report);
         real_time(&mut report)?;

@@ -20,14 +20,14 @@ use super::{DEADLINE, Report, Timeline, record};
 /// The fleets, as nodes, shards and whether they use leases.
 const FLEETS: [(usize, u32, bool); 4] = [(5, 256, true), (50, 2560, true), (50, 2560, false), (100, 1024, true)];
 const RESTARTS: usize = 2;
-const LEASE: Duration = Duration::from_secs(10);
+pub(super) const LEASE: Duration = Duration::from_secs(10);
 /// The delay of a link in each direction, and the duration of a store request.
-const LINK_DELAY: Duration = Duration::from_millis(1);
+pub(super) const LINK_DELAY: Duration = Duration::from_millis(1);
 const STORE_DELAY: Duration = Duration::from_millis(2);
 
 /// A lease store whose requests take [`STORE_DELAY`]. Each request takes effect halfway through that delay.
 #[derive(Clone, Default)]
-struct DistantStore {
+pub(super) struct DistantStore {
     values: MemoryBackend,
     /// The size of all values that were read or written.
     bytes: Arc<AtomicUsize>,
@@ -70,7 +70,7 @@ impl Backend for DistantStore {
 }
 
 /// Advances time until all nodes see every shard running on its target, and all nodes accepting shards.
-fn settle(cluster: &Cluster) -> Result<()> {
+pub(super) fn settle(cluster: &Cluster) -> Result<()> {
     let is_settled = |node: &Node| {
         node.shard_tables().pop().map(|table| table.status()).is_some_and(|status| {
             status.count(ShardState::Running) == status.shards.len()

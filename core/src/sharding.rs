@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `placement` | which instance should run a shard |
 //! | `roster` | which participants are live, whether they agree, and whether this node is in a minority |
-//! | `leases` | which session may run a shard, and with which epoch |
+//! | `leases` | which session may run a shard, with which epoch, and in which store |
 //! | `machine` | when to start, stop and cancel a shard, and what to publish |
 //!
 //! Time is a [`Duration`](std::time::Duration) since an arbitrary origin, on a clock that keeps running while the
@@ -18,16 +18,19 @@
 mod claim;
 mod figures;
 pub mod frame;
+mod lease_status;
 mod leases;
 mod machine;
 mod placement;
 mod roster;
 mod rules;
 mod status;
+mod store_use;
 mod table;
 
 pub use self::claim::{BOARD_CODEC, Board, Claim, Publication};
-pub use self::leases::{Lane, Operation, Record, Request, Response};
+pub use self::lease_status::{LeaseParticipant, LeaseStatus};
+pub use self::leases::{Lane, LeaseOrder, Operation, Record, Request, Response, Side};
 pub use self::machine::{Config, Input, Origin, Output, ShardMachine, ShardingEvent, StopReason, Summary};
 pub use self::machine::{Endpoint, Sample, StuckPolicy};
 pub use self::placement::{MAX_SHARDS, place, shard_of_key};

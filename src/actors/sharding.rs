@@ -7,6 +7,7 @@ mod feed;
 #[cfg(feature = "messages")]
 pub(crate) mod messages;
 mod meter;
+mod orders;
 pub(crate) mod registry;
 pub(crate) mod run;
 pub(crate) mod slice;
@@ -84,6 +85,7 @@ impl Sharder {
             Output::LeaseUntil(until) => table.clock.extend_lease(until),
             Output::Publish(change) => drop(task::spawn(store::publish(self.registry.clone(), table.clone(), change))),
             Output::Store(request) => drop(task::spawn(store::request(table.clone(), request))),
+            Output::Ordered(number, outcome) => table.orders.finish(number, outcome),
             Output::Table(owners) => {
                 table.owners.store(owners);
                 table.changed.send_replace(());
@@ -96,6 +98,8 @@ impl Sharder {
         let events = &self.registry.events;
         let refusal = summary.refusal.as_ref().filter(|_| summary.left.is_none());
         for (code, text) in [
+            // This one outlasts a failed start, so that the rollout stops even if the application continues.
+            (ProblemCode::LeaseStoreRefused, summary.refusal.as_ref().filter(|_| summary.wrong_store)),
             (ProblemCode::ShardingRefused, refusal),
             (ProblemCode::ShardingDegraded, summary.problem.as_ref()),
             (ProblemCode::ShardStuck, summary.stuck.as_ref()),
@@ -105,7 +109,7 @@ impl Sharder {
                     events.raise(
                         code,
                         &table.subject,
-                        Severity::Warning,
+                        if code == ProblemCode::LeaseStoreRefused { Severity::NotReady } else { Severity::Warning },
                         format!("shard table {}: {text}", table.name),
                     );
                 }

@@ -6,7 +6,7 @@
 use std::ffi::OsString;
 
 use super::error::{ConfigError, ConfigProblem, Origin};
-use super::{ConsulConfig, KvConfig, StoreKind};
+use super::{ConsulConfig, KvConfig};
 
 /// A variable and the setting that it supplies.
 pub(crate) struct Variable {
@@ -55,7 +55,7 @@ pub(crate) fn apply(
     lookup: impl Fn(&str) -> Option<OsString>,
 ) -> Result<Vec<&'static Variable>, ConfigError> {
     let mut used = Vec::new();
-    if !kv.consul.use_environment || !kv.stores().contains(&StoreKind::Consul) {
+    if !kv.consul.use_environment || !kv.uses_consul() {
         return Ok(used);
     }
     for variable in &VARIABLES {
@@ -75,7 +75,7 @@ pub(crate) fn apply(
 
 /// Returns a warning if this process has Consul variables that are ignored because `kv.consul.use_environment` is off.
 pub(super) fn warning(kv: &KvConfig) -> Option<ConfigProblem> {
-    if kv.consul.use_environment || !kv.stores().contains(&StoreKind::Consul) {
+    if kv.consul.use_environment || !kv.uses_consul() {
         return None;
     }
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());

@@ -193,8 +193,8 @@ impl ShardingBuilder {
         let (registry, ring) = self.ring.sharding();
         let leases = self.leases.clone().filter(|_| runs_shards);
         let lease = leases.as_ref().map(|(_, duration)| *duration);
-        let backend = leases.map(|(store, duration)| store.open(registry, duration / 4)).transpose();
-        let backend = backend.map_err(|reason| invalid(("leases", reason)))?;
+        let stores = leases.map(|(store, duration)| store.open(registry, self.shards, duration / 4)).transpose();
+        let (lease_stores, backends) = stores.map_err(|reason| invalid(("leases", reason)))?.unwrap_or_default();
         let node = &registry.config.node;
         let config = Config {
             name: self.name.clone(),
@@ -203,6 +203,8 @@ impl ShardingBuilder {
             incarnation: registry.env.rng().random(),
             weight: runs_shards.then_some(self.weight),
             lease,
+            lease_stores,
+            epoch_base: registry.config.kv.lease_epoch_base,
             handoff_timeout: self.handoff_timeout,
             stop_in_minority: self.stop_in_minority,
             stuck: self.stuck,
@@ -211,7 +213,7 @@ impl ShardingBuilder {
         #[cfg(feature = "messages")]
         let (incarnation, config) =
             (config.incarnation, Config { message_port: listener.as_ref().map(|listener| listener.port), ..config });
-        let (table, tickets) = Table::new(registry, ring.clone(), config, backend, self.limits);
+        let (table, tickets) = Table::new(registry, ring.clone(), config, backends, self.limits);
         #[cfg(feature = "messages")]
         Exchange::start(&table, registry.sockets.clone(), self.messages, listener, incarnation);
         registry.add(table.clone()).inspect_err(|_| table.ended.cancel()).map_err(|reason| match reason {

@@ -82,6 +82,9 @@ pub enum ShardError {
     /// The node has ended, or the table was started again and has a new handle.
     #[error("the node has ended, or this handle belongs to a table that was stopped and started again")]
     Closed,
+    /// A move of the leases, or its cancellation, failed for this reason.
+    #[error("{0}")]
+    LeaseMove(String),
 }
 
 fn whereabouts(owner: Option<&Peer>) -> String {

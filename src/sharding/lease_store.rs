@@ -5,73 +5,130 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::actors::sharding::registry::Registry;
-use crate::config::StoreKind;
-use crate::stores::backend::{Backend, Guarded, SharedBackend};
+use crate::config::{StoreKind, StoreName, store_names};
+use crate::stores::backend::{Backend, Capabilities, Guarded, SharedBackend};
 
-/// The store that holds a table's leases: the node's own store, or any linearizable [`Backend`].
+/// The store that holds a table's leases: one from the node's configuration, or any linearizable [`Backend`].
 ///
-/// Every backend converts into it. All instances of a table must use the same store. The keys of the leases begin
-/// with `kv.root` in any backend.
+/// Every backend converts into it, but leases can [move](super::ShardRouter::move_leases) only between stores that have
+/// names. All instances of a table must use the same store. The keys of the leases begin with `kv.root` in any backend.
 #[derive(Clone)]
-pub struct LeaseStore(Option<SharedBackend>);
+pub struct LeaseStore(Choice);
+
+#[derive(Clone)]
+enum Choice {
+    Node,
+    Named(Vec<String>),
+    Backend(SharedBackend),
+}
 
 impl LeaseStore {
-    /// Returns the store that `kv.store` names. It must be Consul, etcd or a linearizable backend.
+    /// Returns the stores in `kv.lease_stores`, or else the store in `kv.store`. With `multi`, these are those of its
+    /// two stores that can hold leases: Consul, etcd and linearizable backends.
     #[must_use]
     pub const fn node() -> Self {
-        Self(None)
+        Self(Choice::Node)
     }
 
-    /// Returns the backend with a request timeout, or the reason why it cannot hold leases.
-    pub(super) fn open(self, registry: &Registry, timeout: Duration) -> Result<Guarded, String> {
-        let backend = match self.0.or_else(|| registry.backend.clone()) {
-            Some(backend) => backend,
-            None => built_in(registry)?,
+    /// Returns one or two stores by name, for a table that does not follow `kv.lease_stores`. The same names and the
+    /// same order apply.
+    pub fn named(names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self(Choice::Named(names.into_iter().map(Into::into).collect()))
+    }
+
+    /// Returns the stores' names, if they have any, and their backends with a request timeout. An error completes the
+    /// sentence "Leases …".
+    pub(super) fn open(
+        self,
+        registry: &Registry,
+        shards: u32,
+        timeout: Duration,
+    ) -> Result<(Vec<String>, Vec<Guarded>), String> {
+        let kv = &registry.config.kv;
+        let guard = |backend| guarded(registry, backend, shards, timeout);
+        let open = |name: StoreName| -> Result<(String, Guarded), String> {
+            let backend = guard(backend_named(registry, name)?).map_err(|reason| format!("in {name} {reason}"))?;
+            Ok((name.to_string(), backend))
         };
-        let backend = Guarded::new(&registry.env, "leases", backend, timeout).map_err(|error| error.to_string())?;
-        if !backend.capabilities().linearizable {
-            return Err(
-                "need linearizable reads and writes, which the backend's capabilities do not declare".to_owned()
-            );
-        }
-        Ok(backend)
+        let names = match self.0 {
+            Choice::Backend(backend) => return Ok((Vec::new(), vec![guard(backend)?])),
+            Choice::Named(names) => names,
+            Choice::Node if !kv.lease_stores.is_empty() => kv.lease_stores.clone(),
+            Choice::Node if kv.is_multi() => {
+                let usable: Vec<_> = kv.names().into_iter().filter_map(|name| open(name).ok()).collect();
+                return if usable.is_empty() {
+                    Err(unsuitable(StoreKind::Multi))
+                } else {
+                    Ok(usable.into_iter().unzip())
+                };
+            }
+            Choice::Node => vec![kv.store_name().to_string()],
+        };
+        store_names::of_lease_stores(&names)?.into_iter().map(open).collect()
     }
 }
 
-fn built_in(registry: &Registry) -> Result<SharedBackend, String> {
-    let kv = &registry.config.kv;
-    let reason = match kv.store {
+fn guarded(registry: &Registry, backend: SharedBackend, shards: u32, timeout: Duration) -> Result<Guarded, String> {
+    let backend = Guarded::new(&registry.env, "leases", backend, timeout).map_err(|error| error.to_string())?;
+    let Capabilities { linearizable, max_shards, .. } = backend.capabilities();
+    if !linearizable {
+        return Err("need linearizable reads and writes, which the backend's capabilities do not declare".to_owned());
+    }
+    if shards > max_shards {
+        return Err(format!(
+            "cannot hold {shards} shards in this store, which accepts at most {max_shards}; use fewer shards or another \
+             store"
+        ));
+    }
+    Ok(backend)
+}
+
+fn backend_named(registry: &Registry, name: StoreName) -> Result<SharedBackend, String> {
+    match name.built_in() {
+        None => registry.backends.get(&name).cloned().ok_or_else(|| {
+            format!("cannot be kept in {name}, because no such store is registered with NodeBuilder::backend")
+        }),
         #[cfg(feature = "consul")]
-        StoreKind::Consul => {
+        Some(StoreKind::Consul) => {
             use crate::stores::consul::{ConsulBackend, ConsulOptions};
-            let backend = ConsulBackend::new(ConsulOptions::from(&kv.consul));
-            return Ok(Arc::new(backend.map_err(|error| format!("cannot use Consul: {error}"))?));
+            let backend = ConsulBackend::new(ConsulOptions::from(&registry.config.kv.consul));
+            Ok(Arc::new(backend.map_err(|error| format!("cannot use Consul: {error}"))?))
         }
         #[cfg(feature = "etcd")]
-        StoreKind::Etcd => {
+        Some(StoreKind::Etcd) => {
             use crate::stores::etcd::{EtcdBackend, EtcdOptions};
-            let backend = EtcdBackend::new(EtcdOptions::from(&kv.etcd));
-            return Ok(Arc::new(backend.map_err(|error| format!("cannot use etcd: {error}"))?));
+            let backend = EtcdBackend::new(EtcdOptions::from(&registry.config.kv.etcd));
+            Ok(Arc::new(backend.map_err(|error| format!("cannot use etcd: {error}"))?))
         }
+        Some(kind) => Err(unsuitable(kind)),
+    }
+}
+
+fn unsuitable(kind: StoreKind) -> String {
+    let reason = match kind {
         StoreKind::Memberlist => "a compare-and-swap in gossip is local to one node, so two nodes could both win",
-        StoreKind::Multi => "nodes switch their primary at different times, so two nodes could both win",
-        _ => "other processes cannot see it",
+        StoreKind::Multi => "nodes switch their primary at different times, and neither store can hold them alone",
+        StoreKind::InMemory => "other processes cannot see it",
+        StoreKind::Consul | StoreKind::Etcd => "this program was built without that feature",
     };
-    Err(format!(
-        "cannot be kept in the {} store: {reason}. Pass a Consul, etcd or other linearizable backend instead; the ring \
-         can stay where it is",
-        kv.store
-    ))
+    format!(
+        "cannot be kept in the {kind} store: {reason}. Name Consul, etcd or another linearizable store in \
+         kv.lease_stores; the ring can stay where it is"
+    )
 }
 
 impl<B: Backend> From<B> for LeaseStore {
     fn from(backend: B) -> Self {
-        Self(Some(Arc::new(backend)))
+        Self(Choice::Backend(Arc::new(backend)))
     }
 }
 
 impl fmt::Debug for LeaseStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.is_some() { "LeaseStore(backend)" } else { "LeaseStore(node)" })
+        match &self.0 {
+            Choice::Node => f.write_str("LeaseStore(node)"),
+            Choice::Named(names) => write!(f, "LeaseStore({names:?})"),
+            Choice::Backend(_) => f.write_str("LeaseStore(backend)"),
+        }
     }
 }

@@ -27,6 +27,7 @@ fn invalid_settings_are_refused_with_the_reason() {
         (valid().weight(0), "weight must be"),
         (valid().handoff_timeout(Duration::MAX), "handoff_timeout must"),
         (valid().leases(MemoryBackend::default(), Duration::ZERO), "between 1s and 1h"),
+        (valid().leases(LeaseStore::named(["zookeeper"]), SECOND), "no such store is registered"),
         (valid().leases(LeaseStore::node(), SECOND), "gossip is local to one node"),
     ] {
         let error = start(&cluster, builder).unwrap_err().to_string();

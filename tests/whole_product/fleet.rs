@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::config::{Config, ReadyWithoutSeeds, StoreKind, StoreName};
-use annulus::testing::{Cluster, RING};
+use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Node, Operation};
 use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
 use parking_lot::Mutex;
@@ -20,6 +20,7 @@ use crate::{SECOND, values};
 pub(crate) const NODES: usize = 3;
 /// The number of the second cluster's only node.
 pub(crate) const NEIGHBOUR: usize = NODES;
+pub(crate) const LEASE_STORES: [&str; 2] = ["gamma", "delta"];
 /// Also the heartbeat timeout.
 pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(60);
 
@@ -108,6 +109,7 @@ pub(crate) struct Fleet {
     pub(crate) deployment: Rc<Deployment>,
     /// The old and the new server. Gossip may take the place of either.
     pub(crate) servers: [Arc<Mutex<Server>>; 2],
+    pub(crate) lease_stores: [MemoryBackend; 2],
 }
 
 impl Fleet {
@@ -129,15 +131,18 @@ impl Fleet {
                 None => configure(config, setup, &found, number, found.stores[number].get()),
             }
         });
+        let lease_stores = <[MemoryBackend; 2]>::default();
+        let [gamma, delta] = lease_stores.clone();
         let builder = builder.build_with(move |node, builder| {
             let [alpha, beta] = linked.clone().map(|server| Link { server, node });
+            let builder = builder.backend("gamma", gamma.clone()).backend("delta", delta.clone());
             values::register(builder).backend("alpha", alpha).backend("beta", beta)
         });
         let mut cluster = builder.start();
         if setup.neighbour.is_some() {
             cluster.add();
         }
-        Self { cluster, deployment, servers }
+        Self { cluster, deployment, servers, lease_stores }
     }
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
@@ -164,6 +169,7 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
     gossip.probe_interval = Some(5 * SECOND);
     gossip.pull_push_interval = Some(15 * SECOND);
     gossip.ready_without_seeds = ReadyWithoutSeeds::Always;
+    config.kv.lease_stores = LEASE_STORES.map(str::to_owned).into();
     if setup.data_dir {
         config.node.data_dir = path("data");
     }

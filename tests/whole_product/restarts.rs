@@ -1,5 +1,7 @@
 //! Restarts and crashes the nodes of a migrated fleet, and checks the safety and progress of its shard tables.
 //!
+//! First the leases move, and their old store is switched off.
+//!
 //! The clients rest, one node always survives, and there is no partition or pause. So no shard may run twice, even
 //! without leases, and no value may change. A *slot* is a node's number in the cluster, which fixes its address.
 
@@ -8,13 +10,13 @@ use std::time::Duration;
 
 use annulus::Operation;
 use annulus::stores::backend::{Backend as _, Consistency};
-use annulus::testing::{Cluster, MemoryBackend, RING};
+use annulus::testing::{Cluster, RING};
 use anyhow::{Result, anyhow, ensure};
 use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use crate::SECOND;
-use crate::fleet::{Identity, NEIGHBOUR, NODES, TOMBSTONE_LIFETIME};
+use crate::fleet::{Identity, LEASE_STORES, NEIGHBOUR, NODES, TOMBSTONE_LIFETIME};
 use crate::tables::{Kind, LEASE, Table};
 use crate::world::{PATIENCE, World};
 
@@ -45,7 +47,6 @@ impl Event {
 struct Restarts<'a> {
     world: &'a mut World,
     tables: [Table; 3],
-    leases: MemoryBackend,
     /// The running nodes, by slot.
     running: BTreeMap<usize, Identity>,
     vacant: Vec<usize>,
@@ -56,13 +57,16 @@ struct Restarts<'a> {
 }
 
 pub(crate) fn run(world: &mut World) -> Result<()> {
-    // The replacements do not run the migration's table, so a leaving node would time out waiting for them.
+    world
+        .fleet
+        .cluster
+        .until("the leased table has settled", || world.fleet.nodes().all(|node| world.leased.has_settled(node)));
+    // The replacements do not run the migration's tables, so a leaving node would time out waiting for them.
     for table in (0..NODES).flat_map(|slot| world.node(slot).shard_tables()) {
         world.fleet.cluster.run(table.stop())?;
     }
     let mut restarts = Restarts {
         tables: [Kind::Unleased, Kind::Leased, Kind::Singleton].map(|kind| Table::new(&world.fleet.cluster, kind)),
-        leases: MemoryBackend::default(),
         running: (0..NODES).map(|id| (id, Identity { id, seeds: (0..NODES).collect() })).collect(),
         vacant: Vec::new(),
         next_slot: world.fleet.cluster.nodes().count(),
@@ -76,6 +80,12 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
         restarts.cluster().advance(5 * SECOND);
     }
     restarts.until("the tables have settled", Restarts::has_settled)?;
+    for table in &restarts.tables[1..] {
+        let moved = table.move_leases(restarts.cluster(), 0, LEASE_STORES[1]);
+        restarts.until("the leases have moved", |_| moved.is_finished())?;
+        ensure!(restarts.cluster().run(moved)?, "the leases of {} did not move", table.name());
+    }
+    restarts.world.fleet.lease_stores[0].set_available(false);
     for _ in 0..EVENTS_PER_SEED {
         let events = [Event::Planned, Event::Crash, Event::CrashLoop, Event::TwoCrashes];
         let event = *events.choose(&mut restarts.world.rng).unwrap();
@@ -115,11 +125,11 @@ impl Restarts<'_> {
     }
 
     fn lease_keys(&self) -> usize {
-        self.cluster().run(self.leases.list("", Consistency::Linearizable)).unwrap().len()
+        self.cluster().run(self.world.fleet.lease_stores[1].list("", Consistency::Linearizable)).unwrap().len()
     }
 
     fn start_tables(&self, slot: usize) {
-        self.tables.iter().for_each(|table| table.start(self.cluster(), slot, self.leases.clone()));
+        self.tables.iter().for_each(|table| table.start(self.cluster(), slot));
     }
 
     /// Causes an event, and checks that the fleet recovers in time.
@@ -235,7 +245,7 @@ impl Restarts<'_> {
     /// Checks the history of each table, and reads every value through each node.
     fn finish(&self) -> Result<()> {
         let now = self.cluster().elapsed();
-        for table in &self.tables {
+        for table in self.tables.iter().chain([&self.world.leased]) {
             table.history.lock().check(now).map_err(|error| anyhow!("in table {}, {error}", table.name()))?;
         }
         for slot in self.running.keys() {

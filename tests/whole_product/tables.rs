@@ -1,13 +1,14 @@
-//! A table without leases, one with leases and a singleton, which record every run of a shard.
+//! Tables with and without leases, and a singleton, which record every run of a shard.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::sharding::{OwnedShard, Sharding};
-use annulus::testing::{Cluster, MemoryBackend, RING};
+use annulus::sharding::{LeaseStore, OwnedShard, Sharding};
+use annulus::testing::{Cluster, RING};
 use annulus_core::test_support::shard_history::History;
 use parking_lot::Mutex;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// Also the lease of every singleton.
@@ -19,6 +20,8 @@ pub(crate) enum Kind {
     Unleased,
     Leased,
     Singleton,
+    /// Has leases, which move back and forth while the ring migrates.
+    Moving,
 }
 
 #[derive(Clone)]
@@ -61,7 +64,7 @@ impl Table {
     }
 
     /// Starts the table on a node. If that fails, the table never settles there.
-    pub(crate) fn start(&self, cluster: &Cluster, slot: usize, leases: MemoryBackend) {
+    pub(crate) fn start(&self, cluster: &Cluster, slot: usize) {
         let (table, kind, name, ring) = (self.clone(), self.kind, self.name(), cluster.node(slot).ring(RING).unwrap());
         let run = move |shard: OwnedShard| {
             let now = table.origin.elapsed();
@@ -70,13 +73,26 @@ impl Table {
             Run { table: table.clone(), slot, shard }.hold()
         };
         cluster.spawn(slot, async move {
+            let leases = LeaseStore::node();
             let started = match kind {
                 Kind::Unleased => Sharding::builder(&ring, name, SHARDS).start(run).await,
-                Kind::Leased => Sharding::builder(&ring, name, SHARDS).leases(leases, LEASE).start(run).await,
+                Kind::Leased | Kind::Moving => {
+                    Sharding::builder(&ring, name, SHARDS).leases(leases, LEASE).start(run).await
+                }
                 Kind::Singleton => Sharding::singleton(&ring, name, leases, run).await,
             };
             started.unwrap()
         });
+    }
+
+    /// Moves the leases through a node. The task returns whether they moved.
+    pub(crate) fn move_leases(&self, cluster: &Cluster, slot: usize, to: &'static str) -> JoinHandle<bool> {
+        let table = cluster.node(slot).shard_tables().into_iter().find(|table| table.name() == self.name());
+        cluster.spawn(slot, async move {
+            let Some(table) = table else { return false };
+            table.status().lease_stores.is_some_and(|leases| leases.stays_outside(to))
+                && table.move_leases(to).await.is_ok()
+        })
     }
 
     /// Returns the time from `since` to the shard's next start.

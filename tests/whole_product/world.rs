@@ -14,9 +14,10 @@ use tokio::task::JoinHandle;
 use crate::SECOND;
 use crate::clients::{Client, Workload};
 use crate::faults::{self, Faults};
-use crate::fleet::{Fleet, NEIGHBOUR, NODES, Neighbour, Setup, Stores};
+use crate::fleet::{Fleet, LEASE_STORES, NEIGHBOUR, NODES, Neighbour, Setup, Stores};
 use crate::history::{Change, RECOVERY};
 use crate::oracle::{Oracle, SharedOracle};
+use crate::tables::{Kind, Table};
 use crate::values::TYPES;
 
 /// The longest time that any step may take.
@@ -35,6 +36,8 @@ pub(crate) struct World {
     /// The running requests and watches, by node.
     requests: [Vec<JoinHandle<()>>; NODES],
     watches: [Option<JoinHandle<()>>; NODES],
+    pub(crate) leased: Table,
+    next_lease_move: Duration,
     owners: Option<Vec<String>>,
     next_owner_check: Duration,
 }
@@ -48,6 +51,8 @@ impl World {
         let mut world = Self {
             setup,
             oracle: new_oracle(),
+            leased: Table::new(&fleet.cluster, Kind::Moving),
+            next_lease_move: Duration::ZERO,
             fleet,
             rng: StdRng::seed_from_u64(!setup.seed),
             faults: Faults::default(),
@@ -106,6 +111,7 @@ impl World {
     /// Starts some requests, and runs for up to four seconds.
     pub(crate) fn tick(&mut self) -> Result<()> {
         faults::step(self);
+        self.move_leases();
         let clients = [0, 1, 2].map(|number| self.client(number));
         if let Some(workload) = &mut self.workload {
             for (number, request) in self.fleet.cluster.run(async { workload.requests(&clients) }) {
@@ -130,6 +136,22 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Orders a move of the leases every half minute, whatever else happens.
+    fn move_leases(&mut self) {
+        if self.now() < self.next_lease_move {
+            return;
+        }
+        self.next_lease_move = self.now() + 30 * SECOND;
+        let turn = self.now().as_secs() as usize / 30;
+        let (cluster, oracle) = (&self.fleet.cluster, self.oracle.clone());
+        let moved = self.leased.move_leases(cluster, turn % NODES, LEASE_STORES[turn % 2]);
+        cluster.spawn(turn % NODES, async move {
+            if matches!(moved.await, Ok(true)) {
+                oracle.lock().count("moves of leases");
+            }
+        });
     }
 
     pub(crate) fn pass(&mut self, time: Duration) -> Result<()> {
@@ -189,10 +211,11 @@ impl World {
         self.start_service(number);
     }
 
-    /// Starts a node's shard table, and its watch of one value type.
+    /// Starts a node's shard tables, and its watch of one value type.
     fn start_service(&mut self, number: usize) {
         let table = Sharding::builder(&self.node(number).ring(RING).unwrap(), "table", 6);
         self.fleet.cluster.spawn(number, table.start(|shard| async move { _ = shard.stopping().await }));
+        self.leased.start(&self.fleet.cluster, number);
         let watch = self.client(number).watch(*TYPES.choose(&mut self.rng).unwrap(), 20 * SECOND);
         self.watches[number] = Some(self.fleet.cluster.spawn(number, watch));
         self.next_owner_check = self.now() + RECOVERY;
@@ -207,7 +230,8 @@ impl World {
         self.next_owner_check = now + 10 * SECOND;
         self.oracle.lock().count("checks of owners");
         for node in self.fleet.nodes() {
-            let (ring, table) = (node.ring(RING).unwrap(), node.shard_tables().pop());
+            let (ring, table) =
+                (node.ring(RING).unwrap(), node.shard_tables().into_iter().find(|table| table.name() == "table"));
             let owners_of = |key| {
                 let instance = ring.get(key, Operation::Write).ok()?.ids().collect::<Vec<_>>().join(" ");
                 Some(format!("{instance}, shard on {}", table.as_ref()?.owner(key)?.id))

@@ -1,4 +1,6 @@
-//! `annulus shards`: shows shard tables, and drains or resumes a node.
+//! `annulus shards`: shows shard tables, drains or resumes a node, and moves leases.
+
+mod move_leases;
 
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use reqwest::Method;
 
+use self::move_leases::{MoveLeases, whereabouts};
 use crate::client::{ApiResponse, Client, NodeArgs, encode};
 use crate::output::table::{Highlight, Table, View};
 use crate::output::{Format, cell, escape, optional};
@@ -59,6 +62,11 @@ enum ShardsCommand {
     /// End a drain, so that the node given by --node gets its share of the shards again.
     #[command(after_help = "Example:\n  annulus shards resume --node http://10.0.0.5:8080")]
     Resume(Selection),
+    /// Move the leases to another store while the shards keep running.
+    ///
+    /// Every instance needs both stores in kv.lease_stores. The instances finish the move even if this command ends.
+    #[command(after_help = "Example:\n  annulus shards move-leases --to etcd --dry-run")]
+    MoveLeases(MoveLeases),
 }
 
 /// Rejects timeouts that could expire before the node has received the request.
@@ -87,6 +95,7 @@ impl Shards {
                     })??;
                 output.print(&response, || report(&response.status, "is drained"))
             }
+            Some(ShardsCommand::MoveLeases(command)) => command.run(&target.client()?, output).await,
             Some(ShardsCommand::Resume(selection)) => {
                 let response: ApiResponse<ShardTables> =
                     target.client()?.request(Method::DELETE, &selection.path(DRAIN), None).await?;
@@ -191,6 +200,7 @@ fn summary(node: &str, table: &ShardingStatus) -> String {
     if !hottest.is_empty() {
         text += &format!("hottest shards: {}\n", hottest.join(", "));
     }
+    text.extend(whereabouts(table).map(|line| line + "\n"));
     if table.draining {
         text += &format!("{} accepts no shards, because it was drained or is read-only\n", cell(node));
     }

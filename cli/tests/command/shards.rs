@@ -5,8 +5,9 @@ use std::time::Duration;
 use annulus::config::{RingConfig, StoreKind};
 use annulus::http::Server;
 use annulus::http::types::ShardTables;
-use annulus::sharding::{OwnedShard, Sharding};
+use annulus::sharding::{LeaseStore, OwnedShard, Sharding};
 use annulus::stores::memory::Memory;
+use annulus::testing::MemoryBackend;
 use annulus::{Config, Node};
 use annulus_testkit::child_process::clean_command;
 use annulus_testkit::wait_until;
@@ -14,12 +15,13 @@ use annulus_testkit::wait_until;
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// Starts a node with a table of eight shards, and returns it with its URL.
-async fn start(id: &str, memory: &Memory, token_file: &str) -> (Node, String) {
+async fn start(id: &str, memory: &Memory, token_file: &str, [old, new]: [MemoryBackend; 2]) -> (Node, String) {
     let config = Config::builder(id).store(StoreKind::InMemory).address("127.0.0.1:1").http_listen("127.0.0.1:0");
     let config = config.with(|config| config.http.admin_token_file = token_file.into());
     let config = config.ring_with(RingConfig::named("workers")).build().unwrap();
     let server = Server::from_config(&config.http).await.unwrap().unwrap();
-    let node = Node::builder(config).http_by_host().memory_store(memory.clone()).start().await.unwrap();
+    let builder = Node::builder(config).backend("old", old).backend("new", new);
+    let node = builder.http_by_host().memory_store(memory.clone()).start().await.unwrap();
     let url = format!("http://{}", server.local_addr());
     tokio::spawn(server.run(node.clone(), std::future::pending()));
     let run = |shard: OwnedShard| async move { drop(shard.stopping().await) };
@@ -28,12 +30,13 @@ async fn start(id: &str, memory: &Memory, token_file: &str) -> (Node, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn shards_are_listed_drained_and_resumed() {
+async fn shards_are_listed_drained_and_resumed_and_their_leases_moved() {
     let directory = tempfile::tempdir().unwrap();
     let token = directory.path().join("token").to_str().unwrap().to_owned();
     std::fs::write(&token, "0123456789abcdef0123456789abcdef").unwrap();
-    let memory = Memory::new();
-    let ((a, url), (b, _)) = tokio::join!(start("a", &memory, &token), start("b", &memory, &token));
+    let (memory, leases) = (Memory::new(), <[MemoryBackend; 2]>::default());
+    let ((a, url), (b, _)) =
+        tokio::join!(start("a", &memory, &token, leases.clone()), start("b", &memory, &token, leases));
     let run = |arguments: &[&str]| {
         let mut command = clean_command(env!("CARGO_BIN_EXE_annulus"));
         let output = command.arg("shards").args(arguments).args(["--node", &url]).output().unwrap();
@@ -69,5 +72,23 @@ async fn shards_are_listed_drained_and_resumed() {
     let (code, text) = run(&["resume", "--ring", "workers", "--token-file", &token]);
     assert!(code == 0 && text.contains("a accepts shards"), "{text}");
     assert!(wait_until(DEADLINE, is_shared).await);
+
+    let expect = |arguments: &[&str], status: i32, expected: &str| {
+        let (code, text) = run(&[&["move-leases", "--token-file", &token], arguments].concat());
+        assert!(code == status && text.contains(expected), "{arguments:?}: {code}, {text}");
+    };
+    expect(&["--to", "new"], 1, "runs no such shard table with leases");
+    for node in [&a, &b] {
+        let (ring, stores) = (node.ring("workers").unwrap(), LeaseStore::named(["old", "new"]));
+        let table = Sharding::singleton(&ring, "job", stores, |_| std::future::pending()).await.unwrap();
+        table.settled().await.unwrap();
+    }
+    assert!(run(&["move-leases", "--to", "new"]).1.contains("--token-file"));
+    expect(&[], 2, "--to");
+    expect(&["--to", "nwe"], 1, "b has no lease store nwe, only old and new");
+    expect(&["--to", "new", "--dry-run"], 0, "the leases are in old; nothing blocks a move to new");
+    expect(&["--cancel"], 0, "the leases are in old, and are not moving");
+    expect(&["--to", "new", "--table", "job"], 0, "the leases are in new, and no instance uses another");
+    assert!(run(&[]).1.contains("the leases are in new\n"));
     tokio::join!(a.stop(), b.stop());
 }

@@ -43,7 +43,8 @@ pub struct Claim {
     pub(super) unclean: Vec<u32>,
     pub(super) session: Option<Session>,
     /// The sum of the epochs in the latest lease table that the participant accepted. A new process uses it to detect
-    /// that the store holds an outdated table, even if no participant runs a shard.
+    /// that the store holds an outdated table, even if no participant runs a shard. A process without a session passes
+    /// on the highest sum that it has seen.
     pub(super) epoch_sum: u64,
     /// The ids of other participants' sessions that this participant knows to be revoked.
     pub(super) revoked: Vec<u64>,
@@ -61,11 +62,36 @@ pub(super) enum Note {
     Recovering,
     /// The participant's latest attempts to load shards have all failed.
     Failing,
+    /// The participant does not know yet whether it shares its peers' lease store.
+    Joining,
+    /// The participant answers the queries of joining peers.
+    Established,
+    /// The participant refuses to join, because its lease store does not hold the current table.
+    WrongStore,
+    /// The participant's session is in its second lease store.
+    InSecondStore,
+    /// The participant has not found the lease table.
+    Searching,
+    /// The participant has read that the leases are moving.
+    Moving,
+    /// The participant has a session in both lease stores.
+    Twin,
+}
+
+impl Note {
+    /// Returns the numbers of the notes that hold.
+    pub(super) fn numbers<const N: usize>(notes: [(Self, bool); N]) -> impl Iterator<Item = u32> {
+        notes.into_iter().filter_map(|(note, holds)| holds.then_some(note as u32))
+    }
 }
 
 impl Claim {
     pub(super) fn has(&self, note: Note) -> bool {
-        self.unclean.binary_search(&(note as u32)).is_ok()
+        self.has_number(note as u32)
+    }
+
+    pub(super) fn has_number(&self, note: u32) -> bool {
+        self.unclean.binary_search(&note).is_ok()
     }
 }
 

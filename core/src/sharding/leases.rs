@@ -7,29 +7,38 @@
 //! A shard starts only after the store has confirmed a write that raised the shard's epoch. If the outcome of a write
 //! is unknown, the node reads the table and raises the epoch again. Once a write is confirmed, none of the node's
 //! earlier, delayed writes can succeed.
+//!
+//! A node may have two stores. Its *home* is the one in which it last found the table.
 
-mod record;
+mod moving;
+pub(super) mod record;
+mod refusal;
+mod search;
 mod session;
 mod sweep;
+mod transaction;
 mod watch;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+pub use self::moving::LeaseOrder;
+use self::moving::Mover;
 use self::record::{Content, LeaseTable, SessionRecord};
-pub use self::record::{Lane, Operation, Record, Request, Response};
+pub use self::record::{Lane, Operation, Record, Request, Response, Side};
+use self::refusal::Refusal;
 use self::session::Own;
 use self::sweep::Sweep;
+use self::transaction::Transaction;
 use self::watch::Watch;
+pub(super) use self::witness::Witness;
+use self::witness::{Answers, Joining};
 use super::claim::Session;
-use super::placement::mix;
 use super::rules::{Rule, Rules};
 
 /// The maximum interval between reads of a watched session or of the table.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The longest delay before a write of the table is retried after a conflict.
-const MAX_CONFLICT_DELAY: Duration = Duration::from_secs(1);
 
 /// The state that the caller wants to reach.
 #[derive(Debug, Default)]
@@ -42,7 +51,15 @@ pub(super) struct Goal {
     pub(super) neighbours: BTreeSet<Session>,
     /// The sessions of all live peers, by id.
     pub(super) live: BTreeMap<u64, Session>,
-    /// The highest epoch sum that a live peer has published. A stored table with a lower sum is outdated.
+    /// The ids of the peers' sessions that are not in the home store.
+    pub(super) away: BTreeSet<u64>,
+    /// The peers with which a joining node compares its store.
+    pub(super) witnesses: Vec<Witness>,
+    /// The queries of joining peers for this node.
+    pub(super) queries: BTreeSet<u32>,
+    /// Whether all live peers are prepared for the table to move.
+    pub(super) may_seal: bool,
+    /// The highest epoch sum that a peer has published. A stored table with a lower sum is outdated.
     pub(super) floor: u64,
     /// Whether to renew the session. `false` if this node is not taking part yet, or the application is unresponsive.
     pub(super) renew: bool,
@@ -50,33 +67,19 @@ pub(super) struct Goal {
     pub(super) close: bool,
 }
 
+/// Identifies a session together with the twins that succeed it. A run lasts at most as long as its tenure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct Tenure(u64);
+
 /// A change that the caller must act on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum LeaseEvent {
-    /// The shard may start with this epoch, if the session is still valid.
-    Granted { shard: u32, epoch: u64, session: Session },
+    /// The shard may start with this epoch, if the tenure is still valid.
+    Granted { shard: u32, epoch: u64, tenure: Tenure },
     /// The session with this id was revoked, and its shards are free.
     Revoked(u64),
-}
-
-/// The stage of a read-modify-write of the table.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-enum Transaction {
-    #[default]
-    Idle,
-    /// A read is in flight. `floor` is the value of `Goal::floor`, the lowest acceptable epoch sum, when the read was
-    /// sent. A later value could reflect writes that the response does not include yet.
-    Reading {
-        floor: u64,
-    },
-    Read {
-        version: Option<u64>,
-    },
-    Writing {
-        table: LeaseTable,
-        grants: Vec<LeaseEvent>,
-        sent: Duration,
-    },
+    /// The order with this number has ended.
+    Ordered(u64, Result<(), String>),
 }
 
 /// One node's side of the lease protocol.
@@ -85,12 +88,24 @@ pub(super) struct Leases {
     instance: String,
     lease: Duration,
     pub(super) rules: Rules,
+    pub(super) has_two_stores: bool,
+    /// The epochs of a new table start above this number.
+    pub(super) epoch_base: u64,
+    pub(super) home: Side,
+    /// Whether the table was in `home` at the last successful read.
+    pub(super) located: bool,
     /// The ids of this process's sessions count up from `seed` to `last_id`.
     seed: u64,
     last_id: u64,
     own: Option<Own>,
+    /// This node's session in the other store, during a move.
+    twin: Option<Own>,
+    mover: Mover,
+    /// `None` once this node has been granted a shard, or knows that it shares its peers' store.
+    joining: Option<Joining>,
+    pub(super) answers: Answers,
     create_at: Duration,
-    watches: BTreeMap<u64, Watch>,
+    watches: BTreeMap<(Side, u64), Watch>,
     sweep: Sweep,
     /// Whether the store has shown an open session of an earlier process of this instance.
     pub(super) found_predecessor: bool,
@@ -110,7 +125,7 @@ pub(super) struct Leases {
     /// Whether the first read of the table has ended.
     pub(super) checked: bool,
     /// The reason why the stored table cannot be used.
-    pub(super) refusal: Option<String>,
+    pub(super) refusal: Option<Refusal>,
     /// The last error since the session was written. A read does not clear it, because a full store still serves reads.
     session_error: Option<String>,
     /// The last error since a read-modify-write of the table was completed.
@@ -126,14 +141,22 @@ impl Leases {
             instance: instance.to_owned(),
             lease,
             rules: Rules::default(),
+            has_two_stores: false,
+            epoch_base: 0,
+            home: Side::First,
+            located: false,
             seed,
             last_id: seed,
             own: None,
+            twin: None,
+            mover: Mover::default(),
+            joining: Some(Joining::default()),
+            answers: Answers::default(),
             create_at: Duration::ZERO,
             watches: BTreeMap::new(),
             sweep: Sweep::default(),
             found_predecessor: false,
-            table: LeaseTable::empty(shards),
+            table: LeaseTable::empty(shards as usize, 0),
             transaction: Transaction::Idle,
             dirty: true,
             requested: BTreeSet::new(),
@@ -150,14 +173,26 @@ impl Leases {
         }
     }
 
-    /// Returns the confirmed session and the end of its lease, which may have passed.
+    /// Returns the confirmed session and the end of its lease, which may have passed. With a twin, the earlier end
+    /// counts.
     pub(super) fn session(&self) -> Option<(Session, Duration)> {
-        self.own.as_ref().and_then(|own| Some((own.session, own.valid_until?)))
+        let own = self.own.as_ref()?;
+        let until = match (own.valid_until?, self.twin().filter(|_| self.rules.has(Rule::NeedTwin))) {
+            (until, None) => until,
+            (_, Some((_, twin))) if !self.rules.has(Rule::NeedOld) => twin,
+            (until, Some((_, twin))) => until.min(twin),
+        };
+        Some((own.session, until))
     }
 
-    /// Returns the session if its lease is valid.
-    pub(super) fn valid_session(&self, now: Duration) -> Option<Session> {
-        self.session().filter(|(_, until)| now < *until).map(|(session, _)| session)
+    /// Returns the confirmed session in the other store, and the end of its lease.
+    pub(super) fn twin(&self) -> Option<(Session, Duration)> {
+        self.twin.as_ref().and_then(|twin| Some((twin.session, twin.valid_until?)))
+    }
+
+    /// Returns the current tenure if the lease is valid.
+    pub(super) fn valid_tenure(&self, now: Duration) -> Option<Tenure> {
+        self.session().filter(|(_, until)| now < *until).and(self.own.as_ref()).map(|own| own.tenure)
     }
 
     /// Returns `true` if the table assigns the shard to the current session.
@@ -171,8 +206,9 @@ impl Leases {
         self.own.is_none() && self.cleanups == 0
     }
 
+    /// Returns the sum of the epochs, or 0 if no shard was ever granted.
     pub(super) fn epoch_sum(&self) -> u64 {
-        self.table.epoch_sum()
+        self.table.creator.map_or(0, |_| self.table.epoch_sum())
     }
 
     pub(super) fn error(&self) -> Option<&str> {
@@ -182,6 +218,7 @@ impl Leases {
     /// Stops renewing the session. Peers revoke it after one lease, and this node creates a new one.
     pub(super) fn abandon(&mut self) {
         self.own = None;
+        self.delete_session(self.home.other());
     }
 
     /// Reads the table again as soon as possible.
@@ -190,23 +227,20 @@ impl Leases {
     }
 
     /// Records a response. Call [`Leases::step`] afterwards.
-    pub(super) fn on_response(&mut self, now: Duration, lane: Lane, response: Response) {
-        match (lane, &response) {
-            (Lane::Own(_), Response::Failed(reason)) => self.session_error = Some(reason.clone()),
-            (Lane::Table, Response::Failed(reason)) => self.table_error = Some(reason.clone()),
-            _ => {}
-        }
+    pub(super) fn on_response(&mut self, now: Duration, side: Side, lane: Lane, response: Response) {
         match lane {
-            Lane::Table => self.on_table_response(now, response),
-            Lane::Own(id) => self.on_session_response(now, id, response),
-            Lane::Watch(id) => self.on_watch_response(now, id, response),
-            Lane::Cleanup(_) | Lane::Sessions => self.on_sweep_response(now, lane, response),
+            Lane::Table | Lane::Mark => self.on_table_response(now, response),
+            Lane::Own(id) => self.on_session_response(now, side, id, response),
+            Lane::Watch(id) => self.on_watch_response(now, side, id, response),
+            Lane::Probe(id) => self.on_probe_response(now, id, response),
+            Lane::Cleanup(_) | Lane::Sessions => self.on_sweep_response(now, side, lane, response),
         }
     }
 
     /// Sends the requests that are due. The caller must first handle all pending events, so that `goal` reflects the
     /// shards already granted.
     pub(super) fn step(&mut self, now: Duration, goal: &Goal) {
+        self.step_witnesses(now, goal);
         self.step_table(now, goal);
         self.step_session(now, goal);
         self.step_sweep(now, goal);
@@ -215,8 +249,8 @@ impl Leases {
 
     /// Returns the next time after `now` at which a request may be due or the lease ends.
     pub(super) fn next_deadline(&self, now: Duration) -> Option<Duration> {
-        let own = self.own.iter().flat_map(|own| [Some(own.next), own.valid_until]).flatten();
-        let watches = self.watches.values().map(|watch| watch.next).chain(self.sweep.due);
+        let own = self.own.iter().chain(&self.twin).flat_map(|own| [Some(own.next), own.valid_until]).flatten();
+        let watches = self.watches.values().map(|watch| watch.next).chain(self.sweep.due).chain(self.probe_times());
         own.chain(watches).chain([self.create_at, self.retry_at, self.poll_at]).filter(|at| *at > now).min()
     }
 
@@ -236,146 +270,16 @@ impl Leases {
         u32::try_from(self.lease.as_millis()).unwrap_or(u32::MAX)
     }
 
-    fn send(&mut self, lane: Lane, operation: Operation) {
+    fn send(&mut self, side: Side, lane: Lane, operation: Operation) {
         self.cleanups += u32::from(operation == Operation::Delete);
-        self.requests.push_back(Request { lane, operation });
+        self.requests.push_back(Request { side, lane, operation });
     }
 
-    fn write_session(&mut self, lane: Lane, renewals: u64, revoked: bool, expected: Option<u64>) {
-        let (writer, lease_ms) = (self.instance.clone(), self.lease_ms());
-        let record = Record(Content::Session(SessionRecord { writer, lease_ms, renewals, revoked }));
-        self.send(lane, Operation::Write { record, expected });
+    fn write(&mut self, side: Side, lane: Lane, content: Content, expected: Option<u64>) {
+        self.send(side, lane, Operation::Write { record: Record(content), expected });
     }
 
-    fn owned(&self) -> impl Iterator<Item = u32> {
-        (0..self.table.owners.len() as u32).filter(|shard| self.owns(*shard))
-    }
-
-    fn is_released(&self) -> bool {
-        self.transaction == Transaction::Idle && !self.dirty && self.owned().next().is_none()
-    }
-
-    fn is_revoked(&self, session: u64) -> bool {
-        self.watches.get(&session).is_some_and(|watch| watch.revoked)
-    }
-
-    fn step_table(&mut self, now: Duration, goal: &Goal) {
-        let wanted = if self.valid_session(now).is_some() { goal.acquire.clone() } else { BTreeSet::new() };
-        self.dirty |= !wanted.is_subset(&self.requested);
-        self.requested = wanted;
-        if let Transaction::Read { version } = self.transaction {
-            self.modify_table(now, goal, version);
-        }
-        if self.transaction != Transaction::Idle || now < self.retry_at {
-            return;
-        }
-        let must_free =
-            self.owned().any(|shard| !goal.keep.contains(&shard)) || self.watches.values().any(|watch| watch.revoked);
-        if self.dirty || must_free || (!self.requested.is_empty() && now >= self.poll_at) {
-            self.dirty = false;
-            self.transaction = Transaction::Reading { floor: goal.floor };
-            self.send(Lane::Table, Operation::Read);
-        }
-    }
-
-    /// Frees and acquires shards in the table that was just read.
-    fn modify_table(&mut self, now: Duration, goal: &Goal, version: Option<u64>) {
-        let (mut table, mut grants) = (self.table.clone(), Vec::new());
-        for (shard, owner) in (0..).zip(&mut table.owners) {
-            let released = self.owns(shard) && !goal.keep.contains(&shard);
-            if released || owner.is_some_and(|owner| self.is_revoked(owner.id)) {
-                *owner = None;
-            }
-        }
-        if let Some(session) = self.valid_session(now) {
-            for &shard in &goal.acquire {
-                let Some(owner @ None) = table.owners.get_mut(shard as usize) else { continue };
-                *owner = Some(session);
-                let epoch = &mut table.epochs[shard as usize];
-                *epoch += u64::from(self.rules.has(Rule::NewEpoch) || !self.owns(shard));
-                table.creator.get_or_insert(session.id);
-                grants.push(LeaseEvent::Granted { shard, epoch: *epoch, session });
-            }
-        }
-        self.poll_at = now + self.poll_interval();
-        if table == self.table && grants.is_empty() {
-            return self.finish_transaction();
-        }
-        self.send(Lane::Table, Operation::Write { record: Record(Content::Table(table.clone())), expected: version });
-        self.transaction = Transaction::Writing { table, grants, sent: now };
-    }
-
-    fn on_table_response(&mut self, now: Duration, response: Response) {
-        self.checked = true;
-        match (std::mem::take(&mut self.transaction), response) {
-            (Transaction::Reading { floor }, Response::Found(Record(Content::Table(table)), version)) => {
-                self.accept_table(now, table, Some(version), floor);
-            }
-            (Transaction::Reading { floor }, Response::Absent) => {
-                self.accept_table(now, LeaseTable::empty(self.table.epochs.len() as u32), None, floor);
-            }
-            (Transaction::Writing { table, grants, .. }, Response::Written(_)) => {
-                self.table = table;
-                self.events.extend(grants);
-                self.finish_transaction();
-            }
-            (Transaction::Writing { sent, .. }, Response::Conflict) => {
-                // Each attempt transfers the whole table twice, and only one of the competing nodes succeeds. Spread
-                // their retries over a time that doubles with each conflict, starting at the duration of an attempt.
-                let window = (now.saturating_sub(sent) * (2 << self.conflicts.min(10))).min(MAX_CONFLICT_DELAY);
-                let thousandths = (mix(self.last_id ^ now.as_nanos() as u64) % 1000) as u32;
-                (self.dirty, self.retry_at) = (true, now + window * thousandths / 1000);
-                self.conflicts = self.conflicts.saturating_add(1);
-            }
-            (transaction, _) => {
-                if let (Transaction::Writing { grants, .. }, false) =
-                    (transaction, self.rules.has(Rule::ConfirmedGrant))
-                {
-                    self.events.extend(grants);
-                }
-                (self.dirty, self.retry_at) = (true, now + self.poll_interval() / 4);
-            }
-        }
-    }
-
-    fn accept_table(&mut self, now: Duration, table: LeaseTable, version: Option<u64>, floor: u64) {
-        self.refusal = self.refusal_of(&table, floor);
-        if self.refusal.is_some() {
-            self.abandon();
-            (self.dirty, self.retry_at) = (true, now + self.poll_interval());
-        } else {
-            self.table = table;
-            self.transaction = Transaction::Read { version };
-        }
-    }
-
-    fn refusal_of(&self, table: &LeaseTable, floor: u64) -> Option<String> {
-        let (stored, configured) = (table.epochs.len(), self.table.epochs.len());
-        if stored != configured {
-            return Some(format!(
-                "the lease store has a table of {stored} shards, but this node is configured with {configured}. The \
-                 number of shards cannot change: configure {stored}, or use another table name"
-            ));
-        }
-        let is_lower = table.epochs.iter().zip(&self.table.epochs).any(|(stored, known)| stored < known);
-        let is_another = self.table.creator.is_some() && self.table.creator != table.creator;
-        (is_another || is_lower || table.epoch_sum() < floor).then(|| {
-            "the lease table is older than one that was already in use, so the store was wiped or restored from a \
-             backup. No shard runs here, because epochs would repeat. Put the latest table back, or stop all \
-             instances, reset the epochs stored with your data, and start them again. A node with another kv.root \
-             than its peers also reports this"
-                .to_owned()
-        })
-    }
-
-    /// Deletes the revoked sessions that no longer own any shard.
-    fn finish_transaction(&mut self) {
-        (self.transaction, self.conflicts, self.table_error) = (Transaction::Idle, 0, None);
-        let is_done = |id: &u64| self.is_revoked(*id) && self.table.owners.iter().flatten().all(|one| one.id != *id);
-        for session in self.watches.keys().copied().filter(is_done).collect::<Vec<_>>() {
-            self.watches.remove(&session);
-            self.send(Lane::Cleanup(session), Operation::Delete);
-            self.events.push_back(LeaseEvent::Revoked(session));
-        }
+    fn session_record(&self, renewals: u64, revoked: bool) -> Content {
+        Content::Session(SessionRecord { writer: self.instance.clone(), lease_ms: self.lease_ms(), renewals, revoked })
     }
 }

@@ -17,6 +17,7 @@ mod message;
 mod publish;
 mod report;
 mod standby;
+mod stores;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,6 +31,7 @@ use self::handoff::Slot;
 pub use self::message::{Input, Origin, Output, ShardingEvent, StopReason, Summary};
 use self::publish::Publisher;
 use self::standby::Standby;
+use self::stores::Stores;
 use super::claim::{Claim, Note, Session, View};
 use super::leases::Leases;
 use super::placement::{hash_name, mix, place};
@@ -68,6 +70,10 @@ pub struct Config {
     pub weight: Option<u32>,
     /// The lease duration, if leases are used.
     pub lease: Option<Duration>,
+    /// The names of the one or two lease stores. Empty for one store without a name.
+    pub lease_stores: Vec<String>,
+    /// The epochs of a new lease table start above this number.
+    pub epoch_base: u32,
     /// How long a new owner waits for the old owner to release a shard. Peers get a third of this time to agree on the
     /// view, and the shard gets half of it to stop.
     pub handoff_timeout: Duration,
@@ -112,6 +118,7 @@ pub struct ShardMachine {
     leases: Option<Leases>,
     publisher: Publisher,
     standby: Standby,
+    stores: Stores,
     activity: Activity,
     /// When this node may stop the shards that move to each peer under the current view.
     turns: BTreeMap<Arc<str>, Duration>,
@@ -144,7 +151,11 @@ impl ShardMachine {
     /// Creates a state machine that has not yet received the ring or the board.
     #[must_use]
     pub fn new(now: Duration, config: Config) -> Self {
-        let leases = |lease| Leases::new(&config.own.id, config.shards, lease, config.incarnation);
+        let leases = |lease| {
+            let mut leases = Leases::new(&config.own.id, config.shards, lease, config.incarnation);
+            (leases.has_two_stores, leases.epoch_base) = (config.lease_stores.len() > 1, config.epoch_base.into());
+            leases
+        };
         Self {
             rules: Rules::default(),
             stage: Stage::Waiting,
@@ -152,6 +163,7 @@ impl ShardMachine {
             leases: config.lease.map(leases),
             publisher: Publisher::default(),
             standby: Standby::default(),
+            stores: Stores::default(),
             activity: Activity::default(),
             turns: BTreeMap::new(),
             pairwise: false,
@@ -184,6 +196,11 @@ impl ShardMachine {
         self
     }
 
+    #[cfg(test)]
+    pub(super) const fn leases(&self) -> Option<&Leases> {
+        self.leases.as_ref()
+    }
+
     /// Records an input. It takes effect at the next [`ShardMachine::step`].
     pub fn handle(&mut self, now: Duration, input: Input) {
         match input {
@@ -194,14 +211,15 @@ impl ShardMachine {
             }
             Input::BoardUnavailable => self.board_available = false,
             Input::Published(result) => (self.publisher.in_flight, self.publisher.error) = (false, result.err()),
-            Input::Store(lane, response) => {
+            Input::Store(side, lane, response) => {
                 if let Some(leases) = &mut self.leases {
-                    leases.on_response(now, lane, response);
+                    leases.on_response(now, side, lane, response);
                 }
             }
             Input::Stopped { shard, clean } => self.on_stopped(now, shard, clean),
             Input::Serving(shard) => self.on_serving(now, shard),
             Input::Failed(shard, error) => self.on_failed(now, shard, error),
+            Input::Order(number, order) => self.on_order(number, order),
             Input::Alive => self.alive_at = now,
             Input::Drain(draining) => self.draining = draining,
             Input::Leave => _ = self.leaving_since.get_or_insert(now),
@@ -216,6 +234,7 @@ impl ShardMachine {
         let own = self.config.weight.map(|_| &*self.config.own.id);
         self.roster.evaluate(now, own, self.config.handoff_timeout, |claim| self.config.is_compatible(claim));
         self.update_stage(now);
+        self.update_stores(now);
         self.update_minority();
         self.update_standby(now);
         self.update_view(now);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::claim::{Board, Claim, Note, Session};
+use super::store_use::StoreUse;
 use super::table::Peer;
 
 /// A participant republishes its claim each time it has sent this many ring heartbeats.
@@ -50,6 +51,7 @@ pub struct Pulse {
 pub(super) struct Member {
     pub(super) peer: Peer,
     pub(super) claim: Claim,
+    pub(super) stores: StoreUse,
     /// Whether the member takes part. Always `false` for claims under this node's own id.
     pub(super) live: bool,
     /// Whether the claim belongs to a running process, even if its configuration is incompatible.
@@ -105,6 +107,7 @@ impl Roster {
             let member = Member {
                 peer: Peer::new(id, claim.addr.as_str()),
                 claim: claim.clone(),
+                stores: StoreUse::of(claim),
                 live: false,
                 present: false,
                 beats: 0,

@@ -1,7 +1,7 @@
 //! The named safety rules of the sharding protocol. Tests disable one at a time to show that the checkers detect the
 //! resulting violation.
 
-/// A rule without which a shard can have two owners or lose a write.
+/// A rule without which a shard can have two owners or lose a write, or a move of the leases stalls or stops shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Rule {
     /// A new participant waits to learn of its peers before it starts shards.
@@ -26,6 +26,34 @@ pub(super) enum Rule {
     NewEpoch,
     /// A shard's lease is released only after the shard has stopped.
     StopBeforeRelease,
+    /// A node with two lease stores reads the table even if it needs no shard.
+    Poll,
+    /// A node follows the table only into a store that a move has marked.
+    Mark,
+    /// A table is created only if neither store has one.
+    BothEmpty,
+    /// A node opens a twin only in the store that has the move's reservation.
+    SameDestination,
+    /// An owner with a twin still needs its old session.
+    NeedOld,
+    /// An owner with a twin needs the twin.
+    NeedTwin,
+    /// Losing the twin ends the old session too.
+    LoseBoth,
+    /// A table is sealed only when every owner has recorded a twin.
+    AllTwins,
+    /// The moved table names the twins as owners.
+    Translate,
+    /// Activation replaces only the record that the seal names.
+    Identity,
+    /// A session is watched and revoked in its own store.
+    SameStore,
+    /// A run continues on the twin.
+    Rebind,
+    /// A joining node checks that it sees the renewals of an established peer.
+    Witness,
+    /// A joining node remembers the epochs of participants that are gone.
+    Remember,
 }
 
 /// The rules in force. Outside tests, these are all of them.

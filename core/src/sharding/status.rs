@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::lease_status::LeaseStatus;
+
 /// The state of a shard table, as one node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -12,6 +14,8 @@ pub struct ShardingStatus {
     pub ring: String,
     /// Whether the shards are protected by leases.
     pub leases: bool,
+    /// The stores that hold the leases, or `None` without leases.
+    pub lease_stores: Option<LeaseStatus>,
     /// Whether this node was told to give its shards away.
     pub draining: bool,
     /// Whether this node sees fewer than half of the last stable membership.
@@ -83,7 +87,7 @@ pub struct InstanceShards {
 pub struct ShardStatus {
     /// The shard's number.
     pub shard: u32,
-    /// The instance that runs the shard, or `None` while it is in transit.
+    /// The instance that runs the shard, or `None` if no instance is known to run it.
     pub owner: Option<String>,
     /// The instance that should run the shard, or `None` if no instance accepts shards.
     pub target: Option<String>,

@@ -290,6 +290,13 @@ problem_codes! {
             the key is gone.",
         alert: "AnnulusClockSkew",
     }
+    LeaseStoreRefused = "lease_store_refused" {
+        explanation: "This node started with a lease store that does not hold the current leases of a [shard \
+            table](sharding.md). The store was changed without a move, has lost its data, or the leases have left it.",
+        remedy: "Restore `kv.lease_stores` and `kv.root`, and then [move the leases](sharding.md#moving-leases). If \
+            the table is gone, see [the lease store lost its data](sharding.md#the-lease-store-lost-its-data).",
+        not_ready: "always",
+    }
     LogUnwritable = "log_unwritable" {
         explanation: "The agent cannot write to standard error, for example because the disk is full or the reader has \
             stalled. Log lines are dropped and counted. The node keeps working.",
@@ -478,7 +485,7 @@ problem_codes! {
     ShardingDegraded = "sharding_degraded" {
         explanation: "This node cannot take part normally in a [shard table](sharding.md). It cannot reach the lease \
             store or publish its claim, has not joined, is in a minority, fails to load shards, or runs a shard that \
-            blocks its thread.",
+            blocks its thread. Or a move of the leases does not finish, or a peer has the wrong lease store.",
         remedy: "The text names the cause. Restore the store or the network, or find the blocking code. Shards resume \
             by themselves.",
     }

@@ -41,7 +41,7 @@ async fn watch_board(registry: &Registry, table: &Table) {
 
 async fn watch_ring(registry: &Registry, table: &Table) {
     let mut published = table.ring.published.subscribe();
-    let (mut last, mut has_cluster) = (RingView::default(), table.leases.is_some());
+    let (mut last, mut has_cluster) = (RingView::default(), !table.leases.is_empty());
     loop {
         published.mark_unchanged();
         registry.update_fast_rejoin();

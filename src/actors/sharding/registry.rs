@@ -1,10 +1,11 @@
 //! A node's shard tables, and the parts of the node that they use.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use annulus_core::kv::{CborCodec, Codec, Codecs, SharedStore, StoreKind};
+use annulus_core::kv::{CborCodec, Codec, Codecs, SharedStore, StoreKind, StoreName};
 use annulus_core::sharding::{BOARD_CODEC, Board, Input, ShardTable};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -28,8 +29,8 @@ pub(crate) struct Registry {
     pub(crate) codecs: Arc<Codecs>,
     pub(crate) events: EventHub,
     pub(crate) store: SharedStore,
-    /// The application's backend, if `kv.store` names one.
-    pub(crate) backend: Option<SharedBackend>,
+    /// The application's backends.
+    pub(crate) backends: BTreeMap<StoreName, SharedBackend>,
     pub(crate) gossip: Option<(Arc<GossipShared>, Arc<MembershipShared>)>,
     pub(crate) mirror: Option<Arc<MirrorShared>>,
     pub(crate) members: Arc<ArcSwap<Members>>,

@@ -45,10 +45,13 @@ fn send_directly(registry: &Registry, key: &str, delta: &Value, recipients: &[St
 }
 
 pub(super) async fn request(table: Arc<Table>, request: Request) {
-    let Some(backend) = &table.leases else { return };
-    let (lane, key) = (request.lane, format!("{}{}", table.lease_prefix, request.lane.key()));
-    let response = perform(backend, &key, request).await;
-    table.send(Input::Store(lane, response.unwrap_or_else(|error| Response::Failed(format!("key {key}: {error}")))));
+    let (side, lane, key) = (request.side, request.lane, format!("{}{}", table.lease_prefix, request.lane.key()));
+    let Some(backend) = table.leases.get(side as usize) else { return };
+    let response = perform(backend, &key, request).await.unwrap_or_else(|error| {
+        let store = table.lease_stores.get(side as usize).map(|name| format!(" in {name}")).unwrap_or_default();
+        Response::Failed(format!("key {key}{store}: {error}"))
+    });
+    table.send(Input::Store(side, lane, response));
 }
 
 async fn perform(backend: &Guarded, key: &str, request: Request) -> Result<Response, BackendError> {

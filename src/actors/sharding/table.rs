@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use super::orders::Orders;
 use super::registry::Registry;
 use super::run::{Run, Served, Ticket};
 use crate::actors::ring::watcher::shared::RingShared;
@@ -68,7 +69,10 @@ pub(crate) struct Table {
     pub(super) key: String,
     /// The subject of the table's problems.
     pub(crate) subject: String,
-    pub(super) leases: Option<Guarded>,
+    /// The lease stores, and their names if they have any.
+    pub(super) leases: Vec<Guarded>,
+    pub(super) lease_stores: Vec<String>,
+    pub(crate) orders: Orders,
     /// The prefix of the keys in `leases`. It includes `kv.root`, because leases bypass the node's store.
     pub(super) lease_prefix: String,
     pub(super) clock: Arc<LeaseClock>,
@@ -101,10 +105,10 @@ impl Table {
         registry: &Registry,
         ring: Arc<RingShared>,
         config: Config,
-        leases: Option<Guarded>,
+        leases: Vec<Guarded>,
         limits: WaitLimits,
     ) -> (Arc<Self>, mpsc::UnboundedReceiver<Ticket>) {
-        let lease_until = AtomicU64::new(if leases.is_some() { 0 } else { u64::MAX });
+        let lease_until = AtomicU64::new(if leases.is_empty() { u64::MAX } else { 0 });
         let clock = Arc::new(LeaseClock { env: registry.env.clone(), origin: registry.env.instant(), lease_until });
         let (starts, tickets) = mpsc::unbounded_channel();
         let machine = ShardMachine::new(clock.now(), config.clone());
@@ -119,6 +123,8 @@ impl Table {
             limits,
             ring,
             leases,
+            lease_stores: config.lease_stores,
+            orders: Orders::default(),
             clock,
             owners: ArcSwap::new(machine.table()),
             machine: Mutex::new(machine),

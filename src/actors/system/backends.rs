@@ -8,7 +8,7 @@ use crate::stores::backend::SharedBackend;
 
 /// Backends by name.
 #[derive(Default)]
-pub(crate) struct Backends(BTreeMap<StoreName, SharedBackend>);
+pub(crate) struct Backends(pub(super) BTreeMap<StoreName, SharedBackend>);
 
 impl Backends {
     /// Checks the names of the registered backends, and that every custom store in `kv` is one of them.
@@ -25,7 +25,7 @@ impl Backends {
             }
         }
         let is_missing = |name: &StoreName| name.is_custom() && !backends.contains_key(name);
-        let Some((key, name)) = kv.selections().into_iter().find(|(_, name)| is_missing(name)) else {
+        let Some((key, name)) = kv.connections().into_iter().find(|(_, name)| is_missing(name)) else {
             return Ok(Self(backends));
         };
         let expected = store_names::expected(name.as_str(), &backends.into_keys().collect::<Vec<_>>());

@@ -16,7 +16,7 @@ pub(crate) fn check(config: &Config) -> ConfigReport {
     let mut report = ConfigReport::of(config);
     // Load the files only if validation passed, because the loading code expects valid settings.
     if config.validate().is_ok() {
-        for (key, store) in config.kv.selections() {
+        for (key, store) in config.kv.connections() {
             match store.built_in() {
                 Some(StoreKind::Consul) => consul(config.clone(), &mut report),
                 Some(StoreKind::Etcd) => etcd(config.clone(), &mut report),

@@ -211,7 +211,7 @@ impl System {
             codecs: codecs.clone(),
             events: events.clone(),
             store: store.clone(),
-            backend: extras.backends.get(config.kv.store_name()).filter(|_| !config.node.observer),
+            backends: extras.backends.0.clone(),
             gossip: gossip.as_ref().map(|gossip| (gossip.store.clone(), gossip.shared.clone())),
             mirror: two_stores.as_ref().map(|two_stores| two_stores.shared.clone()),
             members: members.clone(),

@@ -29,6 +29,13 @@ section! {
         pub root: String,
         /// Prefix added to every ring key, but not to the keys of values. With Consul, it must not begin with a slash.
         pub prefix: String = "collectors/".to_owned(),
+        /// Store that holds the leases of shard tables: consul, etcd or a custom store. To move them, add the
+        /// destination as a second entry. Empty uses store, or the suitable stores of multi.
+        #[serde(deserialize_with = "units::list")]
+        pub lease_stores: Vec<String>,
+        /// The epochs of a newly created lease table start above this number. Raise it to recover from the loss of a
+        /// lease store.
+        pub lease_epoch_base: u32,
         /// Consul client settings.
         pub consul: ConsulConfig,
         /// etcd client settings.
@@ -96,6 +103,18 @@ impl KvConfig {
         } else {
             vec![("kv.store", self.store_name())]
         }
+    }
+
+    /// Like [`KvConfig::selections`], followed by the stores that only hold leases.
+    pub(crate) fn connections(&self) -> Vec<(&'static str, StoreName)> {
+        let leases = self.lease_stores.iter().filter_map(|name| name.parse::<StoreName>().ok());
+        let leases = leases.filter(|name| !self.names().contains(name)).map(|name| ("kv.lease_stores", name));
+        self.selections().into_iter().chain(leases).collect()
+    }
+
+    /// Returns `true` if Consul holds rings or leases.
+    pub(crate) fn uses_consul(&self) -> bool {
+        self.connections().iter().any(|(_, name)| *name == StoreKind::Consul)
     }
 
     /// Returns the table that maps the placeholder `StoreKind` values in this node's status to the names of custom
@@ -291,6 +310,9 @@ struct KvSettings {
     store: StoreName,
     root: String,
     prefix: String,
+    #[serde(deserialize_with = "units::list")]
+    lease_stores: Vec<String>,
+    lease_epoch_base: u32,
     consul: ConsulConfig,
     etcd: EtcdConfig,
     multi: TwoStores,
@@ -303,15 +325,19 @@ impl Default for KvSettings {
 }
 
 impl From<KvConfig> for KvSettings {
-    fn from(KvConfig { store, root, prefix, consul, etcd, multi, custom }: KvConfig) -> Self {
-        Self { store: joined(store, custom), root, prefix, consul, etcd, multi }
+    fn from(
+        KvConfig { store, root, prefix, lease_stores, lease_epoch_base, consul, etcd, multi, custom }: KvConfig,
+    ) -> Self {
+        Self { store: joined(store, custom), root, prefix, lease_stores, lease_epoch_base, consul, etcd, multi }
     }
 }
 
 impl From<KvSettings> for KvConfig {
-    fn from(KvSettings { store, root, prefix, consul, etcd, multi }: KvSettings) -> Self {
+    fn from(
+        KvSettings { store, root, prefix, lease_stores, lease_epoch_base, consul, etcd, multi }: KvSettings,
+    ) -> Self {
         let (store, custom) = split(store);
-        Self { store, root, prefix, consul, etcd, multi, custom }
+        Self { store, root, prefix, lease_stores, lease_epoch_base, consul, etcd, multi, custom }
     }
 }
 

@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use crate::config::error::ConfigProblem;
 use crate::config::runtime::CACHE_FILE;
-use crate::config::{Config, JSON_PREFIX, RingConfig, StoreKind};
+use crate::config::{Config, JSON_PREFIX, RingConfig};
 
 /// Returns a problem for each key, file or address that is used twice.
 pub(crate) fn problems(config: &Config) -> Vec<ConfigProblem> {
@@ -192,7 +192,7 @@ fn listeners(config: &Config, found: &mut Vec<ConfigProblem>) {
     // The same port on another machine is not a conflict.
     let Ok(address) = crate::config::store_address::StoreAddress::consul(&consul.host) else { return };
     let host = address.host_port.replace("localhost:", "127.0.0.1:");
-    if config.kv.stores().contains(&StoreKind::Consul)
+    if config.kv.uses_consul()
         && let Ok(consul) = host.parse::<SocketAddr>()
         && consul.port() == listen.port()
         && (consul.ip() == listen.ip() || (consul.ip().is_loopback() && listens_on(listen, consul.ip())))

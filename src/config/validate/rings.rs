@@ -7,7 +7,7 @@ use annulus_core::ring::MergeStrategy;
 
 use super::Problems;
 use super::stores::failure_detection_time;
-use crate::config::{Config, RingConfig, StoreKind, TokenStrategy, consul_key, spread_minimizing};
+use crate::config::{Config, RingConfig, TokenStrategy, consul_key, spread_minimizing};
 
 /// Maximum tokens per instance.
 const MAX_TOKENS: u32 = 4096;
@@ -39,7 +39,7 @@ pub(super) fn name_and_key<'a>(
     );
     found.check(!key.is_empty(), &at("key"), "is empty; set the key under which the ring is stored");
     let full = config.kv.full_key(key);
-    if config.kv.stores().contains(&StoreKind::Consul)
+    if config.kv.uses_consul()
         && !key.is_empty()
         && let Some(reason) = consul_key::refusal(&full)
     {

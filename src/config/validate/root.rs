@@ -2,7 +2,7 @@
 
 use super::Problems;
 use crate::config::error::ConfigProblem;
-use crate::config::{Config, JSON_PREFIX, KvConfig, StoreKind, consul_key};
+use crate::config::{Config, JSON_PREFIX, KvConfig, consul_key};
 
 const KEY: &str = "kv.root";
 
@@ -19,7 +19,7 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
         let reason =
             format!("overlaps `{JSON_PREFIX}`, where clusters without a root keep values; choose another root");
         found.add(KEY, reason);
-    } else if let Some(reason) = consul_key::refusal(root).filter(|_| config.kv.stores().contains(&StoreKind::Consul)) {
+    } else if let Some(reason) = consul_key::refusal(root).filter(|_| config.kv.uses_consul()) {
         found.add(KEY, format!("is {root:?}, which Consul cannot store: {reason}"));
     }
 }

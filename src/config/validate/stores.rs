@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Problems;
 use crate::config::store_address::StoreAddress;
-use crate::config::{Config, ConsulConfig, EtcdConfig, StoreKind};
+use crate::config::{Config, ConsulConfig, EtcdConfig, StoreKind, store_names};
 
 pub(super) fn problems(config: &Config, found: &mut Problems) {
     let kv = &config.kv;
@@ -23,12 +23,22 @@ pub(super) fn problems(config: &Config, found: &mut Problems) {
             );
         }
     }
-    for (key, store) in kv.selections() {
+    if !kv.lease_stores.is_empty() {
+        match store_names::of_lease_stores(&kv.lease_stores) {
+            Ok(names) => found.check(
+                names.iter().all(|name| name.is_remote()),
+                "kv.lease_stores",
+                "names a store that cannot hold leases; use consul, etcd or a linearizable custom store",
+            ),
+            Err(reason) => found.add("kv.lease_stores", reason),
+        }
+    }
+    for (key, store) in kv.connections() {
         if store == StoreKind::Etcd {
             etcd(key, &kv.etcd, found);
         }
     }
-    if kv.stores().contains(&StoreKind::Consul) {
+    if kv.uses_consul() {
         consul(&kv.consul, found);
         found.check(
             kv.consul.watch_rate_limit.is_finite() && kv.consul.watch_rate_limit >= 0.0,

@@ -42,6 +42,43 @@ pub(crate) async fn resume(call: Call) -> Result<Response, ApiError> {
     Ok(json(&status(call.node(), &tables)))
 }
 
+pub(crate) async fn move_leases(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&["table", "ring", "to", "dry_run"])?;
+    let to = call.parameter("to").ok_or_else(|| ApiError::bad_request("name the destination with ?to=STORE"))?;
+    let (dry_run, tables) = (call.flag("dry_run")?, select_leased(&call)?);
+    // Move no table unless all can move.
+    first_error(&tables, join_all(tables.iter().map(|table| table.check_lease_move(to))).await)?;
+    if !dry_run {
+        first_error(&tables, join_all(tables.iter().map(|table| table.begin_lease_move(to, false))).await)?;
+    }
+    Ok(json(&status(call.node(), &tables)))
+}
+
+pub(crate) async fn cancel_lease_move(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(SELECTORS)?;
+    let tables = select_leased(&call)?;
+    first_error(&tables, join_all(tables.iter().map(ShardRouter::cancel_lease_move)).await)?;
+    Ok(json(&status(call.node(), &tables)))
+}
+
+/// Returns the selected tables in which the node takes part with leases. Fails if there is none.
+fn select_leased(call: &Call) -> Result<Vec<ShardRouter>, ApiError> {
+    let (id, mut tables) = (call.node().id(), select(call.node(), call.parameter("table"), call.parameter("ring"))?);
+    tables.retain(|table| {
+        table.status().lease_stores.is_some_and(|leases| leases.participants.iter().any(|one| one.id == id))
+    });
+    if tables.is_empty() {
+        return Err(ApiError::conflict(format!(
+            "node {id} runs no such shard table with leases; use a node that does"
+        )));
+    }
+    Ok(tables)
+}
+
+fn first_error(tables: &[ShardRouter], results: Vec<Result<(), ShardError>>) -> Result<(), ApiError> {
+    tables.iter().zip(results).try_for_each(|(table, result)| result.map_err(|error| table_error(table, &error)))
+}
+
 fn status(node: &Node, tables: &[ShardRouter]) -> ShardTables {
     ShardTables { node: node.id().to_owned(), tables: tables.iter().map(ShardRouter::status).collect() }
 }
@@ -85,14 +122,14 @@ pub(crate) async fn drain_tables(tables: &[ShardRouter], wait: Duration) -> Resu
     let mut finished = true;
     for (table, result) in tables.iter().zip(results) {
         match result {
-            Ok(result) => result.map_err(|error| drain_error(table, &error))?,
+            Ok(result) => result.map_err(|error| table_error(table, &error))?,
             Err(_) => finished = false,
         }
     }
     Ok(finished)
 }
 
-fn drain_error(table: &ShardRouter, error: &ShardError) -> ApiError {
+fn table_error(table: &ShardRouter, error: &ShardError) -> ApiError {
     let message = format!("shard table {}: {error}", table.name());
     match error {
         ShardError::Closed => ApiError::unavailable(message),

@@ -116,6 +116,10 @@ fn facts(call: &Call, table: &ShardingStatus) -> Markup {
         dl {
             dt { "Shards" } dd { (table.shards.len()) " " (condition(table)) }
             dt { "Leases" } dd { @if table.leases { "yes" } @else { "no" } }
+            @if let Some(leases) = &table.lease_stores {
+                @if let Some(store) = &leases.store { dt { "Lease store" } dd { (store) } }
+                @if let Some(to) = &leases.moving_to { dt { "Moving to" } dd { (to) ": " (leases.progress(to)) } }
+            }
             dt { "This node" } dd { (own_part(call.node(), table)) " " (drain_form(call, table)) }
             @if !hottest.is_empty() { dt { "Hottest shards" } dd { (hottest.join(", ")) } }
             dt { "Waiting requests" } dd { (table.waiting) }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sharding::ShardingStatus;
 
-/// The response to `GET /api/v1/shards` and `DELETE /api/v1/shards/drain`.
+/// The response to `GET /api/v1/shards`, `DELETE /api/v1/shards/drain` and `/api/v1/shards/leases`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShardTables {

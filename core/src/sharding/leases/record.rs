@@ -7,15 +7,37 @@ use serde::{Deserialize, Serialize};
 use crate::sharding::claim::Session;
 use crate::sharding::placement::MAX_SHARDS;
 
+/// One of a node's lease stores, by its position in that node's configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Side {
+    /// The first or only store.
+    First,
+    /// The second store.
+    Second,
+}
+
+impl Side {
+    pub(in crate::sharding) const fn other(self) -> Self {
+        match self {
+            Self::First => Self::Second,
+            Self::Second => Self::First,
+        }
+    }
+}
+
 /// A sequence of requests for one key, of which at most one is in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Lane {
     /// The table of owners and epochs.
     Table,
+    /// The record that shows that a move has had this store as its destination.
+    Mark,
     /// This node's session with this id.
     Own(u64),
     /// The session with this id, which is being watched for expiry.
     Watch(u64),
+    /// The session with this id, which a joining node reads to find out whether it shares its store with that peer.
+    Probe(u64),
     /// The deletion of the session with this id.
     Cleanup(u64),
     /// The list of all sessions. Its key is their common prefix.
@@ -28,8 +50,9 @@ impl Lane {
     pub fn key(self) -> String {
         match self {
             Self::Table => "table".to_owned(),
+            Self::Mark => "mark".to_owned(),
             Self::Sessions => "sessions/".to_owned(),
-            Self::Own(id) | Self::Watch(id) | Self::Cleanup(id) => format!("sessions/{id}"),
+            Self::Own(id) | Self::Watch(id) | Self::Probe(id) | Self::Cleanup(id) => format!("sessions/{id}"),
         }
     }
 }
@@ -37,6 +60,8 @@ impl Lane {
 /// A request to the lease store. The caller must answer each one, with [`Response::Failed`] after a timeout.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Request {
+    /// The store.
+    pub side: Side,
     /// Identifies the key to access, and which part of the protocol receives the response.
     pub lane: Lane,
     /// The operation.
@@ -78,6 +103,16 @@ pub enum Response {
     Failed(String),
 }
 
+impl Response {
+    /// Describes a response that its request cannot use.
+    pub(super) fn into_error(self) -> String {
+        match self {
+            Self::Failed(reason) => reason,
+            _ => "the store returned an unexpected result".to_owned(),
+        }
+    }
+}
+
 /// A value in the lease store.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Record(pub(in crate::sharding) Content);
@@ -85,16 +120,44 @@ pub struct Record(pub(in crate::sharding) Content);
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(in crate::sharding) enum Content {
     Table(LeaseTable),
+    Closed(Closed),
+    Mark,
     Session(SessionRecord),
 }
 
 /// The owner and epoch of every shard.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "StoredTable", into = "StoredTable")]
 pub(in crate::sharding) struct LeaseTable {
     /// The id of the session that created the table. It distinguishes a table that was created again after a wipe.
     pub(super) creator: Option<u64>,
     pub(super) epochs: Vec<u64>,
-    pub(super) owners: Vec<Option<Session>>,
+    pub(in crate::sharding) owners: Vec<Option<Session>>,
+    pub(in crate::sharding) moving: Option<Move>,
+}
+
+/// A move that has begun and is not sealed yet. Release 9815a49 erases it when it writes, which cancels the move.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(in crate::sharding) struct Move {
+    /// The id of the [`Closed`] record in the destination.
+    pub(super) target: u64,
+    /// The owners' sessions in the destination, by the ids of their sessions in this store.
+    pub(in crate::sharding) twins: BTreeMap<u64, Session>,
+}
+
+/// A seal or a reservation. It occupies the table's key, so that no node creates a table there.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(in crate::sharding) struct Closed {
+    pub(in crate::sharding) id: u64,
+    /// `None` in a reservation.
+    pub(in crate::sharding) seal: Option<Box<Seal>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(in crate::sharding) struct Seal {
+    /// The id of the [`Closed`] record in the destination that `successor` may replace.
+    pub(in crate::sharding) target: u64,
+    pub(in crate::sharding) successor: LeaseTable,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -111,11 +174,18 @@ pub(in crate::sharding) struct SessionRecord {
 }
 
 /// The stored form of a [`LeaseTable`], which names each session once.
-#[derive(Serialize, Deserialize)]
+///
+/// A [`Closed`] record is stored as a table of zero shards, which release 9815a49 refuses. With a value that it cannot
+/// decode, that release would keep its session and attract shards.
+#[derive(Default, Serialize, Deserialize)]
 struct StoredTable {
     creator: Option<u64>,
     epochs: Vec<u64>,
     owners: Vec<StoredOwner>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    moving: Option<Move>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    closed: Option<Closed>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -130,41 +200,33 @@ impl LeaseTable {
         self.epochs.iter().copied().fold(0, u64::saturating_add)
     }
 
-    pub(super) fn empty(shards: u32) -> Self {
-        Self { creator: None, epochs: vec![0; shards as usize], owners: vec![None; shards as usize] }
+    /// Returns a table without owners, whose first grants have the epoch `base + 1`.
+    pub(super) fn empty(shards: usize, base: u64) -> Self {
+        Self { creator: None, epochs: vec![base; shards], owners: vec![None; shards], moving: None }
+    }
+
+    pub(super) fn has_owner(&self, session: u64) -> bool {
+        self.owners.iter().flatten().any(|owner| owner.id == session)
     }
 }
 
-impl Record {
-    /// Returns the stored form.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        let encoded = match &self.0 {
-            Content::Session(session) => serde_json::to_vec(session),
-            Content::Table(table) => {
-                let mut owned = BTreeMap::<Session, Vec<usize>>::new();
-                for (shard, owner) in table.owners.iter().enumerate() {
-                    if let Some(owner) = owner {
-                        owned.entry(*owner).or_default().push(shard);
-                    }
-                }
-                let owners = owned.into_iter().map(|(session, shards)| StoredOwner { session, shards }).collect();
-                serde_json::to_vec(&StoredTable { creator: table.creator, epochs: table.epochs.clone(), owners })
+impl From<LeaseTable> for StoredTable {
+    fn from(LeaseTable { creator, epochs, owners, moving }: LeaseTable) -> Self {
+        let mut owned = BTreeMap::<Session, Vec<usize>>::new();
+        for (shard, owner) in owners.into_iter().enumerate() {
+            if let Some(owner) = owner {
+                owned.entry(owner).or_default().push(shard);
             }
-        };
-        encoded.expect("numbers and strings always serialize")
-    }
-
-    /// Decodes the value of a lane's key.
-    ///
-    /// # Errors
-    /// Returns the reason if the bytes are not a valid record for that key.
-    pub fn decode(lane: Lane, bytes: &[u8]) -> Result<Self, String> {
-        if lane != Lane::Table {
-            return serde_json::from_slice(bytes).map(Content::Session).map(Self).map_err(|error| error.to_string());
         }
-        let StoredTable { creator, epochs, owners: stored } =
-            serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
+        let owners = owned.into_iter().map(|(session, shards)| StoredOwner { session, shards }).collect();
+        Self { creator, epochs, owners, moving, closed: None }
+    }
+}
+
+impl TryFrom<StoredTable> for LeaseTable {
+    type Error = String;
+
+    fn try_from(StoredTable { creator, epochs, owners: stored, moving, .. }: StoredTable) -> Result<Self, String> {
         if epochs.len() > MAX_SHARDS as usize || epochs.contains(&u64::MAX) {
             return Err("the table has too many shards, or an epoch that cannot grow".to_owned());
         }
@@ -177,6 +239,44 @@ impl Record {
                 }
             }
         }
-        Ok(Self(Content::Table(LeaseTable { creator, epochs, owners })))
+        Ok(Self { creator, epochs, owners, moving })
+    }
+}
+
+impl Record {
+    /// Returns `true` for a seal or a reservation, which means that the table's leases are in another store.
+    #[must_use]
+    pub const fn is_closed(&self) -> bool {
+        matches!(self.0, Content::Closed(_))
+    }
+
+    /// Returns the stored form.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let encoded = match &self.0 {
+            Content::Session(session) => serde_json::to_vec(session),
+            Content::Table(table) => serde_json::to_vec(table),
+            Content::Closed(closed) => {
+                serde_json::to_vec(&StoredTable { closed: Some(closed.clone()), ..StoredTable::default() })
+            }
+            Content::Mark => Ok(b"{}".to_vec()),
+        };
+        encoded.expect("numbers and strings always serialize")
+    }
+
+    /// Decodes the value of a lane's key.
+    ///
+    /// # Errors
+    /// Returns the reason if the bytes are not a valid record for that key.
+    pub fn decode(lane: Lane, bytes: &[u8]) -> Result<Self, String> {
+        let describe = |error: serde_json::Error| error.to_string();
+        Ok(Self(match lane {
+            Lane::Mark => Content::Mark,
+            Lane::Table => match serde_json::from_slice::<StoredTable>(bytes).map_err(describe)? {
+                StoredTable { closed: Some(closed), .. } => Content::Closed(closed),
+                stored => Content::Table(stored.try_into()?),
+            },
+            _ => Content::Session(serde_json::from_slice(bytes).map_err(describe)?),
+        }))
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::record::{Lane, Operation, Response};
+use super::record::{Lane, Operation, Response, Side};
 use super::{Goal, Leases};
 
 /// How often a listing is repeated, one lease apart. A request that timed out can still create its session later.
@@ -36,7 +36,7 @@ impl Leases {
     pub(super) fn step_sweep(&mut self, now: Duration, goal: &Goal) {
         if !self.sweep.in_flight && self.sweep.due.take_if(|due| now >= *due).is_some() {
             self.sweep.in_flight = true;
-            self.send(Lane::Sessions, Operation::List);
+            self.send(self.home, Lane::Sessions, Operation::List);
             if let Some(repeats) = self.sweep.repeats.checked_sub(1) {
                 (self.sweep.repeats, self.sweep.due) = (repeats, Some(now + self.lease));
             }
@@ -48,14 +48,17 @@ impl Leases {
             // Another node has deleted what this one could not.
             self.sweep.errors[1] = None;
         }
-        strays.into_iter().for_each(|id| _ = self.watches.entry(id).or_default());
+        strays.into_iter().for_each(|id| _ = self.watches.entry((self.home, id)).or_default());
     }
 
     /// Records the result of a listing or of a deletion. After a failure, lists the sessions again until all is done.
-    pub(super) fn on_sweep_response(&mut self, now: Duration, lane: Lane, response: Response) {
+    pub(super) fn on_sweep_response(&mut self, now: Duration, side: Side, lane: Lane, response: Response) {
         let is_deletion = lane != Lane::Sessions;
         self.cleanups = self.cleanups.saturating_sub(is_deletion.into());
         self.sweep.in_flight &= is_deletion;
+        if side != self.home {
+            return;
+        }
         self.sweep.errors[usize::from(is_deletion)] = match response {
             Response::Failed(reason) => Some(reason),
             Response::Listed(ids) => {

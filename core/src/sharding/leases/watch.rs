@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::record::{Content, Lane, Operation, Record, Response};
+use super::record::{Content, Lane, Operation, Record, Response, Side};
 use super::{Goal, Leases};
 use crate::sharding::claim::Session;
 use crate::sharding::roster::WATCHED_SESSIONS;
@@ -32,37 +32,51 @@ pub(super) struct Watch {
 }
 
 impl Leases {
+    /// Returns `true` if a session that the table names is revoked.
+    pub(super) fn is_revoked(&self, session: u64) -> bool {
+        self.watches.get(&(self.store_of(false), session)).is_some_and(|watch| watch.revoked)
+    }
+
+    fn store_of(&self, is_away: bool) -> Side {
+        match is_away {
+            _ if !self.rules.has(Rule::SameStore) => Side::First,
+            true => self.home.other(),
+            false => self.home,
+        }
+    }
+
     pub(super) fn step_watches(&mut self, now: Duration, goal: &Goal) {
         let is_alarmed = self.watches.values().filter(|watch| watch.near && watch.late).count() >= WATCHED_SESSIONS;
         let owners = goal.acquire.iter().filter_map(|shard| self.table.owners.get(*shard as usize)?.as_ref());
-        let wanted: BTreeMap<u64, Session> = (goal.live.values().filter(|_| is_alarmed))
+        let wanted: BTreeMap<(Side, u64), Session> = (goal.live.values().filter(|_| is_alarmed))
             .chain(&goal.neighbours)
-            .chain(owners)
-            .filter(|session| Some(session.id) != self.own_id())
-            .map(|session| (session.id, *session))
+            .map(|session| (session, goal.away.contains(&session.id)))
+            .chain(owners.map(|session| (session, false)))
+            .filter(|(session, _)| Some(session.id) != self.own_id())
+            .map(|(session, is_away)| ((self.store_of(is_away), session.id), *session))
             .collect();
-        self.watches.retain(|id, watch| {
-            let is_over = matches!(watch.seen, Some((None, _))) || (watch.renewed && goal.live.contains_key(id));
-            watch.in_flight || watch.revoked || wanted.contains_key(id) || !is_over
+        self.watches.retain(|&(side, id), watch| {
+            let is_over = matches!(watch.seen, Some((None, _))) || (watch.renewed && goal.live.contains_key(&id));
+            watch.in_flight || watch.revoked || wanted.contains_key(&(side, id)) || (side == self.home && !is_over)
         });
-        for (id, session) in wanted {
-            let watch = self.watches.entry(id).or_default();
+        for (key, session) in wanted {
+            let watch = self.watches.entry(key).or_default();
             watch.lease = watch.lease.max(session.lease());
             watch.near |= goal.neighbours.contains(&session);
         }
         let mut due = Vec::new();
-        for (id, watch) in &mut self.watches {
+        for (key, watch) in &mut self.watches {
             if !watch.in_flight && !watch.revoked && now >= watch.next {
                 watch.in_flight = true;
-                due.push(*id);
+                due.push(*key);
             }
         }
-        due.into_iter().for_each(|id| self.send(Lane::Watch(id), Operation::Read));
+        due.into_iter().for_each(|(side, id)| self.send(side, Lane::Watch(id), Operation::Read));
     }
 
-    pub(super) fn on_watch_response(&mut self, now: Duration, id: u64, response: Response) {
+    pub(super) fn on_watch_response(&mut self, now: Duration, side: Side, id: u64, response: Response) {
         let (poll, rules, is_foreign) = (self.poll_interval(), self.rules, !self.has_created(id));
-        let Some(watch) = self.watches.get_mut(&id).filter(|watch| watch.in_flight) else { return };
+        let Some(watch) = self.watches.get_mut(&(side, id)).filter(|watch| watch.in_flight) else { return };
         (watch.in_flight, watch.next) = (false, now + if watch.near { poll } else { self.lease / 3 });
         let version = match response {
             Response::Found(Record(Content::Session(found)), version) if !found.revoked => {
@@ -72,7 +86,7 @@ impl Leases {
             }
             // The session is known only from a listing, so its lease is unknown.
             Response::Absent if watch.lease.is_zero() => {
-                self.watches.remove(&id);
+                self.watches.remove(&(side, id));
                 return;
             }
             // The record may have been deleted by hand. Its owner still considers the lease valid until it expires, so
@@ -98,7 +112,7 @@ impl Leases {
         }
         if version.is_some() && rules.has(Rule::RevokeFirst) {
             watch.in_flight = true;
-            self.write_session(Lane::Watch(id), 0, true, version);
+            self.write(side, Lane::Watch(id), self.session_record(0, true), version);
         } else {
             watch.revoked = true;
         }

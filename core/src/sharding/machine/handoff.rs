@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::standby::FailedLoads;
 use super::{Origin, Output, ShardMachine, ShardingEvent, Stage, StopReason};
-use crate::sharding::claim::{Held, Session, View};
-use crate::sharding::leases::{Goal, LeaseEvent};
+use crate::sharding::claim::{Held, View};
+use crate::sharding::leases::{Goal, LeaseEvent, Tenure};
 use crate::sharding::roster::Agreement;
 use crate::sharding::rules::Rule;
 use crate::sharding::table::Peer;
@@ -46,7 +46,7 @@ pub(super) struct Run {
     pub(super) began: Duration,
     /// When the task began to accept requests.
     pub(super) serving_since: Option<Duration>,
-    session: Option<Session>,
+    tenure: Option<Tenure>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,8 +109,8 @@ impl ShardMachine {
     /// Cancels the shards whose session has ended or whose lease has lapsed.
     pub(super) fn enforce_lease(&mut self, now: Duration) {
         let Some(leases) = &self.leases else { return };
-        let (valid, until) = (leases.valid_session(now), leases.session().map(|(_, until)| until));
-        let is_lost = |slot: &Slot| slot.is_held() && slot.run.as_ref().is_some_and(|run| run.session != valid);
+        let (valid, until) = (leases.valid_tenure(now), leases.session().map(|(_, until)| until));
+        let is_lost = |slot: &Slot| slot.is_held() && slot.run.as_ref().is_some_and(|run| run.tenure != valid);
         let lost: Vec<u32> = (0..).zip(&self.slots).filter(|(_, slot)| is_lost(slot)).map(|(shard, _)| shard).collect();
         if !lost.is_empty() {
             lost.into_iter().for_each(|shard| self.lose(now, shard));
@@ -166,7 +166,7 @@ impl ShardMachine {
             let overdue = slot.waiting_since.is_some_and(|since| now >= since + timeout);
             let (is_free, may_start) = (slot.holder.is_none(), is_waiting && now >= slot.restart_at);
             match slot.run.as_ref().map(|run| run.phase) {
-                None if !may_start => {}
+                None if !may_start || !self.stores.witnesses.is_empty() => {}
                 None if self.leases.is_some() => wanted.extend(is_free.then_some(shard)),
                 None => {
                     let is_agreed = self.agreement > Agreement::Pending || !self.rules.has(Rule::Agreement);
@@ -239,23 +239,24 @@ impl ShardMachine {
     /// Starts the shards that the store has granted, and records the sessions that this node has revoked.
     pub(super) fn handle_lease_events(&mut self, now: Duration) {
         let Some(leases) = &mut self.leases else { return };
-        let valid = leases.valid_session(now);
+        let valid = leases.valid_tenure(now);
         for event in std::mem::take(&mut leases.events) {
             match event {
-                LeaseEvent::Granted { shard, epoch, session } => {
+                LeaseEvent::Granted { shard, epoch, tenure } => {
                     let slot = &self.slots[shard as usize];
                     let is_target = slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
-                    if is_target && slot.run.is_none() && valid == Some(session) {
+                    if is_target && slot.run.is_none() && valid == Some(tenure) {
                         self.start(shard, epoch, valid);
                     }
                 }
                 LeaseEvent::Revoked(session) => _ = self.roster.revoked.insert(session),
+                LeaseEvent::Ordered(number, result) => self.outputs.push_back(Output::Ordered(number, result)),
             }
         }
     }
 
     pub(super) fn step_leases(&mut self, now: Duration, wanted: Vec<u32>) {
-        let (Some(leases), Some(lease)) = (&mut self.leases, self.config.lease) else { return };
+        let (Some(leases), Some(lease)) = (&self.leases, self.config.lease) else { return };
         if self.stage == Stage::Left {
             return;
         }
@@ -265,19 +266,23 @@ impl ShardMachine {
             acquire: wanted.into_iter().collect(),
             keep: runs.filter(|run| is_kept(run)).map(|run| run.held.shard).collect(),
             live: self.roster.live().filter_map(|member| member.claim.session).map(|one| (one.id, one)).collect(),
-            floor: self.roster.live().map(|member| member.claim.epoch_sum).max().unwrap_or(0),
             renew: self.stage != Stage::Waiting && now <= self.alive_at + lease / 3,
             close: self.leaving_since.is_some(),
-            ..Goal::default()
+            ..self.store_goal(leases)
         };
         if self.stage == Stage::Active {
             goal.neighbours = self.roster.sessions_to_watch(&self.config.own.id);
         }
+        let Some(leases) = &mut self.leases else { return };
+        let before = leases.session();
         leases.step(now, &goal);
         self.outputs.extend(leases.requests.drain(..).map(Output::Store));
+        if leases.session() != before {
+            self.enforce_lease(now);
+        }
     }
 
-    fn start(&mut self, shard: u32, epoch: u64, session: Option<Session>) {
+    fn start(&mut self, shard: u32, epoch: u64, tenure: Option<Tenure>) {
         let origin = self.origin(shard);
         let (slot, own) = (&mut self.slots[shard as usize], &self.config.own);
         if let Some((previous, _)) = slot.last.as_ref().filter(|(previous, _)| previous.id != own.id) {
@@ -289,7 +294,7 @@ impl ShardMachine {
             phase: Phase::Running,
             began: self.now,
             serving_since: None,
-            session,
+            tenure,
         });
         slot.last = Some((own.clone(), self.config.incarnation));
         (slot.epoch, slot.unclean, slot.waiting_since) = (epoch, false, None);

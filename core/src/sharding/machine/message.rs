@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::sharding::claim::{Board, Publication};
-use crate::sharding::leases::{Lane, Request, Response};
+use crate::sharding::leases::{Lane, LeaseOrder, Request, Response, Side};
 use crate::sharding::roster::RingView;
 use crate::sharding::table::{Peer, ShardTable};
 
@@ -20,7 +20,9 @@ pub enum Input {
     /// The last [`Output::Publish`] ended, with the store's error if it failed.
     Published(Result<(), String>),
     /// The response to an [`Output::Store`].
-    Store(Lane, Response),
+    Store(Side, Lane, Response),
+    /// Begin or cancel a move of the leases. [`Output::Ordered`] repeats the number.
+    Order(u64, LeaseOrder),
     /// A shard's task has loaded its state and accepts requests.
     Serving(u32),
     /// A shard's task failed or panicked, and is about to end. The text completes the sentence "The shard …".
@@ -62,6 +64,8 @@ pub enum Output {
     Publish(Box<Publication>),
     /// Send a request to the lease store.
     Store(Request),
+    /// Report the result of an [`Input::Order`].
+    Ordered(u64, Result<(), String>),
     /// Use this table to route requests from now on.
     Table(Arc<ShardTable>),
     /// Inform the application.
@@ -129,6 +133,8 @@ pub struct Summary {
     pub checked: bool,
     /// The reason why this node cannot take part with its configuration.
     pub refusal: Option<String>,
+    /// Whether the refusal means that this node started with a lease store that lacks the current table.
+    pub wrong_store: bool,
     /// Any other reason why this node cannot take part normally.
     pub problem: Option<String>,
     /// A description of the shards that block their thread or make no progress.

@@ -6,7 +6,6 @@ use super::handoff::Slot;
 use super::standby::doubled;
 use super::{Output, ShardMachine, Stage};
 use crate::sharding::claim::{Claim, Held, Note, Publication, View};
-use crate::sharding::leases::Leases;
 use crate::sharding::roster::{Agreement, REFRESH_BEATS};
 
 /// The initial and maximum delays before an unchanged claim is published again, while the table is not settled. Without
@@ -120,6 +119,7 @@ impl ShardMachine {
     fn claim(&self, left: bool) -> Claim {
         let held = (0..).zip(&self.slots).filter_map(|(shard, slot)| match &self.leases {
             None => slot.run.as_ref().map(|run| run.held),
+            Some(leases) if leases.valid_tenure(self.now).is_none() => None,
             // Keep claiming the shard until its release is stored, because the next owner reads the lease table as soon
             // as the claim disappears.
             Some(leases) => (leases.owns(shard) && self.was_last_owner(slot)).then_some(Held {
@@ -140,13 +140,13 @@ impl ShardMachine {
             weight: self.weight(),
             left,
             view: self.view.filter(|_| self.stage == Stage::Active),
-            ready: self.agreement > Agreement::Pending && self.awaited().next().is_some(),
+            ready: self.agreement > Agreement::Pending
+                && self.stores.witnesses.is_empty()
+                && self.awaited().next().is_some(),
             held: held.collect(),
-            unclean: unclean
-                .chain(notes.into_iter().filter_map(|(note, holds)| holds.then_some(note as u32)))
-                .collect(),
+            unclean: unclean.chain(Note::numbers(notes)).chain(self.store_notes()).collect(),
             session: self.session(),
-            epoch_sum: self.leases.as_ref().map_or(0, Leases::epoch_sum),
+            epoch_sum: self.epoch_sum(),
             revoked: if left { Vec::new() } else { self.roster.revoked.iter().copied().collect() },
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::handoff::{Phase, Slot};
 use super::{Output, ShardMachine, Stage, Summary};
 use crate::sharding::claim::Note;
+use crate::sharding::leases::Leases;
 use crate::sharding::roster::Agreement;
 use crate::sharding::status::{InstanceShards, ShardStatus, ShardingStatus};
 use crate::sharding::table::{Peer, ShardTable};
@@ -13,6 +14,13 @@ use crate::sharding::table::{Peer, ShardTable};
 impl ShardMachine {
     pub(super) fn owner<'a>(&'a self, slot: &'a Slot) -> Option<&'a Peer> {
         if slot.is_held() { Some(&self.config.own) } else { slot.holder.as_ref() }
+    }
+
+    /// Like [`Self::owner`], but distrusts the claims if this node has lost both its lease and the board. One outage
+    /// then probably affects all nodes, and peers cannot publish that their shards have stopped.
+    fn known_owner<'a>(&'a self, slot: &'a Slot) -> Option<&'a Peer> {
+        let has_lapsed = self.leases.as_ref().is_some_and(|leases| leases.valid_tenure(self.now).is_none());
+        self.owner(slot).filter(|_| !has_lapsed || (self.board_available && self.publisher.error.is_none()))
     }
 
     pub(super) fn was_last_owner(&self, slot: &Slot) -> bool {
@@ -60,12 +68,13 @@ impl ShardMachine {
         let is_outside = if is_router { self.roster.live().next().is_none() } else { self.stage == Stage::Waiting };
         let is_placed = self.slots.iter().all(|slot| slot.target.is_some()) && !self.is_moving();
         let is_published = !self.publisher.in_flight && self.publisher.error.is_none();
-        let refusal = leases.and_then(|leases| leases.refusal.clone());
+        let refusal = leases.and_then(|leases| leases.refusal.as_ref()).map(ToString::to_string);
         let refusal = refusal.or_else(|| self.conflict.clone().filter(|_| is_outside));
         Summary {
             checked: self.board_loaded && !self.roster.ring.instances.is_empty() && leases.is_none_or(|l| l.checked),
             problem: if refusal.is_some() { None } else { self.problem() },
             refusal,
+            wrong_store: leases.is_some_and(Leases::has_wrong_store),
             stuck: self.stuck_problem(),
             settled: is_placed && (is_router || self.stage == Stage::Left || self.agreement == Agreement::Full),
             draining: self.draining,
@@ -127,7 +136,7 @@ impl ShardMachine {
                 )
             });
         }
-        if let Some(problem) = self.load_problem() {
+        if let Some(problem) = self.load_problem().or_else(|| self.store_problem()) {
             return Some(problem);
         }
         let is_overdue = |slot: &Slot| self.now >= slot.served_at + self.config.handoff_timeout;
@@ -150,7 +159,7 @@ impl ShardMachine {
     #[must_use]
     pub fn status(&self) -> ShardingStatus {
         let mut counts = BTreeMap::<&str, usize>::new();
-        for owner in self.slots.iter().filter_map(|slot| self.owner(slot)) {
+        for owner in self.slots.iter().filter_map(|slot| self.known_owner(slot)) {
             *counts.entry(&owner.id).or_default() += 1;
         }
         let instance = |peer: &Peer, weight, live| InstanceShards {
@@ -170,7 +179,7 @@ impl ShardMachine {
         instances.sort_by(|a, b| a.id.cmp(&b.id));
         let shard = |(shard, slot): (u32, &Slot)| ShardStatus {
             shard,
-            owner: self.owner(slot).map(|peer| peer.id.to_string()),
+            owner: self.known_owner(slot).map(|peer| peer.id.to_string()),
             target: slot.target.as_ref().map(|peer| peer.id.to_string()),
             epoch: slot.epoch,
             moves: slot.moves,
@@ -180,6 +189,7 @@ impl ShardMachine {
         ShardingStatus {
             name: self.config.name.clone(),
             leases: self.leases.is_some() || self.roster.live().any(|member| member.claim.leases),
+            lease_stores: self.lease_status(),
             draining: self.draining || self.roster.ring.read_only,
             minority: self.minority,
             problem: summary.refusal.or(summary.problem).or(summary.stuck),

@@ -7,10 +7,10 @@ use crate::sharding::Input;
 use crate::sharding::rules::Rule;
 use crate::test_support::seeds::{assert_total, seeds};
 
-const NODES: usize = 4;
+pub(super) const NODES: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Faults {
+pub(super) enum Faults {
     /// Joins, leaves, drains, crashes and restarts. No node is wrongly declared dead.
     Planned,
     /// The planned faults, plus pauses, partitions, clock drift, and lost or late requests.
@@ -55,7 +55,7 @@ fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result
     Ok(world.history.writes())
 }
 
-fn inject(world: &mut World, faults: Faults) {
+pub(super) fn inject(world: &mut World, faults: Faults) {
     let (node, until) = (world.rng.random_range(0..NODES), world.now + world.random(12_000));
     if world.nodes[node].machine.is_none() {
         world.nodes[node].seedless = world.rng.random();
@@ -94,9 +94,13 @@ fn inject(world: &mut World, faults: Faults) {
     }
 }
 
-/// Checks random histories for `short` seeds, or for 10,000 under `scripts/soak`.
+/// Returns the number of seeds to check: `short`, or 10,000 under `scripts/soak`.
+pub(super) fn seed_count(short: u64) -> u64 {
+    if std::env::var_os("ANNULUS_SOAK").is_some_and(|value| value == "whole") { 10_000 } else { short }
+}
+
 fn holds(short: u64, leases: bool, faults: Faults) {
-    let count = if std::env::var_os("ANNULUS_SOAK").is_some_and(|value| value == "whole") { 10_000 } else { short };
+    let count = seed_count(short);
     let checked = |seed| run(seed, leases, faults, None).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     let writes: u64 = seeds(0..count).map(checked).sum();
     println!("SOAK shards: {count} histories, leases: {leases}, faults: {faults:?}, {writes} acknowledged writes");

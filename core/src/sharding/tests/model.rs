@@ -3,21 +3,40 @@
 //! A fault makes a request fail at the sender and possibly apply later, or delays the request or its reply. Short runs
 //! try every order of requests. Longer ones serve requests in order unless a fault delays them. Time advances in steps
 //! of half a lease.
+//!
+//! With a plan of orders, the nodes have two stores and move the table. A fault may then also restart a node. The nodes
+//! do not gossip, so they seal the table as early as the protocol allows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rand::SeedableRng as _;
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use stateright::{Checker, Model, Property};
 
-use super::Store;
-use crate::sharding::claim::Session;
-use crate::sharding::leases::{Goal, LeaseEvent, Leases};
+use super::histories::seed_count;
+use super::{Store, is_backed};
+use crate::sharding::leases::{Goal, LeaseEvent, Leases, Tenure};
 use crate::sharding::rules::{Rule, Rules};
-use crate::sharding::{Lane, Operation, Request, Response};
+use crate::sharding::{Lane, LeaseOrder, Operation, Request, Response, Side};
+use crate::test_support::seeds::{assert_total, seeds};
 
 const TICK: Duration = Duration::from_secs(1);
 const ONE_HOLDER: &str = "at most one node holds the shard";
 const EPOCHS_GROW: &str = "every start has a greater epoch";
+const BACKED: &str = "the current table names the holder";
+const NO_STOP: &str = "the shard stops only after a fault";
+
+const FORTH: LeaseOrder<Side> = LeaseOrder::Move { to: Side::Second, dry_run: false };
+const BACK: LeaseOrder<Side> = LeaseOrder::Move { to: Side::First, dry_run: false };
+
+type Reply = (Side, Lane, Response);
+/// The operator's orders in sequence, each with the node that receives it and its tick.
+type Plan = &'static [(usize, u32, LeaseOrder<Side>)];
+
+const THERE_AND_BACK: Plan = &[(1, 0, FORTH), (0, 2, BACK)];
+const CANCELLED: Plan = &[(0, 0, FORTH), (1, 0, LeaseOrder::Cancel), (1, 1, FORTH)];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Order {
@@ -31,12 +50,13 @@ struct LeaseModel {
     faults: u8,
     stops: u8,
     removed: Option<Rule>,
+    plan: Plan,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Node {
     leases: Leases,
-    run: Option<Session>,
+    run: Option<Tenure>,
     wants: bool,
 }
 
@@ -44,12 +64,14 @@ struct Node {
 struct State {
     now: Duration,
     nodes: [Node; 2],
-    store: Store,
+    stores: [Store; 2],
+    /// The orders that have not been given yet.
+    plan: Plan,
     requests: BTreeSet<(usize, Request)>,
     delayed: BTreeSet<(usize, Request)>,
     /// Requests whose sender has given up.
     abandoned: BTreeSet<Request>,
-    replies: BTreeSet<(usize, Lane, Response)>,
+    replies: BTreeSet<(usize, Reply)>,
     faults: u8,
     stops: u8,
     epoch: u64,
@@ -59,12 +81,14 @@ struct State {
 #[derive(Clone, Debug, PartialEq)]
 enum Action {
     Tick,
+    GiveOrder,
+    Restart(usize),
     Serve(usize, Request),
     ServeSlowly(usize, Request),
     Delay(usize, Request),
     Fail(usize, Request),
     ApplyAbandoned(Request),
-    Reply(usize, Lane, Response),
+    Reply(usize, Reply),
     /// The shard stops on this node. The flag says whether the node then tries to acquire it again.
     Stop(usize, bool),
 }
@@ -72,38 +96,64 @@ enum Action {
 impl State {
     fn holds(&self, node: usize) -> bool {
         let node = &self.nodes[node];
-        node.run.is_some() && node.run == node.leases.valid_session(self.now)
+        node.run.is_some() && node.run == node.leases.valid_tenure(self.now)
     }
 
     fn step(&mut self, index: usize) {
         let node = &mut self.nodes[index];
-        let valid = node.leases.valid_session(self.now);
-        node.run = node.run.filter(|session| Some(*session) == valid);
+        let valid = node.leases.valid_tenure(self.now);
+        node.run = node.run.filter(|tenure| Some(*tenure) == valid);
         for event in std::mem::take(&mut node.leases.events) {
-            if let LeaseEvent::Granted { epoch, session, .. } = event
+            if let LeaseEvent::Granted { epoch, tenure, .. } = event
                 && node.wants
-                && Some(session) == valid
+                && Some(tenure) == valid
             {
                 node.run = valid;
                 self.epoch_repeated |= epoch <= std::mem::replace(&mut self.epoch, epoch);
             }
         }
         let acquire = (node.wants && node.run.is_none()).then_some(0).into_iter().collect();
-        let goal = Goal { acquire, keep: node.run.iter().map(|_| 0).collect(), renew: true, ..Goal::default() };
+        let goal = Goal {
+            acquire,
+            keep: node.run.iter().map(|_| 0).collect(),
+            renew: true,
+            may_seal: true,
+            ..Goal::default()
+        };
         node.leases.step(self.now, &goal);
         self.requests.extend(node.leases.requests.drain(..).map(|request| (index, request)));
     }
 
-    fn respond(&mut self, node: usize, lane: Lane, response: Response) {
-        self.nodes[node].leases.on_response(self.now, lane, response);
+    fn apply(&mut self, request: Request) -> Reply {
+        (request.side, request.lane, self.stores[request.side as usize].apply(request))
+    }
+
+    /// Returns `true` if the shard runs, and both nodes use only the store in `side`, into which the table has moved.
+    fn has_arrived(&self, side: Side) -> bool {
+        let uses_only = |Node { leases, .. }: &Node| leases.home == side && leases.twin().is_none();
+        self.stores[side as usize].0.contains_key("mark")
+            && self.nodes.iter().all(uses_only)
+            && (self.holds(0) || self.holds(1))
+    }
+
+    fn respond(&mut self, node: usize, (side, lane, response): Reply) {
+        self.nodes[node].leases.on_response(self.now, side, lane, response);
         self.step(node);
     }
 
     fn serve_all(&mut self) {
         while let Some((node, request)) = self.requests.pop_first() {
-            let (lane, response) = (request.lane, self.store.apply(request));
-            self.respond(node, lane, response);
+            let reply = self.apply(request);
+            self.respond(node, reply);
         }
+    }
+}
+
+impl LeaseModel {
+    fn node(&self, seed: u64, wants: bool) -> Node {
+        let mut leases = Leases::new("", 1, TICK * 2, seed);
+        (leases.rules, leases.has_two_stores) = (Rules { removed: self.removed }, !self.plan.is_empty());
+        Node { leases, run: None, wants }
     }
 }
 
@@ -111,17 +161,13 @@ impl Model for LeaseModel {
     type State = State;
     type Action = Action;
 
-    /// Both nodes have sessions, and race for the free shard.
+    /// Both nodes have sessions, and race for the free shard. Before a move, node 0 wins.
     fn init_states(&self) -> Vec<State> {
-        let node = |seed| {
-            let mut leases = Leases::new("", 1, TICK * 2, seed);
-            leases.rules = Rules { removed: self.removed };
-            Node { leases, run: None, wants: false }
-        };
         let mut state = State {
             now: Duration::ZERO,
-            nodes: [node(100), node(200)],
-            store: Store::default(),
+            nodes: [100, 200].map(|seed| self.node(seed, false)),
+            stores: Default::default(),
+            plan: self.plan,
             requests: BTreeSet::new(),
             delayed: BTreeSet::new(),
             abandoned: BTreeSet::new(),
@@ -137,13 +183,23 @@ impl Model for LeaseModel {
             state.nodes[node].wants = true;
             state.step(node);
         }
+        if !self.plan.is_empty() {
+            state.serve_all();
+        }
         vec![state]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
         let is_fixed = self.order == Order::Fixed;
         let may_tick = state.now < TICK * self.ticks && (!is_fixed || state.requests.is_empty());
-        actions.extend(may_tick.then_some(Action::Tick));
+        match state.plan.first().filter(|(_, tick, _)| state.now >= TICK * *tick) {
+            // A cancellation races with every step of the move.
+            Some((.., order)) if !is_fixed || state.requests.is_empty() || *order == LeaseOrder::Cancel => {
+                actions.push(Action::GiveOrder)
+            }
+            _ => actions.extend(may_tick.then_some(Action::Tick)),
+        }
+        actions.extend((0..2).filter(|_| state.faults > 0 && !self.plan.is_empty()).map(Action::Restart));
         for (node, request) in state.requests.iter().take(if is_fixed { 1 } else { usize::MAX }) {
             actions.push(Action::Serve(*node, request.clone()));
             if state.faults > 0 {
@@ -153,7 +209,7 @@ impl Model for LeaseModel {
         }
         actions.extend(state.delayed.iter().cloned().map(|(node, request)| Action::Serve(node, request)));
         actions.extend(state.abandoned.iter().cloned().map(Action::ApplyAbandoned));
-        actions.extend(state.replies.iter().cloned().map(|(node, lane, reply)| Action::Reply(node, lane, reply)));
+        actions.extend(state.replies.iter().cloned().map(|(node, reply)| Action::Reply(node, reply)));
         for node in (0..2).filter(|node| state.stops > 0 && state.holds(*node)) {
             actions.extend([Action::Stop(node, true), Action::Stop(node, false)]);
         }
@@ -175,16 +231,31 @@ impl Model for LeaseModel {
                 state.now += TICK;
                 (0..2).for_each(|node| state.step(node));
             }
+            Action::GiveOrder => {
+                let (&(node, _, order), rest) = state.plan.split_first()?;
+                state.plan = rest;
+                state.nodes[node].leases.order(0, order);
+                state.step(node);
+            }
+            Action::Restart(node) => {
+                state.nodes[node] = self.node(1000 * u64::from(state.faults), true);
+                state.faults -= 1;
+                state.requests.retain(|(sender, _)| *sender != node);
+                state.replies.retain(|(sender, _)| *sender != node);
+                state.abandoned.extend(state.delayed.iter().filter(|one| one.0 == node).map(|one| one.1.clone()));
+                state.delayed.retain(|(sender, _)| *sender != node);
+                state.step(node);
+            }
             Action::Serve(node, request) => {
-                let (lane, response) = (request.lane, state.store.apply(request));
-                state.respond(node, lane, response);
+                let reply = state.apply(request);
+                state.respond(node, reply);
             }
             Action::ServeSlowly(node, request) => {
-                let (lane, response) = (request.lane, state.store.apply(request));
-                state.replies.insert((node, lane, response));
+                let reply = state.apply(request);
+                state.replies.insert((node, reply));
             }
             Action::Fail(node, request) => {
-                state.respond(node, request.lane, Response::Failed(String::new()));
+                state.respond(node, (request.side, request.lane, Response::Failed(String::new())));
                 state.abandoned.extend(
                     Some(request).filter(|request| !matches!(request.operation, Operation::Read | Operation::List)),
                 );
@@ -192,11 +263,11 @@ impl Model for LeaseModel {
             Action::Delay(node, request) => _ = state.delayed.insert((node, request)),
             Action::ApplyAbandoned(request) => {
                 state.abandoned.remove(&request);
-                state.store.apply(request);
+                state.apply(request);
             }
-            Action::Reply(node, lane, response) => {
-                state.replies.remove(&(node, lane, response.clone()));
-                state.respond(node, lane, response);
+            Action::Reply(node, reply) => {
+                state.replies.remove(&(node, reply.clone()));
+                state.respond(node, reply);
             }
             Action::Stop(node, wants) => {
                 (state.nodes[node].run, state.nodes[node].wants, state.stops) = (None, wants, state.stops - 1);
@@ -207,20 +278,33 @@ impl Model for LeaseModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        vec![
+        let mut properties = vec![
             Property::always(ONE_HOLDER, |_, state: &State| !(state.holds(0) && state.holds(1))),
             Property::always(EPOCHS_GROW, |_, state: &State| !state.epoch_repeated),
+            Property::always(BACKED, |_, state: &State| {
+                (0..2).all(|node| !state.holds(node) || is_backed(&state.stores, &state.nodes[node].leases, 0))
+            }),
             Property::sometimes("the shard is taken over", |model: &Self, state: &State| {
                 // Node 0 has the session 101, whose record is deleted once it has been revoked.
-                let is_revoked = !state.store.0.contains_key(&Lane::Own(101).key());
+                let is_revoked = !state.stores[0].0.contains_key(&Lane::Own(101).key());
                 state.stops == model.stops && state.epoch == 2 && is_revoked && state.holds(1)
             }),
-        ]
+        ];
+        if !self.plan.is_empty() && self.order == Order::Fixed {
+            properties.push(Property::always(NO_STOP, |model: &Self, state: &State| {
+                state.faults < model.faults || (state.holds(0) && state.epoch == 1)
+            }));
+            properties.push(Property::sometimes("the last move finishes", |model: &Self, state: &State| {
+                state.plan.is_empty()
+                    && matches!(model.plan.last(), Some((.., LeaseOrder::Move { to, .. })) if state.has_arrived(*to))
+            }));
+        }
+        properties
     }
 }
 
 fn holds(order: Order, ticks: u32, faults: u8, stops: u8) {
-    let checked = LeaseModel { order, ticks, faults, stops, removed: None }.checker().spawn_dfs().join();
+    let checked = LeaseModel { order, ticks, faults, stops, removed: None, plan: &[] }.checker().spawn_dfs().join();
     let states = checked.unique_state_count();
     println!("SOAK shards model: order {order:?}, {ticks} ticks, {faults} faults, {stops} stops: {states} states");
     checked.assert_properties();
@@ -247,8 +331,73 @@ fn the_model_checker_fails_without_rules_of_the_protocol() {
         (Rule::ConfirmedGrant, Order::Fixed, 1, 0, ONE_HOLDER),
         (Rule::NewEpoch, Order::Fixed, 0, 1, EPOCHS_GROW),
     ] {
-        let checker = LeaseModel { order, ticks: 2, faults, stops, removed: Some(rule) }.checker();
+        let checker = LeaseModel { order, ticks: 2, faults, stops, removed: Some(rule), plan: &[] }.checker();
         let checked = checker.finish_when(stateright::HasDiscoveries::AllOf([property].into())).spawn_bfs().join();
         assert!(checked.discovery(property).is_some(), "{rule:?}");
     }
+}
+
+fn moving(plan: Plan, removed: Option<Rule>) -> LeaseModel {
+    LeaseModel { order: Order::Fixed, ticks: 3, faults: 1, stops: 0, removed, plan }
+}
+
+fn holds_while_moving(plan: Plan) {
+    let checked = moving(plan, None).checker().spawn_dfs().join();
+    println!("SOAK shards model: {} orders, 1 fault: {} states", plan.len(), checked.unique_state_count());
+    checked.assert_properties();
+}
+
+#[test]
+fn a_move_and_a_move_back_are_safe_with_one_fault() {
+    holds_while_moving(THERE_AND_BACK);
+}
+
+#[test]
+#[ignore = "takes minutes: scripts/soak shards"]
+fn a_cancelled_and_repeated_move_is_safe_with_one_fault() {
+    holds_while_moving(CANCELLED);
+}
+
+#[test]
+fn the_model_checker_fails_without_rules_of_a_move() {
+    for (rule, property) in
+        [(Rule::AllTwins, BACKED), (Rule::Translate, BACKED), (Rule::Rebind, NO_STOP), (Rule::Identity, BACKED)]
+    {
+        let checked = LeaseModel { faults: 0, ..moving(THERE_AND_BACK, Some(rule)) }.checker().spawn_dfs().join();
+        assert!(checked.discovery(property).is_some(), "{rule:?}");
+    }
+}
+
+#[test]
+fn random_walks_through_moves_with_two_faults_are_safe_and_end_in_one_store() {
+    let plan = &[(1, 0, FORTH), (0, 1, LeaseOrder::Cancel), (0, 2, FORTH), (1, 4, BACK), (0, 6, FORTH)];
+    let model = LeaseModel { order: Order::Any, ticks: 8, faults: 2, stops: 2, removed: None, plan };
+    let mut invariants = model.properties();
+    invariants.retain(|property| matches!(property.expectation, stateright::Expectation::Always));
+    let weight = |action: &Action| match action {
+        Action::Serve(..) => 300_u32,
+        Action::Tick | Action::GiveOrder | Action::Reply(..) | Action::ApplyAbandoned(_) => 30,
+        _ => 1,
+    };
+    let (count, mut arrivals) = (seed_count(50) * 10, 0);
+    for seed in seeds(0..count) {
+        let (mut rng, mut state) = (StdRng::seed_from_u64(seed), model.init_states().remove(0));
+        loop {
+            let mut actions = Vec::new();
+            model.actions(&state, &mut actions);
+            let Ok(action) = actions.choose_weighted(&mut rng, weight) else { break };
+            state = model.next_state(&state, action.clone()).unwrap();
+            invariants.iter().for_each(|one| assert!((one.condition)(&model, &state), "seed {seed}: {}", one.name));
+        }
+        state.nodes.iter_mut().for_each(|node| node.wants = true);
+        for _ in 0..10 {
+            state = model.next_state(&state, Action::Tick).unwrap();
+            state.serve_all();
+        }
+        let is_at_rest = state.nodes.iter().all(|node| !node.leases.is_moving());
+        assert!(is_at_rest && state.holds(0) != state.holds(1) && !state.epoch_repeated, "seed {seed}: {state:?}");
+        arrivals += u64::from(state.has_arrived(Side::Second));
+    }
+    println!("SOAK shards model: {count} walks with 2 faults, of which {arrivals} end in the second store");
+    assert_total!(arrivals > count / 2, "only {arrivals} walks end in the second store");
 }

@@ -59,7 +59,9 @@ fn a_store_outage_stops_all_shards_and_moves_none() {
     assert_eq!(world.running(), 0);
     assert!(world.summary(0).problem.unwrap().contains("lease store"));
     assert_eq!(world.nodes[0].events, [ShardingEvent::LeaseLost]);
-    world.advance(LEASE * 5);
+    world.advance(LEASE);
+    assert!((0..3).all(|node| owners(&world, node).iter().all(Option::is_none)), "stopped shards have no owner");
+    world.advance(LEASE * 4);
     world.check_settled().unwrap();
     for (old, new) in before.iter().zip(world.status(0).shards) {
         assert!(old.owner == new.owner && old.moves == new.moves && old.epoch < new.epoch, "{old:?} {new:?}");
@@ -95,10 +97,10 @@ fn a_hung_application_loses_its_shards_and_gets_them_back() {
 fn a_wiped_or_restored_store_is_refused_until_the_table_is_back() {
     for wiped in [true, false] {
         let mut world = World::settled(5, 2, true);
-        let backup = if wiped { Store::default() } else { world.store.clone() };
+        let backup = if wiped { Store::default() } else { world.stores[0].clone() };
         world.input(0, Input::Drain(true));
         world.advance(ms(5000));
-        let latest = std::mem::replace(&mut world.store, backup);
+        let latest = std::mem::replace(&mut world.stores[0], backup);
         world.advance(LEASE);
         assert!(world.summary(1).refusal.unwrap().contains("wiped or restored"));
         assert_eq!(world.running(), 0);
@@ -106,7 +108,7 @@ fn a_wiped_or_restored_store_is_refused_until_the_table_is_back() {
         world.start(0);
         world.advance(LEASE * 2);
         assert!(world.running() == 0 && world.summary(0).refusal.is_some(), "a new process learns of the loss");
-        world.store = latest;
+        world.stores[0] = latest;
         world.advance(LEASE * 4);
         world.check_settled().unwrap();
         world.history.check(world.now).unwrap();

@@ -1,4 +1,4 @@
-//! A fleet of shard machines in simulated time, with gossip, a lease store, a fenced database and injected faults.
+//! A fleet of shard machines in simulated time, with gossip, lease stores, a fenced database and injected faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,7 +7,8 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::Store;
+use super::moves::{self, Strikes};
+use super::{Store, is_backed};
 use crate::clock::Now;
 use crate::kv::Mergeable as _;
 use crate::sharding::rules::Rule;
@@ -18,6 +19,8 @@ pub(super) const LEASE: Duration = Duration::from_secs(4);
 pub(super) const SHARDS: u32 = 8;
 const GOSSIP_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) const DEATH_TIMEOUT: Duration = Duration::from_secs(6);
+/// The names of the lease stores. The third is a mistaken second.
+pub(super) const STORES: [&str; 3] = ["a", "b", "b"];
 
 pub(super) const fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
@@ -34,8 +37,8 @@ enum Event {
         board: Board,
     },
     /// A request reaches the store, even if its sender has died or given up.
-    Apply(u64, Request),
-    Reply(u64, Lane, Response),
+    Apply(u64, usize, Request),
+    Reply(u64, Side, Lane, Response),
     Work {
         shard: u32,
         run: u64,
@@ -70,6 +73,13 @@ pub(super) struct Node {
     pub(super) id: Arc<str>,
     /// Whether the node has no seeds, and so starts without its peers' claims.
     pub(super) seedless: bool,
+    /// The node's lease stores, as indices into `World::stores`.
+    pub(super) stores: Vec<usize>,
+    /// Whether the node publishes no notes, like release 9815a49.
+    pub(super) legacy: bool,
+    /// Like `store_cut_until`, for each store alone.
+    pub(super) cut_from_until: [Duration; 3],
+    pub(super) ordered: Vec<Result<(), String>>,
     /// The shards that fail to load here.
     pub(super) unloadable: BTreeSet<u32>,
     /// The speed of the node's clock, in thousandths of true time.
@@ -104,7 +114,9 @@ impl Node {
 pub(super) struct World {
     pub(super) now: Duration,
     pub(super) nodes: Vec<Node>,
-    pub(super) store: Store,
+    pub(super) stores: [Store; 3],
+    /// If set, faults strike at the steps of a move.
+    pub(super) strikes: Option<Strikes>,
     pub(super) history: History,
     pub(super) rng: StdRng,
     pub(super) config: Config,
@@ -128,9 +140,10 @@ impl World {
         Self {
             now: Duration::ZERO,
             nodes: (0..nodes)
-                .map(|node| Node { id: format!("n{node}").into(), rate: 1000, ..Node::default() })
+                .map(|node| Node { id: format!("n{node}").into(), rate: 1000, stores: vec![0], ..Node::default() })
                 .collect(),
-            store: Store::default(),
+            stores: Default::default(),
+            strikes: None,
             history: History::default(),
             rng: StdRng::seed_from_u64(seed),
             config: Config {
@@ -140,6 +153,8 @@ impl World {
                 incarnation: 0,
                 weight: Some(1),
                 lease: leases.then_some(LEASE),
+                lease_stores: Vec::new(),
+                epoch_base: 0,
                 handoff_timeout: ms(if leases { 12_000 } else { 30_000 }),
                 stop_in_minority: false,
                 stuck: crate::sharding::StuckPolicy::DEFAULT,
@@ -172,16 +187,29 @@ impl World {
 
     pub(super) fn start(&mut self, node: usize) {
         let local = self.nodes[node].local(self.now);
-        let Node { id, seedless, unloadable, life, rate, .. } = std::mem::take(&mut self.nodes[node]);
+        let Node { id, stores, legacy, seedless, unloadable, life, rate, .. } = std::mem::take(&mut self.nodes[node]);
         let own = Peer::new(id.clone(), format!("n{node}:80"));
-        let config = Config { own, incarnation: self.rng.random(), ..self.config.clone() };
+        let lease_stores = stores.iter().map(|store| STORES[*store].to_owned()).collect();
+        let config = Config { own, lease_stores, incarnation: self.rng.random(), ..self.config.clone() };
         let machine = Some(ShardMachine::new(local, config).without(self.removed));
         let seed =
             self.nodes.iter().find(|peer| !seedless && peer.machine.is_some() && self.now >= peer.isolated_until);
         let (board, heard) = seed.map(|seed| (seed.board.clone(), seed.heard.clone())).unwrap_or_default();
         let (life, last_round, first) = (life + 1, self.now, Input::Board(board.clone()));
-        self.nodes[node] =
-            Node { machine, id, seedless, unloadable, life, rate, last_round, board, heard, ..Node::default() };
+        self.nodes[node] = Node {
+            machine,
+            id,
+            stores,
+            legacy,
+            seedless,
+            unloadable,
+            life,
+            rate,
+            last_round,
+            board,
+            heard,
+            ..Node::default()
+        };
         self.input(node, first);
         self.schedule(Duration::ZERO, node, Event::Round);
     }
@@ -195,8 +223,23 @@ impl World {
     /// Checks that the store holds only the table and one session for each running node.
     pub(super) fn check_keys(&self) -> Result<(), String> {
         let running = self.nodes.iter().filter(|node| node.machine.is_some()).count();
-        let is_clean = self.store.0.len() == self.config.lease.map_or(0, |_| running + 1);
-        is_clean.then_some(()).ok_or_else(|| format!("{running} nodes run, but the store has {:?}", self.store))
+        let is_clean = self.stores[0].0.len() == self.config.lease.map_or(0, |_| running + 1);
+        is_clean.then_some(()).ok_or_else(|| format!("{running} nodes run, but the store has {:?}", self.stores[0]))
+    }
+
+    /// Checks that the current table backs every valid lease, and that no node takes its store for the wrong one.
+    pub(super) fn check_leases(&self) -> Result<(), String> {
+        for (index, node) in self.nodes.iter().enumerate() {
+            let Some(leases) = node.machine.as_ref().and_then(ShardMachine::leases) else { continue };
+            let mut held = self.history.held_by(index).into_iter().filter(|_| node.local(self.now) < node.lease_until);
+            if let Some(shard) = held.find(|shard| !is_backed(&self.stores, leases, *shard)) {
+                return Err(format!("node {index} holds shard {shard} without a lease at {:?}", self.now));
+            }
+            if let Some(refusal) = &leases.refusal {
+                return Err(format!("node {index} refuses the table at {:?}: {refusal:?}", self.now));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn kill(&mut self, node: usize) {
@@ -283,21 +326,25 @@ impl World {
         let is_app = matches!(event, Event::Work { .. } | Event::Finish { .. });
         let resumes = if is_app { node.paused_until.max(node.hung_until) } else { node.paused_until };
         match event {
-            Event::Apply(id, request) => {
+            Event::Apply(id, store, request) => {
+                let (side, step) = (request.side, moves::step_of(&self.stores[store], &request));
                 let (lane, response) = match request.operation {
                     Operation::Write { .. } if self.store_is_full => {
                         (request.lane, Response::Failed("full".to_owned()))
                     }
-                    _ => (request.lane, self.store.apply(request)),
+                    _ => (request.lane, self.stores[store].apply(request)),
                 };
                 self.requests += 1;
+                if response != Response::Conflict && step.is_some_and(|step| moves::strike(self, index, step)) {
+                    return;
+                }
                 if matches!(lane, Lane::Own(_)) && self.is_unlucky(0.005) {
                     // The node is paused with the reply to its renewal unread.
                     self.nodes[index].paused_until = now + self.random(12_000);
-                    self.schedule_for(Duration::ZERO, index, life, Event::Reply(id, lane, response));
+                    self.schedule_for(Duration::ZERO, index, life, Event::Reply(id, side, lane, response));
                 } else if !self.is_unlucky(0.03) {
                     let delay = self.store_delay(index);
-                    self.schedule_for(delay, index, life, Event::Reply(id, lane, response));
+                    self.schedule_for(delay, index, life, Event::Reply(id, side, lane, response));
                 }
             }
             Event::Write { shard, run, epoch, value } => {
@@ -311,9 +358,9 @@ impl World {
             Event::Tick if now < node.tick_at => {}
             Event::Tick => self.step(index, None),
             Event::Input(input) => self.step(index, Some(input)),
-            Event::Reply(id, lane, response) => {
+            Event::Reply(id, side, lane, response) => {
                 if node.pending.remove(&id) {
-                    self.step(index, Some(Input::Store(lane, response)));
+                    self.step(index, Some(Input::Store(side, lane, response)));
                 }
             }
             Event::Round => self.round(index),
@@ -445,7 +492,8 @@ impl World {
                 node.lease_until = until;
                 self.history.extend_lease(now, index, node.true_time(until));
             }
-            Output::Publish(change) => {
+            Output::Publish(mut change) => {
+                change.claim.unclean.retain(|note| !node.legacy || *note < MAX_SHARDS);
                 self.publications += 1;
                 change.apply(&mut node.board, self.origin + now);
                 let board = node.board.clone();
@@ -455,14 +503,20 @@ impl World {
             }
             Output::Store(request) => {
                 node.pending.insert(id);
-                let is_cut = now < node.store_cut_until;
-                self.schedule(LEASE / 4, index, Event::Reply(id, request.lane, Response::Failed("timeout".to_owned())));
+                let store = node.stores[request.side as usize];
+                let is_cut = now < node.store_cut_until.max(node.cut_from_until[store]);
+                self.schedule(
+                    LEASE / 4,
+                    index,
+                    Event::Reply(id, request.side, request.lane, Response::Failed("timeout".to_owned())),
+                );
                 if !is_cut && !self.is_unlucky(0.02) {
                     let delay = if self.is_unlucky(0.02) { self.random(10_000) } else { self.store_delay(index) };
-                    self.schedule(delay, index, Event::Apply(id, request));
+                    self.schedule(delay, index, Event::Apply(id, store, request));
                 }
             }
             Output::Event(event) => node.events.push(event),
+            Output::Ordered(_, result) => node.ordered.push(result),
             Output::Table(_) => {}
         }
     }

@@ -1,0 +1,151 @@
+//! Reads, modifies and writes the table. A node has one such request in flight, across both stores.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::moving::MoveStep;
+use super::record::{Content, Lane, LeaseTable, Operation, Response};
+use super::search::Search;
+use super::{Goal, LeaseEvent, Leases};
+use crate::sharding::placement::mix;
+use crate::sharding::rules::Rule;
+
+/// The longest delay before a write of the table is retried after a conflict.
+const MAX_CONFLICT_DELAY: Duration = Duration::from_secs(1);
+
+/// The stage of a read-modify-write of the table.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) enum Transaction {
+    #[default]
+    Idle,
+    /// A read is in flight. `floor` is the value of `Goal::floor`, the lowest acceptable epoch sum, when the search
+    /// began. A later value could reflect writes that the response does not include yet.
+    Reading {
+        floor: u64,
+        search: Search,
+    },
+    Read {
+        version: Option<u64>,
+    },
+    Writing {
+        table: LeaseTable,
+        grants: Vec<LeaseEvent>,
+        sent: Duration,
+    },
+    Moving(MoveStep),
+}
+
+impl Leases {
+    fn owned(&self) -> impl Iterator<Item = u32> {
+        (0..self.table.owners.len() as u32).filter(|shard| self.owns(*shard))
+    }
+
+    pub(super) fn is_released(&self) -> bool {
+        self.transaction == Transaction::Idle && !self.dirty && self.owned().next().is_none()
+    }
+
+    pub(super) fn step_table(&mut self, now: Duration, goal: &Goal) {
+        let wanted = if self.valid_tenure(now).is_some() { goal.acquire.clone() } else { BTreeSet::new() };
+        self.dirty |= !wanted.is_subset(&self.requested);
+        self.requested = wanted;
+        if let Transaction::Read { version } = self.transaction {
+            self.modify_table(now, goal, version);
+        }
+        if self.transaction != Transaction::Idle || now < self.retry_at {
+            return;
+        }
+        let must_free =
+            self.owned().any(|shard| !goal.keep.contains(&shard)) || self.watches.values().any(|watch| watch.revoked);
+        let is_behind = self.is_joining() && self.table.epoch_sum() < goal.floor;
+        let may_be_lost = is_behind && self.table.creator.is_none();
+        let polls = !self.requested.is_empty() || is_behind || (self.has_two_stores && self.rules.has(Rule::Poll));
+        if self.dirty || must_free || may_be_lost || self.mover.has_orders() || (polls && now >= self.poll_at) {
+            self.dirty = false;
+            self.mover.take_next_order();
+            self.note_table_read();
+            self.search(goal.floor, Search::Home);
+        }
+    }
+
+    /// Frees and acquires shards in the table that was just read.
+    fn modify_table(&mut self, now: Duration, goal: &Goal, version: Option<u64>) {
+        let (mut table, mut grants) = (self.table.clone(), Vec::new());
+        for (shard, owner) in (0..).zip(&mut table.owners) {
+            let released = self.owns(shard) && !goal.keep.contains(&shard);
+            if released || owner.is_some_and(|owner| self.is_revoked(owner.id)) {
+                *owner = None;
+            }
+        }
+        if let Some(((session, _), tenure)) = self.session().zip(self.valid_tenure(now)) {
+            for &shard in &goal.acquire {
+                let Some(owner @ None) = table.owners.get_mut(shard as usize) else { continue };
+                *owner = Some(session);
+                let epoch = &mut table.epochs[shard as usize];
+                *epoch += u64::from(self.rules.has(Rule::NewEpoch) || !self.owns(shard));
+                table.creator.get_or_insert(session.id);
+                grants.push(LeaseEvent::Granted { shard, epoch: *epoch, tenure });
+            }
+        }
+        self.update_move(&mut table);
+        self.poll_at = now + self.poll_interval();
+        if table == self.table && grants.is_empty() {
+            self.finish_transaction();
+            return self.advance_move(goal, version);
+        }
+        self.write(self.home, Lane::Table, Content::Table(table.clone()), version);
+        self.transaction = Transaction::Writing { table, grants, sent: now };
+    }
+
+    pub(super) fn on_table_response(&mut self, now: Duration, response: Response) {
+        match (std::mem::take(&mut self.transaction), response) {
+            (Transaction::Reading { floor, search }, response) => self.on_search_response(now, floor, search, response),
+            (Transaction::Moving(step), response) => self.on_move_response(now, step, response),
+            (Transaction::Writing { table, grants, .. }, Response::Written(_)) => {
+                if !grants.is_empty() {
+                    self.joining = None;
+                }
+                self.table = table;
+                // The move's next step needs a read that leaves nothing to write.
+                self.dirty |= self.is_moving();
+                self.events.extend(grants);
+                self.finish_transaction();
+            }
+            (Transaction::Writing { sent, .. }, Response::Conflict) => {
+                // Each attempt transfers the whole table twice, and only one of the competing nodes succeeds. Spread
+                // their retries over a time that doubles with each conflict, starting at the duration of an attempt.
+                let window = (now.saturating_sub(sent) * (2 << self.conflicts.min(10))).min(MAX_CONFLICT_DELAY);
+                let thousandths = (mix(self.last_id ^ now.as_nanos() as u64) % 1000) as u32;
+                (self.dirty, self.retry_at) = (true, now + window * thousandths / 1000);
+                self.conflicts = self.conflicts.saturating_add(1);
+            }
+            (transaction, response) => {
+                if let (Transaction::Writing { grants, .. }, false) =
+                    (transaction, self.rules.has(Rule::ConfirmedGrant))
+                {
+                    self.events.extend(grants);
+                }
+                self.fail_transaction(now, response.into_error());
+            }
+        }
+        self.checked |= !matches!(self.transaction, Transaction::Reading { .. });
+    }
+
+    pub(super) fn fail_transaction(&mut self, now: Duration, error: String) {
+        self.fail_order(&error);
+        (self.dirty, self.retry_at, self.table_error) = (true, now + self.poll_interval() / 4, Some(error));
+    }
+
+    /// Deletes the revoked sessions that no longer own any shard.
+    fn finish_transaction(&mut self) {
+        (self.transaction, self.conflicts, self.table_error) = (Transaction::Idle, 0, None);
+        let done = self
+            .watches
+            .iter()
+            .filter(|((side, id), watch)| watch.revoked && (*side != self.home || !self.table.has_owner(*id)));
+        for (side, session) in done.map(|(key, _)| *key).collect::<Vec<_>>() {
+            self.watches.remove(&(side, session));
+            self.send(side, Lane::Cleanup(session), Operation::Delete);
+            self.events.push_back(LeaseEvent::Revoked(session));
+        }
+    }
+}

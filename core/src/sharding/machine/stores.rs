@@ -1,0 +1,173 @@
+//! Connects the lease protocol to the claims: which store each participant uses, whether the leases may move, and
+//! which peers a joining node compares its store with.
+
+use std::time::Duration;
+
+use super::{Output, ShardMachine, Stage};
+use crate::sharding::claim::Note;
+use crate::sharding::lease_status::LeaseStatus;
+use crate::sharding::leases::{Goal, LeaseOrder, Leases, Side, Witness};
+use crate::sharding::roster::Member;
+use crate::sharding::rules::Rule;
+use crate::sharding::store_use::{StoreUse, answer_note, query_note};
+
+/// The number of peers that a joining node queries. One answer is enough.
+const WITNESSES: usize = 2;
+
+#[derive(Debug, Default)]
+pub(super) struct Stores {
+    /// This node acquires no shard while it has witnesses.
+    pub(super) witnesses: Vec<Witness>,
+    /// The highest epoch sum in any claim that this node has seen while joining.
+    remembered_sum: u64,
+    moving_since: Option<Duration>,
+}
+
+impl ShardMachine {
+    pub(super) fn update_stores(&mut self, now: Duration) {
+        let Some(leases) = &self.leases else { return };
+        self.stores.moving_since = leases.is_moving().then(|| self.stores.moving_since.unwrap_or(now));
+        if !leases.is_joining() {
+            (self.stores.witnesses, self.stores.remembered_sum) = (Vec::new(), 0);
+            return;
+        }
+        if self.rules.has(Rule::Remember) {
+            let claims = self.roster.members.values().map(|member| &member.claim);
+            let sums = claims.filter(|claim| self.config.is_compatible(claim)).map(|claim| claim.epoch_sum);
+            self.stores.remembered_sum = sums.fold(self.stores.remembered_sum, u64::max);
+        }
+        if self.rules.has(Rule::Witness) {
+            let mut peers: Vec<_> = self.roster.live().filter(|one| !one.claim.has(Note::Joining)).collect();
+            // Prefer owners, whose sessions the table names, and then the peers that follow this node.
+            peers.sort_by_key(|one| (one.claim.held.is_empty(), one.peer.id < self.config.own.id));
+            self.stores.witnesses = peers.into_iter().filter_map(|one| self.witness(one)).take(WITNESSES).collect();
+        }
+    }
+
+    fn witness(&self, Member { peer, claim, .. }: &Member) -> Option<Witness> {
+        let session = claim.session?.id;
+        Some(Witness {
+            instance: peer.id.to_string(),
+            session,
+            answered: claim.has_number(answer_note(query_note(self.config.incarnation, session))),
+            legacy: (!claim.has(Note::Established)).then_some(claim.sequence),
+        })
+    }
+
+    /// Returns the parts of the goal that concern the choice of store.
+    pub(super) fn store_goal(&self, leases: &Leases) -> Goal {
+        let peers = || self.roster.live().filter(|member| member.claim.session.is_some());
+        let mut floor = peers().map(|member| member.claim.epoch_sum).max().unwrap_or(0);
+        // Established peers take precedence, because a participant that is gone may have had the wrong store.
+        if self.stores.witnesses.is_empty() && !self.roster.ring.instances.is_empty() {
+            floor = floor.max(self.stores.remembered_sum);
+        }
+        let other = self.config.lease_stores.get(leases.home.other() as usize);
+        let away = self.roster.members.values().filter(|member| other.is_some() && member.stores.home() == other);
+        let query_of = |member: &Member| {
+            let query = query_note(member.claim.incarnation, self.session()?.id);
+            member.claim.has_number(query).then_some(query)
+        };
+        Goal {
+            floor,
+            away: away.filter_map(|member| Some(member.claim.session?.id)).collect(),
+            witnesses: self.stores.witnesses.clone(),
+            queries: self.roster.live().filter_map(query_of).collect(),
+            may_seal: self.stage == Stage::Active && peers().all(|member| member.stores.twin),
+            ..Goal::default()
+        }
+    }
+
+    fn store_use(&self, leases: &Leases) -> StoreUse {
+        StoreUse {
+            names: self.config.lease_stores.clone(),
+            in_second: leases.home == Side::Second,
+            searching: !leases.located,
+            moving: leases.is_moving(),
+            twin: leases.twin().is_some(),
+        }
+    }
+
+    /// Returns this node's notes about its lease stores, in order.
+    pub(super) fn store_notes(&self) -> Vec<u32> {
+        let Some(leases) = &self.leases else { return Vec::new() };
+        let mut notes = self.store_use(leases).notes();
+        notes.extend(Note::numbers([
+            (Note::Joining, leases.is_joining()),
+            (Note::Established, !leases.is_joining()),
+            (Note::WrongStore, leases.has_wrong_store()),
+        ]));
+        let probed = self.stores.witnesses.iter().filter(|witness| leases.has_probed(witness.session));
+        notes.extend(probed.map(|witness| query_note(self.config.incarnation, witness.session)));
+        notes.extend(leases.answers.ready().map(answer_note));
+        notes.sort_unstable();
+        notes
+    }
+
+    /// Returns the epoch sum to publish. This node's claim replaces its predecessor's, whose sum must not get lost.
+    pub(super) fn epoch_sum(&self) -> u64 {
+        let inherited = if self.session().is_none() { self.stores.remembered_sum } else { 0 };
+        self.leases.as_ref().map_or(0, Leases::epoch_sum).max(inherited)
+    }
+
+    pub(super) fn on_order(&mut self, number: u64, order: LeaseOrder) {
+        match self.check_order(order) {
+            Ok(order) => self.leases.iter_mut().for_each(|leases| leases.order(number, order)),
+            Err(reason) => self.outputs.push_back(Output::Ordered(number, Err(reason))),
+        }
+    }
+
+    fn check_order(&self, order: LeaseOrder) -> Result<LeaseOrder<Side>, String> {
+        let status = self.lease_status().ok_or("the table has no leases")?;
+        if self.leases.is_none() || !self.takes_part() || self.leaving_since.is_some() {
+            return Err("this node does not take part in the table; use a node that does".to_owned());
+        }
+        let LeaseOrder::Move { to, dry_run } = order else { return Ok(LeaseOrder::Cancel) };
+        if !self.board_available || !self.stores.witnesses.is_empty() {
+            return Err("this node cannot check its peers' lease stores yet; try again, or use another node".to_owned());
+        }
+        let blockers: Vec<String> = status.participants.iter().filter_map(|one| one.blocker(&to)).collect();
+        if !blockers.is_empty() {
+            return Err(format!("{}. Every instance needs both stores in kv.lease_stores", blockers.join("; ")));
+        }
+        let to = if self.config.lease_stores.first() == Some(&to) { Side::First } else { Side::Second };
+        Ok(LeaseOrder::Move { to, dry_run })
+    }
+
+    /// Returns the lease stores in use, or `None` if the table has no leases.
+    #[must_use]
+    pub fn lease_status(&self) -> Option<LeaseStatus> {
+        let own = self.leases.as_ref().filter(|_| self.stage != Stage::Left).map(|leases| self.store_use(leases));
+        let peers = self.roster.live().filter(|one| one.claim.leases).map(|one| (&one.peer.id, &one.stores));
+        let all: Vec<_> = own.iter().map(|own| (&self.config.own.id, own)).chain(peers).collect();
+        // A participant reports its own knowledge, and a router that of the first participant.
+        let (_, known) = *all.first()?;
+        let mut participants: Vec<_> = all.iter().map(|(id, stores)| stores.participant(id)).collect();
+        participants.sort_by(|a, b| a.id.cmp(&b.id));
+        Some(LeaseStatus {
+            store: known.home().filter(|_| known.moving || !known.searching).cloned(),
+            moving_to: known.other().filter(|_| known.moving).cloned(),
+            participants,
+        })
+    }
+
+    /// Describes a move that does not finish, or a peer that has the wrong store.
+    pub(super) fn store_problem(&self) -> Option<String> {
+        if self.stores.moving_since.is_some_and(|since| self.now >= since + self.config.agreement_timeout()) {
+            let status = self.lease_status()?;
+            let progress = status.moving_to.as_ref().map(|to| status.progress(to));
+            let reason = self.leases.as_ref()?.move_error().or(progress.as_deref());
+            return Some(format!(
+                "the move of the leases has not finished: {}. Until it does, shards need both stores. Fix the cause, \
+                 or run `annulus shards move-leases --cancel`",
+                reason.unwrap_or("this node has only one lease store")
+            ));
+        }
+        let refused = self.roster.live().find(|member| member.claim.has(Note::WrongStore))?;
+        Some(format!(
+            "instance {} does not find the current table in its lease store, and runs no shards. Run `annulus \
+             problems` there",
+            refused.peer.id
+        ))
+    }
+}
