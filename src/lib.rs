@@ -163,6 +163,7 @@ pub mod kv {
 /// The status, stages and decisions of a migration between two stores.
 pub mod migration {
     pub use annulus_core::guide::{Ack, Break, Countdown, Epoch, EpochId, Fleet, Patience, Stage, Step, UnknownStage};
+    pub use annulus_core::migration::retirement::{Retirement, StoreUse};
     pub use annulus_core::migration::{
         BackfillStatus, Blocker, FlipVerdict, Gate, GateState, LargeValue, MigrationStatus, Objection, ParityReport,
         ParitySummary, PendingFlip, Phase, RestoreStatus, Rollback, ValueParity,

@@ -38,6 +38,7 @@ mod migration;
 mod partition_ring;
 mod readiness;
 pub(crate) mod resolve;
+mod retirement;
 mod ring;
 mod shutdown;
 mod status;

@@ -12,6 +12,7 @@ mod network_faults;
 mod observer;
 mod parity;
 mod problems;
+mod retirement;
 mod runtime_file;
 mod single_store_peers;
 mod with_dskit;

@@ -32,6 +32,7 @@
 //! - `restore`: fills an empty gossip store from the secondary at startup
 //! - `removals`: applies removals that left no tombstone in the primary
 //! - `gates`: the table of gates, and whether a flip or rollback is safe, on this node and for the fleet
+//! - `retirement`, `table_key`: the remaining uses of the old store, including leases
 //! - `status`: the migration's status, events and problems
 //! - `read`: [`MonotonicWatch`], which keeps watches monotonic
 //! - `config`, `message`: settings, inputs and outputs
@@ -61,9 +62,11 @@ mod removals;
 mod repair;
 mod requests;
 mod restore;
+pub mod retirement;
 mod shared;
 mod status;
 mod sweep;
+mod table_key;
 #[cfg(test)]
 pub(crate) mod tests;
 pub mod values;
@@ -95,4 +98,5 @@ pub use self::status::problems::{MigrationFault, MigrationProblem};
 pub use self::status::{
     BackfillStatus, Gate, GateState, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
 };
+pub use self::table_key::{TableKey, TablePart};
 pub use self::write_path::queued::Queued;

@@ -128,6 +128,7 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/migration/history" "migration steps and mirror lag since the node started" { GET migration::history }
     "/api/v1/migration/parity" "compare the two stores" { GET migration::parity }
     "/api/v1/migration/preflight" "whether a flip is safe, and its blockers" { GET migration::preflight }
+    "/api/v1/migration/retirement" "remaining uses of the old store" { GET migration::retirement }
     "/api/v1/migration/restore" "copy missing data from the secondary store to the primary" { POST migration::restore }
     "/api/v1/migration/resolve" "keep one store's version of a key, or discard the key" { POST migration::resolve }
     "/api/v1/migration/guide" "guided migration status, or move the fleet to another stage" {

@@ -2,6 +2,7 @@
 
 use annulus_core::guide::{Break, Countdown, Epoch, Fleet, Stage, reached};
 use annulus_core::kv::{StoreKind, StoreNames};
+use annulus_core::migration::retirement::final_step;
 use serde::{Deserialize, Serialize};
 
 use super::Node;
@@ -40,8 +41,8 @@ pub struct GuidedMove {
     pub stage: Stage,
     /// When the fleet reached this stage, in milliseconds since the Unix epoch.
     pub since_unix_ms: i64,
-    /// Whether the old store is no longer used: both the fleet and this node are at [`Stage::Sealed`] or
-    /// [`Stage::Clean`].
+    /// Whether rings and values have left the old store: both the fleet and this node are at [`Stage::Sealed`] or
+    /// [`Stage::Clean`]. Leases may still be there; see [`Node::retirement`].
     pub over: bool,
     /// Suggested next steps, as in [`GuideStatus`].
     pub next_steps: Vec<String>,
@@ -181,10 +182,7 @@ fn next_steps(stage: Stage, decided: Option<&Epoch>, leads: bool, names: StoreNa
         Stage::Flipped => &["seal", "rollback"],
         Stage::Sealed => &["finish"],
         Stage::Clean => {
-            let last = |epoch: &Epoch| {
-                let (old, new) = (names.of(epoch.from), names.of(epoch.to));
-                format!("set kv.store: {new} and remove the migration section on every node; then {old} can be retired")
-            };
+            let last = |epoch: &Epoch| final_step(names.of(epoch.from), names.of(epoch.to));
             return decided.map(last).into_iter().collect();
         }
     };

@@ -282,7 +282,8 @@ impl Node {
     }
 
     /// Lists the keys under `kv.prefix` in the primary store that this node neither mirrors nor compares, because it
-    /// has no ring or codec for them. Returns `None` if `kv.store` is not `multi`.
+    /// has no ring or codec for them. Omits the keys of its rings' shard tables and leases. Returns `None` if
+    /// `kv.store` is not `multi`.
     ///
     /// # Errors
     /// Returns the store's error if the listing fails.

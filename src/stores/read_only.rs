@@ -38,6 +38,7 @@ impl Store for ReadOnlyStore {
         fn get(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
         fn list(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
         fn get_latest(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
+        fn get_bytes(key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>>;
         fn list_latest(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
         fn watch_key(key: &str) -> Watch;
         fn watch_prefix(prefix: &str) -> Watch;

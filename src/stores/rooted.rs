@@ -99,6 +99,10 @@ impl Store for RootedStore {
         self.response(self.inner.get_latest(&self.stored(key)))
     }
 
+    fn get_bytes(&self, key: &str) -> Response<'_, Option<Vec<u8>>> {
+        self.response(self.inner.get_bytes(&self.stored(key)))
+    }
+
     fn list_latest(&self, prefix: &str) -> Response<'_, Vec<String>> {
         self.listing(self.inner.list_latest(&self.stored(prefix)))
     }

@@ -221,6 +221,10 @@ impl Store for TimedStore {
         self.timed(Operation::Get, self.store.get_latest(key))
     }
 
+    fn get_bytes(&self, key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>> {
+        self.timed(Operation::Get, self.store.get_bytes(key))
+    }
+
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
         self.timed(Operation::List, self.store.list_latest(prefix))
     }

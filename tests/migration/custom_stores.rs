@@ -21,7 +21,7 @@ fn name(text: &str) -> StoreName {
 }
 
 /// Returns a builder for nodes that have the backends `redis` and `postgres`, and migrate between `stores`.
-fn migrating(
+pub(super) fn migrating(
     nodes: usize,
     [from, to]: [&'static str; 2],
     more: impl Fn(usize, &mut Config) + 'static,
@@ -37,7 +37,7 @@ fn migrating(
     (builder, [redis, postgres])
 }
 
-fn get(cluster: &Cluster, path: &str, accept: &str) -> String {
+pub(super) fn get(cluster: &Cluster, path: &str, accept: &str) -> String {
     let request = hyper::Request::get(path).header("host", "localhost").header("accept", accept);
     let request = request.body(Empty::<bytes::Bytes>::new()).unwrap();
     let body = cluster.run(async {

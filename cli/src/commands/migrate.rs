@@ -9,14 +9,17 @@ pub(crate) mod plan;
 pub(crate) mod preflight;
 pub(crate) mod promql;
 pub(crate) mod resolve;
+mod retirement;
 
 use std::fmt::Display;
 use std::process::ExitCode;
 
 use annulus::http::types::{GuidedMove, Migration, Progress, RestoreBegun, ShadowStatus};
+use annulus::kv::StoreName;
 use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
-use annulus::migration::{Fields, Heartbeats, Ids, RingParity, Sides};
+use annulus::migration::{Fields, Heartbeats, Ids, Retirement, RingParity, Sides};
 use annulus_core::migration::gate_table;
+use annulus_core::migration::retirement::final_step;
 use annulus_core::wording::{and_more, percent, rounded_millis};
 use clap::Subcommand;
 use reqwest::Method;
@@ -24,6 +27,7 @@ use reqwest::Method;
 use self::guided::{CanaryArgs, LeadArgs, with_next_steps};
 use self::health_check::CheckArgs;
 use self::resolve::ResolveArgs;
+use self::retirement::WithRetirement;
 use crate::client::{ApiResponse, FleetArgs, NodeArgs};
 use crate::output::table::Table;
 use crate::output::{Format, cell, date, millis, rollback};
@@ -80,7 +84,7 @@ pub(crate) enum MigrateCommand {
         #[command(flatten)]
         lead: LeadArgs,
     },
-    /// Mark the migration as complete (stage `finished`). You can then remove the old store's configuration.
+    /// Mark the migration as complete (stage `finished`). List the remaining uses of the old store.
     #[command(after_help = "Example:\n  annulus migrate finish --token-file admin.token")]
     Finish(LeadArgs),
     /// Cancel the migration: return to the old store alone (stage `wired`). The runtime file then applies again.
@@ -134,7 +138,13 @@ impl MigrateCommand {
             Self::Status => {
                 let client = target.client()?;
                 let answer: ApiResponse<Migration> = client.get("/api/v1/migration").await?;
-                output.print(&with_next_steps(&client, &answer, output).await, || status(&answer))?;
+                let (retirement, leases) = match old_store(&answer) {
+                    Some(old) => (Some(retirement::fetch(&client, old).await), Vec::new()),
+                    None => (None, retirement::lease_stores(&client).await),
+                };
+                let retirement = retirement.as_ref();
+                let json = WithRetirement { output: with_next_steps(&client, &answer, output).await, retirement };
+                output.print(&json, || status(&answer, retirement, &leases))?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Plan { goal } => guided::plan(&target.client()?, goal, output).await,
@@ -166,7 +176,13 @@ impl MigrateCommand {
     }
 }
 
-fn status(answer: &ApiResponse<Migration>) -> String {
+/// Returns the store that the node migrates from, or `None` if it has one store.
+fn old_store(answer: &ApiResponse<Migration>) -> Option<StoreName> {
+    let Progress::Multi(status) = &answer.progress else { return None };
+    Some(answer.store_name(if answer.stage < Some(Stage::Flipped) { status.primary } else { status.secondary }))
+}
+
+fn status(answer: &ApiResponse<Migration>, retirement: Option<&Retirement>, leases: &[String]) -> String {
     let mut rows = match (&answer.progress, &answer.guided) {
         // After the seal the old store is expected to go stale, so its lag and parity are not shown.
         (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided, answer),
@@ -186,6 +202,11 @@ fn status(answer: &ApiResponse<Migration>) -> String {
             rows
         }
     };
+    leases.iter().for_each(|table| rows.add("leases", table));
+    if let Some(retirement) = retirement {
+        rows.add("old store", retirement);
+        retirement.uses.iter().for_each(|one| rows.add(one.state(), &one.reason));
+    }
     if let Some(runtime) = &answer.runtime_config {
         rows.add(
             "runtime config",
@@ -201,14 +222,19 @@ fn status(answer: &ApiResponse<Migration>) -> String {
 /// Returns the status of a sealed or finished migration: since when, and the remaining steps.
 fn completed_rows(guided: &GuidedMove, answer: &ApiResponse<Migration>) -> Rows {
     let means = match guided.stage {
-        Stage::Clean => "the migration is over",
+        Stage::Clean => "the migration is over for rings and values",
         _ => "rollback is no longer possible, and one step remains",
     };
     let mut rows = Rows::new("stage", &format!("{} since {} UTC: {means}", guided.stage, date(guided.since_unix_ms)));
     rows.add("store", answer.store_name(guided.to));
-    rows.add("old store", format!("{}, no longer read or written", answer.store_name(guided.from)));
-    guided.next_steps.iter().for_each(|step| rows.add("left to do", step));
+    let stores = [guided.from, guided.to].map(|store| answer.store_name(store));
+    remaining_steps(&guided.next_steps, guided.stage, stores).iter().for_each(|step| rows.add("left to do", step));
     rows
+}
+
+/// Returns a node's next steps. Replaces the final one, in which earlier releases retire the old store unchecked.
+fn remaining_steps(reported: &[String], stage: Stage, [old, new]: [StoreName; 2]) -> Vec<String> {
+    if stage == Stage::Clean { vec![final_step(old, new)] } else { reported.to_vec() }
 }
 
 fn add_store_rows(rows: &mut Rows, status: &MigrationStatus, answer: &ApiResponse<Migration>) {

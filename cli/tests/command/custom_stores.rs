@@ -2,9 +2,11 @@
 
 use annulus::config::StoreName;
 use annulus::http::Server;
+use annulus::sharding::{LeaseStore, Sharding};
 use annulus::testing::MemoryBackend;
 use annulus::{Config, Node};
 use annulus_testkit::cluster::agent::annulus_command;
+use annulus_testkit::cluster::fleet::{self, until};
 
 /// Runs the command, and returns whether it succeeded and all that it printed.
 fn annulus(arguments: &[&str]) -> (bool, String) {
@@ -46,5 +48,35 @@ async fn commands_name_both_custom_stores() {
     assert!(!succeeded && text.contains("it reads redis"), "{text}");
     let (succeeded, text) = run(&["wait", "--for", "primary=mysql"]);
     assert!(!succeeded && text.contains("unknown store") && text.contains("postgres, redis"), "{text}");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_command_retires_a_store_that_holds_leases() {
+    let mut config = fleet::config(1);
+    let [redis, postgres] = ["redis", "postgres"].map(|name| name.parse::<StoreName>().unwrap());
+    config.kv.set_multi(redis, postgres);
+    (config.migration.enabled, config.migration.steady_for) = (true, std::time::Duration::from_secs(1));
+    (config.http.listen, config.rings[0].replication_factor) = ("127.0.0.1:0".to_owned(), 1);
+    let server = Server::from_config(&config.http).await.unwrap().unwrap();
+    let builder = Node::builder(config).http_by_host().backend("redis", MemoryBackend::default());
+    let node = builder.backend("postgres", MemoryBackend::default()).start().await.unwrap();
+    let url = format!("http://{}", server.local_addr());
+    tokio::spawn(server.run(node.clone(), std::future::pending()));
+    let run = |command: &str| {
+        let (succeeded, text) = annulus(&Vec::from_iter(command.split(' ').chain(["--node", &url])));
+        assert!(succeeded, "{command}: {text}");
+        text
+    };
+    let ring = node.rings().remove(0);
+    let _job = Sharding::singleton(&ring, "job", LeaseStore::node(), |_| std::future::pending()).await.unwrap();
+
+    run("migrate flip");
+    for command in ["plan finished", "status", "seal", "finish", "status", "status --output json"] {
+        let text = run(&format!("migrate {command}"));
+        assert!(text.contains("leases of job") && !text.contains("retired"), "{command}: {text}");
+    }
+    run("shards move-leases --to postgres");
+    until("redis is unused", async || run("migrate status").contains("redis is unused, and can be retired")).await;
     node.stop().await;
 }

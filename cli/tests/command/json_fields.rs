@@ -243,6 +243,7 @@ async fn guided_migration(client: &mut Client) {
             "GET /api/v1/migration/history",
             "GET /api/v1/migration/guide",
             "GET /api/v1/migration/log",
+            "GET /api/v1/migration/retirement",
             "annulus migrate status",
             "annulus migrate log",
         ])

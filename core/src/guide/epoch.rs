@@ -39,9 +39,9 @@ pub enum Stage {
     Shadow,
     /// Nodes write to both stores and read the new one.
     Flipped,
-    /// Only the new store is used. Rollback is no longer possible.
+    /// Rings and values use only the new store. Rollback is no longer possible.
     Sealed,
-    /// The old store can be removed from the configuration. This stage is `clean` in JSON and is displayed as
+    /// The migration of rings and values is over. This stage is `clean` in JSON and is displayed as
     /// `finished`, after the command that reaches it.
     #[serde(alias = "finished")]
     #[strum(to_string = "finished", serialize = "clean")]
@@ -75,8 +75,8 @@ impl Stage {
             Self::Dual => "both stores are written, the old one is read",
             Self::Shadow => "both stores are written, the old one is read, and the new one has all the data",
             Self::Flipped => "both stores are written, the new one is read",
-            Self::Sealed => "only the new store is used",
-            Self::Clean => "only the new store is used, and the old one can be removed from the configuration",
+            Self::Sealed => "rings and values use only the new store",
+            Self::Clean => "rings and values use only the new store, and their migration is over",
         }
     }
 

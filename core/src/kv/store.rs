@@ -176,6 +176,13 @@ pub trait Store: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(error)))
     }
 
+    /// Returns the latest stored bytes of a key, which needs no codec. For Annulus's own records; it may change.
+    #[doc(hidden)]
+    fn get_bytes(&self, key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>> {
+        let error = StoreError::refused(self.name(), "a read", key, "this store holds only decoded values");
+        Box::pin(std::future::ready(Err(error)))
+    }
+
     /// Watches one key.
     fn watch_key(&self, key: &str) -> Watch;
 

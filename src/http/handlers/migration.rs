@@ -37,6 +37,11 @@ pub(crate) async fn history(call: Call) -> Result<Response, ApiError> {
     Ok(json(&call.node().migration_history().ok_or_else(single_store_error)?))
 }
 
+pub(crate) async fn retirement(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    Ok(json(&call.node().retirement().await.ok_or_else(single_store_error)?))
+}
+
 pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
     let report = call.node().parity().await.ok_or_else(single_store_error)?;
     let unread = |reason| ApiError::unavailable(format!("the stores cannot be compared: {reason}"));

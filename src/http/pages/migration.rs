@@ -8,6 +8,7 @@ use annulus_core::guide::Stage;
 use annulus_core::kv::StoreNames;
 use annulus_core::migration::Phase;
 use annulus_core::migration::gate_table::{PARITY, RESPONSE, blocks_flip};
+use annulus_core::migration::retirement::Retirement;
 use maud::{Markup, html};
 
 use self::blockers::Blockers;
@@ -30,7 +31,7 @@ const fn title(stage: Stage) -> &'static str {
         Stage::Dual => "Writes go to both stores",
         Stage::Shadow => "New store has all data",
         Stage::Flipped => "Reads use the new store",
-        Stage::Sealed => "Old store retired",
+        Stage::Sealed => "Mirroring stopped",
         Stage::Clean => "Migration finished",
     }
 }
@@ -50,9 +51,10 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
         Some(status) => html! {
             (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired), stores))
             @let guided = call.node().guide_status().await;
-            // Once the old store is retired it is expected to go stale, so hide the gates and comparisons.
+            @let retirement = call.node().retirement().await;
+            // After the seal the old store is expected to go stale, so hide the gates and comparisons.
             @if let Some(over) = call.node().guided_move().filter(|guided| guided.over) {
-                (retired_notice(&over, stores))
+                (sealed_notice(&over, stores))
                 @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
             } @else {
                 @let fleet = call.fleet.query_or_cached(call.node()).await;
@@ -60,7 +62,7 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
                 @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
                 div.split {
                     div {
-                        @if guided.is_none() { (next(&status, &blockers, stores)) }
+                        @if guided.is_none() { (next(&status, &blockers, retirement.as_ref(), stores)) }
                         @if let Some(own) = call.node().preflight() { (gates(&own, &fleet, &blockers, stores)) }
                     }
                     div {
@@ -69,6 +71,7 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
                     }
                 }
             }
+            @if let Some(retirement) = &retirement { (card("old-store", "Old store", &remaining_uses(retirement))) }
             @if let Some(past) = call.node().migration_history() { (history::draw(&past)) }
         },
     };
@@ -101,18 +104,32 @@ fn step(status: &MigrationStatus) -> usize {
     }
 }
 
-/// Renders the notice that the old store has been retired.
-fn retired_notice(over: &GuidedMove, stores: StoreNames) -> Markup {
+/// Renders the notice that rings and values have left the old store.
+fn sealed_notice(over: &GuidedMove, stores: StoreNames) -> Markup {
     let since = u64::try_from(over.since_unix_ms).unwrap_or_default();
     html! {
         section.card aria-labelledby="over" {
             h2 id="over" { "The migration is " (over.stage) }
             p {
-                "Since " (date(since)) ", only " (stores.of(over.to)) " is read and written. " (stores.of(over.from))
-                " is no longer updated, so rollback is not possible."
+                "Since " (date(since)) ", rings and values use only " (stores.of(over.to)) ". Their copy in "
+                (stores.of(over.from)) " is no longer updated, so rollback is not possible."
             }
             p { "Remaining steps:" }
             @for step in &over.next_steps { (guide::next_step(step)) }
+        }
+    }
+}
+
+fn remaining_uses(retirement: &Retirement) -> Markup {
+    html! {
+        p { (retirement) "." }
+        @if !retirement.uses.is_empty() {
+            ul.rows {
+                @for one in &retirement.uses {
+                    @let tone = if one.unknown { Tone::Warn } else { Tone::Neutral };
+                    li { (badge(tone, one.state())) " " (message(&one.reason)) }
+                }
+            }
         }
     }
 }
@@ -164,7 +181,7 @@ fn flip_blockers(call: &Call, fleet: &Fleet) -> Blockers {
 }
 
 /// Renders the configuration to apply next. A flip is suggested only if the fleet's verdict is safe.
-fn next(status: &MigrationStatus, blockers: &Blockers, stores: StoreNames) -> Markup {
+fn next(status: &MigrationStatus, blockers: &Blockers, retirement: Option<&Retirement>, stores: StoreNames) -> Markup {
     let file = |mirror: bool, primary: Option<StoreKind>| {
         RuntimeConfig { multi_kv_config: MultiKvConfig { mirror_enabled: Some(mirror), primary } }.to_yaml_with(stores)
     };
@@ -172,6 +189,9 @@ fn next(status: &MigrationStatus, blockers: &Blockers, stores: StoreNames) -> Ma
         0 => ("Enable mirroring, so that every node writes to both stores.", Some(file(true, None))),
         1 if !blockers.is_empty() => ("The flip is blocked until every gate is open on every node.", None),
         1 => ("All nodes are ready. Switch reads to the new store.", Some(file(true, Some(status.secondary)))),
+        _ if retirement.is_some_and(|found| found.uses.iter().any(|one| one.table.is_some())) => {
+            ("Leases may still need the old store. Resolve the uses listed below before you remove it.", None)
+        }
         _ => (
             "When you no longer need to roll back, configure the new store as the only store, one node at a time. \
              Leave the runtime file unchanged until the last node has restarted.",

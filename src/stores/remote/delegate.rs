@@ -19,6 +19,7 @@ macro_rules! delegate_store {
                     fn get(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
                     fn list(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
                     fn get_latest(key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
+                    fn get_bytes(key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>>;
                     fn list_latest(prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
                     fn cas(key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;
                     fn cas_with(key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>>;

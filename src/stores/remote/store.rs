@@ -235,6 +235,14 @@ impl Store for RemoteStore {
         self.read(key, Consistency::Leader)
     }
 
+    fn get_bytes(&self, key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>> {
+        let key = key.to_owned();
+        Box::pin(async move {
+            let found = self.backend.get(&key, self.consistency(Consistency::Leader)).await;
+            Ok(found.map_err(|error| self.error("read", &key, &error))?.map(|found| found.value))
+        })
+    }
+
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
         self.keys(prefix, Consistency::Leader)
     }

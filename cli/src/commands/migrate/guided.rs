@@ -22,6 +22,8 @@ use super::canary::{CanarySelector, select};
 use super::confirm::{confirm, is_interactive};
 use super::health_check::Check;
 use super::plan::{MigrationPlan, current_stage, manual_steps};
+use super::remaining_steps;
+use super::retirement::{self, WithRetirement};
 use crate::client::{ApiResponse, Client, NodeArgs};
 use crate::output::log::print_stderr;
 use crate::output::table::Table;
@@ -297,7 +299,13 @@ async fn follow(
         show_progress(&bar, &status, &checking.unwrap_or(left));
         if is_over && checked.is_none() {
             bar.finish_and_clear();
-            output.print(&status, || text(&status, status.store_names()))?;
+            let retirement = match status.epoch.as_ref().filter(|epoch| epoch.stage >= Stage::Sealed) {
+                Some(epoch) => Some(retirement::fetch(client, status.store_name(epoch.from)).await),
+                None => None,
+            };
+            let uses = retirement.as_ref().map(retirement::text).unwrap_or_default();
+            let json = WithRetirement { output: &status, retirement: retirement.as_ref() };
+            output.print(&json, || text(&status, status.store_names()) + &uses)?;
             return Ok(if is_there && !called_back { ExitCode::SUCCESS } else { ExitCode::FAILURE });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -387,13 +395,15 @@ fn text(status: &GuideStatus, names: StoreNames) -> String {
         table.row([cell(node), cell("not seen"), cell("")]);
     }
     let mut text = table.into_text();
+    let mut steps = status.next_steps.clone();
     if let Some(epoch) = &status.epoch {
+        steps = remaining_steps(&steps, epoch.stage, [epoch.from, epoch.to].map(|store| names.of(store)));
         text += &manual_steps(status, (epoch.from, epoch.to), epoch.stage, names);
         if epoch.stage != epoch.goal || !epoch.reason.is_empty() {
             text += &format!("{}: {}\n", escape(&epoch.issuer), escape(&epoch.reason));
         }
     }
-    for (step, word) in status.next_steps.iter().zip(["next"].into_iter().chain(std::iter::repeat("or"))) {
+    for (step, word) in steps.iter().zip(["next"].into_iter().chain(std::iter::repeat("or"))) {
         text += &format!("{word}: {}\n", escape(step));
     }
     text

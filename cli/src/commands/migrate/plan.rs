@@ -7,13 +7,13 @@ use std::time::Duration;
 use annulus::config::{StoreKind, TokenStrategy, format_duration, parse_duration};
 use annulus::http::types::{GuideLog, GuideOrder, GuideStatus, Migration, Preflight, Progress, Rings, StoreKeys};
 use annulus::kv::StoreNames;
-use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Stage};
+use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Retirement, Stage};
 use annulus_core::guide::{LastCheck, StepCheck};
 use annulus_core::migration::gate_table::{RESPONSE, ROLLBACK, STEADY};
 use annulus_core::wording::{list, percent};
 use serde::{Deserialize, Serialize};
 
-use super::preflight;
+use super::{preflight, retirement};
 use crate::client::{ApiResponse, Client};
 use crate::output::{Format, escape};
 
@@ -71,6 +71,9 @@ pub(crate) struct MigrationPlan {
     /// A warning about application keys, if the migration leads to gossip.
     #[serde(skip_serializing_if = "Option::is_none")]
     cas_warning: Option<String>,
+    /// The current uses of the old store, unless the plan returns to it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    retirement: Option<Retirement>,
     /// Suggested next commands.
     next_steps: Vec<String>,
     /// Maps the placeholder `StoreKind` values in `objections` to the names of custom stores.
@@ -155,7 +158,7 @@ async fn cas_warning(client: &Client) -> Option<String> {
     };
     Some(format!(
         "{finding}. In gossip, compare-and-swap is not a lock: several nodes can succeed on the same key. Move locks, \
-         leader election and unique counters to a separate Consul or etcd client before the flip"
+         leader election and unique counters to leases or a separate Consul or etcd client before the flip"
     ))
 }
 
@@ -239,6 +242,7 @@ impl MigrationPlan {
         let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.regenerates_tokens());
         let to_gossip = !order.back && store_names.of(stores.1) == StoreKind::Memberlist;
         Ok(Self {
+            retirement: if order.back { None } else { Some(retirement::fetch(client, store_names.of(stores.0)).await) },
             cas_warning: if to_gossip { cas_warning(client).await } else { None },
             steady_for: flips.then(|| settings.migration.steady_for.clone()),
             new_tokens_at_restart: draw_anew.map(|ring| ring.name.clone()).collect(),
@@ -312,6 +316,7 @@ impl MigrationPlan {
         if let Some(steady_for) = &self.steady_for {
             text += &format!("the flip waits until the ring has not changed for {}\n", escape(steady_for));
         }
+        text.extend(self.retirement.as_ref().map(retirement::text));
         let limits = annulus::migration::Patience::default();
         text + &format!(
             "would take about {}, plus any time spent waiting for gates\n\
@@ -342,8 +347,10 @@ impl MigrationPlan {
                 }
                 Some(share) => format!("the new store is read: {} of the keys change owners", percent(share)),
             },
-            Stage::Sealed => "the old store is no longer written; this cannot be undone".to_owned(),
-            Stage::Clean => "the old store can be removed from the configuration".to_owned(),
+            Stage::Sealed => {
+                "rings and values are no longer written to the old store; this cannot be undone".to_owned()
+            }
+            Stage::Clean => stage.about().to_owned(),
         }
     }
 }

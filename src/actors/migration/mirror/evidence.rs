@@ -7,7 +7,7 @@ use std::time::Duration;
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use annulus_core::kv::StoreError;
 use annulus_core::kv::beacons::BEACONS_KEY;
-use annulus_core::migration::{Input, Peer, Side};
+use annulus_core::migration::{Input, Peer, Side, TableKey};
 use annulus_core::swim::Mirroring;
 
 use super::Mirror;
@@ -59,11 +59,17 @@ impl MirrorShared {
         let Some(prefix) = &self.config.shared_prefix else { return Ok(Vec::new()) };
         let (store, after) = (self.side(side), self.config.request_timeout());
         let listed = tokio::time::timeout(after, store.list_latest(prefix)).await;
-        let mut keys = listed.map_err(|_| StoreError::timeout(store.name(), after))??;
-        let guide = format!("{prefix}{GUIDE_KEYS}");
+        Ok(self.unmirrored(listed.map_err(|_| StoreError::timeout(store.name(), after))??))
+    }
+
+    /// Removes the keys that the migration accounts for. These include the shard tables of this node's rings: their
+    /// participants mirror the claims, and leases move separately.
+    pub(crate) fn unmirrored(&self, mut keys: Vec<String>) -> Vec<String> {
+        let guide = format!("{}{GUIDE_KEYS}", self.config.shared_prefix.as_deref().unwrap_or_default());
+        let is_of_table = |key: &str| TableKey::parse(key).is_some_and(|table| self.codecs.is_mirrored(table.ring));
         // A key that ends with a slash is a folder in Consul.
         let holds_data = |key: &str| key != BEACONS_KEY && !key.starts_with(&guide) && !key.ends_with('/');
-        keys.retain(|key| holds_data(key) && !self.codecs.is_mirrored(key));
-        Ok(keys)
+        keys.retain(|key| holds_data(key) && !self.codecs.is_mirrored(key) && !is_of_table(key));
+        keys
     }
 }
