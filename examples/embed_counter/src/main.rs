@@ -18,12 +18,15 @@
 //! ```text
 //! cargo run -p embed_counter -- a 9001 7001 --etcd 127.0.0.1:2379 --postgres postgresql://me@localhost/counters
 //! ```
+//!
+//! With `--config`, a file selects the stores of the ring `servers` and of the leases, so the service can change both
+//! as in `docs/migration.md`. It then also runs a singleton.
 
 mod actor;
 mod database;
 mod storage;
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,10 +36,11 @@ use actix_web::error::{ErrorNotFound, ErrorServiceUnavailable};
 use actix_web::http::Method;
 use actix_web::{App, HttpRequest, HttpServer, route, web};
 use annulus::config::{Config, RingConfig};
-use annulus::sharding::{LeaseStore, Sharding};
+use annulus::sharding::{LeaseStore, OwnedShard, Sharding};
 use annulus::stores::consul::{ConsulBackend, ConsulOptions};
 use annulus::stores::etcd::{EtcdBackend, EtcdOptions};
 use annulus::{Exit, Node, key_hash};
+use annulus_kubernetes::KubernetesBackend;
 use anyhow::Context as _;
 use clap::{ArgGroup, Parser};
 use http::request::Parts;
@@ -51,7 +55,7 @@ const SHARDS: u32 = 64;
 
 /// A sharded counter service.
 #[derive(Parser)]
-#[command(group(ArgGroup::new("mode").required(true).args(["directory", "etcd", "consul"])))]
+#[command(group(ArgGroup::new("mode").required(true).args(["directory", "etcd", "consul", "config"])))]
 struct Arguments {
     /// This instance's name.
     id: String,
@@ -70,6 +74,12 @@ struct Arguments {
     /// Keep leases in Consul at this address.
     #[arg(long, requires = "postgres")]
     consul: Option<String>,
+    /// Read the stores and the ring `servers` from this configuration file.
+    #[arg(long, requires = "postgres")]
+    config: Option<PathBuf>,
+    /// Register the cluster of this kubeconfig file as the store `kubernetes`.
+    #[arg(long, requires = "config")]
+    kubeconfig: Option<PathBuf>,
     /// Write counters to the PostgreSQL database at this URL.
     #[arg(long)]
     postgres: Option<String>,
@@ -79,13 +89,31 @@ struct Arguments {
 }
 
 impl Arguments {
+    fn node_config(&self, address: SocketAddr) -> anyhow::Result<Config> {
+        let builder = Config::builder(&self.id);
+        let builder = match &self.config {
+            None => builder.ring_with(RingConfig::named("servers").with(|ring| ring.replication_factor = 1)),
+            Some(file) => {
+                let loader = Config::loader().custom_stores(["kubernetes"]).file(file);
+                let loaded =
+                    loader.set(format!("node.id={}", self.id)).set(format!("node.address={address}")).load()?;
+                builder.with(|config| *config = loaded.config)
+            }
+        };
+        Ok(builder
+            .bind(address.ip(), self.gossip_port)
+            .join_members(&self.seeds)
+            .address(address.to_string())
+            .build()?)
+    }
+
     fn lease_store(&self) -> anyhow::Result<Option<LeaseStore>> {
         Ok(match (self.etcd.clone(), self.consul.clone()) {
             (Some(host), _) => {
                 Some(EtcdBackend::new(EtcdOptions { endpoints: vec![host], ..Default::default() })?.into())
             }
             (_, Some(host)) => Some(ConsulBackend::new(ConsulOptions { host, ..Default::default() })?.into()),
-            (None, None) => None,
+            (None, None) => self.config.is_some().then(LeaseStore::node),
         })
     }
 
@@ -129,6 +157,15 @@ async fn counter(
     Ok(web::Json(Reply { value, node: node.id().to_owned(), shard, epoch }))
 }
 
+/// Logs the health of the cluster every minute, on one instance at a time.
+async fn report(node: Node, lease: OwnedShard) {
+    tracing::info!(node = %node.id(), epoch = lease.epoch(), "starting the reporter");
+    loop {
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        tracing::info!("{}", node.verdict().summary);
+    }
+}
+
 #[actix_web::main]
 async fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
@@ -138,20 +175,26 @@ async fn main() -> anyhow::Result<()> {
     // Listen before joining, because peers forward requests here as soon as a shard starts.
     let listener = TcpListener::bind(("127.0.0.1", arguments.http_port)).context("cannot listen for requests")?;
 
-    let config = Config::builder(&arguments.id)
-        .bind("127.0.0.1".parse()?, arguments.gossip_port)
-        .join_members(&arguments.seeds)
-        .address(listener.local_addr()?.to_string())
-        .ring_with(RingConfig::named("servers").with(|ring| ring.replication_factor = 1))
-        .build()?;
-    let node = Node::builder(config).start().await?;
+    let mut node = Node::builder(arguments.node_config(listener.local_addr()?)?);
+    if let Some(file) = &arguments.kubeconfig {
+        node = node.backend("kubernetes", KubernetesBackend::from_kubeconfig(file).await?);
+    }
+    let node = node.start().await?;
 
-    let mut builder = Sharding::builder(&node.ring("servers").expect("the ring is configured"), "counters", SHARDS);
+    let ring = node.ring("servers").context("the configuration has no ring named servers")?;
+    let mut builder = Sharding::builder(&ring, "counters", SHARDS);
     if let Some(store) = arguments.lease_store()? {
         builder = builder.leases(store, Duration::from_secs(arguments.lease));
     }
     let id = arguments.id;
     let sharding = builder.start_actors(move |shard| Counters::load(id.clone(), shard, storage.clone())).await?;
+
+    let reporting = node.clone();
+    let job = move |lease| report(reporting.clone(), lease);
+    let _reporter = match arguments.config {
+        Some(_) => Some(Sharding::singleton(&ring, "reporter", LeaseStore::node(), job).await?),
+        None => None,
+    };
 
     // Requests without a key, such as those for the pages under /annulus/, are served locally.
     let layer = sharding.route(|request: &Parts| counter_name(request.uri.path()).map(key_hash));

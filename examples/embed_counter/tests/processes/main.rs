@@ -3,6 +3,8 @@
 #![cfg(unix)]
 #![allow(clippy::unwrap_used)]
 
+mod leaving_consul;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -87,7 +89,7 @@ impl Fleet {
     async fn table(&self, node: usize) -> Option<ShardingStatus> {
         let url = format!("http://127.0.0.1:{}/annulus/api/v1/shards", self.clients.ports[node]);
         let response = self.clients.http.get(url).timeout(DEADLINE).send().await.ok()?;
-        response.json::<ShardTables>().await.ok()?.tables.pop()
+        response.json::<ShardTables>().await.ok()?.tables.into_iter().find(|table| table.name == "counters")
     }
 
     /// Waits until every process sees all shards running, spread over exactly the current processes.
