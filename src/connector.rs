@@ -1,4 +1,4 @@
-//! Opens outgoing connections for the HTTP and gRPC clients: TCP with optional TLS, or a Unix socket.
+//! Opens outgoing connections for the HTTP and gRPC clients: TCP or a Unix socket, with optional TLS.
 //!
 //! Consul, etcd, the peer client and request routing all connect through [`Connector`]. Proxy environment variables are
 //! ignored.
@@ -13,7 +13,7 @@ mod resolver;
 mod tls;
 
 use std::error::Error;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -87,38 +87,38 @@ impl Connector {
         &self.resolver
     }
 
-    /// Uses TLS on every TCP connection, regardless of the URI's scheme.
+    /// Uses TLS on every connection, regardless of the URI's scheme.
     #[cfg(feature = "_tls")]
     pub(crate) fn with_tls(self, tls: Tls) -> Self {
         Self { tls: Some(tls), ..self }
     }
 
-    /// Connects to this Unix socket, without TLS, instead of the URI's address.
-    pub(crate) fn with_unix_socket(self, path: PathBuf) -> Self {
-        Self { unix_socket: Some(path), ..self }
+    /// Connects to this Unix socket, if one is given, instead of the URI's address.
+    pub(crate) fn with_unix_socket(self, path: Option<&Path>) -> Self {
+        Self { unix_socket: path.map(Path::to_owned), ..self }
     }
 
     /// Opens a connection. An `https` URI is rejected if TLS is not configured.
     pub(crate) async fn connect(&self, uri: Uri) -> Result<Box<dyn Io>, BoxError> {
-        #[cfg(unix)]
-        if let Some(path) = &self.unix_socket {
-            return Ok(Box::new(tokio::net::UnixStream::connect(path).await?));
-        }
         #[cfg(feature = "_tls")]
         if let Some(tls) = &self.tls {
-            let stream = self.connect_tcp(uri.clone()).await?;
+            let stream = self.connect_plain(uri.clone()).await?;
             return Ok(Box::new(tls.handshake(uri.host().unwrap_or_default(), stream).await?));
         }
         if uri.scheme_str() == Some("https") {
             return Err("the URL starts with https://, but TLS is not configured".into());
         }
-        Ok(Box::new(self.connect_tcp(uri).await?))
+        self.connect_plain(uri).await
     }
 
-    async fn connect_tcp(&self, uri: Uri) -> Result<tokio::net::TcpStream, BoxError> {
+    async fn connect_plain(&self, uri: Uri) -> Result<Box<dyn Io>, BoxError> {
+        #[cfg(unix)]
+        if let Some(path) = &self.unix_socket {
+            return Ok(Box::new(tokio::net::UnixStream::connect(path).await?));
+        }
         let mut tcp = self.tcp.clone();
         std::future::poll_fn(|cx| tcp.poll_ready(cx)).await?;
-        Ok(tcp.call(uri).await?.into_inner())
+        Ok(Box::new(tcp.call(uri).await?.into_inner()))
     }
 
     /// Returns the certificate files if TLS is enabled.

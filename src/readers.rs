@@ -6,4 +6,4 @@ mod gossip;
 mod store;
 
 pub use self::gossip::{GossipReader, GossipState, GossipTls, resolve_seed};
-pub use self::store::StoreReader;
+pub use self::store::{StoreOptions, StoreReader};

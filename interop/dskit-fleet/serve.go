@@ -38,6 +38,8 @@ type server struct {
 	runtime    *runtimeconfig.Manager
 	routes     *http.ServeMux
 	running    []services.Service
+	// Whether /runtime_config is missing, as in Loki.
+	hideRuntimeFile bool
 }
 
 // serve implements `dskit-fleet serve [FLAGS] FILE...`. It runs one member until SIGTERM, and then leaves the rings and
@@ -47,6 +49,7 @@ func serve(arguments []string) error {
 	flags := flag.NewFlagSet("serve", flag.ExitOnError)
 	flags.StringVar(&s.program, "program", "cortex", "the program to imitate: cortex or mimir")
 	flags.StringVar(&s.consulDial, "consul-dial", "", "host:port to use for Consul; /config still has the configured host")
+	flags.BoolVar(&s.hideRuntimeFile, "hide-runtime-file", false, "do not serve /runtime_config")
 	err := flags.Parse(arguments)
 	if err != nil {
 		return err
@@ -91,7 +94,9 @@ func (s *server) start() error {
 		if err := s.run(s.runtime, nil); err != nil {
 			return err
 		}
-		s.serveYAML("/runtime_config", s.runtime.GetConfig)
+		if !s.hideRuntimeFile {
+			s.serveYAML("/runtime_config", s.runtime.GetConfig)
+		}
 	}
 
 	// Gossip starts only when a ring's store needs it.

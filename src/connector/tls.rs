@@ -4,7 +4,6 @@ use std::error::Error;
 use std::io;
 use std::sync::Arc;
 
-use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -57,7 +56,7 @@ impl Tls {
         self.connector.clone()
     }
 
-    pub(super) async fn handshake(&self, host: &str, stream: TcpStream) -> Result<TlsStream<TcpStream>, BoxError> {
+    pub(super) async fn handshake(&self, host: &str, stream: Box<dyn Io>) -> Result<TlsStream<Box<dyn Io>>, BoxError> {
         let result = match self.server_name.clone().map_or_else(|| server_name(host), Ok) {
             Ok(name) => self.connector.connect(name, stream).await,
             Err(reason) => Err(io::Error::new(io::ErrorKind::InvalidInput, reason)),
@@ -78,7 +77,7 @@ impl Tls {
     }
 }
 
-impl Io for TlsStream<TcpStream> {
+impl Io for TlsStream<Box<dyn Io>> {
     fn is_http2(&self) -> bool {
         self.get_ref().1.alpn_protocol() == Some(b"h2".as_slice())
     }

@@ -1,29 +1,36 @@
 //! Reads keys from Consul or etcd.
 
+use std::path::Path;
+
 use annulus_core::kv::StoreError;
 
 use crate::stores::backend::{Backend, BackendError, Consistency};
 use crate::stores::consul::{ConsulBackend, ConsulOptions};
 use crate::stores::etcd::{EtcdBackend, EtcdOptions};
 
+/// The settings of either store.
+#[derive(Clone, Debug)]
+pub enum StoreOptions {
+    /// Consul.
+    Consul(ConsulOptions),
+    /// etcd.
+    Etcd(EtcdOptions),
+}
+
 /// A client that can only read from Consul or etcd. It connects on first use.
 pub struct StoreReader(Box<dyn Backend>);
 
 impl StoreReader {
-    /// Creates a reader for Consul.
+    /// Creates a reader. With `socket`, it connects to that Unix socket, and uses the address in the options only for
+    /// request URLs and to verify the server's certificate.
     ///
     /// # Errors
     /// Returns an error if the options are invalid.
-    pub fn consul(options: ConsulOptions) -> Result<Self, StoreError> {
-        Ok(Self(Box::new(ConsulBackend::new(options)?)))
-    }
-
-    /// Creates a reader for etcd.
-    ///
-    /// # Errors
-    /// Returns an error if the options are invalid.
-    pub fn etcd(options: EtcdOptions) -> Result<Self, StoreError> {
-        Ok(Self(Box::new(EtcdBackend::new(options)?)))
+    pub fn new(options: StoreOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
+        Ok(match options {
+            StoreOptions::Consul(options) => Self(Box::new(ConsulBackend::through(options, socket)?)),
+            StoreOptions::Etcd(options) => Self(Box::new(EtcdBackend::through(options, socket)?)),
+        })
     }
 
     /// Returns the leader's value of a key.

@@ -219,7 +219,7 @@ impl ConsulStore {
     /// Like `new`, but uses the clock of `env`.
     pub(crate) fn new_in(env: Env, config: ConsulOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
         let settings = config.store_settings();
-        let backend = Arc::new(ConsulBackend::for_store(env.clone(), config)?);
+        let backend = Arc::new(ConsulBackend::for_store(env.clone(), config, None)?);
         Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs), backend }))
     }
 

@@ -154,7 +154,7 @@ pub(crate) async fn read_body(mut response: Response, limit: usize) -> Result<Op
 ///
 /// Nodes are on this host or the local network, so proxy variables are ignored. A redirect could send the admin token
 /// or a change elsewhere. Connections are not reused, so a request never fails on one that the node has just closed.
-fn builder() -> ClientBuilder {
+pub(crate) fn builder() -> ClientBuilder {
     // reqwest uses the process-wide provider. This call fails only if one is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     reqwest::Client::builder()

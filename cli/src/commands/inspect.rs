@@ -10,6 +10,8 @@
 //! | `http.rs` | requests to a process, with time and size limits |
 //! | `process.rs`, `metrics.rs` | a process's configuration, metrics and runtime configuration |
 //! | `stores.rs`, `gossip.rs` | choose and read the stores and the gossip members |
+//! | `gossip_page.rs` | reads gossip from a process's HTTP port |
+//! | `kubernetes.rs` | finds and reaches the pods of `--namespace` |
 //! | `fleet.rs` | finds the processes and rings, and observes them |
 //! | `annulus_node.rs` | reads the rings of Annulus nodes |
 //! | `baseline.rs` | the files of `--save` and `--against` |
@@ -21,7 +23,9 @@ mod baseline;
 mod contacts;
 mod fleet;
 mod gossip;
+mod gossip_page;
 mod http;
+mod kubernetes;
 mod metrics;
 mod process;
 mod stores;
@@ -40,19 +44,23 @@ use self::access::{Access, AccessArgs};
 use self::contacts::Contacts;
 use self::fleet::Fleet;
 use self::http::{Http, Target};
+use self::kubernetes::{Cluster, KubernetesArgs, Listing};
 use self::process::Discovered;
 use crate::output::log::print_stderr;
 use crate::output::{Format, clear_screen, compact_json, escape, print_text};
+use crate::signals::Signals;
 
 const EXIT_UNSAFE: u8 = 1;
 const EXIT_BAD_INPUT: u8 = 2;
 const EXIT_UNKNOWN: u8 = 3;
+const EXIT_INTERRUPTED: u8 = 130;
 
 const AFTER_HELP: &str = "\
 Exit codes: 0 safe, 1 unsafe, 2 invalid option or file, 3 unknown. For Annulus nodes
 there is no verdict, and 0 means that --save or --against read every ring.
 
 Examples:
+  annulus inspect --namespace mimir
   annulus inspect http://ingester-0:8080 --http-port 8080
   annulus inspect localhost:8080 --consul localhost:8500 --consul-token-file token
   annulus inspect --consul consul:8500 --gossip ingester-0:7946 --label prod
@@ -64,10 +72,11 @@ Examples:
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Inspect {
     /// The HTTP port of a process. Name each process itself, not a load balancer.
-    #[arg(value_name = "URL", required_unless_present_any = ["consul", "etcd", "gossip"])]
+    #[arg(value_name = "URL", required_unless_present_any = ["consul", "etcd", "gossip", "namespace"])]
     urls: Vec<String>,
 
     /// Also query all other ring instances and gossip members, at this port. These requests carry no credentials.
+    /// With --namespace, query the pods at this port instead of the one that they declare.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     http_port: Option<u16>,
 
@@ -124,6 +133,9 @@ pub(crate) struct Inspect {
 
     #[command(flatten)]
     access: AccessArgs,
+
+    #[command(flatten)]
+    kubernetes: KubernetesArgs,
 }
 
 /// The options, clients and contact list that all stages of a run share.
@@ -132,6 +144,7 @@ struct Context<'a> {
     access: Access,
     http: Http,
     contacts: Contacts,
+    cluster: Option<Cluster>,
     /// The merged content of the files of `--runtime-file`.
     runtime_copy: Result<RuntimeFile, String>,
 }
@@ -148,7 +161,17 @@ struct Outcome {
 impl Inspect {
     /// Runs the command. A local error has its own exit code, because 1 means "unsafe".
     pub(crate) async fn run(self, ca_cert: Option<&Path>, output: Format) -> anyhow::Result<ExitCode> {
-        match self.report(ca_cert, output).await {
+        let result = if self.kubernetes.namespace.is_some() {
+            // An uncaught signal would leave kubectl running.
+            let mut signals = Signals::listen()?;
+            tokio::select! {
+                result = self.report(ca_cert, output) => result,
+                _ = signals.next() => Ok(EXIT_INTERRUPTED.into()),
+            }
+        } else {
+            self.report(ca_cert, output).await
+        };
+        match result {
             Err(error) if !crate::output::is_broken_pipe(&error) => {
                 print_stderr(&format!("annulus: {}", crate::format_error(&error)));
                 Ok(EXIT_BAD_INPUT.into())
@@ -163,13 +186,27 @@ impl Inspect {
         self.save.as_deref().map(baseline::check_writable).transpose()?;
         let http = Http::new(ca_cert, self.timeout);
         let targets = http.given_targets(&self.urls, self.authorization_file.as_deref())?;
-        let access = Access::new(&self.access, self.timeout)?;
+        let cluster = Cluster::start(&self.kubernetes, self.timeout).await?;
+        let access = Access::new(&self.access, self.timeout, cluster.as_ref())?;
         let runtime_copy = Ok(process::read_runtime_copy(&self.runtime_files)?);
-        let mut context = Context { options: &self, runtime_copy, access, http, contacts: Contacts::default() };
+        let mut context =
+            Context { options: &self, runtime_copy, access, http, contacts: Contacts::default(), cluster };
 
         let (mut is_first, mut to_save) = (true, self.save.as_deref());
         loop {
-            let Outcome { mut json, mut text, mut exit_code, ownership } = context.inspect(&targets, output).await?;
+            let mut pods = match &context.cluster {
+                None => Listing::default(),
+                Some(cluster) if is_first => cluster.discover(&context).await?,
+                // --watch outlasts an outage of the API server.
+                Some(cluster) => {
+                    cluster.discover(&context).await.unwrap_or_else(|error| cluster.unlisted(error.to_string()))
+                }
+            };
+            let Outcome { mut json, mut text, mut exit_code, ownership } =
+                context.inspect(&mut pods, &targets, output).await?;
+            if context.cluster.is_some() {
+                json["skipped_pods"] = json!(pods.skipped);
+            }
             json["contacted"] = context.contacts.to_json();
             if let (Some(earlier), Some(ownership)) = (&earlier, &ownership) {
                 let movement = ownership.movement_since(earlier);
@@ -211,16 +248,23 @@ impl Inspect {
 }
 
 impl Context<'_> {
-    async fn inspect(&self, targets: &[Target], output: Format) -> anyhow::Result<Outcome> {
-        let found = process::discover(self, targets.to_vec()).await;
+    async fn inspect(&self, pods: &mut Listing, targets: &[Target], output: Format) -> anyhow::Result<Outcome> {
+        let mut found = std::mem::take(&mut pods.found);
+        found.extend(process::discover(self, targets.to_vec()).await);
         let has = |wanted: fn(&Discovered) -> bool| found.iter().any(|(_, found)| found.as_ref().is_ok_and(wanted));
         if has(|found| matches!(found, Discovered::Annulus(_))) && !has(|found| matches!(found, Discovered::Dskit(_))) {
-            return Ok(annulus_node::inspect(self, found).await);
+            return Ok(annulus_node::inspect(self, found, &pods.failures).await);
         }
         let mut fleet = Fleet::survey(self, found).await;
-        let (inspection, window) = fleet.observe(output).await;
+        let (mut inspection, window) = fleet.observe(output).await;
+        if let Some(cluster) = &self.cluster {
+            for (name, reason) in cluster.newcomers(pods).await.iter().chain(&pods.failures) {
+                inspection.add_process(name, Err(reason.clone()));
+            }
+        }
         let overrides = &self.options.overrides;
-        let report = inspection.report(&overrides.iter().map(|(gate, _)| gate.as_str()).collect::<Vec<_>>());
+        let mut report = inspection.report(&overrides.iter().map(|(gate, _)| gate.as_str()).collect::<Vec<_>>());
+        kubernetes::blame_pods(&mut report, fleet.processes());
         let mut json = serde_json::to_value(&report)?;
         json["window_ms"] = json!(u64::try_from(window.as_millis()).unwrap_or(u64::MAX));
         json["overrides"] = overrides.iter().map(|(gate, reason)| (gate.clone(), json!(reason))).collect();

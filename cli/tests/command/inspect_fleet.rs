@@ -2,7 +2,9 @@
 //!
 //! Every inspection also checks that Consul receives no write and that no member lists the inspector.
 
+mod namespace;
 mod operator;
+mod pods;
 
 use std::process::Stdio;
 

@@ -1,5 +1,6 @@
 //! Consul as a [`Backend`].
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -45,13 +46,18 @@ impl ConsulBackend {
     /// # Errors
     /// Returns [`StoreError::Unavailable`] if the host, token, timeout or TLS settings are invalid.
     pub fn new(options: ConsulOptions) -> Result<Self, StoreError> {
-        Ok(Self { transactions: true, ..Self::for_store(Env::default(), options)? })
+        Self::through(options, None)
+    }
+
+    /// Creates a backend that connects to `socket`, if one is given, instead of the address in the options.
+    pub(crate) fn through(options: ConsulOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
+        Ok(Self { transactions: true, ..Self::for_store(Env::default(), options, socket)? })
     }
 
     /// Creates the backend for a `ConsulStore`. It reads a key's version after writing it, so the returned version may
     /// belong to a later write.
-    pub(super) fn for_store(env: Env, options: ConsulOptions) -> Result<Self, StoreError> {
-        let client = Client::new(&options)?;
+    pub(super) fn for_store(env: Env, options: ConsulOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
+        let client = Client::new(&options, socket)?;
         Ok(Self { env, client, options, transactions: false, absent_index: AtomicU64::new(0), times: Arc::default() })
     }
 

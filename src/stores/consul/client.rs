@@ -4,6 +4,7 @@
 //! that does not exactly match the request is an error.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use annulus_core::kv::{StoreError, StoreKind};
@@ -88,9 +89,9 @@ struct RawPair {
 }
 
 impl Client {
-    pub(super) fn new(config: &ConsulOptions) -> Result<Self, StoreError> {
+    pub(super) fn new(config: &ConsulOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
         Ok(Self {
-            http: Http::new(config)?,
+            http: Http::new(config, socket)?,
             bad_keys: Mutex::default(),
             hidden_logged: Mutex::default(),
             raw: RawReads::default(),

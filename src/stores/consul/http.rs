@@ -4,7 +4,7 @@
 //! their own size limits.
 
 use std::error::Error as StdError;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,7 +71,7 @@ pub(super) enum RequestError {
 }
 
 impl Http {
-    pub(super) fn new(config: &ConsulOptions) -> Result<Self, StoreError> {
+    pub(super) fn new(config: &ConsulOptions, tunnel: Option<&Path>) -> Result<Self, StoreError> {
         let Server { base, host, secure, socket } = Server::of(config)?;
         if config.http_client_timeout.is_zero() {
             return Err(unavailable("the HTTP client timeout must not be zero"));
@@ -81,16 +81,14 @@ impl Http {
             None => Token::fixed(config.acl_token.expose()),
         };
         let token = token.map_err(unavailable)?;
-        let connector = match (socket, secure) {
-            (Some(path), _) => Connector::new().with_unix_socket(path),
-            (None, false) => Connector::new(),
+        let connector = match secure {
+            false => Connector::new(),
             #[cfg(feature = "consul-tls")]
-            (None, true) => {
-                super::tls::connector(config.tls.clone().unwrap_or_default(), &host).map_err(unavailable)?
-            }
+            true => super::tls::connector(config.tls.clone().unwrap_or_default(), &host).map_err(unavailable)?,
             #[cfg(not(feature = "consul-tls"))]
-            (None, true) => return Err(unavailable("TLS requires a build with the `consul-tls` feature")),
+            true => return Err(unavailable("TLS requires a build with the `consul-tls` feature")),
         };
+        let connector = connector.with_unix_socket(tunnel.or(socket.as_deref()));
         connector.resolver().pin(&host);
         let pool = Mutex::new(new_pool(&connector));
         let scope = [("dc", &config.datacenter), ("ns", &config.namespace), ("partition", &config.partition)];

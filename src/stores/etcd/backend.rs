@@ -1,5 +1,6 @@
 //! etcd as a [`Backend`].
 
+use std::path::Path;
 use std::time::Duration;
 
 use annulus_core::kv::{BoxFuture, FailedServer, StoreError};
@@ -29,11 +30,16 @@ impl EtcdBackend {
     ///
     /// # Errors
     /// Returns [`StoreError::Unavailable`] if the settings are invalid.
-    pub fn new(mut options: EtcdOptions) -> Result<Self, StoreError> {
+    pub fn new(options: EtcdOptions) -> Result<Self, StoreError> {
+        Self::through(options, None)
+    }
+
+    /// Creates a backend that connects to `socket`, if one is given, instead of the address in the options.
+    pub(crate) fn through(mut options: EtcdOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
         if options.endpoints.iter().any(|endpoint| is_https(endpoint)) {
             options.tls.get_or_insert_default();
         }
-        Ok(Self { client: Client::new(&options)? })
+        Ok(Self { client: Client::new(&options, socket)? })
     }
 }
 

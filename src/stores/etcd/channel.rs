@@ -5,6 +5,7 @@
 
 use std::error::Error as _;
 use std::fmt::Write as _;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -111,7 +112,7 @@ impl std::fmt::Debug for RpcClient {
 }
 
 impl RpcClient {
-    pub(super) fn new(config: &EtcdOptions) -> Result<Self, StoreError> {
+    pub(super) fn new(config: &EtcdOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
         if config.endpoints.is_empty() {
             return Err(unavailable("no endpoints are configured"));
         }
@@ -141,7 +142,7 @@ impl RpcClient {
         });
         Ok(Self {
             servers: servers.collect::<Result<_, StoreError>>()?,
-            dialer: Dialer::new(config)?,
+            dialer: Dialer::new(config, socket)?,
             current: AtomicUsize::new(0),
             account,
             timeout: config.request_timeout,

@@ -3,6 +3,8 @@
 //! Responses are untrusted input. gRPC messages have a size limit, and a response that does not exactly match the
 //! request is an error.
 
+use std::path::Path;
+
 use annulus_core::kv::{StoreError, StoreKind};
 use futures_util::{StreamExt as _, stream};
 use prost::Message as _;
@@ -66,9 +68,9 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(config: &EtcdOptions) -> Result<Self, StoreError> {
+    pub(super) fn new(config: &EtcdOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
         let overhead = REQUEST_OVERHEAD + config.username.len();
-        Ok(Self { rpc: RpcClient::new(config)?, overhead, max_request: config.max_request_bytes })
+        Ok(Self { rpc: RpcClient::new(config, socket)?, overhead, max_request: config.max_request_bytes })
     }
 
     /// Returns the underlying gRPC client.

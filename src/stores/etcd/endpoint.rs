@@ -1,5 +1,6 @@
 //! Builds the connection settings for one etcd server.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ pub(super) struct Dialer(Connector);
 
 impl Dialer {
     /// Loads the certificate files if TLS is enabled.
-    pub(super) fn new(config: &EtcdOptions) -> Result<Self, StoreError> {
+    pub(super) fn new(config: &EtcdOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
         let mut connector = match &config.tls {
             None => Connector::new(),
             #[cfg(feature = "etcd-tls")]
@@ -53,7 +54,7 @@ impl Dialer {
         // The tonic endpoint has the same timeout. The TCP connector also needs it, to divide it among a host's
         // addresses so that each is tried.
         connector.tcp_mut().set_connect_timeout(Some(config.dial_timeout));
-        Ok(Self(connector))
+        Ok(Self(connector.with_unix_socket(socket)))
     }
 
     /// Returns a channel that connects on first use.

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -47,6 +48,10 @@ pub struct Member {
     files: Vec<PathBuf>,
     /// The address at which the member reaches Consul.
     pub consul: String,
+    /// Whether the member serves `/runtime_config` from its next start on. Loki does not.
+    pub serves_runtime_file: bool,
+    http: SocketAddr,
+    joins_rings: bool,
     process: Option<Process>,
     client: reqwest::Client,
     home: Loopback,
@@ -56,7 +61,19 @@ pub struct Member {
 impl Member {
     /// Returns the URL of the HTTP port.
     pub fn url(&self) -> String {
-        format!("http://{}", self.home.port(HTTP_PORT))
+        format!("http://{}", self.http)
+    }
+
+    /// Moves the HTTP port. Call it before the member starts.
+    pub fn listen_at(&mut self, address: SocketAddr) {
+        self.http = address;
+        self.configure(&json!({"server": {"http_listen_address": address.ip(), "http_listen_port": address.port()}}));
+    }
+
+    /// Makes the member a querier, which reads the ingester ring and joins none. Call it before the member starts.
+    pub fn only_query(&mut self) {
+        self.joins_rings = false;
+        self.configure("target: querier");
     }
 
     /// Returns `HOST:PORT` of the gossip port.
@@ -177,7 +194,18 @@ impl DskitFleet {
         let store = json!({"store": "consul", "consul": client});
         let (name, consul) = (name.to_owned(), self.consul.host());
         let client = http_client().timeout(WAIT_TIMEOUT).pool_max_idle_per_host(0).build().unwrap();
-        let mut member = Member { name, files: Vec::new(), consul, process: None, client, home, folder };
+        let mut member = Member {
+            name,
+            files: Vec::new(),
+            consul,
+            serves_runtime_file: true,
+            http: home.port(HTTP_PORT),
+            joins_rings: true,
+            process: None,
+            client,
+            home,
+            folder,
+        };
         member.configure(&base);
         member.configure(&self.program.stores(&store, &store));
         member.write_runtime_file(&self.runtime_file);
@@ -202,18 +230,22 @@ impl DskitFleet {
         }
     }
 
-    /// Starts or restarts a member, and waits until it sees itself ACTIVE in both rings.
+    /// Starts or restarts a member, and waits until it sees itself ACTIVE in the rings that it joins.
     pub async fn restart(&mut self, index: usize) {
         let member = &mut self.members[index];
         member.stop().await;
         let program = if self.program == Program::Cortex { "cortex" } else { "mimir" };
         let mut command = Command::new(&self.binary);
-        command.args(["serve", "-program", program, "-consul-dial", &member.consul]).args(&member.files);
+        command.args(["serve", "-program", program, "-consul-dial", &member.consul]);
+        command.args((!member.serves_runtime_file).then_some("-hide-runtime-file")).args(&member.files);
         let mut process = Process::start(&mut command);
         let name = member.name.as_str();
         for ring in ["ingester", "distributor"] {
             let started = wait_until(WAIT_TIMEOUT, async || {
                 assert!(process.is_running(), "{name} exited: {}", process.log());
+                if !member.joins_rings {
+                    return member.get("/config").await.is_some();
+                }
                 member.ring(ring).await.iter().any(|one| one["id"] == name && one["state"] == "ACTIVE")
             })
             .await;

@@ -73,7 +73,11 @@ impl Consul {
         Self::start_with(&[format!("addresses {{\n http = \"127.0.0.1 unix://{}\"\n}}", path.display())])
     }
 
-    fn start_with(settings: &[String]) -> Option<Self> {
+    /// Starts a server with these HCL settings.
+    ///
+    /// # Panics
+    /// As [`Consul::start`].
+    pub fn start_with(settings: &[String]) -> Option<Self> {
         let Some(program) = program() else {
             skip_or_fail("consul is missing; run scripts/fetch-peers");
             return None;

@@ -8,13 +8,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulus::config::{Secret, StoreKind, TransportKind};
-use annulus::readers::{GossipReader, GossipTls, StoreReader};
+use annulus::readers::{GossipReader, GossipTls, StoreOptions};
 use annulus::stores::consul::{ConsulOptions, ConsulTls};
 use annulus::stores::etcd::{EtcdOptions, EtcdTls};
 use annulus_core::wire::{Key, Keyring, Label};
 use anyhow::{Context as _, anyhow, ensure};
 
-use super::stores::{Server, with_option_names};
+use super::kubernetes::Cluster;
+use super::stores::{Reader, Server};
 
 const CONSUL: &str = "Consul";
 const ETCD: &str = "etcd";
@@ -125,13 +126,13 @@ pub(super) struct Access {
 
 impl Access {
     /// Reads the credentials and checks the addresses, without contacting them.
-    pub(super) fn new(args: &AccessArgs, timeout: Duration) -> anyhow::Result<Self> {
+    pub(super) fn new(args: &AccessArgs, timeout: Duration, cluster: Option<&Cluster>) -> anyhow::Result<Self> {
         let mut servers = Vec::new();
         if let Some(host) = &args.consul {
-            servers.push(Rc::new(args.consul_server(host, timeout).context("--consul")?));
+            servers.push(Rc::new(args.consul_server(host, timeout, cluster).context("--consul")?));
         }
         if !args.etcd.is_empty() {
-            servers.push(Rc::new(args.etcd_server(timeout).context("--etcd")?));
+            servers.push(Rc::new(args.etcd_server(timeout, cluster).context("--etcd")?));
         }
         ensure!(args.root.is_none() || !servers.is_empty(), "--root applies only to --consul and --etcd; pass one");
         let mut keyring = Keyring::default();
@@ -170,7 +171,7 @@ impl Access {
 }
 
 impl AccessArgs {
-    fn consul_server(&self, host: &str, timeout: Duration) -> anyhow::Result<Server> {
+    fn consul_server(&self, host: &str, timeout: Duration, cluster: Option<&Cluster>) -> anyhow::Result<Server> {
         let token = secret(self.consul_token_file.as_deref(), "ANNULUS_CONSUL_TOKEN")?;
         let tls = ConsulTls {
             ca_path: self.consul_ca_cert.clone(),
@@ -179,18 +180,18 @@ impl AccessArgs {
             server_name: self.consul_server_name.clone(),
             insecure_skip_verify: false,
         };
-        let reader = StoreReader::consul(ConsulOptions {
+        let options = StoreOptions::Consul(ConsulOptions {
             host: host.to_owned(),
             tls: (tls != ConsulTls::default()).then_some(tls),
             acl_token: token.clone(),
             http_client_timeout: timeout,
             ..ConsulOptions::default()
         });
-        let reader = reader.map_err(|error| anyhow!(with_option_names(&error.to_string())))?;
+        let reader = Reader::given(options, cluster).map_err(|reason| anyhow!(reason))?;
         Ok(Server::given(StoreKind::Consul, vec![host.to_owned()], self.root.clone(), reader, token))
     }
 
-    fn etcd_server(&self, timeout: Duration) -> anyhow::Result<Server> {
+    fn etcd_server(&self, timeout: Duration, cluster: Option<&Cluster>) -> anyhow::Result<Server> {
         let password = match self.etcd_user {
             Some(_) => secret(self.etcd_password_file.as_deref(), "ANNULUS_ETCD_PASSWORD")?,
             None => Secret::default(),
@@ -205,7 +206,7 @@ impl AccessArgs {
             key_path: self.etcd_key.clone(),
             server_name: self.etcd_server_name.clone(),
         };
-        let reader = StoreReader::etcd(EtcdOptions {
+        let options = StoreOptions::Etcd(EtcdOptions {
             endpoints: self.etcd.clone(),
             username: self.etcd_user.clone().unwrap_or_default(),
             password: password.clone(),
@@ -214,7 +215,7 @@ impl AccessArgs {
             request_timeout: timeout,
             ..EtcdOptions::default()
         });
-        let reader = reader.map_err(|error| anyhow!(with_option_names(&error.to_string())))?;
+        let reader = Reader::given(options, cluster).map_err(|reason| anyhow!(reason))?;
         Ok(Server::given(StoreKind::Etcd, self.etcd.clone(), self.root.clone(), reader, password))
     }
 }

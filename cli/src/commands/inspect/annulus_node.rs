@@ -46,9 +46,10 @@ struct RingSection {
     key: String,
 }
 
-/// Reads each ring from the first node that has it.
-pub(super) async fn inspect(context: &Context<'_>, found: Vec<Found>) -> Outcome {
-    let (mut errors, mut sources) = (Vec::new(), BTreeMap::new());
+/// Reads each ring from the first node that has it. `failures` has the pods that could not be contacted.
+pub(super) async fn inspect(context: &Context<'_>, found: Vec<Found>, failures: &BTreeMap<String, String>) -> Outcome {
+    let mut errors = Vec::from_iter(failures.iter().map(|(name, reason)| format!("{name}: {reason}")));
+    let mut sources = BTreeMap::new();
     for (target, result) in &found {
         match result {
             Ok(Discovered::Annulus(config)) => {

@@ -62,7 +62,7 @@ impl<'a> Fleet<'a> {
         let mut fleet = Self { context, processes, failures, tried, rings, gossip: None };
         fleet.add(found);
         fleet.find_rings().await;
-        if let Some(port) = context.options.http_port {
+        if let Some(port) = context.options.http_port.filter(|_| context.cluster.is_none()) {
             for _ in 0..MAX_EXPANSIONS {
                 if !fleet.expand(port).await {
                     break;
@@ -73,7 +73,11 @@ impl<'a> Fleet<'a> {
         fleet
     }
 
-    /// Adds processes. A process that responds at two URLs counts once.
+    pub(super) fn processes(&self) -> &[Process] {
+        &self.processes
+    }
+
+    /// Adds processes. A process that responds at two URLs counts once, but each pod counts.
     fn add(&mut self, found: Vec<Found>) {
         let mut urls: HashMap<u64, String> =
             self.processes.iter().map(|process| (process.digest, process.target.url.clone())).collect();
@@ -86,7 +90,7 @@ impl<'a> Fleet<'a> {
                 }
                 Ok(Discovered::Dskit(process)) => {
                     let first = urls.entry(process.digest).or_insert_with(|| target.url.clone());
-                    if *first == target.url {
+                    if *first == target.url || target.pod().is_some() {
                         self.processes.push(*process);
                     } else {
                         self.context.contacts.note(&format!("{} is the same process as {first}", target.url));
@@ -417,7 +421,7 @@ impl Ring {
 }
 
 /// Returns whether a key is that of a partition ring. Consul and etcd do not store the type of a value.
-fn names_partitions(key: &str) -> bool {
+pub(super) fn names_partitions(key: &str) -> bool {
     key.rsplit('/').next().is_some_and(|name| name.contains("partitions"))
 }
 

@@ -18,11 +18,12 @@ use tokio::time::timeout;
 
 use super::Context;
 use super::contacts::{host_of, host_port, may_follow};
+use super::gossip_page::Pages;
 use super::process::Process;
 
 /// The number of members that are read at once, and the number that are tried in all.
-const BATCH: usize = 3;
-const MAX_MEMBERS: usize = 9;
+pub(super) const BATCH: usize = 3;
+pub(super) const MAX_MEMBERS: usize = 9;
 
 /// Maximum number of labels that are tried at one address.
 const MAX_LABELS: usize = 3;
@@ -53,7 +54,13 @@ struct Route {
 }
 
 /// The gossip cluster of a fleet.
-pub(super) struct Gossip {
+pub(super) enum Gossip {
+    Ports(Box<Ports>),
+    Pages(Pages),
+}
+
+/// Members that are read at their gossip ports.
+pub(super) struct Ports {
     reader: Result<GossipReader, String>,
     seeds: Vec<Seed>,
     transports: Vec<TransportKind>,
@@ -64,6 +71,21 @@ pub(super) struct Gossip {
 impl Gossip {
     /// Returns `None` if no process gossips and `--gossip` is not given.
     pub(super) fn new(context: &Context<'_>, processes: &[Process]) -> Option<Self> {
+        let pages = Pages::new(context, processes).filter(|_| context.access.gossip.is_empty());
+        pages.map(Self::Pages).or_else(|| Ports::new(context, processes).map(Box::new).map(Self::Ports))
+    }
+
+    /// Returns the best available view.
+    pub(super) async fn read(&mut self, context: &Context<'_>) -> Result<View, String> {
+        match self {
+            Self::Ports(ports) => ports.read(context).await,
+            Self::Pages(pages) => pages.read().await,
+        }
+    }
+}
+
+impl Ports {
+    fn new(context: &Context<'_>, processes: &[Process]) -> Option<Self> {
         let access = &context.access;
         let gossiping = || processes.iter().filter_map(|process| Some((process, process.config.gossip.as_ref()?)));
         let label_of = |process: &Process| {
@@ -109,8 +131,7 @@ impl Gossip {
         (!seeds.is_empty()).then_some(Self { reader, seeds, transports, preferred: None })
     }
 
-    /// Returns the best available view.
-    pub(super) async fn read(&mut self, context: &Context<'_>) -> Result<View, String> {
+    async fn read(&mut self, context: &Context<'_>) -> Result<View, String> {
         if let Some(route) = &self.preferred
             && let Ok(view) = self.pull(context, route).await
         {
@@ -195,7 +216,7 @@ impl Gossip {
     }
 }
 
-fn live_peers(nodes: Vec<PushNode>) -> Vec<Peer> {
+pub(super) fn live_peers(nodes: Vec<PushNode>) -> Vec<Peer> {
     let since = std::time::Instant::now();
     let member = |PushNode { name, addr, port, meta, incarnation, state, vsn }: PushNode| {
         let (announced, vsn) = (meta.clone(), vsn.unwrap_or(VSN));

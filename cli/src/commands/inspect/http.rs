@@ -9,10 +9,11 @@ use annulus::config::format_duration;
 use anyhow::Context as _;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use memchr::{memchr, memrchr};
-use reqwest::header::{AUTHORIZATION, HeaderValue};
+use reqwest::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, Response, StatusCode};
 
 use super::access::secret_file;
+use super::kubernetes::PodPort;
 use crate::client::connection::{Clients, Endpoint, RequestError, read_body};
 
 /// Maximum number of processes that are queried at once.
@@ -21,6 +22,9 @@ const CONCURRENCY: usize = 64;
 /// Maximum size of a body that is read line by line, and of one line in it.
 const MAX_STREAMED_BYTES: usize = 256 << 20;
 const MAX_LINE_BYTES: usize = 1 << 20;
+
+/// The `Accept` header that leaves the format to the process.
+pub(super) const ANY_TYPE: &str = "*/*";
 
 /// Creates [`Target`]s that share their HTTP clients.
 pub(super) struct Http {
@@ -31,13 +35,19 @@ pub(super) struct Http {
 /// The HTTP port of one process. Every request opens a new connection.
 #[derive(Clone)]
 pub(super) struct Target {
-    /// The base URL, without credentials.
+    /// The base URL, without credentials, or the name of a pod.
     pub(super) url: String,
     /// Whether the URL is from the command line, as opposed to a ring.
     pub(super) is_given: bool,
-    endpoint: Rc<Endpoint>,
+    port: Port,
     authorization: Option<HeaderValue>,
     timeout: Duration,
+}
+
+#[derive(Clone)]
+enum Port {
+    Direct(Rc<Endpoint>),
+    Pod(Rc<PodPort>),
 }
 
 /// A failed request.
@@ -100,16 +110,39 @@ impl Http {
         let endpoint = Rc::new(Endpoint::with_clients("URL", url, &mut self.clients.borrow_mut())?);
         let (scheme, rest) = url.split_once("://").unwrap_or_default();
         let url = format!("{scheme}://{}", rest.rsplit('@').next().unwrap_or_default());
-        Ok(Target { url, is_given: false, endpoint, authorization: None, timeout: self.timeout })
+        Ok(Target { url, is_given: false, port: Port::Direct(endpoint), authorization: None, timeout: self.timeout })
+    }
+
+    pub(super) fn pod_target(&self, name: &str, port: Rc<PodPort>) -> Target {
+        Target {
+            url: name.to_owned(),
+            is_given: false,
+            port: Port::Pod(port),
+            authorization: None,
+            timeout: self.timeout,
+        }
     }
 }
 
 impl Target {
+    /// Returns the pod's port if the process is reached through Kubernetes.
+    pub(super) fn pod(&self) -> Option<&PodPort> {
+        match &self.port {
+            Port::Direct(_) => None,
+            Port::Pod(port) => Some(port),
+        }
+    }
+
     /// Returns a body of at most `limit` bytes.
     pub(super) async fn text(&self, path: &str, limit: usize) -> Result<String, Failure> {
-        self.get(path, async |response: Response| {
-            let body = read_body(response, limit).await?.ok_or_else(|| too_large(limit))?;
-            String::from_utf8(body).map_err(|_| Failure::from("the response is not text".to_owned()))
+        let body = self.bytes(path, ANY_TYPE, limit).await?;
+        String::from_utf8(body).map_err(|_| format!("GET {path}: the response is not text").into())
+    }
+
+    /// Requests the media type `accept`, and returns a body of at most `limit` bytes.
+    pub(super) async fn bytes(&self, path: &str, accept: &'static str, limit: usize) -> Result<Vec<u8>, Failure> {
+        self.get(path, accept, async |response: Response| {
+            read_body(response, limit).await?.ok_or_else(|| too_large(limit))
         })
         .await
     }
@@ -120,7 +153,7 @@ impl Target {
         path: &str,
         mut visit: impl FnMut(&str) -> Result<(), String>,
     ) -> Result<(), Failure> {
-        self.get(path, async |mut response: Response| {
+        self.get(path, ANY_TYPE, async |mut response: Response| {
             let (mut pending, mut total) = (Vec::new(), 0);
             while let Some(chunk) = response.chunk().await.map_err(RequestError::from)? {
                 total += chunk.len();
@@ -147,13 +180,21 @@ impl Target {
     }
 
     /// Sends a request and reads the response within the timeout. Redirects are not followed.
-    async fn get<T>(&self, path: &str, read: impl AsyncFnOnce(Response) -> Result<T, Failure>) -> Result<T, Failure> {
-        let mut request = self.endpoint.request(Method::GET, path);
-        if let Some(authorization) = &self.authorization {
-            request = request.header(AUTHORIZATION, authorization.clone());
-        }
+    async fn get<T>(
+        &self,
+        path: &str,
+        accept: &'static str,
+        read: impl AsyncFnOnce(Response) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let mut headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]);
+        headers.extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
         let exchange = async {
-            let response = request.send().await.map_err(RequestError::from)?;
+            let response = match &self.port {
+                Port::Direct(endpoint) => {
+                    endpoint.request(Method::GET, path).headers(headers).send().await.map_err(RequestError::from)?
+                }
+                Port::Pod(port) => port.get(path, headers).await?,
+            };
             let status = response.status();
             let advice = match status.as_u16() {
                 200 => return read(response).await,

@@ -13,6 +13,7 @@ use super::Context;
 use super::annulus_node::NodeConfig;
 use super::contacts::is_loopback;
 use super::http::{Failure, Target, concurrently};
+use super::kubernetes::ConfigMaps;
 use super::metrics::Scrape;
 
 const MAX_CONFIG_BYTES: usize = 1 << 20;
@@ -52,7 +53,7 @@ pub(super) async fn discover(context: &Context<'_>, targets: Vec<Target>) -> Vec
     targets.into_iter().zip(results).collect()
 }
 
-async fn read_config(context: &Context<'_>, target: &Target) -> Result<Discovered, String> {
+pub(super) async fn read_config(context: &Context<'_>, target: &Target) -> Result<Discovered, String> {
     let (config_path, body) = match target.text("/config", MAX_CONFIG_BYTES).await {
         Ok(body) => ("/config", body),
         Err(first) if first.status == Some(StatusCode::NOT_FOUND) => {
@@ -66,7 +67,7 @@ async fn read_config(context: &Context<'_>, target: &Target) -> Result<Discovere
     }
     let config = RunningConfig::parse(&body).map_err(|reason| format!("GET {config_path}: {reason}"))?;
     let digest = digest(&body);
-    let is_local = is_loopback(&target.url, context.options.timeout).await;
+    let is_local = target.pod().is_none() && is_loopback(&target.url, context.options.timeout).await;
     let runtime_copy = match &config.runtime_paths[..] {
         paths if paths.len() == context.options.runtime_files.len() => context.runtime_copy.clone(),
         [_] => Err("pass one copy of the file with --runtime-file".to_owned()),
@@ -121,11 +122,18 @@ pub(super) async fn scrape(processes: &[Process], earlier: Option<&[Option<Strin
         }
     }
     let files = concurrently(by_hash.values().map(|indexes| processes[indexes[0]].runtime_file())).await;
+    let mut config_maps = ConfigMaps::default();
     for (indexes, file) in by_hash.values().zip(files) {
         for &index in indexes {
-            let copy = |reason| processes[index].runtime_copy.clone().map_err(|remedy| format!("{reason}; {remedy}"));
+            let file = match &file {
+                Ok(file) => Ok(*file),
+                Err(reason) => {
+                    let copy = processes[index].unserved_runtime_file(&mut config_maps).await;
+                    copy.map_err(|remedy| format!("{reason}; {remedy}"))
+                }
+            };
             if let Ok(metrics) = &mut all[index].metrics {
-                metrics.runtime = Some(file.clone().or_else(copy));
+                metrics.runtime = Some(file);
             }
         }
     }
@@ -150,6 +158,14 @@ impl Process {
 
     async fn current_digest(&self) -> Result<u64, String> {
         Ok(digest(&self.target.text(self.config_path, MAX_CONFIG_BYTES).await?))
+    }
+
+    /// Returns the copy from `--runtime-file`, or else the content of a pod's ConfigMap.
+    async fn unserved_runtime_file(&self, config_maps: &mut ConfigMaps) -> Result<RuntimeFile, String> {
+        let (Err(remedy), Some(pod)) = (&self.runtime_copy, self.target.pod()) else {
+            return self.runtime_copy.clone();
+        };
+        config_maps.runtime_file(pod, &self.config.runtime_paths).await.map_err(|reason| format!("{reason}; {remedy}"))
     }
 
     /// Returns the `multi_kv_config` section of `/runtime_config`.

@@ -6,13 +6,14 @@ use std::rc::Rc;
 use annulus::config::dskit::running::StoreServer;
 use annulus::config::{SECRET_MASK, Secret, StoreKind};
 use annulus::kv::Codec as _;
-use annulus::readers::StoreReader;
+use annulus::readers::{StoreOptions, StoreReader};
 use annulus::ring::partition::{PartitionRingCodec, PartitionRingDesc};
 use annulus::ring::{Desc, RingCodec};
 use annulus::stores::consul::{ConsulOptions, ConsulTls};
 use annulus::stores::etcd::{EtcdOptions, EtcdTls};
 use annulus_core::inspect::RingValue;
 
+use super::kubernetes::{Cluster, ClusterStore};
 use super::process::Process;
 use super::{Context, contacts};
 
@@ -30,8 +31,28 @@ const OPTION_NAMES: &[(&str, &str)] = &[
 ];
 
 /// Replaces the configuration keys in a store client's error with this command's options.
-pub(super) fn with_option_names(error: &str) -> String {
+fn with_option_names(error: &str) -> String {
     OPTION_NAMES.iter().fold(error.to_owned(), |text, (setting, option)| text.replace(setting, option))
+}
+
+/// The client of a server that is reached from this host, or through Kubernetes.
+pub(super) enum Reader {
+    Direct(StoreReader),
+    Cluster(ClusterStore),
+}
+
+impl Reader {
+    /// Returns the client for an address from the command line.
+    pub(super) fn given(options: StoreOptions, cluster: Option<&Cluster>) -> Result<Self, String> {
+        let in_cluster = cluster.and_then(|cluster| cluster.store(&options, true));
+        // Creating the direct client also checks the options.
+        let direct = Self::direct(options)?;
+        Ok(in_cluster.map_or(direct, Self::Cluster))
+    }
+
+    fn direct(options: StoreOptions) -> Result<Self, String> {
+        StoreReader::new(options, None).map(Self::Direct).map_err(|error| with_option_names(&error.to_string()))
+    }
 }
 
 /// A Consul or etcd server that may be contacted.
@@ -40,7 +61,7 @@ pub(super) struct Server {
     addresses: Vec<String>,
     /// The value of `--root`, or empty. The keys that the methods accept and return omit it.
     root: String,
-    reader: StoreReader,
+    reader: Reader,
     /// The credential, which is removed from errors in case the server repeats it. `None` if the address is from a
     /// process's configuration.
     secret: Option<Secret>,
@@ -52,7 +73,7 @@ impl Server {
         kind: StoreKind,
         addresses: Vec<String>,
         root: Option<String>,
-        reader: StoreReader,
+        reader: Reader,
         secret: Secret,
     ) -> Self {
         Self { kind, addresses, root: root.unwrap_or_default(), reader, secret: Some(secret) }
@@ -62,25 +83,16 @@ impl Server {
     async fn configured(context: &Context<'_>, server: &StoreServer, is_local: bool) -> Result<Self, String> {
         let (kind, timeout) = (server.kind, context.options.timeout);
         let unusable = |reason: &str| format!("the address of {kind} in /config {reason}; pass --{kind} ADDRESS");
-        for address in &server.addresses {
-            contacts::check(address, is_local, timeout).await.map_err(|reason| unusable(&reason))?;
-            if contacts::is_loopback(address, timeout).await {
-                context.contacts.note(&format!(
-                    "{address} is taken to be the process's {kind}, because the process is on loopback too; \
-                     if its URL is a port forward, pass --{kind}"
-                ));
-            }
-        }
         let first = server.addresses.first().ok_or_else(|| unusable("is empty"))?;
-        let reader = if kind == StoreKind::Consul {
-            StoreReader::consul(ConsulOptions {
+        let options = if kind == StoreKind::Consul {
+            StoreOptions::Consul(ConsulOptions {
                 host: first.clone(),
                 tls: server.tls.then(ConsulTls::default),
                 http_client_timeout: timeout,
                 ..ConsulOptions::default()
             })
         } else {
-            StoreReader::etcd(EtcdOptions {
+            StoreOptions::Etcd(EtcdOptions {
                 endpoints: server.addresses.clone(),
                 tls: server.tls.then(EtcdTls::default),
                 dial_timeout: timeout,
@@ -88,8 +100,20 @@ impl Server {
                 ..EtcdOptions::default()
             })
         };
-        let reader =
-            reader.map_err(|error| unusable(&format!("is unusable ({})", with_option_names(&error.to_string()))))?;
+        let reader = if let Some(store) = context.cluster.as_ref().and_then(|cluster| cluster.store(&options, false)) {
+            Reader::Cluster(store)
+        } else {
+            for address in &server.addresses {
+                contacts::check(address, is_local, timeout).await.map_err(|reason| unusable(&reason))?;
+                if contacts::is_loopback(address, timeout).await {
+                    context.contacts.note(&format!(
+                        "{address} is taken to be the process's {kind}, because the process is on loopback too; \
+                     if its URL is a port forward, pass --{kind}"
+                    ));
+                }
+            }
+            Reader::direct(options).map_err(|reason| unusable(&format!("is unusable ({reason})")))?
+        };
         Ok(Self { kind, addresses: server.addresses.clone(), root: String::new(), reader, secret: None })
     }
 
@@ -100,15 +124,24 @@ impl Server {
     /// Returns the encoded value of a key.
     pub(super) async fn get(&self, context: &Context<'_>, key: &str) -> Result<Option<Vec<u8>>, String> {
         context.contacts.announce(self.kind.as_str(), self.addresses.iter().cloned());
-        self.reader.get(&format!("{}{key}", self.root)).await.map_err(|error| self.explain(&error.to_string()))
+        let key = format!("{}{key}", self.root);
+        self.read(async |reader| reader.get(&key).await.map_err(|error| error.to_string())).await
     }
 
     /// Returns the keys under a prefix.
     pub(super) async fn list(&self, context: &Context<'_>, prefix: &str) -> Result<Vec<String>, String> {
         context.contacts.announce(self.kind.as_str(), self.addresses.iter().cloned());
-        let listed = self.reader.list(&format!("{}{prefix}", self.root)).await;
-        let keys = listed.map_err(|error| self.explain(&error.to_string()))?;
+        let prefix = format!("{}{prefix}", self.root);
+        let keys = self.read(async |reader| reader.list(&prefix).await.map_err(|error| error.to_string())).await?;
         Ok(keys.iter().filter_map(|key| key.strip_prefix(&self.root)).map(str::to_owned).collect())
+    }
+
+    async fn read<T>(&self, request: impl AsyncFn(&StoreReader) -> Result<T, String>) -> Result<T, String> {
+        let result = match &self.reader {
+            Reader::Direct(reader) => request(reader).await,
+            Reader::Cluster(store) => store.read(request).await,
+        };
+        result.map_err(|error| self.explain(&error))
     }
 
     fn explain(&self, error: &str) -> String {

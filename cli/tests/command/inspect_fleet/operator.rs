@@ -43,9 +43,13 @@ pub(super) async fn run(fleet: &DskitFleet, arguments: &[String]) -> Output {
     }
 }
 
-/// Runs the command once and returns its JSON report. Checks that the exit code matches the verdict.
+/// Runs the command once and returns its JSON report.
 pub(super) async fn report(fleet: &DskitFleet, arguments: &[String]) -> Value {
-    let output = run(fleet, &[arguments, &["--output=json".to_owned()]].concat()).await;
+    parse_report(&run(fleet, &[arguments, &["--output=json".to_owned()]].concat()).await)
+}
+
+/// Returns the JSON report of a run. Checks that the exit code matches the verdict.
+pub(super) fn parse_report(output: &Output) -> Value {
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"));
     let code = match report["verdict"].as_str() {
         Some("safe") => 0,
