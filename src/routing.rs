@@ -40,6 +40,7 @@
 //! - Large bodies and bodies of unknown length are streamed, in both directions at once.
 //! - gRPC calls are forwarded over HTTP/2, and the layer reports its own errors to them as a gRPC status. Other
 //!   requests are forwarded over HTTP/1.1 unless you call [`http2`](RouteLayer::http2).
+//! - A gRPC call waits no longer than its `grpc-timeout`, and the owner receives the time that is left.
 //! - Trailers are forwarded, except by actix-web, which does not support them. Over HTTP/1.1 they must be announced in
 //!   the `Trailer` header, and the message must have no `Content-Length`.
 //! - Protocol upgrades such as WebSocket are not forwarded. Return a key of `None` for them to serve them locally.
@@ -50,6 +51,7 @@ mod actix;
 mod client;
 mod dialer;
 mod forward;
+mod grpc_timeout;
 mod refusal;
 mod retry_body;
 mod shards;

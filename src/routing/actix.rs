@@ -120,7 +120,7 @@ where
     }
 
     fn call(&self, mut request: ServiceRequest) -> Self::Future {
-        let head = match head(request.request()) {
+        let mut head = match head(request.request()) {
             Ok(head) => head,
             Err(error) => return Box::pin(ready(Err(ErrorBadRequest(error)))),
         };
@@ -130,7 +130,7 @@ where
         };
         let (router, inner) = (self.router.clone(), self.inner.clone());
         Box::pin(async move {
-            let response = match router.locate(key).await {
+            let response = match router.locate(key, &mut head).await {
                 Ok(Location::Local(guard)) => return serve(&*inner, Some(guard), request).await,
                 Ok(Location::Remote(owner)) => {
                     let body = erase(PipedBody::from(request.take_payload(), &head));

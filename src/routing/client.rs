@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRANSFER_ENCODING};
+use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TE, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme, Uri};
-use http::{HeaderValue, Request, Response, Version};
+use http::{HeaderMap, HeaderValue, Request, Response, Version};
 use hyper::body::{Body as _, Incoming};
 use hyper::client::conn::http2;
 use hyper_util::client::legacy;
@@ -24,6 +24,9 @@ use crate::task;
 
 /// How long an idle HTTP/1.1 connection is reused. actix-web closes it after 5 s, which would race with a new request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The largest body that is sure to fit into the receive buffer of an owner that is not reading.
+const SMALL_BODY: u64 = 16 << 10;
 
 /// The HTTP/2 flow-control window of one response.
 const STREAM_WINDOW: u32 = 256 << 10;
@@ -59,17 +62,18 @@ pub(super) struct Client {
     pub(super) http1_dialer: Dialer,
     pub(super) http2_dialer: Dialer,
     http1: legacy::Client<Dialer, ForwardedBody>,
+    /// The connections for bodies that may exceed [`SMALL_BODY`]. HTTP/2 has its own flow control, so it needs none.
+    http1_uploads: legacy::Client<Dialer, ForwardedBody>,
     /// hyper-util's pool is not used for HTTP/2, because it would replace the request's authority with the address.
     http2: Arc<Mutex<HashMap<Authority, Http2Connection>>>,
 }
 
 impl Client {
     pub(super) fn new(http1_dialer: Dialer, http2_dialer: Dialer) -> Self {
-        let http1 = legacy::Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .build(http1_dialer.clone());
-        Self { http1_dialer, http2_dialer, http1, http2: Arc::default() }
+        let mut pool = legacy::Client::builder(TokioExecutor::new());
+        pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
+        let (http1, http1_uploads) = (pool.build(http1_dialer.clone()), pool.build(http1_dialer.clone().for_uploads()));
+        Self { http1_dialer, http2_dialer, http1, http1_uploads, http2: Arc::default() }
     }
 
     /// Sends a request to `address` over HTTP/1.1.
@@ -81,11 +85,14 @@ impl Client {
     ) -> Result<Response<Incoming>, SendError> {
         let address = parse(address)?;
         let has_length = head.headers.contains_key(CONTENT_LENGTH) || body.size_hint().exact().is_some();
+        let is_small = body.size_hint().upper().is_some_and(|upper| upper <= SMALL_BODY);
+        let pool = if is_small { &self.http1 } else { &self.http1_uploads };
         let mut request = request(head, Version::HTTP_11, Scheme::HTTP, address.clone(), body)?;
         let headers = request.headers_mut();
         if let Some(host) = original_authority(head).and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
             headers.insert(HOST, host);
         }
+        join_cookies(headers);
         if headers.contains_key(TE) {
             headers.insert(CONNECTION, HeaderValue::from_static("te"));
         }
@@ -94,7 +101,7 @@ impl Client {
             // body.
             headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
-        self.http1.request(request).await.map_err(|error| match error.is_connect() {
+        pool.request(request).await.map_err(|error| match error.is_connect() {
             true => connect_error(&self.http1_dialer, &address, &error),
             false => SendError::new(SendErrorKind::Broken, &error),
         })
@@ -156,6 +163,16 @@ async fn open_http2(dialer: Dialer, address: Authority) -> Result<http2::SendReq
     // Errors of the connection also fail its requests, which report them.
     task::spawn(connection.map(drop));
     Ok(sender)
+}
+
+/// Joins the `Cookie` fields. HTTP/2 clients send several, but HTTP/1.1 allows only one (RFC 9113 §8.2.3).
+fn join_cookies(headers: &mut HeaderMap) {
+    let fields: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if fields.len() > 1
+        && let Ok(joined) = HeaderValue::try_from(fields.join(&b"; "[..]))
+    {
+        headers.insert(COOKIE, joined);
+    }
 }
 
 /// Returns whether the server stated that it has not processed the request (RFC 9113 §8.7).

@@ -47,6 +47,16 @@ impl Dialer {
         }
     }
 
+    /// Returns a dialer without the TCP user timeout, which also ends a connection whose live peer pauses reading.
+    /// Keepalive probes still detect a vanished peer once everything has been sent.
+    pub(super) fn for_uploads(mut self) -> Self {
+        let tcp = self.connector.tcp_mut();
+        tcp.set_keepalive_interval(Some(Duration::from_secs(1)));
+        #[cfg(target_os = "linux")]
+        tcp.set_tcp_user_timeout(None);
+        self
+    }
+
     pub(super) fn uses_tls(&self) -> bool {
         self.connector.files().is_some()
     }

@@ -16,12 +16,13 @@ use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::{Body, Incoming};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
 use super::client::{Client, SendError, SendErrorKind};
 use super::dialer::Dialer;
+use super::grpc_timeout;
 use super::refusal::{Refusal, is_grpc};
 use super::retry_body::RetryBody;
 use crate::actors::ring::watcher::route_counts::RouteOutcome;
@@ -38,7 +39,7 @@ pub(super) type Forwarded = Result<(Response<ForwardedBody>, RouteOutcome), Refu
 const HOPS_HEADER: HeaderName = HeaderName::from_static("x-annulus-hops");
 
 /// Hop-by-hop headers, which must not be forwarded (RFC 9110 §7.6.1).
-const HOP_BY_HOP: [HeaderName; 7] = [
+static HOP_BY_HOP: [HeaderName; 7] = [
     CONNECTION,
     HeaderName::from_static("keep-alive"),
     PROXY_AUTHENTICATE,
@@ -83,23 +84,29 @@ impl Forwarder {
 
     /// Prepares a request for forwarding, and starts its deadline. Reads the body if it is small.
     pub(super) async fn prepare(&self, mut head: Parts, body: ForwardedBody) -> Result<Outgoing<'_>, Refusal> {
-        let until = after(self.deadline);
+        let client_deadline = grpc_timeout::deadline(&head);
+        let until = self.deadline_from_now(client_deadline);
         let (hops, accepts_trailers) = (hops(&head).saturating_add(1), lists(&head.headers, TE, "trailers"));
         remove_hop_by_hop(&mut head.headers);
         head.headers.insert(HOPS_HEADER, hops.into());
         if accepts_trailers {
             head.headers.insert(TE, HeaderValue::from_static("trailers"));
         }
-        let (moved, moves) = watch::channel(());
-        let is_small = body.size_hint().upper().is_some_and(|upper| upper <= self.most_buffered);
-        let body = match is_small {
-            false => RetryBody::Unread(Arc::new(Mutex::new(Some(body))), moved),
+        let body = match body.size_hint().upper().is_some_and(|upper| upper <= self.most_buffered) {
+            false => RetryBody::Unread(Arc::new(Mutex::new(Some(body))), Arc::default()),
+            true if body.is_end_stream() => RetryBody::Buffered(Bytes::new(), None),
             true => {
                 let read = read(body, usize::try_from(self.most_buffered).unwrap_or(usize::MAX));
                 tokio::time::timeout_at(until, read).await.map_err(|_| Refusal::timeout())??
             }
         };
-        Ok(Outgoing { forwarder: self, head, body, moves, until })
+        Ok(Outgoing { forwarder: self, head, body, client_deadline, until })
+    }
+
+    fn deadline_from_now(&self, client_deadline: Option<Instant>) -> Instant {
+        const FAR_FUTURE: Duration = Duration::from_secs(1 << 30);
+        let own = Instant::now() + self.deadline.min(FAR_FUTURE);
+        client_deadline.map_or(own, |deadline| deadline.min(own))
     }
 }
 
@@ -120,8 +127,8 @@ pub(super) struct Outgoing<'a> {
     forwarder: &'a Forwarder,
     head: Parts,
     body: RetryBody,
-    /// Notified whenever a chunk of a streamed request body is read for sending.
-    moves: watch::Receiver<()>,
+    /// When the client of a gRPC call stops waiting.
+    client_deadline: Option<Instant>,
     /// The deadline over all attempts.
     pub(super) until: Instant,
 }
@@ -190,14 +197,17 @@ impl Outgoing<'_> {
     }
 
     async fn send_once(&mut self, address: &str, mut end: Instant) -> Result<Attempt, Refusal> {
-        let Self { forwarder, head, body, moves, until } = self;
+        let Self { forwarder, head, body, client_deadline, until } = self;
+        if let Some(deadline) = *client_deadline {
+            grpc_timeout::update(head, deadline)?;
+        }
         let Ok(slot) = forwarder.slots.clone().try_acquire_owned() else {
             return Err(Refusal::overloaded("too many forwarded requests are in flight; retry later"));
         };
-        let body = body.next().ok_or_else(|| Refusal::unanswered("the request body cannot be sent again"))?;
+        let content = body.next().ok_or_else(|| Refusal::unanswered("the request body cannot be sent again"))?;
         let sent = match forwarder.http2 || is_grpc(head) {
-            true => forwarder.client.send_http2(address, head, body).boxed(),
-            false => forwarder.client.send_http1(address, head, body).boxed(),
+            true => forwarder.client.send_http2(address, head, content).boxed(),
+            false => forwarder.client.send_http1(address, head, content).boxed(),
         };
         let mut sent = pin!(sent.instrument(tracing::debug_span!("forward", to = %address)));
         loop {
@@ -207,8 +217,8 @@ impl Outgoing<'_> {
                     return Ok(result.map_or_else(Attempt::Failed, |response| Attempt::Response(boxed(response, slot))));
                 }
                 // Progress in sending a streamed body restarts the deadline.
-                Ok(()) = moves.changed() => {
-                    *until = after(forwarder.deadline);
+                () = body.progress() => {
+                    *until = forwarder.deadline_from_now(*client_deadline);
                     end = *until;
                 }
                 () = tokio::time::sleep_until(end) => return Ok(Attempt::TimedOut),
@@ -241,11 +251,6 @@ where
     body.map_err(Into::into).boxed_unsync()
 }
 
-fn after(time: Duration) -> Instant {
-    const FAR_FUTURE: Duration = Duration::from_secs(1 << 30);
-    Instant::now() + time.min(FAR_FUTURE)
-}
-
 /// Boxes a response. Its body holds the in-flight permit until it is dropped.
 fn boxed(answer: Response<Incoming>, slot: OwnedSemaphorePermit) -> Response<ForwardedBody> {
     let to_any = move |error: hyper::Error| {
@@ -273,6 +278,10 @@ fn lists(headers: &HeaderMap, name: HeaderName, wanted: &str) -> bool {
 }
 
 fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    // Most messages have none, and one scan is faster than a lookup for each name.
+    if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
+        return;
+    }
     // RFC 9112 §6.3: Transfer-Encoding overrides Content-Length, which would truncate the forwarded body.
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.remove(CONTENT_LENGTH);

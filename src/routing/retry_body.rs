@@ -1,6 +1,6 @@
 //! Request bodies that can be sent again after a failed attempt.
 
-use std::future::ready;
+use std::future::{pending, ready};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -10,7 +10,7 @@ use http::HeaderMap;
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 use super::ForwardedBody;
 use crate::connector::BoxError;
@@ -19,9 +19,8 @@ use crate::connector::BoxError;
 pub(super) enum RetryBody {
     /// The data and the trailers.
     Buffered(Bytes, Option<HeaderMap>),
-    /// A streamed body. It can be used for another attempt only if none of it has been read. Each read is signalled on
-    /// the channel.
-    Unread(Arc<Mutex<Option<ForwardedBody>>>, watch::Sender<()>),
+    /// A streamed body. It can be used for another attempt only if none of it has been read. Each read is notified.
+    Unread(Arc<Mutex<Option<ForwardedBody>>>, Arc<Notify>),
 }
 
 impl RetryBody {
@@ -29,6 +28,14 @@ impl RetryBody {
         match self {
             Self::Buffered(..) => true,
             Self::Unread(body, _) => body.lock().is_some(),
+        }
+    }
+
+    /// Waits until a chunk of a streamed body is read for sending.
+    pub(super) async fn progress(&self) {
+        match self {
+            Self::Buffered(..) => pending().await,
+            Self::Unread(_, moved) => moved.notified().await,
         }
     }
 
@@ -54,7 +61,7 @@ impl RetryBody {
 struct BorrowedBody {
     body: Option<ForwardedBody>,
     place: Arc<Mutex<Option<ForwardedBody>>>,
-    moved: watch::Sender<()>,
+    moved: Arc<Notify>,
 }
 
 impl Body for BorrowedBody {
@@ -63,7 +70,7 @@ impl Body for BorrowedBody {
 
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
         self.place = Arc::default();
-        self.moved.send_replace(());
+        self.moved.notify_one();
         match &mut self.body {
             Some(body) => Pin::new(body).poll_frame(context),
             None => Poll::Ready(None),

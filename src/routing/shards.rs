@@ -18,6 +18,7 @@ use tower_service::Service;
 
 use super::client::SendErrorKind;
 use super::forward::{Attempt, Forwarded, ForwardedBody, Forwarder, conclude, erase, hops};
+use super::grpc_timeout;
 use super::refusal::{Refusal, is_grpc};
 #[cfg(feature = "routing-tls")]
 use super::{ClientTls, TlsError};
@@ -129,9 +130,18 @@ impl TableRouter {
         Admission::Local(guard)
     }
 
-    /// Waits until some node runs the key's shard.
-    pub(super) async fn locate(&self, key: u32) -> Result<Location, Refusal> {
-        let location = self.table.locate(key).await.map_err(|error| self.refusal(&error))?;
+    /// Waits until some node runs the key's shard, and deducts the wait from a gRPC call's timeout.
+    pub(super) async fn locate(&self, key: u32, head: &mut Parts) -> Result<Location, Refusal> {
+        let located = self.table.locate(key);
+        let location = match grpc_timeout::deadline(head) {
+            None => located.await,
+            Some(deadline) => {
+                let location = timeout_at(deadline, located).await.map_err(|_| Refusal::timeout())?;
+                grpc_timeout::update(head, deadline)?;
+                location
+            }
+        };
+        let location = location.map_err(|error| self.refusal(&error))?;
         if let Location::Local(_) = location {
             self.table.ring().routed(RouteOutcome::Here);
         }
@@ -270,7 +280,7 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
         let key = match self.router.admit((self.key)(&head)) {
             Admission::Local(guard) => return serve(&mut self.inner, guard, head, body),
             Admission::Elsewhere(key) => key,
@@ -280,7 +290,7 @@ where
         // the `poll_ready` call below could wait for that capacity forever.
         self.inner = inner.clone();
         Box::pin(async move {
-            match router.locate(key).await {
+            match router.locate(key, &mut head).await {
                 Ok(Location::Local(guard)) => {
                     poll_fn(|context| inner.poll_ready(context)).await?;
                     serve(&mut inner, Some(guard), head, body).await
