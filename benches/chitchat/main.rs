@@ -11,13 +11,13 @@
 
 mod cluster;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use annulus::config::parse_duration;
 use annulus_core::swim::push_pull_interval;
-use annulus_testkit::measure::fleet::FleetProcess;
+use annulus_testkit::measure::fleet::{FleetProcess, build_rust_peer};
 use annulus_testkit::measure::process_stats::{Process, has_namespaces, in_namespace};
 use annulus_testkit::measure::samples::Samples;
 use annulus_testkit::measure::table::Table;
@@ -116,7 +116,7 @@ fn main() -> Result<()> {
         return cluster::run(nodes, Duration::from_millis(interval.into()));
     }
     ensure!(has_namespaces(), "this benchmark needs network namespaces; run it as root");
-    let program = build_chitchat()?;
+    let program = build_rust_peer("chitchat-bench")?;
     let annulus = measure_annulus(&options).context("Annulus")?;
     let heads = ["Nodes", "Implementation"].into_iter().chain(COLUMNS.map(|(title, ..)| title));
     let mut table = Table::new("chitchat", heads).label_columns(2);
@@ -176,17 +176,4 @@ fn measure_annulus(options: &Options) -> Result<Vec<Vec<Value>>> {
         }
         Ok(results)
     })
-}
-
-/// Builds `interop/chitchat-bench` and returns the path of the executable.
-fn build_chitchat() -> Result<PathBuf> {
-    let root = annulus_testkit::root();
-    let target = root.join("target/peers/chitchat");
-    let built = std::process::Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["build", "--release", "--locked", "--target-dir"])
-        .arg(&target)
-        .current_dir(root.join("interop/chitchat-bench"))
-        .status();
-    ensure!(built.context("cannot run cargo")?.success(), "interop/chitchat-bench does not build");
-    Ok(target.join("release/chitchat-bench"))
 }

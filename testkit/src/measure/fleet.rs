@@ -6,13 +6,14 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use annulus::kv::StoreKind;
 use annulus::{Config, Node};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::child_process::ChildGuard;
@@ -98,6 +99,18 @@ impl Commands {
     pub async fn next_or_exit(&mut self) -> String {
         self.0.recv().await.unwrap_or_else(|| std::process::exit(0))
     }
+}
+
+/// Builds the package `interop/NAME`, which is outside the workspace, and returns the path of its executable.
+pub fn build_rust_peer(name: &str) -> Result<PathBuf> {
+    let target = crate::peers::peers().join(name);
+    let built = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        .args(["build", "--release", "--locked", "--target-dir"])
+        .arg(&target)
+        .current_dir(crate::root().join("interop").join(name))
+        .status();
+    ensure!(built.context("cannot run cargo")?.success(), "interop/{name} does not build");
+    Ok(target.join("release").join(name))
 }
 
 /// Returns the default configuration, with gossip on a free loopback port and no HTTP server.
