@@ -59,6 +59,9 @@ fn commands_accept_a_host_and_port_with_or_without_a_scheme() {
 fn every_command_explains_a_mistyped_address() {
     let commands = [
         "members --token-file /nonexistent --node @",
+        "inspect --gossip-ca-cert /nonexistent @",
+        "inspect --gossip-ca-cert /nonexistent --consul @",
+        "inspect --gossip-ca-cert /nonexistent --gossip @",
         "dev --etcd @ --help",
         "dev kill node-1 --control @ --help",
         "agent --wait-for-port @ --help",

@@ -127,6 +127,13 @@ pub(super) struct Access {
 impl Access {
     /// Reads the credentials and checks the addresses, without contacting them.
     pub(super) fn new(args: &AccessArgs, timeout: Duration, cluster: Option<&Cluster>) -> anyhow::Result<Self> {
+        for (option, addresses) in
+            [("--consul", args.consul.as_slice()), ("--etcd", &args.etcd[..]), ("--gossip", &args.gossip[..])]
+        {
+            for address in addresses.iter().filter(|address| !address.is_empty()) {
+                crate::address::checked(address).map_err(anyhow::Error::msg).context(option)?;
+            }
+        }
         let mut servers = Vec::new();
         if let Some(host) = &args.consul {
             servers.push(Rc::new(args.consul_server(host, timeout, cluster).context("--consul")?));

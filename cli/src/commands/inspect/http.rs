@@ -103,8 +103,8 @@ impl Http {
 
     /// Returns a target without credentials. The URL may lack its scheme, or end in the configuration page's path.
     pub(super) fn target(&self, url: &str) -> anyhow::Result<Target> {
-        let url = url.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/');
-        let url = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+        let url = url.split(['?', '#']).next().unwrap_or_default();
+        let url = crate::address::url(url).map_err(anyhow::Error::msg).context("URL")?;
         let without_page = ["/status/config", "/config"].into_iter().find_map(|page| url.strip_suffix(page));
         let url = without_page.filter(|base| !base.ends_with('/')).unwrap_or(&url);
         let endpoint = Rc::new(Endpoint::with_clients("URL", url, &mut self.clients.borrow_mut())?);
