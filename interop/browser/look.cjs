@@ -203,7 +203,7 @@ async function main() {
       await form.locator("[name=canary]").fill("node-1");
       await form.locator("[name=soak]").fill("2s");
     }
-    await form.getByRole("button", { name: "Begin" }).click();
+    await form.getByRole("button").click();
     await shown(guided, `The fleet is moving to ${stage}.`);
     for (let tries = 0; !(await guided.getByText(`The fleet is at ${stage}:`).count()); tries += 1) {
       if (tries > 120) throw new Error(`the fleet does not get to ${stage}`);

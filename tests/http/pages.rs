@@ -187,7 +187,11 @@ async fn migration_form_advances_the_fleet_after_the_stage_is_typed() {
     let shown = async || page(&node, "/migration").await.1;
     let is_there = async || shown().await.contains("The fleet is at <strong>dual</strong>");
     assert!(wait_until(DEADLINE, is_there).await, "{}", shown().await);
-    assert!(shown().await.contains("&lt;b&gt;now"));
+    let html = shown().await;
+    for part in ["&lt;b&gt;now", "<button>Backfill</button>", "<button>Abort</button>", "annulus migrate abort"] {
+        assert!(html.contains(part), "{part}: {html}");
+    }
+    assert!(!html.contains("disable mirroring"), "{html}");
     assert!(node.migration().unwrap().mirror_enabled);
     node.stop().await;
 
@@ -198,7 +202,9 @@ async fn migration_form_advances_the_fleet_after_the_stage_is_typed() {
     let goes_on = async || {
         let html = page(&node, "/migration").await.1;
         let is_offered = |order: &str| html.contains(&format!("{order}: type"));
-        is_offered("Continue until the new store has all data") && !is_offered("Cancel the migration")
+        is_offered("Continue until the new store has all data")
+            && !is_offered("Cancel the migration")
+            && html.contains("disable mirroring")
     };
     assert!(wait_until(DEADLINE, goes_on).await, "{}", page(&node, "/migration").await.1);
     node.stop().await;

@@ -67,7 +67,7 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
                     }
                     div {
                         (card("mirror", "Mirror status", &figures(&status)))
-                        (card("rollback", "Rollback", &rollback_status(&status, stores)))
+                        (card("rollback", "Rollback", &rollback_status(&status, stores, call.node().guided_move().is_some())))
                     }
                 }
             }
@@ -297,22 +297,31 @@ fn figures(status: &MigrationStatus) -> Markup {
     }
 }
 
-fn rollback_status(status: &MigrationStatus, stores: StoreNames) -> Markup {
+/// Renders whether a rollback is safe. `is_guided` means that a decision is in effect, which overrides the runtime file.
+fn rollback_status(status: &MigrationStatus, stores: StoreNames, is_guided: bool) -> Markup {
     html! {
         p {
             @match status.rollback {
                 _ if step(status) < 2 => {
                     strong { "Not needed yet: " } "this node still reads " (stores.of(status.primary))
-                    ". To cancel the migration, disable mirroring."
+                    "."
+                    @if status.mirror_enabled {
+                        " To cancel the migration, "
+                        @if is_guided { "run " code { "annulus migrate abort" } "." }
+                        @else { "disable mirroring in the runtime file." }
+                    }
                 },
                 Rollback::Safe => {
                     strong.good { "✓ Safe: " } (stores.of(status.secondary))
-                    " has all data. To roll back, set it as the primary in the runtime file."
+                    " has all data. To roll back, "
+                    @if is_guided { "run " code { "annulus migrate rollback" } "." }
+                    @else { "set it as the primary in the runtime file." }
                 },
                 Rollback::Stale { age_ms } => {
                     strong.bad { "▲ Not safe yet: " } (stores.of(status.secondary))
                     " lacks the writes of the last " (rounded_millis(age_ms))
-                    ". Enable mirroring, and wait until this shows Safe."
+                    @if is_guided || status.mirror_enabled { ". Wait" } @else { ". Enable mirroring, and wait" }
+                    " until this shows Safe."
                 },
                 Rollback::Impossible => strong.bad {
                     "■ Impossible: the old store is being decommissioned (" code { "migration.teardown" } ")."

@@ -26,17 +26,18 @@ fn current_stage(node: &Node) -> (Stage, bool) {
     }
 }
 
-/// Returns the stages that can be requested from this one, each with its label.
-const fn available_stages(stage: Stage) -> &'static [(Stage, &'static str)] {
-    const CANCEL: (Stage, &str) = (Stage::Wired, "Cancel the migration");
+/// Returns the stages that can be requested from this one, each with the text of its form and of its button.
+const fn available_stages(stage: Stage) -> &'static [(Stage, &'static str, &'static str)] {
+    const CANCEL: (Stage, &str, &str) = (Stage::Wired, "Cancel the migration", "Abort");
     match stage {
-        Stage::Wired => &[(Stage::Dual, "Write to both stores")],
-        Stage::Dual => &[(Stage::Shadow, "Continue until the new store has all data"), CANCEL],
-        Stage::Shadow => &[(Stage::Flipped, "Read the new store"), CANCEL],
-        Stage::Flipped => {
-            &[(Stage::Sealed, "Stop using the old store (irreversible)"), (Stage::Shadow, "Read the old store again")]
-        }
-        Stage::Sealed => &[(Stage::Clean, "Mark the migration as finished")],
+        Stage::Wired => &[(Stage::Dual, "Write to both stores", "Mirror")],
+        Stage::Dual => &[(Stage::Shadow, "Continue until the new store has all data", "Backfill"), CANCEL],
+        Stage::Shadow => &[(Stage::Flipped, "Read the new store", "Flip"), CANCEL],
+        Stage::Flipped => &[
+            (Stage::Sealed, "Stop using the old store (irreversible)", "Seal"),
+            (Stage::Shadow, "Read the old store again", "Roll back"),
+        ],
+        Stage::Sealed => &[(Stage::Clean, "Mark the migration as finished", "Finish")],
         Stage::Clean => &[],
     }
 }
@@ -44,7 +45,7 @@ const fn available_stages(stage: Stage) -> &'static [(Stage, &'static str)] {
 pub(crate) fn panel(call: &Call, status: &GuideStatus) -> Markup {
     let (stage, is_decided) = current_stage(call.node());
     // Offer cancellation only if a decision is in effect.
-    let orders = available_stages(stage).iter().filter(|(goal, _)| is_decided || *goal != Stage::Wired);
+    let orders = available_stages(stage).iter().filter(|(goal, ..)| is_decided || *goal != Stage::Wired);
     html! {
         (form_result(call))
         section.card aria-labelledby="guided" {
@@ -56,7 +57,7 @@ pub(crate) fn panel(call: &Call, status: &GuideStatus) -> Markup {
             @if let Some(step) = status.next_steps.first() { h3 { "Next step" } (next_step(step)) }
             @if call.node().is_observer() { p { "This node is an observer. To change the stage, use another node." } }
             @else if !may_change(call) { p { "To change the stage, " a href={ (call.root) "login" } { "log in" } "." } }
-            @else { @for (goal, about) in orders { (stage_form(call, *goal, about)) } }
+            @else { @for (goal, about, action) in orders { (stage_form(call, *goal, about, action)) } }
             @if let Some(log) = call.node().guide_log().filter(|log| !log.epochs.is_empty()) { (audit_log(&log)) }
         }
     }
@@ -213,7 +214,7 @@ fn audit_log(log: &GuideLog) -> Markup {
     }
 }
 
-fn stage_form(call: &Call, goal: Stage, about: &str) -> Markup {
+fn stage_form(call: &Call, goal: Stage, about: &str, action: &str) -> Markup {
     html! {
         form.order method="post" action="?" {
             (csrf_field(call))
@@ -226,7 +227,7 @@ fn stage_form(call: &Call, goal: Stage, about: &str) -> Markup {
                 label { "canaries " input name="canary" autocomplete="off" placeholder="node IDs (optional)"; } " "
                 label { "soak time " input name="soak" autocomplete="off" size="5" placeholder="30s"; } " "
             }
-            button { "Begin" }
+            button { (action) }
         }
     }
 }
