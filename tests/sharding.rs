@@ -1,10 +1,15 @@
 //! Shard tables: handoff, leases and settings, through the public API.
 
+mod activity;
 mod counters;
 mod handoff;
 mod identity;
+mod journal;
 mod kubernetes;
 mod lease_moves;
 mod leases;
+mod messages;
+mod processes;
 mod servers;
 mod settings;
+mod threads;

@@ -215,7 +215,7 @@ impl ShardingBuilder {
             (config.incarnation, Config { message_port: listener.as_ref().map(|listener| listener.port), ..config });
         let (table, tickets) = Table::new(registry, ring.clone(), config, backends, self.limits);
         #[cfg(feature = "messages")]
-        Exchange::start(&table, registry.sockets.clone(), self.messages, listener, incarnation);
+        Exchange::start(&table, registry, self.messages, listener, incarnation);
         registry.add(table.clone()).inspect_err(|_| table.ended.cancel()).map_err(|reason| match reason {
             NotAdded::Duplicate => ShardingError::AlreadyStarted(self.name.clone()),
             NotAdded::Closed => ShardingError::Closed,

@@ -12,12 +12,7 @@ use serde::de::DeserializeOwned;
 
 pub use self::setup::TasksBuilder;
 use super::{OwnedShard, ShardMessage, ShardRouter, StateError};
-use crate::actors::diagnostics::problem_code::ProblemCode;
-use crate::actors::diagnostics::problems::Severity;
 use crate::actors::sharding::messages::{Fault, call};
-
-/// How long the loss of a state is reported as a problem.
-const LOSS_REPORTED_FOR: Duration = Duration::from_secs(600);
 
 /// The error of an [ask](ShardRouter::ask) or a [tell](ShardRouter::tell).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +97,7 @@ impl OwnedShard {
     /// Returns [`StateError`] if the value cannot be encoded in 16 MiB, or the table has no message port. The next
     /// owner then gets [`StateError::Lost`].
     pub fn hand_over(&self, state: &impl Serialize) -> Result<(), StateError> {
-        self.0.hand_over(state).inspect_err(|error| self.report_loss(error))
+        self.0.hand_over(state).inspect_err(|error| self.router().table.report_loss(self.id(), error))
     }
 
     /// Returns the value that the previous owner [handed over](OwnedShard::hand_over). Call it as the shard loads. If
@@ -114,14 +109,8 @@ impl OwnedShard {
     pub fn take_state<T: DeserializeOwned>(&self) -> Result<T, StateError> {
         self.0.take_state().inspect_err(|error| {
             if *error != StateError::Absent && matches!(self.origin(), Origin::Released(_)) {
-                self.report_loss(error);
+                self.router().table.report_loss(self.id(), error);
             }
         })
-    }
-
-    fn report_loss(&self, error: &StateError) {
-        let (table, events) = (&self.router().table, &self.router().ring.sharding().0.events);
-        let text = format!("shard table {}: shard {}: {error}", table.name, self.id());
-        events.raise_for(LOSS_REPORTED_FOR, ProblemCode::ShardStateLost, &table.subject, Severity::Warning, text);
     }
 }

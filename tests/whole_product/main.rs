@@ -13,6 +13,7 @@ mod clients;
 mod faults;
 mod fleet;
 mod history;
+mod messages;
 mod operator;
 mod oracle;
 mod real_servers;

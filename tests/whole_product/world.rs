@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use annulus::sharding::Sharding;
 use annulus::testing::RING;
 use annulus::{JSON_PREFIX, Node, Operation, ProblemCode};
 use anyhow::{Result, ensure};
@@ -16,6 +15,7 @@ use crate::clients::{Client, Workload};
 use crate::faults::{self, Faults};
 use crate::fleet::{Fleet, LEASE_STORES, NEIGHBOUR, NODES, Neighbour, Setup, Stores};
 use crate::history::{Change, RECOVERY};
+use crate::messages::Messages;
 use crate::oracle::{Oracle, SharedOracle};
 use crate::tables::{Kind, Table};
 use crate::values::TYPES;
@@ -38,6 +38,7 @@ pub(crate) struct World {
     watches: [Option<JoinHandle<()>>; NODES],
     pub(crate) leased: Table,
     next_lease_move: Duration,
+    messages: Messages,
     owners: Option<Vec<String>>,
     next_owner_check: Duration,
 }
@@ -60,6 +61,7 @@ impl World {
             neighbour,
             requests: Default::default(),
             watches: Default::default(),
+            messages: Messages::default(),
             owners: None,
             next_owner_check: Duration::ZERO,
         };
@@ -117,6 +119,8 @@ impl World {
             for (number, request) in self.fleet.cluster.run(async { workload.requests(&clients) }) {
                 self.requests[number].retain(|request| !request.is_finished());
                 self.requests[number].push(self.fleet.cluster.spawn(number, request));
+                let message = self.messages.send(&clients[number].node, &self.oracle);
+                self.requests[number].push(self.fleet.cluster.spawn(number, message));
             }
         }
         self.fleet.cluster.advance(Duration::from_millis(self.rng.random_range(50..4000)));
@@ -213,8 +217,7 @@ impl World {
 
     /// Starts a node's shard tables, and its watch of one value type.
     fn start_service(&mut self, number: usize) {
-        let table = Sharding::builder(&self.node(number).ring(RING).unwrap(), "table", 6);
-        self.fleet.cluster.spawn(number, table.start(|shard| async move { _ = shard.stopping().await }));
+        self.fleet.cluster.spawn(number, self.messages.serve(self.node(number), &self.oracle));
         self.leased.start(&self.fleet.cluster, number);
         let watch = self.client(number).watch(*TYPES.choose(&mut self.rng).unwrap(), 20 * SECOND);
         self.watches[number] = Some(self.fleet.cluster.spawn(number, watch));

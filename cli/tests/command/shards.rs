@@ -53,9 +53,16 @@ async fn shards_are_listed_drained_and_resumed_and_their_leases_moved() {
     assert!(code == 0 && text.contains("8 shards without leases: 8 running, 0 moving, 0 unowned"), "{text}");
     let listed: ShardTables = serde_json::from_str(&run(&["--output", "json"]).1).unwrap();
     let of_b = listed.tables[0].shards.iter().filter(|shard| shard.owner.as_deref() == Some("b"));
-    let expected: Vec<_> = of_b.map(|shard| format!("{} b running - - {}", shard.shard, shard.moves)).collect();
+    let expected: Vec<_> = of_b.map(|shard| format!("{} b running - - {} 0", shard.shard, shard.moves)).collect();
     let rows = text.lines().skip_while(|line| !line.starts_with("SHARD")).skip(1).take_while(|line| !line.is_empty());
     assert_eq!(rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>(), expected);
+
+    let table = a.shard_tables().remove(0);
+    let key = (0..64).map(|step| u32::MAX / 64 * step).find(|key| &*table.owner(*key).unwrap().id == "a").unwrap();
+    let is_hot = async || table.locate(key).await.is_ok() && !table.status().hottest(1).is_empty();
+    assert!(wait_until(DEADLINE, is_hot).await);
+    let (_, text) = run(&[]);
+    assert!(text.contains(&format!("hottest shards: {} on a (", table.shard_of(key))), "{text}");
 
     let (code, text) = run(&["--table", "jbos"]);
     assert!(code == 1 && text.contains("this node has: jobs on ring workers"), "{text}");

@@ -1,7 +1,7 @@
 //! The frames that carry messages between nodes. This is a wire format.
 //!
 //! A frame is its length as a `u32`, a kind byte, and the fields of its [`Frame`] variant in order. Numbers are
-//! big-endian. A name is preceded by its length as a `u16`, and the last field extends to the end of the frame.
+//! big-endian. A name or label follows its length as a `u16`. A payload or text extends to the end of the frame.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -106,7 +106,8 @@ pub struct Request<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
     /// The client's first frame, with the incarnation of the participant that it wants and its own cluster label. The
-    /// client sends requests only after the reply, whose id is 0.
+    /// client sends requests only after the reply, whose id is 0. Bytes after the label and in that reply are ignored,
+    /// so that later releases can agree on extensions there.
     Hello(u64, &'a [u8]),
     /// A request.
     Request(Request<'a>),
@@ -150,7 +151,7 @@ impl<'a> Frame<'a> {
         }
         let id = u64::from_be_bytes(take(&mut body)?);
         match kind {
-            HELLO => Some(Self::Hello(id, body)),
+            HELLO => Some(Self::Hello(id, split_name(body)?.0)),
             REPLY => Some(Self::Reply(id, body)),
             FAILURE => {
                 body.split_first().map(|(code, text)| Self::Failure(id, MessageErrorKind::from_code(*code), text))
@@ -158,8 +159,7 @@ impl<'a> Frame<'a> {
             REQUEST => {
                 let [verb] = take(&mut body)?;
                 let [shard, timeout_ms] = [take(&mut body)?, take(&mut body)?].map(u32::from_be_bytes);
-                let name_len = u16::from_be_bytes(take(&mut body)?);
-                let (name, payload) = body.split_at_checked(name_len.into())?;
+                let (name, payload) = split_name(body)?;
                 Some(Self::Request(Request { id, verb: Verb(verb), shard, timeout_ms, name, payload }))
             }
             _ => None,
@@ -174,7 +174,9 @@ impl<'a> Frame<'a> {
             fields.iter().for_each(|field| out.extend_from_slice(field));
         };
         match *self {
-            Self::Hello(incarnation, label) => put(&[&[HELLO], &incarnation.to_be_bytes(), label]),
+            Self::Hello(incarnation, label) => {
+                put(&[&[HELLO], &incarnation.to_be_bytes(), &(label.len() as u16).to_be_bytes(), label])
+            }
             Self::Request(Request { id, verb, shard, timeout_ms, name, payload }) => put(&[
                 &[REQUEST],
                 &id.to_be_bytes(),
@@ -196,6 +198,11 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
     Some(*first)
+}
+
+fn split_name(mut bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let length = u16::from_be_bytes(take(&mut bytes)?);
+    bytes.split_at_checked(length.into())
 }
 
 /// Encodes a message, reply or state as CBOR.
@@ -260,6 +267,8 @@ mod tests {
             (Request { id: 7, verb: Verb::ASK, shard: 3, timeout_ms: 256, name: b"a", payload: &[0xf6] }, Vec::new());
         Frame::Request(request).encode(&mut out);
         assert_eq!(hex::encode(out), "00000016 02 0000000000000007 01 00000003 00000100 0001 61 f6".replace(' ', ""));
+        let extended = b"\0\0\0\x0f\x01\0\0\0\0\0\0\0\x07\0\x01anew";
+        assert_eq!(Frame::decode(extended, 0), Ok(Some((Frame::Hello(7, b"a"), 19))));
         assert_eq!(Frame::decode(&[0, 0, 2, 1], 1), Ok(None));
         assert_eq!(Frame::decode(&[0, 0, 2, 2], 1), Err(FrameError::TooLarge(514)));
         assert_eq!(Frame::decode(&[0, 0, 0, 1, REPLY], 1), Err(FrameError::Malformed));

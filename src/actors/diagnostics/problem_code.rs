@@ -473,9 +473,11 @@ problem_codes! {
     }
     ShardStateLost = "shard_state_lost" {
         explanation: "In the last ten minutes, a shard moved in order, but its \
-            [state](messages.md#state-that-moves-with-a-shard) did not reach the new owner.",
+            [state](messages.md#state-that-moves-with-a-shard) did not reach the new owner. Or a shard stopped \
+            before it had handled its queued tells.",
         remedy: "The text names the cause. Check that the message ports are reachable, that the state is within its \
-            limit, and that all versions can decode it.",
+            limit, and that all versions can decode it. For lost tells, lower `max_queued` or raise \
+            `handoff_timeout`.",
     }
     ShardStuck = "shard_stuck" {
         explanation: "A shard on this node [makes no progress or blocks its \

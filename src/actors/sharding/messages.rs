@@ -22,6 +22,7 @@ pub(crate) mod state;
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use annulus_core::sharding::frame::MessageErrorKind as Kind;
 use futures_util::FutureExt as _;
@@ -34,8 +35,15 @@ use self::link::Links;
 use self::mailbox::Mailbox;
 use self::sockets::{Listener, Sockets};
 use self::state::States;
+use super::registry::Registry;
 use super::table::Table;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::diagnostics::problems::Severity;
 use crate::task;
+
+/// How long a loss of state or of tells is reported as a problem.
+const LOSS_REPORTED_FOR: Duration = Duration::from_secs(600);
 
 /// The reason why a request failed, and an explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,6 +96,7 @@ impl Settings {
 pub(crate) struct Exchange {
     settings: Settings,
     sockets: Arc<Sockets>,
+    events: EventHub,
     /// One for each shard, or none if the table has no message port on this node.
     mailboxes: Box<[Arc<Mailbox>]>,
     links: Links,
@@ -102,7 +111,7 @@ impl Exchange {
     /// Attaches an exchange to `table`, and starts its tasks.
     pub(crate) fn start(
         table: &Arc<Table>,
-        sockets: Arc<Sockets>,
+        registry: &Registry,
         settings: Settings,
         listener: Option<Listener>,
         incarnation: u64,
@@ -114,10 +123,11 @@ impl Exchange {
         let (tasks, mut to_spawn) = mpsc::unbounded_channel();
         let shards = if listener.is_some() { table.shards } else { 0 };
         let mailboxes = (0..shards).map(|_| Arc::new(Mailbox::new(&settings))).collect();
+        let (sockets, events) = (registry.sockets.clone(), registry.events.clone());
         let (links, states, closed) = Default::default();
         let exchange = table
             .messages
-            .get_or_init(|| Arc::new(Self { settings, sockets, mailboxes, links, states, tasks, closed }));
+            .get_or_init(|| Arc::new(Self { settings, sockets, events, mailboxes, links, states, tasks, closed }));
         let open = exchange.closed.clone().drop_guard();
         if let Some(listener) = listener {
             spawn(
@@ -140,5 +150,20 @@ impl Exchange {
 
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let _ = self.tasks.send(work.boxed());
+    }
+}
+
+impl Table {
+    /// Reports that a shard has lost its state or some of its updates.
+    pub(crate) fn report_loss(&self, shard: u32, cause: impl std::fmt::Display) {
+        let Some(exchange) = self.messages.get() else { return };
+        let text = format!("shard table {}: shard {shard}: {cause}", self.name);
+        exchange.events.raise_for(
+            LOSS_REPORTED_FOR,
+            ProblemCode::ShardStateLost,
+            &self.subject,
+            Severity::Warning,
+            text,
+        );
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct Run {
     gate: AtomicU64,
     pub(super) reason: OnceLock<StopReason>,
     /// Cancelled when the shard admits no new requests.
-    closing: CancellationToken,
+    pub(super) closing: CancellationToken,
     /// Cancelled when the requests have finished.
     pub(super) stopping: CancellationToken,
     /// If set, the task stops only after this is cancelled too.

@@ -48,7 +48,8 @@ impl Slice {
         }
         self.messages_left -= 1;
         let now = self.clock.coarse();
-        if self.messages_left == 0 || now >= *self.began.get_or_insert(now) + TIME {
+        // If the lease has lapsed, the next poll of the task cancels the shard.
+        if self.messages_left == 0 || now >= *self.began.get_or_insert(now) + TIME || !self.clock.is_lease_valid() {
             self.yielding = Some(when_woken(tokio::task::yield_now()).boxed());
             self.begin(cx);
         }

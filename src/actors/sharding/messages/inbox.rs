@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
+use annulus_core::plural::count;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::handler::Target;
@@ -29,8 +30,9 @@ pub(crate) struct Inbox {
 }
 
 enum Stage {
-    /// Waits for the run's other requests to finish, because they may still send messages.
-    Open(BoxFuture<'static, ()>),
+    /// Waits for the run's other requests to finish, because they may still send messages. Returns the time at which
+    /// the stop began.
+    Open(BoxFuture<'static, Instant>),
     /// Handles the remaining messages until this timer ends.
     Draining(Pin<Box<Sleep>>),
     Closed,
@@ -45,7 +47,13 @@ impl Inbox {
         // The state changes from now on, so the received copy is of no use to a later run.
         exchange.states.discard(run.shard);
         mailbox.open();
-        let stage = Stage::Open(when_woken(run.stopping.clone().cancelled_owned()).boxed());
+        let (closing, stopping) = (run.closing.clone(), run.stopping.clone());
+        let stage = Stage::Open(Box::pin(when_woken(async move {
+            closing.cancelled().await;
+            let began = Instant::now();
+            stopping.cancelled().await;
+            began
+        })));
         let drained = run.delay_stop();
         Some(Self { table, run, mailbox, handlers: FuturesUnordered::new(), stage, drained })
     }
@@ -73,10 +81,11 @@ impl Inbox {
             self.run.meter.advance();
         }
         if let Stage::Open(requests) = &mut self.stage
-            && requests.poll_unpin(cx).is_ready()
+            && let Poll::Ready(began) = requests.poll_unpin(cx)
         {
             self.mailbox.close();
-            self.stage = Stage::Draining(Box::pin(sleep(self.table.handoff_timeout / 8)));
+            // The shard is cancelled after half of the timeout, and needs some of that time to stop.
+            self.stage = Stage::Draining(Box::pin(sleep_until(began + self.table.handoff_timeout * 3 / 8)));
         }
         if let Stage::Draining(limit) = &mut self.stage
             && (self.mailbox.is_drained() || limit.poll_unpin(cx).is_ready())
@@ -108,7 +117,7 @@ impl Inbox {
     fn close(&mut self) {
         let lost = self.mailbox.clear();
         if lost > 0 {
-            tracing::warn!(table = %self.table.name, shard = self.run.shard, lost, "a shard ended with unhandled tells");
+            self.table.report_loss(self.run.shard, format!("it stopped with {}", count(lost, "unhandled tell")));
         }
         self.stage = Stage::Closed;
         self.drained.cancel();

@@ -11,10 +11,11 @@ use annulus_core::sharding::Endpoint;
 use annulus_core::sharding::frame::{Frame, MAX_STATE, Request, Verb};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::connection::{Connection, HANDSHAKE_TIMEOUT, unexpected_frame};
 use super::{Exchange, Fault, Kind};
+use crate::actors::sharding::slice::when_woken;
 use crate::actors::sharding::table::Table;
 use crate::transport::secure::Refusal;
 
@@ -26,6 +27,9 @@ const BATCH_BYTES: usize = 64 << 10;
 
 /// How long a failed link rejects requests before a new one replaces it.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+
+/// The interval at which a link checks its peer's claim while no shard moves.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 const PING: Request<'static> = Request { id: 0, verb: Verb::PING, shard: 0, timeout_ms: 0, name: &[], payload: &[] };
 
@@ -198,11 +202,26 @@ struct Driver {
 
 impl Driver {
     async fn run(self) {
-        match self.converse().await {
+        let ended = tokio::select! {
+            biased;
+            ended = self.converse() => ended,
+            () = when_woken(self.replaced()) => Err(io::Error::other("the process has been replaced")),
+        };
+        match ended {
             Ok(farewell) => self.link.close(&farewell, farewell.kind),
             Err(error) => self.link.close(&self.link.io_fault(&error), Kind::Interrupted),
         }
         sleep(RECONNECT_DELAY).await;
+    }
+
+    /// Waits until the instance has another process. A machine that has vanished does not close its connections.
+    async fn replaced(&self) {
+        let endpoint = &self.link.endpoint;
+        let is_current =
+            |table: &Arc<Table>| table.machine.lock().endpoint(&endpoint.peer.id).as_ref() == Some(endpoint);
+        while let Some(mut changes) = self.table.upgrade().filter(is_current).map(|table| table.changed.subscribe()) {
+            let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
+        }
     }
 
     /// Carries requests until the peer declares that it handles no more of them, and returns its reason.
@@ -226,11 +245,6 @@ impl Driver {
             return Poll::Ready(end);
         }
         if connection.has_ticked(cx)? {
-            let current =
-                self.table.upgrade().and_then(|table| table.machine.lock().endpoint(&self.link.endpoint.peer.id));
-            if current.as_ref() != Some(&self.link.endpoint) {
-                return Poll::Ready(Err(io::Error::other("the process has been replaced")));
-            }
             connection.queue(Frame::Request(PING));
         }
         ready!(connection.poll_write(cx, |cx, into| self.link.take(cx, into)))?;
