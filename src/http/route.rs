@@ -117,6 +117,9 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/shards/drain" "move this node's shards to other instances (PUT), or accept shards again (DELETE)" {
         PUT shards::drain, DELETE shards::resume
     }
+    "/api/v1/shards/leases" "move the leases to another store (PUT), or cancel the move (DELETE)" {
+        PUT shards::move_leases, DELETE shards::cancel_lease_move
+    }
     "/api/v1/kv" "list or watch the store's keys" { GET kv::list }
     "/api/v1/kv/{key*}" "read, watch, write or delete a key" { GET kv::get, PUT kv::put, DELETE kv::delete }
     "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list }
