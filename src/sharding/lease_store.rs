@@ -45,31 +45,29 @@ impl LeaseStore {
         timeout: Duration,
     ) -> Result<(Vec<String>, Vec<Guarded>), String> {
         let kv = &registry.config.kv;
-        let guard = |backend| guarded(registry, backend, shards, timeout);
-        let open = |name: StoreName| -> Result<(String, Guarded), String> {
-            let backend = guard(backend_named(registry, name)?).map_err(|reason| format!("in {name} {reason}"))?;
-            Ok((name.to_string(), backend))
+        let guard =
+            |backend| Guarded::new(&registry.env, "leases", backend, timeout).map_err(|error| error.to_string());
+        let (names, from_multi) = match self.0 {
+            Choice::Backend(backend) => return Ok((Vec::new(), vec![checked(guard(backend)?, shards)?])),
+            Choice::Named(names) => (store_names::of_lease_stores(&names)?, false),
+            Choice::Node if kv.lease_stores.is_empty() => (kv.names(), kv.is_multi()),
+            Choice::Node => (store_names::of_lease_stores(&kv.lease_stores)?, false),
         };
-        let names = match self.0 {
-            Choice::Backend(backend) => return Ok((Vec::new(), vec![guard(backend)?])),
-            Choice::Named(names) => names,
-            Choice::Node if !kv.lease_stores.is_empty() => kv.lease_stores.clone(),
-            Choice::Node if kv.is_multi() => {
-                let usable: Vec<_> = kv.names().into_iter().filter_map(|name| open(name).ok()).collect();
-                return if usable.is_empty() {
-                    Err(unsuitable(StoreKind::Multi))
-                } else {
-                    Ok(usable.into_iter().unzip())
-                };
+        let mut stores = Vec::new();
+        for name in names.into_iter().filter(|name| name.is_remote() || !from_multi) {
+            let backend = guard(backend_named(registry, name)?)?;
+            if backend.capabilities().linearizable || !from_multi {
+                stores.push((
+                    name.to_string(),
+                    checked(backend, shards).map_err(|reason| format!("in {name} {reason}"))?,
+                ));
             }
-            Choice::Node => vec![kv.store_name().to_string()],
-        };
-        store_names::of_lease_stores(&names)?.into_iter().map(open).collect()
+        }
+        if stores.is_empty() { Err(unsuitable(StoreKind::Multi)) } else { Ok(stores.into_iter().unzip()) }
     }
 }
 
-fn guarded(registry: &Registry, backend: SharedBackend, shards: u32, timeout: Duration) -> Result<Guarded, String> {
-    let backend = Guarded::new(&registry.env, "leases", backend, timeout).map_err(|error| error.to_string())?;
+fn checked(backend: Guarded, shards: u32) -> Result<Guarded, String> {
     let Capabilities { linearizable, max_shards, .. } = backend.capabilities();
     if !linearizable {
         return Err("need linearizable reads and writes, which the backend's capabilities do not declare".to_owned());

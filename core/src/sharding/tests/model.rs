@@ -363,7 +363,8 @@ fn the_model_checker_fails_without_rules_of_a_move() {
     for (rule, property) in
         [(Rule::AllTwins, BACKED), (Rule::Translate, BACKED), (Rule::Rebind, NO_STOP), (Rule::Identity, BACKED)]
     {
-        let checked = LeaseModel { faults: 0, ..moving(THERE_AND_BACK, Some(rule)) }.checker().spawn_dfs().join();
+        let checker = moving(THERE_AND_BACK, Some(rule)).checker();
+        let checked = checker.finish_when(stateright::HasDiscoveries::AllOf([property].into())).spawn_bfs().join();
         assert!(checked.discovery(property).is_some(), "{rule:?}");
     }
 }

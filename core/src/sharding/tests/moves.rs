@@ -211,6 +211,24 @@ fn store_changes_without_a_move(seed: u64, removed: Option<Rule>) -> Outcome {
     ensure(peer.problem.is_some_and(|text| text.contains("instance n0")), "the peers warn")
 }
 
+/// All participants leave while a router keeps their claims. One of them keeps returning with an empty store.
+fn store_is_empty_after_a_full_stop(seed: u64, removed: Option<Rule>) -> Outcome {
+    let mut world = fleet(seed, removed, |_| {});
+    let weight = world.config.weight.take();
+    world.restart(3);
+    (0..3).for_each(|node| world.input(node, Input::Leave));
+    world.advance(LEASE * 4);
+    (world.config.weight, world.nodes[0].stores) = (weight, vec![2]);
+    for epoch_base in [0, 0, 100] {
+        world.config.epoch_base = epoch_base;
+        world.restart(0);
+        world.advance(LEASE * 3);
+        ensure(world.summary(0).wrong_store == (epoch_base == 0), "only a higher epoch base is accepted")?;
+    }
+    ensure(world.running() == world.config.shards as usize, "all shards run")?;
+    world.history.check(world.now)
+}
+
 fn holds(story: Story) {
     seeds(0..seed_count(200) / 10).for_each(|seed| assert_eq!(story(seed, None), Ok(()), "seed {seed}"));
 }
@@ -252,14 +270,20 @@ fn a_joining_node_refuses_a_changed_store_even_after_a_partition() {
 }
 
 #[test]
+fn epochs_do_not_restart_after_a_full_stop() {
+    holds(store_is_empty_after_a_full_stop);
+}
+
+#[test]
 fn the_checker_fails_without_each_rule_of_a_move() {
     let faulty: Story = |seed, removed| faulty_moves(seed, removed).map(drop);
-    let stories: [(Story, &[Rule]); 6] = [
+    let stories: [(Story, &[Rule]); 7] = [
         (calm_moves, &[Rule::Poll, Rule::Translate, Rule::Identity, Rule::SameStore, Rule::Rebind]),
         (copy_in_the_second_store, &[Rule::Mark]),
         (old_store_is_wiped_or_off, &[Rule::BothEmpty]),
         (one_node_has_another_destination, &[Rule::SameDestination]),
-        (store_changes_without_a_move, &[Rule::Witness, Rule::Remember]),
+        (store_changes_without_a_move, &[Rule::Witness]),
+        (store_is_empty_after_a_full_stop, &[Rule::Remember]),
         (faulty, &[Rule::AllTwins, Rule::NeedTwin, Rule::LoseBoth, Rule::NeedOld]),
     ];
     for (story, rules) in stories {
