@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use annulus::config::{PartitionRingConfig, Secret};
 use annulus::kv::StoreKind;
-use annulus::sharding::{OwnedShard, Sharding};
+use annulus::sharding::{LeaseStore, OwnedShard, Sharding};
+use annulus::testing::MemoryBackend;
 use annulus_testkit::checks::releases::{Facts, assert_compatible, promised};
 use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::cluster::fleet::{Fleet, MIRROR, RING, RuntimeFile, restarts, two_stores, until};
@@ -117,8 +118,9 @@ async fn start(runtime: &RuntimeFile) -> (Fleet, Client) {
         })];
     });
     ports.release();
+    let leases = MemoryBackend::default();
     for number in 1..=3 {
-        fleet.nodes.push(fleet.builder(number).serve().await.unwrap());
+        fleet.nodes.push(fleet.builder(number).backend("leases", leases.clone()).serve().await.unwrap());
     }
     fleet.complete().await;
     fleet.mirrored().await;
@@ -266,6 +268,16 @@ async fn shard_tables(client: &mut Client, fleet: &Fleet) {
             "PUT /api/v1/shards/drain",
             "DELETE /api/v1/shards/drain",
             "annulus shards resume",
+        ])
+        .await;
+    let (ring, store) = (fleet.nodes[0].ring(RING).unwrap(), LeaseStore::named(["leases"]));
+    let job = Sharding::singleton(&ring, "job", store, |_| std::future::pending()).await.unwrap();
+    job.settled().await.unwrap();
+    client
+        .once(&[
+            "PUT /api/v1/shards/leases?to=leases&dry_run=true",
+            "DELETE /api/v1/shards/leases",
+            "annulus shards move-leases --to leases",
         ])
         .await;
 }

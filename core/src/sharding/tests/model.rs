@@ -36,6 +36,7 @@ type Reply = (Side, Lane, Response);
 type Plan = &'static [(usize, u32, LeaseOrder<Side>)];
 
 const THERE_AND_BACK: Plan = &[(1, 0, FORTH), (0, 2, BACK)];
+const TWO_OPERATORS: Plan = &[(0, 0, FORTH), (1, 0, FORTH), (1, 1, BACK), (0, 3, FORTH)];
 const CANCELLED: Plan = &[(0, 0, FORTH), (1, 0, LeaseOrder::Cancel), (1, 1, FORTH)];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -338,24 +339,16 @@ fn the_model_checker_fails_without_rules_of_the_protocol() {
 }
 
 fn moving(plan: Plan, removed: Option<Rule>) -> LeaseModel {
-    LeaseModel { order: Order::Fixed, ticks: 3, faults: 1, stops: 0, removed, plan }
-}
-
-fn holds_while_moving(plan: Plan) {
-    let checked = moving(plan, None).checker().spawn_dfs().join();
-    println!("SOAK shards model: {} orders, 1 fault: {} states", plan.len(), checked.unique_state_count());
-    checked.assert_properties();
+    LeaseModel { order: Order::Fixed, ticks: 5, faults: 1, stops: 0, removed, plan }
 }
 
 #[test]
-fn a_move_and_a_move_back_are_safe_with_one_fault() {
-    holds_while_moving(THERE_AND_BACK);
-}
-
-#[test]
-#[ignore = "takes minutes: scripts/soak shards"]
-fn a_cancelled_and_repeated_move_is_safe_with_one_fault() {
-    holds_while_moving(CANCELLED);
+fn a_move_its_cancellation_and_a_move_back_are_safe_with_one_fault() {
+    for plan in [THERE_AND_BACK, CANCELLED, TWO_OPERATORS] {
+        let checked = moving(plan, None).checker().spawn_dfs().join();
+        println!("SOAK shards model: {} orders, 1 fault: {} states", plan.len(), checked.unique_state_count());
+        checked.assert_properties();
+    }
 }
 
 #[test]
