@@ -83,6 +83,7 @@
 //! | `http` | yes | the `http` module: status pages, JSON API, metrics and a built-in server |
 //! | `https` | no | TLS for that server, and for its requests to other nodes |
 //! | `axum`, `actix-web` | no | mounting the pages and API in your own server |
+//! | `messages` | no | `ask` and `tell` by key between nodes, and state that moves with its shard |
 //! | `routing` | no | the `routing` module: middleware that forwards each request to an owner of its key |
 //! | `routing-tls` | no | TLS for forwarded requests |
 //! | `testing` | no | the `testing` module: clusters in virtual time for your own tests |

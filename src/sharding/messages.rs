@@ -80,7 +80,7 @@ impl ShardRouter {
     }
 
     /// Like [`ShardRouter::ask`], but returns as soon as the owner has queued the message. A shard handles its queued
-    /// tells before a planned move, and loses them in a crash.
+    /// tells before a planned move, within 3/8 of the handoff timeout, and loses them in a crash.
     ///
     /// # Errors
     /// As [`ShardRouter::ask`].

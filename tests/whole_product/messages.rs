@@ -72,7 +72,8 @@ impl Messages {
         self.0.lock().last_id += 1;
         let id = self.0.lock().last_id;
         async move {
-            let (Some(table), began) = (node.shard_tables().pop(), oracle.lock().now()) else { return };
+            let table = node.shard_tables().into_iter().find(|table| table.name() == "table");
+            let (Some(table), began) = (table, oracle.lock().now()) else { return };
             let result = table.ask_within(id.wrapping_mul(0x9e37_79b9), Add(id), 30 * SECOND).await;
             let mut oracle = oracle.lock();
             match result {
