@@ -191,7 +191,7 @@ impl Leases {
     }
 
     fn seal(&mut self, version: u64, target: u64) {
-        let mut successor = self.table.clone();
+        let mut successor = LeaseTable { arrival: Some(target), ..self.table.clone() };
         let moving = successor.moving.take().filter(|_| self.rules.has(Rule::Translate));
         let twin_of = |owner: &Session| moving.as_ref()?.twins.get(&owner.id).copied();
         for owner in successor.owners.iter_mut().flatten() {

@@ -134,6 +134,8 @@ pub(in crate::sharding) struct LeaseTable {
     pub(super) epochs: Vec<u64>,
     pub(in crate::sharding) owners: Vec<Option<Session>>,
     pub(in crate::sharding) moving: Option<Move>,
+    /// The target of the move that brought the table here. It reveals a move there and back between two reads.
+    pub(super) arrival: Option<u64>,
 }
 
 /// A move that has begun and is not sealed yet. Release 9815a49 erases it when it writes, which cancels the move.
@@ -185,6 +187,8 @@ struct StoredTable {
     #[serde(skip_serializing_if = "Option::is_none")]
     moving: Option<Move>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    arrival: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     closed: Option<Closed>,
 }
 
@@ -202,7 +206,7 @@ impl LeaseTable {
 
     /// Returns a table without owners, whose first grants have the epoch `base + 1`.
     pub(super) fn empty(shards: usize, base: u64) -> Self {
-        Self { creator: None, epochs: vec![base; shards], owners: vec![None; shards], moving: None }
+        Self { creator: None, epochs: vec![base; shards], owners: vec![None; shards], moving: None, arrival: None }
     }
 
     pub(super) fn has_owner(&self, session: u64) -> bool {
@@ -211,7 +215,7 @@ impl LeaseTable {
 }
 
 impl From<LeaseTable> for StoredTable {
-    fn from(LeaseTable { creator, epochs, owners, moving }: LeaseTable) -> Self {
+    fn from(LeaseTable { creator, epochs, owners, moving, arrival }: LeaseTable) -> Self {
         let mut owned = BTreeMap::<Session, Vec<usize>>::new();
         for (shard, owner) in owners.into_iter().enumerate() {
             if let Some(owner) = owner {
@@ -219,14 +223,16 @@ impl From<LeaseTable> for StoredTable {
             }
         }
         let owners = owned.into_iter().map(|(session, shards)| StoredOwner { session, shards }).collect();
-        Self { creator, epochs, owners, moving, closed: None }
+        Self { creator, epochs, owners, moving, arrival, closed: None }
     }
 }
 
 impl TryFrom<StoredTable> for LeaseTable {
     type Error = String;
 
-    fn try_from(StoredTable { creator, epochs, owners: stored, moving, .. }: StoredTable) -> Result<Self, String> {
+    fn try_from(
+        StoredTable { creator, epochs, owners: stored, moving, arrival, .. }: StoredTable,
+    ) -> Result<Self, String> {
         if epochs.len() > MAX_SHARDS as usize || epochs.contains(&u64::MAX) {
             return Err("the table has too many shards, or an epoch that cannot grow".to_owned());
         }
@@ -239,7 +245,7 @@ impl TryFrom<StoredTable> for LeaseTable {
                 }
             }
         }
-        Ok(Self { creator, epochs, owners, moving })
+        Ok(Self { creator, epochs, owners, moving, arrival })
     }
 }
 

@@ -100,8 +100,15 @@ impl Leases {
         if let Some(refusal) = self.refusal_of(&table, floor) {
             return self.refuse(now, refusal);
         }
+        let has_moved = side != self.home || (table.arrival.is_some() && table.arrival != self.table.arrival);
+        if has_moved && self.table.creator.is_some() {
+            // This node has seen the table before and after a move, so it follows the same table as its peers.
+            self.joining = None;
+            // Only a listing reveals the twins of crashed nodes.
+            self.sweep_by(now + self.poll_interval() * 2);
+        }
         if side != self.home {
-            self.change_home(now);
+            self.change_home();
         }
         (self.table, self.located, self.refusal) = (table, true, None);
         match self.note_table_found() {
@@ -111,18 +118,12 @@ impl Leases {
     }
 
     /// Follows the table into the other store. The twin becomes the session, so that the runs continue.
-    fn change_home(&mut self, now: Duration) {
+    fn change_home(&mut self) {
         if self.twin().is_none() {
             self.delete_session(self.home);
         }
         std::mem::swap(&mut self.own, &mut self.twin);
         (self.home, self.session_error) = (self.home.other(), None);
-        if self.table.creator.is_some() {
-            // This node has seen the table in both stores, so it follows the same move as its peers.
-            self.joining = None;
-            // Only a listing reveals the twins of crashed nodes.
-            self.sweep_by(now + self.poll_interval() * 2);
-        }
     }
 
     fn refuse(&mut self, now: Duration, refusal: Refusal) {

@@ -319,7 +319,7 @@ fn the_records_of_a_move_have_a_pinned_format_and_release_9815a49_refuses_the_cl
         |seal: &str| format!(r#"{{"creator":null,"epochs":[],"owners":[],"closed":{{"id":5,"seal":{seal}}}}}"#);
     for (stored, shards) in [
         (closed("null"), 0),
-        (closed(&format!(r#"{{"target":4,"successor":{{{table}}}}}"#)), 0),
+        (closed(&format!(r#"{{"target":4,"successor":{{{table},"arrival":4}}}}"#)), 0),
         (format!(r#"{{{table},"moving":{{"target":4,"twins":{{"7":{{"id":8,"lease_ms":1}}}}}}}}"#), 1),
     ] {
         let record = Record::decode(Lane::Table, stored.as_bytes()).unwrap();
