@@ -25,7 +25,11 @@ impl<'a> Convergence<'a> {
         let counted = || fleet.rings.iter().filter(|ring| ring.counts).filter_map(|ring| Some((ring, ring.stages?)));
         let mut this = Self { targets: BTreeMap::new(), goal: None };
         for (ring, own) in counted().filter(|(_, own)| own.low != own.high) {
-            this.targets.extend(settle(ring, own, gates).map(|target| (ring.key, target)));
+            // Once a process is wired, its runtime file selects its stage.
+            let may_wire = !gates.iter().any(|gate| gate.name == RUNTIME && gate.blocks());
+            let target =
+                settle(ring, own, gates).filter(|target| may_wire || own.low != Stage::Solo || !target.is_multi());
+            this.targets.extend(target.map(|target| (ring.key, target)));
         }
         let goal = counted().filter_map(|(ring, _)| this.ceiling(ring)).max();
         // A ring that is entirely behind the others takes one step, if the gates allow that.

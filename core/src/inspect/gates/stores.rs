@@ -53,17 +53,19 @@ fn sources(ring: &RingView<'_>) -> GateReport {
 fn content(ring: &RingView<'_>, primary: &Desc, fleet_has_instances: bool) -> GateReport {
     let (mut check, store) = (Check::of_ring(RING, ring), ring.store_name(ring.primary));
     let ids: Vec<_> = ring.users.iter().filter_map(|user| user.ring.instance_id.as_deref()).collect();
-    let (entries, key) = (primary.live().count(), ring.key);
+    let entries = primary.live().count();
     if entries > 0 {
         let absent = ids.into_iter().filter(|id| !ring.log.is_partition_ring && live_entry(primary, id).is_none());
         check.blame(Unknown, absent, |_, list| {
             format!("the ring in {store} lacks {list}. The process may be starting or stopping, or use another server")
         });
     } else if ids.is_empty() && !ring.users.is_empty() && fleet_has_instances {
-        check.note(format!("{key:?} is empty or absent in {store}, and no queried process registers in it"));
+        check.note(format!("the ring is empty or absent in {store}, and no queried process registers in it"));
     } else {
-        check
-            .fail(Unknown, format!("{key:?} is empty or absent in {store}. Check the address, prefix and permissions"));
+        check.fail(
+            Unknown,
+            format!("the ring is empty or absent in {store}. Check the address, prefix and permissions"),
+        );
     }
     check.finish(format!("{store} has {}", counted(entries, "entry", "entries")))
 }

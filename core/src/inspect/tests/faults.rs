@@ -246,7 +246,7 @@ fn absent_ring_is_unknown() {
     let mut world = World::at(Stage::Solo);
     world.members.iter_mut().for_each(|member| member.is_frozen = true);
     world.stores.iter_mut().for_each(|stores| stores.consul = Desc::default());
-    assert_unknown(&world.inspect(), "ring", "\"collectors/ring\" is empty or absent in consul");
+    assert_unknown(&world.inspect(), "ring", "the ring is empty or absent in consul");
 }
 
 #[test]
@@ -310,4 +310,14 @@ fn unread_runtime_file_is_unknown_only_while_a_ring_follows_it() {
         world.program = crate::inspect::Program::Tempo;
         assert_eq!(world.inspect().verdict, Safety::Safe);
     }
+}
+
+#[test]
+fn remedy_wires_no_process_whose_runtime_file_is_unread() {
+    let mut world = World::at(Stage::Wired);
+    world.members[1].stages = [Stage::Solo; 2];
+    world.members[1].on_scrape = |metrics| Ok(Metrics { runtime: Some(Err("not served".to_owned())), ..metrics });
+    let inspection = world.inspect_during(|_, _| {});
+    assert_eq!(inspection.report(&[]).changes, []);
+    assert!(inspection.report(&["runtime"]).remedy);
 }

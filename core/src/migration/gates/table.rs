@@ -292,7 +292,7 @@ mod tests {
         let page = std::fs::read_to_string(path)?;
         for line in page.lines().filter(|line| !line.starts_with("| `")) {
             expected.extend([line, "\n"]);
-            scope = line.strip_prefix("## Gates of ").unwrap_or(scope);
+            scope = line.strip_prefix("## ").map_or(scope, |heading| heading.trim_start_matches("Gates of "));
             for rule in GATES.iter().filter(|rule| line.starts_with("|---") && rule.scope() == scope) {
                 let row = format!("| `{}` | {} | {} | {} |\n", rule.name, rule.condition, rule.steps(), rule.remedy);
                 expected += &row.replace("](", "](../");
