@@ -22,7 +22,8 @@ impl StoreAddress {
         {
             host_port.push_str(if https { ":443" } else { ":80" });
         }
-        if path.split('/').any(|segment| ["v1", "ui"].contains(&segment)) {
+        // The path of Kubernetes' proxy to a Service has a `v1` of its own.
+        if !path.starts_with("/api/v1/namespaces/") && path.split('/').any(|segment| ["v1", "ui"].contains(&segment)) {
             return Err(format!("`{text}` includes a path of Consul's API or UI; remove that path"));
         }
         if https.is_none() && !path.is_empty() {

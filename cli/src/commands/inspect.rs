@@ -264,7 +264,9 @@ impl Context<'_> {
         }
         let overrides = &self.options.overrides;
         let mut report = inspection.report(&overrides.iter().map(|(gate, _)| gate.as_str()).collect::<Vec<_>>());
-        kubernetes::blame_pods(&mut report, fleet.processes());
+        if self.cluster.is_some() {
+            kubernetes::blame_pods(&mut report, fleet.processes());
+        }
         let mut json = serde_json::to_value(&report)?;
         json["window_ms"] = json!(u64::try_from(window.as_millis()).unwrap_or(u64::MAX));
         json["overrides"] = overrides.iter().map(|(gate, reason)| (gate.clone(), json!(reason))).collect();

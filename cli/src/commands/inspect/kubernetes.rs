@@ -24,6 +24,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulus_core::inspect::Report;
+use annulus_core::ring::fleet::without_random_suffix;
 use annulus_core::wording::list;
 use anyhow::{anyhow, bail};
 
@@ -204,20 +205,23 @@ impl Cluster {
     }
 }
 
-/// Replaces each blamed instance ID with the name of its pod. They differ if the ID is not the pod's host name.
+/// Replaces each blamed instance ID or gossip name with the name of its pod.
 pub(super) fn blame_pods(report: &mut Report, processes: &[Process]) {
     let mut pods = BTreeMap::<&str, Vec<&str>>::new();
+    // By default, a process is named after its pod. This also covers the pods that were not read.
+    for process in &report.processes {
+        pods.insert(&process.url, vec![process.url.as_str()]);
+    }
     for Process { target, config, .. } in processes.iter().filter(|process| process.target.pod().is_some()) {
-        for id in config.process.rings.iter().filter_map(|ring| ring.instance_id.as_deref()) {
-            pods.entry(id).or_default().push(&target.url);
+        let ids = config.process.rings.iter().filter_map(|ring| ring.instance_id.as_deref());
+        for name in ids.chain([config.process.gossip.node_name.as_str()]) {
+            pods.entry(name).or_default().push(&target.url);
         }
     }
-    if pods.is_empty() {
-        return;
-    }
     for blame in report.gates.iter_mut().map(|gate| &mut gate.blame).chain([&mut report.blame]) {
-        let names =
-            blame.iter().flat_map(|name| pods.get(name.as_str()).cloned().unwrap_or_else(|| vec![name.as_str()]));
+        let names = blame.iter().map(String::as_str).flat_map(|name| {
+            pods.get(name).or_else(|| pods.get(without_random_suffix(name)?)).cloned().unwrap_or_else(|| vec![name])
+        });
         *blame = BTreeSet::from_iter(names).into_iter().map(str::to_owned).collect();
     }
 }

@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::measure::process_stats::{has_namespaces, in_namespace};
@@ -142,11 +142,16 @@ impl Namespace {
 
     /// Repeats the command until it gives this verdict and blames exactly these pods. A wrong `safe` fails at once.
     pub(super) async fn verdict(&self, flags: &[&str], verdict: &str, blame: &[&str]) -> Value {
+        self.timed_verdict(flags, verdict, blame).await.0
+    }
+
+    /// Like [`verdict`](Self::verdict), but also returns the duration of the last run.
+    pub(super) async fn timed_verdict(&self, flags: &[&str], verdict: &str, blame: &[&str]) -> (Value, Duration) {
         let started = Instant::now();
         loop {
-            let report = self.report(flags).await;
+            let (run, report) = (Instant::now(), self.report(flags).await);
             if report["verdict"] == verdict && report["blame"] == json!(blame) {
-                return report;
+                return (report, run.elapsed());
             }
             assert!(
                 report["verdict"] != "safe" && started.elapsed() < WAIT_TIMEOUT,

@@ -3,7 +3,6 @@
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
-use std::time::Instant;
 
 use annulus_testkit::cluster::agent::Agent;
 use annulus_testkit::faults::proxy::FaultProxy;
@@ -37,6 +36,7 @@ async fn as_pods(namespace: &Namespace, fleet: &mut DskitFleet, ingesters: usize
         member.listen_at(pod_address(index, HTTP_PORT));
         if index >= ingesters {
             member.only_query();
+            member.configure(&json!({"memberlist": {"node_name": format!("querier-{index}")}}));
         }
         let role = if index < ingesters { "ingester" } else { "querier" };
         pods.push(pod(&format!("{role}-{index}"), "mimir", pod_address(index, HTTP_PORT)));
@@ -271,13 +271,10 @@ async fn two_hundred_pods_are_read() {
     namespace.create(&as_pods(&namespace, &mut fleet, 20).await);
     fleet.roll().await;
 
-    namespace.verdict(&[], "safe", &[]).await;
-    let mut extra = Vec::new();
     for _ in 0..3 {
-        let started = Instant::now();
-        let report = namespace.report(&[]).await;
-        assert!(report["verdict"] == "safe" && report["processes"].as_array().unwrap().len() == 200, "{report}");
-        extra.push(started.elapsed().as_secs_f64() - report["window_ms"].as_f64().unwrap() / 1000.0);
+        let (report, time) = namespace.timed_verdict(&[], "safe", &[]).await;
+        assert_eq!(report["processes"].as_array().unwrap().len(), 200);
+        let extra = time.as_secs_f64() - report["window_ms"].as_f64().unwrap() / 1000.0;
+        eprintln!("SOAK pods: 200 pods took {extra:.1} s beyond the observation window");
     }
-    eprintln!("SOAK pods: 200 pods took {extra:.1?} s beyond the observation window");
 }
