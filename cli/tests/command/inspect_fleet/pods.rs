@@ -166,7 +166,7 @@ async fn unread_pods_and_missing_permissions_are_reported() {
     namespace.verdict(&[], "unknown", &["closed", "pending"]).await;
 
     assert_fails(&mut namespace.command(&["--selector=app=none"]), "matches --selector").await;
-    assert_fails(&mut namespace.command(&["--selector=(("]), "unable to parse").await;
+    assert_fails(&mut namespace.command(&["--selector=(("]), "found '('").await;
     assert_fails(&mut namespace.command(&["--context=none"]), "failed to start").await;
     for (role, resources) in [("a", "configmaps"), ("b", "pods"), ("c", "pods,pods/proxy")] {
         namespace.server.kubectl(&["create", "role", role, "--verb=get,list", "--resource", resources]);
