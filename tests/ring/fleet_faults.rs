@@ -121,9 +121,11 @@ fn fleet_views_list_each_node_once_before_and_long_after_its_death() {
         assert_eq!(states(&cluster), ["responding", "alive", "alive", "alive", "alive"]);
         cluster.leave(3);
         cluster.kill(4);
-        for _ in 0..80 {
+        for step in 0..80 {
             cluster.advance(3 * SECOND);
-            assert_eq!(states(&cluster)[..3], ["responding", "alive", "alive"]);
+            let states = states(&cluster);
+            assert_eq!(states[..3], ["responding", "alive", "alive"]);
+            assert!(!gossips || step < 5 || states[3..].iter().all(|state| state != "alive"), "{step}: {states:?}");
         }
         assert_eq!(states(&cluster)[3..], ["stopped", "dead"]);
         let html = cluster.run(overview(cluster.node(0)));

@@ -49,7 +49,7 @@ fn derive_roster(fleet: &Fleet, rings: &[RingVerdict]) -> Vec<ListedNode> {
             (None, None) => NodeState::Alive,
         },
     });
-    list_nodes(&Vec::from_iter(members), &Vec::from_iter(rings.iter().flat_map(SeenInstance::dead_in)))
+    list_nodes(&Vec::from_iter(members), &Vec::from_iter(rings.iter().flat_map(SeenInstance::dead_in)), false)
 }
 
 /// Formats the rings in which a node counts as dead.

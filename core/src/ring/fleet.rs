@@ -29,7 +29,7 @@ pub enum NodeState {
     Alive,
     /// The node returned its summary.
     Responding,
-    /// Outside that order: a store outage hides the node's heartbeats, or a later version sent a new state.
+    /// Outside that order: there is no current evidence, or a later version sent a new state.
     #[default]
     #[serde(other)]
     Unknown,
@@ -107,19 +107,20 @@ impl ListedNode {
     }
 }
 
-/// Lists each node once. Faulty nodes come first, and the others are sorted by id.
+/// Lists each node once. Faulty nodes come first, and the others are sorted by id. Set `in_gossip` if the rings are
+/// stored in gossip, so that every running instance has a member.
 #[must_use]
-pub fn list_nodes(members: &[SeenMember<'_>], instances: &[SeenInstance<'_>]) -> Vec<ListedNode> {
+pub fn list_nodes(members: &[SeenMember<'_>], instances: &[SeenInstance<'_>], in_gossip: bool) -> Vec<ListedNode> {
     let mut nodes = BTreeMap::<&str, (Vec<&SeenMember<'_>>, Vec<&SeenInstance<'_>>)>::new();
     instances.iter().for_each(|one| nodes.entry(one.id).or_default().1.push(one));
     members.iter().zip(node_ids(members, instances)).for_each(|(one, id)| nodes.entry(id).or_default().0.push(one));
     let mut listed = Vec::new();
     for (id, (mut members, instances)) in nodes {
         members.sort_by_key(|member| member.state);
-        listed.extend(combine(id, members.pop(), &instances));
+        listed.extend(combine(id, members.pop(), &instances, in_gossip));
         // Further members are earlier processes of the node, unless they respond too.
         let twins = members.into_iter().filter(|member| member.state == NodeState::Responding);
-        listed.extend(twins.filter_map(|twin| combine(twin.name, Some(twin), &[])));
+        listed.extend(twins.filter_map(|twin| combine(twin.name, Some(twin), &[], in_gossip)));
     }
     listed.sort_by_key(|node| node.state.min(NodeState::Foreign));
     listed
@@ -148,13 +149,20 @@ fn node_ids<'a>(members: &[SeenMember<'a>], instances: &[SeenInstance<'a>]) -> V
 }
 
 /// Combines the evidence about one node. Returns `None` if the node has left both gossip and the rings.
-fn combine(id: &str, member: Option<&SeenMember<'_>>, instances: &[&SeenInstance<'_>]) -> Option<ListedNode> {
-    use NodeState::{Alive, Dead, Silent, Stopped, Suspect, Unreachable};
+fn combine(
+    id: &str,
+    member: Option<&SeenMember<'_>>,
+    instances: &[&SeenInstance<'_>],
+    in_gossip: bool,
+) -> Option<ListedNode> {
+    use NodeState::{Alive, Dead, Silent, Stopped, Suspect, Unknown, Unreachable};
     let state = match (member.map(|member| member.state), instances.iter().map(|one| one.state).max()) {
         (None | Some(Stopped), None) => return None,
         (Some(Dead), Some(Alive)) => Unreachable,
         // A node that left gossip may have restarted with another store.
-        (Some(Stopped), Some(Alive)) => Alive,
+        (Some(Stopped), Some(Alive)) if !in_gossip => Alive,
+        // Gossip can forget a member before its heartbeat expires.
+        (None, Some(Alive)) if in_gossip => Unknown,
         (Some(Dead | Suspect | Silent), Some(state @ (Dead | Stopped))) | (None, Some(state)) | (Some(state), _) => {
             state
         }
@@ -197,7 +205,7 @@ mod tests {
     }
 
     fn rows(members: &[SeenMember<'_>], instances: &[SeenInstance<'_>]) -> Vec<String> {
-        list_nodes(members, instances).iter().map(|node| format!("{} {}", node.id, node.state)).collect()
+        list_nodes(members, instances, true).iter().map(|node| format!("{} {}", node.id, node.state)).collect()
     }
 
     #[test]
@@ -207,6 +215,7 @@ mod tests {
             (Dead, Alive, "a unreachable"),
             (Dead, Unknown, "a dead"),
             (Stopped, Stopped, "a stopped"),
+            (Stopped, Alive, "a stopped"),
             (Responding, Dead, "a responding"),
             (Foreign, Alive, "a another program"),
         ] {

@@ -5,7 +5,7 @@ use annulus_core::swim::Trailer;
 use annulus_core::wording::list_names;
 
 use crate::actors::diagnostics::problem_code::ProblemCode;
-use crate::http::types::{Fleet, FleetNode, InstanceState, MemberState, Notice, Verdict};
+use crate::http::types::{Fleet, FleetNode, InstanceState, MemberState, Notice, StoreKind, Verdict};
 use crate::node::{Members, Node, RingHandle};
 
 /// Maximum nodes named in a notice.
@@ -34,7 +34,7 @@ pub(super) fn list(node: &Node, fleet: &Fleet, verdict: &Verdict) -> Vec<ListedN
     }
     let remote = verdict.rings.iter().filter(|one| rings.iter().all(|ring| ring.name() != one.ring));
     instances.extend(remote.flat_map(SeenInstance::dead_in));
-    list_nodes(&seen_members(node, &node.members(), fleet), &instances)
+    list_nodes(&seen_members(node, &node.members(), fleet), &instances, node.primary_store() == StoreKind::Memberlist)
 }
 
 /// Returns the result of querying the member `name`.
@@ -69,8 +69,8 @@ fn seen_members<'a>(node: &'a Node, members: &'a Members, fleet: &'a Fleet) -> V
 pub(super) fn unchecked_settings(node: &Node, roster: &[ListedNode]) -> Option<Notice> {
     let members = node.members();
     let settings = |one: &ListedNode| Trailer::of(&members.find(one.member.as_ref()?)?.announced)?.ring_settings;
-    let unchecked =
-        roster.iter().filter(|one| one.id != node.id() && !one.state.is_faulty() && settings(one).is_none());
+    let is_running = |one: &ListedNode| !one.state.is_faulty() && one.state != NodeState::Unknown;
+    let unchecked = roster.iter().filter(|one| one.id != node.id() && is_running(one) && settings(one).is_none());
     let ids: Vec<&str> = unchecked.map(|one| one.id.as_str()).collect();
     (!ids.is_empty() && !node.rings().is_empty()).then(|| Notice {
         code: "placement_unchecked".to_owned(),
