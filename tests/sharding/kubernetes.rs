@@ -19,7 +19,7 @@ use serde_json::json;
 use super::counters::SECOND;
 
 #[tokio::test]
-async fn the_backend_conforms_and_needs_every_permission_of_its_role() {
+async fn the_backend_conforms_limits_tables_and_needs_every_permission_of_its_role() {
     let Some(kubernetes) = Kubernetes::start().await else { return };
     let backend = KubernetesBackend::from_kubeconfig(kubernetes.lease_account().await.kubeconfig).await.unwrap();
     assert!(kubernetes.objects("default", "leases").is_empty(), "the permission check stores nothing");
@@ -34,6 +34,19 @@ async fn the_backend_conforms_and_needs_every_permission_of_its_role() {
     backend.delete(&key).await.unwrap();
     assert_eq!(backend.write(&key, vec![2], Some(version)).await.unwrap(), None);
     assert!(backend.list("", Linearizable).await.unwrap().is_empty());
+
+    let fleet = Fleet::start(1, |_, _| {}).await;
+    let start = async |shards: u32| {
+        let builder = Sharding::builder(&fleet.nodes[0].ring(RING).unwrap(), "large", shards);
+        let run = |shard: OwnedShard| async move {
+            shard.stopping().await;
+        };
+        builder.leases(backend.clone(), SECOND * 60).start(run).await
+    };
+    let error = start(4097).await.unwrap_err();
+    assert!(error.to_string().contains("accepts at most 4096"), "{error}");
+    start(4096).await.unwrap().settled().await.unwrap();
+    fleet.stop().await;
 
     let role = fs::read_to_string(root().join("kubernetes/role.yaml")).unwrap();
     let all: Vec<_> = role.split_once("verbs: [").unwrap().1.split_once(']').unwrap().0.split(", ").collect();
@@ -71,10 +84,10 @@ async fn a_singleton_keeps_running_through_a_token_rotation_and_a_server_restart
     let history = || runs.lock().iter().map(|shard| (shard.epoch(), shard.is_held())).collect::<Vec<_>>();
     let sessions = async || backend.list("collectors/ring-leases/job/sessions/", Linearizable).await.unwrap();
 
-    // Deleting the account invalidates its token. The server's cache accepts it for a few more seconds.
     let first = start(0, backend.clone()).await;
     until("the job runs", async || history() == [(1, true)]).await;
     let (before, old_token) = (sessions().await, fs::read(&account.token_file).unwrap());
+    // Deleting the account invalidates its token.
     kubernetes.kubectl(&["delete", "serviceaccount", "annulus-leases"]);
     kubernetes.lease_account().await;
 
