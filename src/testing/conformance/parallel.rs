@@ -12,7 +12,7 @@ use tokio::task::JoinError;
 use crate::env::Env;
 
 /// How long one thread waits for the other to start.
-const MAX_HEAD_START: Duration = Duration::from_millis(20);
+const MAX_HEAD_START: Duration = Duration::from_millis(5);
 
 /// Starts both futures at the same moment, and returns their outputs.
 pub(super) async fn in_parallel<T: Send + 'static>(futures: [BoxFuture<'static, T>; 2]) -> Result<(T, T), JoinError> {
@@ -24,7 +24,7 @@ pub(super) async fn in_parallel<T: Send + 'static>(futures: [BoxFuture<'static, 
             let deadline = Env::default().instant() + MAX_HEAD_START;
             started.fetch_add(1, Ordering::Relaxed);
             while started.load(Ordering::Relaxed) < 2 && Env::default().instant() < deadline {
-                std::hint::spin_loop();
+                std::thread::yield_now();
             }
             future.await
         }))

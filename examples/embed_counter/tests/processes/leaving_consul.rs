@@ -109,7 +109,7 @@ fn clean_up(consul: &Consul) {
 /// Moves the ring and values to `store`, and the leases to `leases`. `settings` is added to the `kv` section.
 async fn leave_consul(store: &str, leases: &str, settings: &str, arguments: &[&str]) {
     let (Some(mut consul), Some(postgres)) = (Consul::start(), Postgres::start().await) else { return };
-    let file = tempfile::NamedTempFile::new().unwrap();
+    let file = tempfile::NamedTempFile::with_suffix(".yaml").unwrap();
     let configure = |kv: &str, more: &str| {
         let ring = "{ name: servers, key: ring, replication_factor: 1 }";
         std::fs::write(&file, format!("rings: [{ring}]\nkv: {{ root: prod/, {kv} }}\n{more}\n")).unwrap();
