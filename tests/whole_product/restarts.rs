@@ -57,10 +57,10 @@ struct Restarts<'a> {
 }
 
 pub(crate) fn run(world: &mut World) -> Result<()> {
-    world
-        .fleet
-        .cluster
-        .until("the leased table has settled", || world.fleet.nodes().all(|node| world.leased.has_settled(node)));
+    if let Some(table) = &world.leased {
+        let has_settled = || world.fleet.nodes().all(|node| table.has_settled(node));
+        world.fleet.cluster.until("the leased table has settled", has_settled);
+    }
     // The replacements do not run the migration's tables, so a leaving node would time out waiting for them.
     for table in (0..NODES).flat_map(|slot| world.node(slot).shard_tables()) {
         world.fleet.cluster.run(table.stop())?;
@@ -245,7 +245,7 @@ impl Restarts<'_> {
     /// Checks the history of each table, and reads every value through each node.
     fn finish(&self) -> Result<()> {
         let now = self.cluster().elapsed();
-        for table in self.tables.iter().chain([&self.world.leased]) {
+        for table in self.tables.iter().chain(&self.world.leased) {
             table.history.lock().check(now).map_err(|error| anyhow!("in table {}, {error}", table.name()))?;
         }
         for slot in self.running.keys() {

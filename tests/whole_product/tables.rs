@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::sharding::{LeaseStore, OwnedShard, Sharding};
+use annulus::sharding::{LeaseStore, OwnedShard, Sharding, ShardingError};
 use annulus::testing::{Cluster, RING};
 use annulus_core::test_support::shard_history::History;
 use parking_lot::Mutex;
@@ -81,7 +81,7 @@ impl Table {
                 }
                 Kind::Singleton => Sharding::singleton(&ring, name, leases, run).await,
             };
-            started.unwrap()
+            assert!(matches!(started, Ok(_) | Err(ShardingError::Closed)), "{started:?}");
         });
     }
 

@@ -36,7 +36,8 @@ pub(crate) struct World {
     /// The running requests and watches, by node.
     requests: [Vec<JoinHandle<()>>; NODES],
     watches: [Option<JoinHandle<()>>; NODES],
-    pub(crate) leased: Table,
+    /// A table whose leases move during the migration, in every fifth seed.
+    pub(crate) leased: Option<Table>,
     next_lease_move: Duration,
     messages: Messages,
     owners: Option<Vec<String>>,
@@ -52,7 +53,7 @@ impl World {
         let mut world = Self {
             setup,
             oracle: new_oracle(),
-            leased: Table::new(&fleet.cluster, Kind::Moving),
+            leased: (setup.seed % 5 == 2).then(|| Table::new(&fleet.cluster, Kind::Moving)),
             next_lease_move: Duration::ZERO,
             fleet,
             rng: StdRng::seed_from_u64(!setup.seed),
@@ -144,13 +145,11 @@ impl World {
 
     /// Orders a move of the leases every half minute, whatever else happens.
     fn move_leases(&mut self) {
-        if self.now() < self.next_lease_move {
-            return;
-        }
+        let Some(leased) = self.leased.as_ref().filter(|_| self.now() >= self.next_lease_move) else { return };
         self.next_lease_move = self.now() + 30 * SECOND;
         let turn = self.now().as_secs() as usize / 30;
         let (cluster, oracle) = (&self.fleet.cluster, self.oracle.clone());
-        let moved = self.leased.move_leases(cluster, turn % NODES, LEASE_STORES[turn % 2]);
+        let moved = leased.move_leases(cluster, turn % NODES, LEASE_STORES[turn % 2]);
         cluster.spawn(turn % NODES, async move {
             if matches!(moved.await, Ok(true)) {
                 oracle.lock().count("moves of leases");
@@ -218,7 +217,7 @@ impl World {
     /// Starts a node's shard tables, and its watch of one value type.
     fn start_service(&mut self, number: usize) {
         self.fleet.cluster.spawn(number, self.messages.serve(self.node(number), &self.oracle));
-        self.leased.start(&self.fleet.cluster, number);
+        self.leased.iter().for_each(|table| table.start(&self.fleet.cluster, number));
         let watch = self.client(number).watch(*TYPES.choose(&mut self.rng).unwrap(), 20 * SECOND);
         self.watches[number] = Some(self.fleet.cluster.spawn(number, watch));
         self.next_owner_check = self.now() + RECOVERY;

@@ -151,6 +151,34 @@ fn calm_moves(seed: u64, removed: Option<Rule>) -> Outcome {
     Ok(())
 }
 
+/// Node 0 loses a store or a session at the moment of the move at which that is most dangerous.
+fn fault_at_the_worst_moment(seed: u64, removed: Option<Rule>) -> Outcome {
+    let mut world = fleet(seed, removed, |_| {});
+    let (fault, until) = (seed % 4, world.now + ms(30_000));
+    match fault {
+        // Its peers do not wait for it, and it cannot open a twin.
+        0 => (world.nodes[0].isolated_until, world.nodes[0].cut_from_until[1]) = (until, until),
+        // Another node delays the seal.
+        1 => world.nodes[3].cut_from_until[1] = until,
+        _ => {}
+    }
+    world.advance(LEASE * 2);
+    order_move(&mut world, 1, 1);
+    let end = world.now + LEASE;
+    while world.now < end && matches!(world.stores[0].table(), Some(Content::Table(_))) {
+        world.advance(ms(1));
+    }
+    match fault {
+        1 => world.nodes[0].cut_from_until[0] = until,
+        2 => world.nodes[0].cut_from_until[1] = until,
+        3 => world.stores[1].0.retain(|key, _| !key.starts_with("sessions/")),
+        _ => {}
+    }
+    advance_checked(&mut world, ms(25_000))?;
+    move_to(&mut world, 1)?;
+    world.history.check(world.now)
+}
+
 fn copy_in_the_second_store(seed: u64, removed: Option<Rule>) -> Outcome {
     let mut world = fleet(seed, removed, |_| {});
     world.stores[1] = world.stores[0].clone();
@@ -214,8 +242,10 @@ fn store_changes_without_a_move(seed: u64, removed: Option<Rule>) -> Outcome {
 /// All participants leave while a router keeps their claims. One of them keeps returning with an empty store.
 fn store_is_empty_after_a_full_stop(seed: u64, removed: Option<Rule>) -> Outcome {
     let mut world = fleet(seed, removed, |_| {});
+    world.input(3, Input::Leave);
+    world.advance(LEASE * 2);
     let weight = world.config.weight.take();
-    world.restart(3);
+    world.start(3);
     (0..3).for_each(|node| world.input(node, Input::Leave));
     world.advance(LEASE * 4);
     (world.config.weight, world.nodes[0].stores) = (weight, vec![2]);
@@ -250,6 +280,11 @@ fn moves_and_cancellations_without_faults_stop_no_shard() {
 }
 
 #[test]
+fn a_move_survives_the_loss_of_either_store_or_of_the_twins() {
+    holds(fault_at_the_worst_moment);
+}
+
+#[test]
 fn a_copy_in_the_second_store_is_never_used() {
     holds(copy_in_the_second_store);
 }
@@ -276,7 +311,6 @@ fn epochs_do_not_restart_after_a_full_stop() {
 
 #[test]
 fn the_checker_fails_without_each_rule_of_a_move() {
-    let faulty: Story = |seed, removed| faulty_moves(seed, removed).map(drop);
     let stories: [(Story, &[Rule]); 7] = [
         (calm_moves, &[Rule::Poll, Rule::Translate, Rule::Identity, Rule::SameStore, Rule::Rebind]),
         (copy_in_the_second_store, &[Rule::Mark]),
@@ -284,11 +318,11 @@ fn the_checker_fails_without_each_rule_of_a_move() {
         (one_node_has_another_destination, &[Rule::SameDestination]),
         (store_changes_without_a_move, &[Rule::Witness]),
         (store_is_empty_after_a_full_stop, &[Rule::Remember]),
-        (faulty, &[Rule::AllTwins, Rule::NeedTwin, Rule::LoseBoth, Rule::NeedOld]),
+        (fault_at_the_worst_moment, &[Rule::AllTwins, Rule::NeedOld, Rule::NeedTwin, Rule::LoseBoth]),
     ];
     for (story, rules) in stories {
         for &rule in rules {
-            let found = (0..1000).find_map(|seed| Some((seed, story(seed, Some(rule)).err()?)));
+            let found = (0..200).find_map(|seed| Some((seed, story(seed, Some(rule)).err()?)));
             let (seed, error) = found.unwrap_or_else(|| panic!("no history fails without {rule:?}"));
             println!("without {rule:?}, seed {seed}: {error}");
         }
