@@ -112,6 +112,11 @@ fn the_programs_defaults_apply() {
 
     let config = load(&convert(Program::Mimir, "target: ingester\ningester: {ring: {kvstore: {store: ${STORE}}}}"));
     assert_eq!((config.memberlist.transport, config.memberlist.compression), (TransportKind::Tcp, Compression::Lzw));
+    assert_eq!(
+        load(&convert(Program::Mimir, "target: ingester\ningester: {ring: {kvstore: {store: Memberlist}}}")),
+        config.with(|it| it.kv.consul.use_environment = false)
+    );
+    assert!(has_note(&convert(Program::Loki, "\n"), "The input is empty"));
 }
 
 #[test]
@@ -276,9 +281,10 @@ fn the_config_map_is_found_among_other_objects() {
 fn hidden_characters_are_escaped_and_keep_their_value() {
     for character in ['\u{7f}', '\u{85}', '\u{202e}', '\u{2028}', '\u{e0041}'] {
         let escaped = format!("\"a\\U{:08x}b\"", u32::from(character));
-        let converted = convert(Program::Mimir, &format!("memberlist: {{cluster_label: {escaped}, {escaped}: 1}}"));
+        let text = "ingester: {ring: {kvstore: {etcd: {password: @}}, @: 1}}".replace('@', &escaped);
+        let converted = convert(Program::Mimir, &text);
         assert!(!converted.yaml.contains(character), "{:?}", converted.yaml);
-        assert_eq!(load(&converted).memberlist.cluster_label, format!("a{character}b"));
+        assert_eq!(load(&converted).kv.etcd.password.expose(), format!("a{character}b"));
     }
     let pasted = convert(Program::Mimir, "memberlist:\n\u{a0}\u{a0}cluster_label: a");
     assert!(has_note(&pasted, "line 2 contains a non-breaking space"), "{:?}", pasted.notes);

@@ -334,6 +334,7 @@ fn wrong_value_type_is_rejected_with_the_key_and_actual_value() {
     for (text, key, got) in [
         ("memberlist: {bind_port: many}", "memberlist.bind_port", "the string \"many\""),
         ("memberlist: {bind_port: 70000}", "memberlist.bind_port", "the number 70000"),
+        ("memberlist: {bind_port: 80.0}", "memberlist.bind_port", "the number 80.0"),
         ("memberlist: {bind_port: -1}", "memberlist.bind_port", "the number -1"),
         ("memberlist: {bind_port: '1.000'}", "memberlist.bind_port", "the string \"1.000\""),
         ("memberlist: {tls_enabled: 'maybe'}", "memberlist.tls_enabled", "the string \"maybe\""),

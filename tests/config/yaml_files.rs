@@ -157,6 +157,7 @@ fn an_invisible_character_is_named_as_the_cause() {
         ("a.yaml", "node:\n\u{a0}\u{a0}id: a", "non-breaking space (U+00A0)"),
         ("a.yaml", "node:\n  id\u{200b}: a", "invisible character (U+200B)"),
         ("a.yaml", "kv:\n  consul:\n    acl_token:\u{a0}hunter2", "non-breaking space"),
+        ("a.yaml", "node:\u{a0}{}", "line 1 contains a non-breaking space"),
         ("a.toml", "[node]\nid\u{a0}= 'a'", "line 2 contains a non-breaking space"),
         ("a.json", "{\"node\":\u{2003}{}}", "line 1 contains an invisible character (U+2003)"),
     ] {

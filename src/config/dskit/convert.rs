@@ -156,6 +156,7 @@ impl Converter {
         }
         for (applies, note) in [
             (is_cortex, "Mimir has no ingester.lifecycler block, so the input is converted as Cortex's."),
+            (self.text.is_some() && text.trim().is_empty(), "The input is empty, so the program's defaults apply."),
             (self.is_response, "The ID, addresses and tokens files of the running process are left out."),
             (
                 !has_yaml && flags.others.iter().any(|flag| flag == "-config.file"),

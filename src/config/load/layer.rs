@@ -382,7 +382,7 @@ fn describe(value: &Value, secret: bool) -> String {
             format!("the string {:?}{unexpanded}", text.chars().take(60).collect::<String>())
         }
         ValueKind::Boolean(value) => value.to_string(),
-        ValueKind::Float(value) => format!("the number {value}"),
+        ValueKind::Float(value) => format!("the number {value:?}"),
         other => format!("the number {other}"),
     }
 }

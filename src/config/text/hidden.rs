@@ -23,7 +23,7 @@ pub(in crate::config) fn locate(file: &str) -> Option<String> {
 /// Adds the position of an invisible character, if the file has one, to a parser's message.
 pub(super) fn explain(file: &str, reason: String) -> String {
     match locate(file) {
-        Some(place) => format!("{reason}; {place}, so type that line again"),
+        Some(place) => format!("{reason}; {place}, which may be the cause"),
         None => reason,
     }
 }

@@ -26,8 +26,7 @@ pub(in crate::config) fn read(text: &str, mut visit: impl FnMut(Event) -> Result
     let text = if padded { Cow::Owned(text.replace(TAB, PADDED_TAB)) } else { Cow::Borrowed(text) };
     let (mut parser, mut depth) = (Parser::new_from_str(&text), 0_usize);
     let read = || loop {
-        let (mut event, mark) =
-            parser.next_token().map_err(|error| super::hidden::explain(&text, error.to_string()))?;
+        let (mut event, mark) = parser.next_token().map_err(|error| error.to_string())?;
         match &mut event {
             Event::StreamEnd => return Ok(()),
             Event::Scalar(value, ..) if padded => *value = value.replace(PADDED_TAB, TAB),
@@ -41,7 +40,9 @@ pub(in crate::config) fn read(text: &str, mut visit: impl FnMut(Event) -> Result
         visit(event).map_err(|reason| format!("line {}: {reason}", mark.line()))?;
     };
     // A parser panic must not kill the actor that reads the file.
-    catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| Err("the parser failed on this file".to_owned()))
+    let result =
+        catch_unwind(AssertUnwindSafe(read)).unwrap_or_else(|_| Err("the parser failed on this file".to_owned()));
+    result.map_err(|reason| super::hidden::explain(&text, reason))
 }
 
 /// Parses YAML 1.1's additional boolean words, such as `yes` and `no`. As in Go, these words are booleans only where a

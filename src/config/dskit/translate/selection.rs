@@ -98,7 +98,10 @@ impl Translator {
 
     /// Returns the name of a ring's store.
     pub(super) fn store(&self, ring: &Ring) -> String {
-        self.settings.text(&format!("{}.store", ring.store())).unwrap_or_else(|| self.dialect.store.to_owned())
+        let name = self.settings.text(&format!("{}.store", ring.store()));
+        let name = name.unwrap_or_else(|| self.dialect.store.to_owned());
+        // Normalise the name as the loader does, because the other settings depend on it.
+        if super::is_variable(&name) { name } else { name.trim().to_ascii_lowercase() }
     }
 
     /// Describes a ring's store, including the addresses that distinguish two stores of one kind.
