@@ -45,7 +45,8 @@ impl Fleet {
         let mut ports = PortLease::new(2 * MAX_NODES).release();
         let gossip_ports = ports.split_off(MAX_NODES);
         let clients = Clients {
-            http: http_client().build().unwrap(),
+            // actix-web closes an idle connection after 5 s, which would race with a new request.
+            http: http_client().pool_idle_timeout(Duration::from_secs(3)).build().unwrap(),
             ports,
             entries: RwLock::default(),
             history: Mutex::default(),
