@@ -76,7 +76,7 @@ pub struct Capabilities {
     pub max_value_size: usize,
     /// The longest key, in bytes. Annulus rejects longer keys without calling the backend. Default: no limit.
     pub max_key_size: usize,
-    /// The most shards of a table whose leases the backend holds. A table is one value that grows with the fleet, so set
+    /// The maximum number of shards in a table whose leases the backend holds. A table is one value that grows with the fleet, so set
     /// this if values are limited to less than 512 KiB. Larger tables fail at start. Default: no limit.
     pub max_shards: u32,
     /// The interval at which Annulus polls each watched key. A shorter interval delivers changes sooner and sends more
@@ -116,7 +116,7 @@ impl Capabilities {
         Self { max_key_size, ..self }
     }
 
-    /// Sets the most shards of a table with leases.
+    /// Sets the maximum number of shards in a table with leases.
     #[must_use]
     pub const fn max_shards(self, max_shards: u32) -> Self {
         Self { max_shards, ..self }

@@ -472,7 +472,7 @@ problem_codes! {
         remedy: "Start the server, or fix the address.",
     }
     ShardStateLost = "shard_state_lost" {
-        explanation: "In the last ten minutes, a shard moved in order, but its \
+        explanation: "In the last ten minutes, a shard had a planned handoff, but its \
             [state](messages.md#state-that-moves-with-a-shard) did not reach the new owner. Or a shard stopped \
             before it had handled its queued tells.",
         remedy: "The text names the cause. Check that the message ports are reachable, that the state is within its \

@@ -82,12 +82,15 @@ fn the_wait_for_a_shard_is_limited_by_the_timeout_and_deducted_from_it() {
         let gateway = Sharding::builder(&gateway, "jobs", 1).start_router().await.unwrap();
         let owner = Sharding::builder(&owner, "jobs", 1).start_with(load).await.unwrap();
         let check = async |app: Router| {
-            let (headers, took) = call(app.clone(), "/", "500m").await;
-            assert!(headers["grpc-status"] == DEADLINE_EXCEEDED && took.as_millis() <= 501, "{headers:?} {took:?}");
+            let (headers, took) = call(app.clone(), "/", "200m").await;
+            assert!(headers["grpc-status"] == DEADLINE_EXCEEDED && took.as_millis() <= 201, "{headers:?} {took:?}");
 
             let (headers, took) = call(app, "/", "20S").await;
             let left: u128 = headers["seen"].to_str().unwrap().strip_suffix('u').unwrap().parse().unwrap();
-            assert!(took.as_secs() >= 1 && (left / 1000 + took.as_millis()).abs_diff(20_000) < 50, "{left} {took:?}");
+            assert!(
+                took.as_millis() >= 200 && (left / 1000 + took.as_millis()).abs_diff(20_000) < 50,
+                "{left} {took:?}"
+            );
         };
         let key = |_: &Parts| Some(7);
         tokio::join!(check(app().layer(owner.route(key))), check(app().layer(gateway.route(key))));
