@@ -21,6 +21,22 @@ pub enum StoreOptions {
 pub struct StoreReader(Box<dyn Backend>);
 
 impl StoreReader {
+    /// Creates a reader for Consul.
+    ///
+    /// # Errors
+    /// Returns an error if the options are invalid.
+    pub fn consul(options: ConsulOptions) -> Result<Self, StoreError> {
+        Self::new(StoreOptions::Consul(options), None)
+    }
+
+    /// Creates a reader for etcd.
+    ///
+    /// # Errors
+    /// Returns an error if the options are invalid.
+    pub fn etcd(options: EtcdOptions) -> Result<Self, StoreError> {
+        Self::new(StoreOptions::Etcd(options), None)
+    }
+
     /// Creates a reader. With `socket`, it connects to that Unix socket, and uses the address in the options only for
     /// request URLs and to verify the server's certificate.
     ///

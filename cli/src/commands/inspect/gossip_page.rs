@@ -71,8 +71,14 @@ impl Pages {
         }
         members.sort_by_key(|(_, label)| Reverse(counts[label]));
         members.truncate(MAX_MEMBERS);
-        let configured = processes.iter().flat_map(|process| &process.config.prefixes);
-        let prefixes = configured.chain(&context.options.prefixes).chain(&context.options.rings).cloned().collect();
+        let (options, configs) = (context.options, processes.iter().map(|process| &process.config));
+        let prefixes: BTreeSet<String> = if options.rings.is_empty() {
+            configs.flat_map(|config| &config.prefixes).chain(&options.prefixes).cloned().collect()
+        } else {
+            let rings = configs.flat_map(|config| config.process.rings.iter().chain(&config.process.other_rings));
+            let selected = rings.filter(|ring| options.selects(&ring.spec.key, &ring.spec.name));
+            selected.map(|ring| &ring.spec.key).chain(&options.rings).cloned().collect()
+        };
         (!members.is_empty()).then_some(Self { members, prefixes, preferred: None })
     }
 
@@ -119,7 +125,7 @@ async fn read_view(target: &Target, label: &str, prefixes: &BTreeSet<String>) ->
     let rings = pairs.iter_mut().filter(|pair| [RING_CODEC_ID, PARTITION_RING_CODEC_ID].contains(&pair.codec.as_str()));
     let rings = Vec::from_iter(rings);
     if rings.len() > MAX_VALUES {
-        return Err(format!("gossip has more than {MAX_VALUES} keys that may be rings"));
+        return Err(format!("gossip has more than {MAX_VALUES} keys that may be rings; name the rings with --ring"));
     }
     let downloads = rings.into_iter().map(|pair| async move {
         let path = format!("/memberlist?downloadKey={}", encode(&pair.key));

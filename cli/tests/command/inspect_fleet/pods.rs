@@ -136,6 +136,7 @@ async fn the_shipped_role_suffices_for_all_five_steps() {
         apply(&mut fleet, &report).await;
     }
     fleet.consul.stop();
+    namespace.verdict(&["--ring=ingester"], "safe", &[]).await;
     assert_eq!(namespace.verdict(&[], "safe", &[]).await["stage"], "finished");
 }
 
@@ -259,16 +260,16 @@ async fn two_hundred_pods_are_read() {
     // Long intervals let one machine run them all.
     let ring = json!({"ring": {"heartbeat_period": "5s", "heartbeat_timeout": "1m"}});
     let gossip = json!({
-        "join_members": fleet.seeds()[..1], "gossip_interval": "10s", "pull_push_interval": "1m", "rejoin_interval": "0s",
+        "join_members": fleet.seeds()[..1], "gossip_interval": "1m", "pull_push_interval": "5m", "rejoin_interval": "0s",
     });
     fleet.configure(
         &json!({"ingester": ring, "distributor": ring, "memberlist": gossip, "runtime_config": {"period": "10s"}}),
     );
     fleet.configure(&both_rings(&multi(false)));
     for (index, member) in fleet.members.iter_mut().enumerate() {
-        member.configure(&both_rings(&json!({"consul": {"watch_rate_limit": if index < 20 { 1.0 } else { 0.05 }}})));
+        member.configure(&both_rings(&json!({"consul": {"watch_rate_limit": if index < 3 { 1.0 } else { 0.02 }}})));
     }
-    namespace.create(&as_pods(&namespace, &mut fleet, 20).await);
+    namespace.create(&as_pods(&namespace, &mut fleet, 3).await);
     fleet.roll().await;
 
     for _ in 0..3 {

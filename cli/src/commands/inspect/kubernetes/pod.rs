@@ -10,6 +10,9 @@ use super::config_map::{Mount, Volume};
 const PROGRAMS: [&str; 8] =
     ["annulus", "cortex", "mimir", "loki", "tempo", "enterprise-metrics", "enterprise-logs", "enterprise-traces"];
 
+/// Flags that distinguish these programs from others that have `-target`.
+const DSKIT_FLAGS: [&str; 4] = ["config.file", "runtime-config.file", "server.http-listen-port", "memberlist.join"];
+
 const GOSSIP_PORT: u16 = 7946;
 
 /// The usual names of the HTTP port, most specific first.
@@ -165,7 +168,7 @@ impl Container {
     fn is_known(&self) -> bool {
         let executable = self.command.first().and_then(|path| path.rsplit('/').next()).unwrap_or_default();
         [self.image_name(), executable, &self.name].iter().any(|name| PROGRAMS.contains(name))
-            || self.flag("target").is_some()
+            || (self.flag("target").is_some() && DSKIT_FLAGS.iter().any(|name| self.flag(name).is_some()))
             || self.ports.iter().any(|port| port.container_port == GOSSIP_PORT)
             || self.env.iter().any(|variable| variable.name.starts_with("ANNULUS__"))
     }
@@ -231,12 +234,12 @@ mod tests {
         let fleet = [
             json!({"image": "registry:5000/grafana/loki:3@sha256:00"}),
             json!({"image": "a", "command": ["/bin/tempo"]}),
-            json!({"image": "b:1", "command": ["sh", "-c", "exec db --target querier"]}),
+            json!({"image": "b:1", "command": ["sh", "-c", "exec db --target querier -config.file=a"]}),
             json!({"image": "b:2"}),
             json!({"image": "c", "ports": [{"containerPort": 7946}]}),
             json!({"image": "d", "env": [{"name": "ANNULUS__NODE__ID"}]}),
         ];
-        let others = [json!({"image": "grafana/loki-canary"}), json!({"image": "mimir/nginx", "args": ["-targets=1"]})];
+        let others = [json!({"image": "grafana/loki-canary"}), json!({"image": "mimir/nginx", "args": ["--target=1"]})];
         let (_, skipped) = partition(fleet.iter().chain(&others).map(pod).collect());
         let images = Vec::from_iter(skipped.iter().flat_map(Pod::containers).map(Container::image_name));
         assert_eq!(images, ["loki-canary", "nginx"]);
