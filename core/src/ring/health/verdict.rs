@@ -312,16 +312,16 @@ fn has_just_stopped(one: &RingInstance, last: Heartbeat, timeout: Duration, now:
     one.state == InstanceState::Leaving && now.unix_secs().abs_diff(last.timestamp) <= timeout.as_secs()
 }
 
-/// Returns whether an instance's heartbeats ended at about the time when all heartbeats stopped arriving. This holds
+/// Returns whether no heartbeats arrive, and those of several instances ended at about the same time. This holds
 /// from the first expiry on, while the other instances still count as alive.
 fn stopped_together(snapshot: &Snapshot, now: Now) -> bool {
     let window = i64::try_from(snapshot.options().heartbeat_timeout.as_secs() / 2).unwrap_or(i64::MAX);
     let valid = || snapshot.heartbeats().filter(|(_, last)| !last.dated_ahead);
     let Some(newest) = valid().map(|(_, last)| last.timestamp).max() else { return false };
+    let latest = || valid().filter(|(_, last)| newest.saturating_sub(last.timestamp) <= window);
     now.unix_secs().saturating_sub(newest) > window
-        && valid().any(|(one, last)| {
-            !last.fresh && one.state != InstanceState::Leaving && newest.saturating_sub(last.timestamp) <= window
-        })
+        && latest().count() > 1
+        && latest().any(|(one, last)| !last.fresh && one.state != InstanceState::Leaving)
 }
 
 fn dead_instance(one: &RingInstance, last: Heartbeat, now: Now) -> DeadInstance {

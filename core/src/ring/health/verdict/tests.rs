@@ -310,3 +310,14 @@ fn a_node_that_lost_its_address_does_not_advise_forgetting_its_peers() {
         assert_eq!((text.contains("address_lost"), text.contains("forget")), (lost, !lost), "{text}");
     }
 }
+
+#[test]
+fn the_store_is_suspected_only_if_several_instances_stop_together() {
+    for (ages, is_suspected) in [(&[70][..], false), (&[70, 500], false), (&[55, 65, 500], true)] {
+        let mut ring = Scenario::new(ages.len() as u64, 1);
+        ages.iter().enumerate().for_each(|(index, age)| ring.kill(index + 1, *age));
+        ring.monitor.was_healthy = true;
+        let (_, text) = &ring.check().1[0];
+        assert_eq!((text.contains("store"), text.contains("forget")), (is_suspected, !is_suspected), "{text}");
+    }
+}
