@@ -170,11 +170,23 @@ impl RunningConfig {
     }
 }
 
+/// Parses the `multi_kv_config` section of a `/runtime_config` response.
+///
+/// # Errors
+/// Returns the reason if the section is malformed.
+pub fn runtime_file(section: &str) -> Result<RuntimeFile, String> {
+    let settings = settings(section)?;
+    Ok(RuntimeFile {
+        primary: store_kind(&settings, "multi_kv_config.primary")?,
+        mirror_enabled: settings.switch("multi_kv_config.mirror_enabled"),
+    })
+}
+
 /// Merges the `multi_kv_config` sections of runtime files, each given as a name for errors and its content.
 ///
 /// # Errors
 /// Returns the reason if a file is malformed.
-pub fn runtime_file(files: &[(&Path, &[u8])]) -> Result<RuntimeFile, String> {
+pub fn merge_runtime_files(files: &[(&Path, &[u8])]) -> Result<RuntimeFile, String> {
     let config = RuntimeConfig::parse_merged(files).map_err(|error| error.to_string())?.multi_kv_config;
     Ok(RuntimeFile { primary: config.primary, mirror_enabled: config.mirror_enabled })
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use annulus::config::dskit::running::{RunningConfig, runtime_file};
+use annulus::config::dskit::running::{RunningConfig, merge_runtime_files, runtime_file};
 use annulus::config::runtime::MAX_RUNTIME_FILE_BYTES;
 use annulus_core::inspect::{Metrics, RuntimeFile};
 use reqwest::StatusCode;
@@ -88,7 +88,7 @@ pub(super) fn read_runtime_copy(paths: &[PathBuf]) -> anyhow::Result<RuntimeFile
     let contents = paths.iter().map(|path| crate::input::bytes(Some(path), MAX_RUNTIME_FILE_BYTES));
     let contents = contents.collect::<anyhow::Result<Vec<_>>>()?;
     let files: Vec<_> = paths.iter().zip(&contents).map(|(path, bytes)| (path.as_path(), bytes.as_slice())).collect();
-    runtime_file(&files).map_err(anyhow::Error::msg)
+    merge_runtime_files(&files).map_err(anyhow::Error::msg)
 }
 
 fn digest(body: &str) -> u64 {
@@ -187,7 +187,7 @@ impl Process {
             }
             Err(failure) => Err(failure.reason),
             Ok(()) if section.is_empty() => Err("/runtime_config has no multi_kv_config".to_owned()),
-            Ok(()) => runtime_file(&[(Path::new("/runtime_config"), section.as_bytes())]),
+            Ok(()) => runtime_file(&section).map_err(|reason| format!("GET /runtime_config: {reason}")),
         }
     }
 }

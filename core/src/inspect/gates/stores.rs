@@ -131,11 +131,11 @@ fn old_store_unread(ring: &RingView<'_>) -> Option<GateReport> {
         ring.log.store(Store::Old).value().err().filter(|_| ring.counts && ring.stage >= Some(Stage::Sealed))?;
     let (mut check, old) = (Check::of_ring(FOREIGN, ring), ring.store_name(Store::Old));
     let reason = format!("{old} was not read, so an instance that still writes there would go unnoticed: {error}");
-    // A fleet that names no old store may have switched it off, or may never have had one.
-    if ring.old_store.is_some() {
-        check.fail(Unknown, reason);
-    } else {
-        check.note(reason);
+    match (ring.old_store, ring.stage) {
+        // A fleet that names no old store may have switched it off, or may never have had one.
+        (None, _) => check.note(reason),
+        (_, Some(Stage::Finished)) => check.fail(Unknown, format!("{reason}. If it is switched off, omit --{old}")),
+        _ => check.fail(Unknown, reason),
     }
     Some(check.finish("the ring has no old store"))
 }

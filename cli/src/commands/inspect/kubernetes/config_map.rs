@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use annulus::config::dskit::running::runtime_file;
+use annulus::config::dskit::running::merge_runtime_files;
 use annulus_core::inspect::RuntimeFile;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
@@ -70,7 +70,7 @@ impl ConfigMaps {
             contents.push(self.read(port, path).await?);
         }
         let parsed = self.by_content.entry(contents).or_insert_with_key(|contents| {
-            runtime_file(&Vec::from_iter(paths.iter().map(Path::new).zip(contents.iter().map(Vec::as_slice))))
+            merge_runtime_files(&Vec::from_iter(paths.iter().map(Path::new).zip(contents.iter().map(Vec::as_slice))))
         });
         parsed.clone()
     }
