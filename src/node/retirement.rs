@@ -7,7 +7,7 @@ use annulus_core::kv::{Store, StoreError, StoreKind};
 use annulus_core::migration::retirement::{Retirement, Survey, TableSurvey};
 use annulus_core::migration::{Peer, Side, TableKey, TablePart};
 use annulus_core::ring::Desc;
-use annulus_core::sharding::{Board, Lane, Record};
+use annulus_core::sharding::{BOARD_CODEC, Board, Lane, Record};
 use annulus_core::wire::message::MemberState;
 
 use super::Node;
@@ -22,8 +22,8 @@ impl Node {
     /// `None` if `kv.store` is not `multi`.
     ///
     /// The old store is that of the guided migration, or else `kv.multi.primary`. The call reads both stores, for at
-    /// most four seconds. Anything that it cannot check is listed as unknown. It does not detect clients outside gossip
-    /// that only read, or that write outside `kv.prefix`.
+    /// most four seconds. Anything that it cannot check is listed as unknown. It does not detect other observers, or
+    /// clients outside gossip that only read, or that write outside `kv.prefix`.
     pub async fn retirement(&self) -> Option<Retirement> {
         let mirror = self.system.mirror.as_ref()?;
         let is_reversed = self.guided_move().is_some_and(|guided| guided.from == mirror.config.kind(Side::B));
@@ -89,6 +89,12 @@ impl Node {
 
     /// Reads the claims of all shard tables, including those that this node does not run.
     async fn survey_claims(&self, primary: &dyn Store, survey: &mut Survey) -> Result<(), StoreError> {
+        // A node relays the claims of only a limited number of tables that it does not run.
+        if let Some(gossip) = &self.system.contents {
+            for key in gossip.unknown_keys(self.now().mono, BOARD_CODEC) {
+                survey.errors.insert(format!("this node does not store the claims {key}; query a node of that table"));
+            }
+        }
         let keys = primary.list_latest(&self.config().kv.full_key("")).await?;
         for (key, table) in table_keys(&keys, TablePart::Claims) {
             let value = if self.system.codecs.for_key(key).is_some() {

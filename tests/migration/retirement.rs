@@ -92,7 +92,7 @@ fn a_runtime_file_migration_lists_leases_and_a_node_that_missed_the_file() {
         }
         cluster.advance(EXPIRE);
     };
-    let suggests_removal = || get(&cluster, "/migration", "text/html").contains("as the only store");
+    let suggests_removal = || get(&cluster, "/migration", "text/html").contains("lease_stores: [postgres]");
     let table = singleton(&cluster, 1, LeaseStore::node());
     cluster.advance(EXPIRE);
     cluster.until("the flip is safe", || cluster.nodes().all(|node| node.preflight().unwrap().safe));
@@ -101,12 +101,14 @@ fn a_runtime_file_migration_lists_leases_and_a_node_that_missed_the_file() {
     assert!(!suggests_removal());
     cluster.run(table.move_leases("postgres")).unwrap();
     cluster.advance(SETTLE);
-    assert!(suggests_removal());
+    assert!(get(&cluster, "/migration", "text/html").contains("stop mirroring"));
 
     apply(&files[..2], false, "memberlist");
     assert_uses(&cluster, &["not yet sealed: node-2"]);
+    assert!(!suggests_removal());
     apply(&files, false, "memberlist");
     assert_uses(&cluster, &[]);
+    assert!(suggests_removal());
     apply(&files[2..], false, "redis");
     assert_uses(&cluster, &["within the heartbeat timeout: node-2", "unknown: members", "unknown: unreachable"]);
 }

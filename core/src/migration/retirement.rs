@@ -50,7 +50,10 @@ impl StoreUse {
 impl fmt::Display for Retirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let verdict = match self.uses.iter().map(|one| one.unknown).min() {
-            None => "is unused, and can be retired once it is removed from every node's configuration",
+            None => {
+                "is unused, and can be retired once it is removed from every node's configuration. Not checked: \
+                 observers, readers outside gossip, and keys outside kv.prefix"
+            }
             Some(true) => "may still be in use: keep it running",
             Some(false) => "is still in use: keep it running",
         };

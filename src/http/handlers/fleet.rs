@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::StoreNames;
+use annulus_core::migration::retirement::Retirement;
 use annulus_core::ring::fleet::ListedNode;
 use futures_util::{StreamExt, stream};
 
@@ -153,6 +154,16 @@ impl FleetCache {
         let roster = roster::list(node, fleet, &verdict);
         verdict.notices.extend(roster::unchecked_settings(node, &roster));
         (verdict, roster)
+    }
+
+    /// Lists the uses of the old store, unless the cached list is fresh. Concurrent callers share one scan.
+    pub(crate) async fn retirement(&self, node: &Node) -> Option<Retirement> {
+        let mut cached = self.retirement.lock().await;
+        if cached.as_ref().is_none_or(|(at, _)| node.env().instant().saturating_duration_since(*at) >= CACHE_TTL) {
+            let found = node.retirement().await?;
+            *cached = Some((node.env().instant(), found));
+        }
+        cached.as_ref().map(|(_, found)| found.clone())
     }
 
     /// Returns the health verdict of the whole fleet. This is this node's own verdict, unless the other nodes' results

@@ -51,7 +51,7 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
         Some(status) => html! {
             (progress_bar(&status, call.node().stage().unwrap_or(Stage::Wired), stores))
             @let guided = call.node().guide_status().await;
-            @let retirement = call.node().retirement().await;
+            @let retirement = call.fleet.retirement(call.node()).await;
             // After the seal the old store is expected to go stale, so hide the gates and comparisons.
             @if let Some(over) = call.node().guided_move().filter(|guided| guided.over) {
                 (sealed_notice(&over, stores))
@@ -62,7 +62,7 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
                 @if let Some(guided) = &guided { (guide::panel(&call, guided)) }
                 div.split {
                     div {
-                        @if guided.is_none() { (next(&status, &blockers, retirement.as_ref(), stores)) }
+                        @if guided.is_none() { (next(call.node(), &status, &blockers, retirement.as_ref())) }
                         @if let Some(own) = call.node().preflight() { (gates(&own, &fleet, &blockers, stores)) }
                     }
                     div {
@@ -181,7 +181,8 @@ fn flip_blockers(call: &Call, fleet: &Fleet) -> Blockers {
 }
 
 /// Renders the configuration to apply next. A flip is suggested only if the fleet's verdict is safe.
-fn next(status: &MigrationStatus, blockers: &Blockers, retirement: Option<&Retirement>, stores: StoreNames) -> Markup {
+fn next(node: &Node, status: &MigrationStatus, blockers: &Blockers, retirement: Option<&Retirement>) -> Markup {
+    let stores = node.store_names();
     let file = |mirror: bool, primary: Option<StoreKind>| {
         RuntimeConfig { multi_kv_config: MultiKvConfig { mirror_enabled: Some(mirror), primary } }.to_yaml_with(stores)
     };
@@ -189,13 +190,17 @@ fn next(status: &MigrationStatus, blockers: &Blockers, retirement: Option<&Retir
         0 => ("Enable mirroring, so that every node writes to both stores.", Some(file(true, None))),
         1 if !blockers.is_empty() => ("The flip is blocked until every gate is open on every node.", None),
         1 => ("All nodes are ready. Switch reads to the new store.", Some(file(true, Some(status.secondary)))),
-        _ if retirement.is_some_and(|found| found.uses.iter().any(|one| one.table.is_some())) => {
-            ("Leases may still need the old store. Resolve the uses listed below before you remove it.", None)
+        _ if status.mirror_enabled => (
+            "When you no longer need to roll back, stop mirroring to the old store.",
+            Some(file(false, Some(status.primary))),
+        ),
+        _ if retirement.is_none_or(|found| !found.uses.is_empty()) => {
+            ("Resolve the uses listed below before you remove the old store.", None)
         }
         _ => (
-            "When you no longer need to roll back, configure the new store as the only store, one node at a time. \
-             Leave the runtime file unchanged until the last node has restarted.",
-            Some(format!("kv:\n  store: {}\n", stores.of(status.primary))),
+            "Configure the new store as the only store, one node at a time. Keep kv.prefix, kv.root and the settings \
+             of the remaining stores. Leave the runtime file unchanged until the last node has restarted.",
+            Some(final_config(node, status)),
         ),
     };
     html! {
@@ -208,12 +213,22 @@ fn next(status: &MigrationStatus, blockers: &Blockers, retirement: Option<&Retir
             }
             @if let Some(text) = text {
                 p {
-                    @if step(status) < 2 { "In the runtime file of all nodes:" } @else { "In the configuration of each node:" }
+                    @if step(status) < 2 || status.mirror_enabled { "In the runtime file of all nodes:" }
+                    @else { "In the configuration of each node:" }
                 }
                 (snippet(&text))
             }
         }
     }
+}
+
+/// Returns the choice of stores without the old one.
+fn final_config(node: &Node, status: &MigrationStatus) -> String {
+    let [new, old] = [status.primary, status.secondary].map(|store| node.store_names().of(store));
+    let mut leases = node.config().kv.lease_stores.clone();
+    leases.retain(|name| name != old.as_str());
+    let leases = if leases.is_empty() { String::new() } else { format!("  lease_stores: [{}]\n", leases.join(", ")) };
+    format!("kv:\n  store: {new}\n{leases}")
 }
 
 /// Renders the gates that block the flip on any node. Gates that are open on all checked nodes go in a collapsed
