@@ -16,29 +16,33 @@ use std::collections::BTreeMap;
 
 use super::leases::Leases;
 use super::leases::record::{Content, LeaseTable};
-use super::{Lane, Operation, Record, Request, Response};
+use super::{Lane, Operation, Record, Request, Response, Side};
 
 /// A linearizable store of records and their versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Store(BTreeMap<String, (Record, u64)>);
 
-/// Returns the table that decides who owns a shard: the only open one, or the one that awaits its activation.
-fn current_table(stores: &[Store]) -> Option<&LeaseTable> {
+/// Returns the table that decides who owns a shard, with the store of its sessions. It is the only open table, or the
+/// one that awaits its activation.
+fn current_table(stores: &[Store]) -> Option<(Side, &LeaseTable)> {
     match [stores[0].table(), stores[1].table()] {
         [Some(Content::Table(_)), Some(Content::Table(_))] => None,
-        [Some(Content::Table(table)), _] | [_, Some(Content::Table(table))] => Some(table),
-        [Some(Content::Closed(a)), Some(Content::Closed(b))] => [(a, b), (b, a)]
-            .into_iter()
-            .find_map(|(from, to)| from.seal.as_ref().filter(|seal| seal.target == to.id))
-            .map(|seal| &seal.successor),
+        [Some(Content::Table(table)), _] => Some((Side::First, table)),
+        [_, Some(Content::Table(table))] => Some((Side::Second, table)),
+        [Some(Content::Closed(a)), Some(Content::Closed(b))] => {
+            [(a, b, Side::Second), (b, a, Side::First)].into_iter().find_map(|(from, to, side)| {
+                from.seal.as_ref().filter(|seal| seal.target == to.id).map(|seal| (side, &seal.successor))
+            })
+        }
         _ => None,
     }
 }
 
-/// Returns `true` if the current table assigns the shard to one of the node's sessions.
+/// Returns `true` if the current table assigns the shard to the node's session in that table's store.
 fn is_backed(stores: &[Store], leases: &Leases, shard: u32) -> bool {
-    let owner = current_table(stores).and_then(|table| table.owners[shard as usize]);
-    leases.session().into_iter().chain(leases.twin()).any(|(session, _)| Some(session) == owner)
+    let Some((side, table)) = current_table(stores) else { return false };
+    let session = if side == leases.home { leases.session() } else { leases.twin() };
+    session.is_some_and(|(session, _)| Some(session) == table.owners[shard as usize])
 }
 
 impl Store {
