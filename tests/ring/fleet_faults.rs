@@ -128,6 +128,7 @@ fn fleet_views_list_each_node_once_before_and_long_after_its_death() {
             assert!(!gossips || step < 5 || states[3..].iter().all(|state| state != "alive"), "{step}: {states:?}");
         }
         assert_eq!(states(&cluster)[3..], ["stopped", "dead"]);
+        cluster.advance(20 * SECOND);
         let html = cluster.run(overview(cluster.node(0)));
         let rows: Vec<&str> =
             html.split("<tr>").filter(|row| row.starts_with("<th scope=\"row\"><bdi>node-4<")).collect();
