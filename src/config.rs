@@ -123,8 +123,8 @@ section! {
         pub http: HttpConfig,
     }
     not_settings {
-        /// Warnings about the files that were loaded, such as a repeated JSON key.
-        source_warnings: Vec<ConfigProblem>,
+        /// Warnings about the sources that were loaded.
+        source_warnings: load::SourceWarnings,
     }
 }
 
@@ -160,9 +160,10 @@ impl Config {
 
     /// Returns the settings that are valid but probably unintended, such as a loopback address or a seed without a
     /// port. A node reports them as problems with the code `configuration`, and `annulus config check` prints them.
+    /// A node only logs those about empty keys and misnamed variables.
     #[must_use]
     pub fn warnings(&self) -> Vec<ConfigProblem> {
-        let mut found = self.source_warnings.clone();
+        let mut found = [&self.source_warnings.syntax[..], &self.source_warnings.ignored].concat();
         found.extend(validate::addresses::warnings(self));
         found.extend(validate::lengths::problems(self));
         found.extend(validate::stray_characters::warnings(self));

@@ -24,6 +24,15 @@ use super::{Config, StoreName, schema};
 /// Prefix of the environment variables. `__` also separates sections from keys.
 const PREFIX: &str = "ANNULUS__";
 
+/// Warnings that cannot be derived from the loaded settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SourceWarnings {
+    /// Doubtful syntax, such as a repeated JSON key.
+    pub(crate) syntax: Vec<ConfigProblem>,
+    /// Input that sets nothing. That can be intended, so it does not make a node unhealthy.
+    pub(crate) ignored: Vec<ConfigProblem>,
+}
+
 /// Loads a [`Config`] from several sources. Created by [`Config::loader`].
 ///
 /// Regardless of call order, the environment overrides files, and `--set` overrides both. A later file or `--set`
@@ -170,16 +179,17 @@ impl Loader {
         for variable in super::consul_environment::apply(&mut loaded.config.kv, lookup)? {
             loaded.origins.insert(variable.key.to_owned(), Origin::Environment(variable.name.to_owned()));
         }
-        warnings.extend(ignored::empty_values(&loaded, &sources.empty));
-        warnings.extend(unused.iter().filter_map(|name| ignored::misnamed_variable(&loaded, name)));
+        let mut ignored = ignored::empty_values(&loaded, &sources.empty);
+        ignored.extend(unused.iter().filter_map(|name| ignored::misnamed_variable(&loaded, name)));
         let mut problems = validate::problems(&loaded.config);
         if !problems.is_empty() {
             // A warning about an invalid key probably names the cause.
+            warnings.append(&mut ignored);
             warnings.retain(|warning| problems.iter().any(|problem| problem.key == warning.key));
             problems.append(&mut warnings);
             return Err(ConfigError::Invalid(problems));
         }
-        loaded.config.source_warnings = warnings;
+        loaded.config.source_warnings = SourceWarnings { syntax: warnings, ignored };
         let own: Vec<ConfigProblem> =
             self.files.iter().flat_map(|file| duplicates::config_file_conflicts(&loaded.config, file)).collect();
         if own.is_empty() { Ok(loaded) } else { Err(ConfigError::Invalid(own)) }
@@ -209,7 +219,7 @@ pub fn nested<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Config, D::E
     let (table, mut sources) = (text::TopLevel::deserialize(deserializer)?, Sources::default());
     sources.add_table(Origin::Host, &table, None).map_err(D::Error::custom)?;
     let mut loaded = sources.merge().map_err(D::Error::custom)?;
-    loaded.config.source_warnings = ignored::empty_values(&loaded, &sources.empty);
+    loaded.config.source_warnings.ignored = ignored::empty_values(&loaded, &sources.empty);
     Ok(loaded.config)
 }
 

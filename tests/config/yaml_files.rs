@@ -366,3 +366,13 @@ fn the_check_does_not_assume_that_the_node_has_this_machines_address() {
     files.set_certificate(Authority::new("theirs").certificate(&["10.0.0.5"], in_days(365)));
     assert_problem(&Node::check(&config), "memberlist", "");
 }
+
+#[tokio::test]
+async fn an_empty_key_does_not_make_a_node_unhealthy() {
+    let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
+    std::fs::write(&file, "node: { id: a }\nkv:\n  store: inmemory\n  prefix:\n").unwrap();
+    let config = annulus::Config::loader().file(file.path()).load().unwrap().config;
+    assert!(config.warnings().iter().any(|warning| warning.key == "kv.prefix"));
+    let problems = annulus::Node::builder(config).start().await.unwrap().problems();
+    assert!(problems.iter().all(|problem| problem.code != "configuration"), "{problems:?}");
+}

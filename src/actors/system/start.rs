@@ -67,7 +67,11 @@ impl System {
         let events = EventHub::for_node(env.clone(), &config.node.id);
         user_panics::report_faults(&codecs, &events);
         for warning in config.warnings() {
-            events.raise(ProblemCode::Configuration, &warning.key, Severity::Warning, warning.reason);
+            if config.source_warnings.ignored.contains(&warning) {
+                tracing::warn!(key = warning.key, reason = warning.reason, "part of the configuration is ignored");
+            } else {
+                events.raise(ProblemCode::Configuration, &warning.key, Severity::Warning, warning.reason);
+            }
         }
         let members = Arc::new(ArcSwap::from_pointee(Members::default()));
 
