@@ -10,6 +10,7 @@ use annulus_core::kv::json::{self as json_text, JsonError};
 use annulus_core::kv::pair::{MAX_VALUE_LEN, check_key};
 use annulus_core::kv::types::lww_map::{JsonEdit, LWW_MAP_CODEC};
 use annulus_core::kv::{CasAction, CasOutcome, Codec, Codecs, KeyChange, LwwMap, Store, StoreError, Value, Watch};
+use annulus_core::sharding::BOARD_CODEC;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -57,7 +58,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
     Ok(json(&StoreKeys { keys }))
 }
 
-/// Returns the keys under `prefix` that a migration copies, except those of rings.
+/// Returns the keys under `prefix` that a migration copies, except those of rings and shard tables.
 async fn application_keys(node: &Node, prefix: &str) -> Result<Vec<String>, StoreError> {
     let (config, codecs, store) = (node.config(), node.codecs(), node.store());
     let rings = config.rings.iter().map(|ring| &ring.key).chain(config.partition_rings.iter().map(|ring| &ring.key));
@@ -66,7 +67,11 @@ async fn application_keys(node: &Node, prefix: &str) -> Result<Vec<String>, Stor
     for registered in codecs.prefixes().iter().filter(|registered| !rings.contains(*registered)) {
         keys.extend(store.list(registered).await?);
     }
-    keys.retain(|key| key.starts_with(prefix) && !rings.contains(key) && codecs.for_key(key).is_some());
+    keys.retain(|key| {
+        key.starts_with(prefix)
+            && !rings.contains(key)
+            && codecs.for_key(key).is_some_and(|codec| codec.id() != BOARD_CODEC)
+    });
     Ok(keys.into_iter().collect())
 }
 
