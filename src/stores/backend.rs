@@ -76,8 +76,9 @@ pub struct Capabilities {
     pub max_value_size: usize,
     /// The longest key, in bytes. Annulus rejects longer keys without calling the backend. Default: no limit.
     pub max_key_size: usize,
-    /// The maximum number of shards in a table whose leases the backend holds. A table is one value that grows with the fleet, so set
-    /// this if values are limited to less than 512 KiB. Larger tables fail at start. Default: no limit.
+    /// The maximum number of shards in a table whose leases the backend holds. A table is one value that grows with
+    /// the fleet, so set this if values are limited to less than 512 KiB. Larger tables fail at start.
+    /// Default: no limit.
     pub max_shards: u32,
     /// The interval at which Annulus polls each watched key. A shorter interval delivers changes sooner and sends more
     /// requests. Annulus polls more often if a short heartbeat timeout requires it, but at most every 20 ms. Default:

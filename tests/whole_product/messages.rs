@@ -82,7 +82,7 @@ impl Messages {
                     oracle.fail("", &format!("message {id} was handled, but: {error}"));
                 }
                 Err(_) if oracle.history.has_fault(&(began..oracle.now())) => {
-                    oracle.count("messages that failed during a fault")
+                    oracle.count("messages that failed during a fault");
                 }
                 wrong => oracle.fail("", &format!("message {id} from {} got {wrong:?}", node.id())),
             }

@@ -54,7 +54,7 @@ impl Agents {
             std::fs::create_dir_all(&disk).unwrap();
         }
         let config = format!(
-            "node: {{ id: {id}, address: '127.0.0.1:9095', data_dir: '{disk}' }}\n\
+            "node: {{ id: {id}, address: '{id}.test:9095', data_dir: '{disk}' }}\n\
              memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, join_members: [{}], rejoin_interval: 2s }}\n\
              rings: [{{ name: {RING}, num_tokens: 32, heartbeat_period: {seconds}s, heartbeat_timeout: {}s, \
              min_ready_duration: 0s, auto_forget_unhealthy_periods: 2, tokens_file_path: '{tokens}' }}]\n\

@@ -122,7 +122,7 @@ impl Survey {
         for Peer { name, kind, .. } in &self.peers {
             match kind {
                 PeerKind::Reports(Mirroring::GossipOnly) => {
-                    _ = sealed.insert(name.clone(), store != StoreKind::Memberlist)
+                    sealed.insert(name.clone(), store != StoreKind::Memberlist);
                 }
                 _ if sealed.contains_key(name) => {}
                 PeerKind::Reports(Mirroring::On) => _ = sealed.insert(name.clone(), false),

@@ -175,7 +175,7 @@ impl<'a> Frame<'a> {
         };
         match *self {
             Self::Hello(incarnation, label) => {
-                put(&[&[HELLO], &incarnation.to_be_bytes(), &(label.len() as u16).to_be_bytes(), label])
+                put(&[&[HELLO], &incarnation.to_be_bytes(), &(label.len() as u16).to_be_bytes(), label]);
             }
             Self::Request(Request { id, verb, shard, timeout_ms, name, payload }) => put(&[
                 &[REQUEST],

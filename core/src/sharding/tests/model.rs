@@ -196,7 +196,7 @@ impl Model for LeaseModel {
         match state.plan.first().filter(|(_, tick, _)| state.now >= TICK * *tick) {
             // A cancellation races with every step of the move.
             Some((.., order)) if !is_fixed || state.requests.is_empty() || *order == LeaseOrder::Cancel => {
-                actions.push(Action::GiveOrder)
+                actions.push(Action::GiveOrder);
             }
             _ => actions.extend(may_tick.then_some(Action::Tick)),
         }
