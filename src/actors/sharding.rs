@@ -3,6 +3,7 @@
 //! The actor starts with the node's first table. Each table's state machine and pending inputs live in its [`Table`],
 //! and store requests run as separate tasks, so a restart of the actor loses nothing.
 
+mod epoch_file;
 mod feed;
 #[cfg(feature = "messages")]
 pub(crate) mod messages;
@@ -96,7 +97,7 @@ impl Sharder {
 
     fn report(&self, table: &Table, summary: Summary) {
         let events = &self.registry.events;
-        let refusal = summary.refusal.as_ref().filter(|_| summary.left.is_none());
+        let refusal = summary.refusal.as_ref().filter(|_| summary.left.is_none() && !summary.wrong_store);
         for (code, text) in [
             // This one outlasts a failed start, so that the rollout stops even if the application continues.
             (ProblemCode::LeaseStoreRefused, summary.refusal.as_ref().filter(|_| summary.wrong_store)),
@@ -115,6 +116,10 @@ impl Sharder {
                 }
                 None => events.clear(code, &table.subject),
             }
+        }
+        if summary.created_table && !table.summary.borrow().created_table {
+            tracing::warn!(table = %table.name,
+                "created a new lease table; if this shard table has run before, check that its epochs did not fall");
         }
         if *table.summary.borrow() != summary {
             table.summary.send_replace(summary);

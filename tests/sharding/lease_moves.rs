@@ -32,7 +32,7 @@ fn name(store: &str) -> StoreName {
 }
 
 impl Fleet {
-    fn start(lease_stores: &'static str, customise: fn(&mut Config)) -> Self {
+    fn start(lease_stores: &'static str, customise: impl Fn(&mut Config) + 'static) -> Self {
         let (stores, settings) = (<[MemoryBackend; 3]>::default(), Rc::new(Cell::new((lease_stores, 0))));
         let ([old, new, _], shared) = (stores.clone(), settings.clone());
         let builder = Cluster::builder(3).configure(move |_, config| {
@@ -187,6 +187,17 @@ fn an_outage_leaves_nodes_ready_and_a_lost_store_needs_a_new_epoch_base() {
     }
     fleet.service.settle(&fleet.cluster, &ALL);
     assert!(fleet.epochs().iter().all(|epoch| *epoch > 1000));
+}
+
+#[test]
+fn the_data_directory_reveals_a_changed_store_after_a_full_stop_in_gossip() {
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path().display().to_string();
+    let mut fleet = Fleet::start("old", move |config| config.node.data_dir = format!("{root}/{}", config.node.id));
+    fleet.cluster.advance(SECOND * 2);
+    (0..3).for_each(|number| fleet.cluster.kill(number));
+    fleet.settings.set(("new", 0));
+    fleet.start_refused(0);
 }
 
 #[test]

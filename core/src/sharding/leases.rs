@@ -211,6 +211,10 @@ impl Leases {
         self.table.creator.map_or(0, |_| self.table.epoch_sum())
     }
 
+    pub(super) fn has_created_table(&self) -> bool {
+        self.table.creator.is_some_and(|session| self.has_created(session))
+    }
+
     pub(super) fn error(&self) -> Option<&str> {
         self.session_error.as_deref().or(self.table_error.as_deref())
     }

@@ -220,6 +220,7 @@ impl ShardMachine {
             Input::Serving(shard) => self.on_serving(now, shard),
             Input::Failed(shard, error) => self.on_failed(now, shard, error),
             Input::Order(number, order) => self.on_order(number, order),
+            Input::SavedEpochSum(sum) => self.stores.remembered_sum = self.stores.remembered_sum.max(sum),
             Input::Alive => self.alive_at = now,
             Input::Drain(draining) => self.draining = draining,
             Input::Leave => _ = self.leaving_since.get_or_insert(now),

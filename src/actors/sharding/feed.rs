@@ -9,6 +9,7 @@ use annulus_core::ring::InstanceState;
 use annulus_core::sharding::{Board, Input, Pulse, RingView};
 use futures_util::StreamExt as _;
 
+use super::epoch_file;
 use super::registry::Registry;
 use super::table::Table;
 use crate::actors::supervision::exit::ended;
@@ -21,6 +22,7 @@ const MAX_RING_INTERVAL: Duration = Duration::from_secs(1);
 /// `table.ended`, which cancels the table's shards.
 pub(super) async fn run(registry: Arc<Registry>, table: Arc<Table>) {
     let _end_table = table.ended.clone().drop_guard();
+    epoch_file::load(&registry, &table);
     let mut exit = registry.exit.clone();
     tokio::select! {
         biased;
@@ -28,6 +30,7 @@ pub(super) async fn run(registry: Arc<Registry>, table: Arc<Table>) {
         () = table.ended.cancelled() => {}
         () = watch_ring(&registry, &table) => {}
         () = watch_board(&registry, &table) => {}
+        () = epoch_file::keep_saved(&registry, &table) => {}
     }
 }
 

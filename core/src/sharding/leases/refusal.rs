@@ -13,8 +13,9 @@ pub(in crate::sharding) enum Refusal {
     #[error(
         "the lease table is missing, or older than one that was already in use. Either this node has another lease \
          store or kv.root than the table had, or the store was wiped or restored from a backup. No shard runs here, \
-         because epochs would repeat. Restore the settings or the latest table. If the table is lost, stop all \
-         instances, delete its keys, and set kv.lease_epoch_base above every epoch used so far"
+         because epochs would repeat. Restore the settings or the latest table; to change the store, then use \
+         `annulus shards move-leases`. If the table is lost, stop all instances, delete its keys, and set \
+         kv.lease_epoch_base above every epoch used so far"
     )]
     Outdated,
     #[error(

@@ -23,6 +23,8 @@ pub enum Input {
     Store(Side, Lane, Response),
     /// Begin or cancel a move of the leases. [`Output::Ordered`] repeats the number.
     Order(u64, LeaseOrder),
+    /// An earlier process saved this [`Summary::epoch_sum`].
+    SavedEpochSum(u64),
     /// A shard's task has loaded its state and accepts requests.
     Serving(u32),
     /// A shard's task failed or panicked, and is about to end. The text completes the sentence "The shard …".
@@ -135,6 +137,10 @@ pub struct Summary {
     pub refusal: Option<String>,
     /// Whether the refusal means that this node started with a lease store that lacks the current table.
     pub wrong_store: bool,
+    /// The sum of the epochs in the lease table, or 0 until this node knows that its store is the right one.
+    pub epoch_sum: u64,
+    /// Whether this process has created the lease table.
+    pub created_table: bool,
     /// Any other reason why this node cannot take part normally.
     pub problem: Option<String>,
     /// A description of the shards that block their thread or make no progress.

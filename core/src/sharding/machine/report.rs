@@ -75,6 +75,8 @@ impl ShardMachine {
             problem: if refusal.is_some() { None } else { self.problem() },
             refusal,
             wrong_store: leases.is_some_and(Leases::has_wrong_store),
+            epoch_sum: leases.filter(|leases| !leases.is_joining()).map_or(0, Leases::epoch_sum),
+            created_table: leases.is_some_and(Leases::has_created_table),
             stuck: self.stuck_problem(),
             settled: is_placed && (is_router || self.stage == Stage::Left || self.agreement == Agreement::Full),
             draining: self.draining,

@@ -18,8 +18,8 @@ const WITNESSES: usize = 2;
 pub(super) struct Stores {
     /// This node acquires no shard while it has witnesses.
     pub(super) witnesses: Vec<Witness>,
-    /// The highest epoch sum in any claim that this node has seen while joining.
-    remembered_sum: u64,
+    /// The highest epoch sum in any claim that this node has seen while joining, or that its predecessor saved.
+    pub(super) remembered_sum: u64,
     moving_since: Option<Duration>,
 }
 
@@ -57,7 +57,9 @@ impl ShardMachine {
     /// Returns the parts of the goal that concern the choice of store.
     pub(super) fn store_goal(&self, leases: &Leases) -> Goal {
         let peers = || self.roster.live().filter(|member| member.claim.session.is_some());
-        let mut floor = peers().map(|member| member.claim.epoch_sum).max().unwrap_or(0);
+        // A joining peer may have read its epochs from the wrong store.
+        let established = peers().filter(|member| !member.claim.has(Note::Joining));
+        let mut floor = established.map(|member| member.claim.epoch_sum).max().unwrap_or(0);
         // Established peers take precedence, because a participant that is gone may have had the wrong store.
         if self.stores.witnesses.is_empty() && !self.roster.ring.instances.is_empty() {
             floor = floor.max(self.stores.remembered_sum);

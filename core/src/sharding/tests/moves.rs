@@ -171,7 +171,11 @@ fn fault_at_the_worst_moment(seed: u64, removed: Option<Rule>) -> Outcome {
     match fault {
         1 => world.nodes[0].cut_from_until[0] = until,
         2 => world.nodes[0].cut_from_until[1] = until,
-        3 => world.stores[1].0.retain(|key, _| !key.starts_with("sessions/")),
+        // All twins are lost, and no node can read the seal.
+        3 => {
+            world.stores[1].0.retain(|key, _| !key.starts_with("sessions/"));
+            world.nodes.iter_mut().for_each(|node| node.cut_from_until[0] = until);
+        }
         _ => {}
     }
     advance_checked(&mut world, ms(25_000))?;
@@ -326,6 +330,36 @@ fn the_checker_fails_without_each_rule_of_a_move() {
             let (seed, error) = found.unwrap_or_else(|| panic!("no history fails without {rule:?}"));
             println!("without {rule:?}, seed {seed}: {error}");
         }
+    }
+}
+
+#[test]
+fn a_joining_node_whose_store_has_higher_epochs_stops_no_holder() {
+    for seed in seeds(0..10) {
+        let mut world = fleet(seed, None, |_| {});
+        let [higher, ..] = fleet(seed + 100, None, |world| world.config.epoch_base = 100).stores;
+        world.input(0, Input::Leave);
+        world.advance(LEASE * 2);
+        (world.stores[2], world.nodes[0].stores) = (higher, vec![2]);
+        world.start(0);
+        world.advance(LEASE * 4);
+        assert!(world.summary(0).wrong_store && world.nodes[0].starts.is_empty(), "seed {seed}");
+        assert!((1..NODES).all(|node| world.status(node).counters.cancelled == 0), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_saved_epoch_sum_reveals_an_empty_store_when_no_claim_is_left() {
+    let mut world = fleet(0, None, |_| {});
+    assert_eq!((0..NODES).filter(|node| world.summary(*node).created_table).count(), 1);
+    let saved = world.summary(0).epoch_sum;
+    (0..NODES).for_each(|node| world.kill(node));
+    for (store, running) in [(2, 0), (0, SHARDS as usize)] {
+        world.nodes[0].stores = vec![store];
+        world.restart(0);
+        world.input(0, Input::SavedEpochSum(saved));
+        world.advance(LEASE * 4);
+        assert_eq!((world.running(), world.summary(0).wrong_store), (running, running == 0));
     }
 }
 
