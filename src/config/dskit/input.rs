@@ -115,6 +115,21 @@ fn is_configuration(table: &TopLevel) -> bool {
     table.keys().any(|name| SECTIONS.contains(&name.as_str()) || MORE_SECTIONS.contains(&name.as_str()))
 }
 
+/// Returns `true` if a document is evidently not a runtime file, such as a manifest or a main configuration.
+pub(super) fn is_other_than_runtime_file(mut table: TopLevel) -> bool {
+    const RUNTIME_SECTIONS: [&str; 6] = [
+        "configs",
+        "distributor_limits",
+        "ingester_limits",
+        "ingester_stream_chunks_when_using_blocks",
+        "multi_kv_config",
+        "overrides",
+    ];
+    let sections = table.len();
+    table.retain(|name, _| !RUNTIME_SECTIONS.contains(&name.as_str()));
+    is_configuration(&table) || (sections > 0 && table.len() == sections)
+}
+
 fn is_helm_values(table: &TopLevel) -> bool {
     table.iter().any(|(name, value)| {
         HELM_SECTIONS.contains(&name.as_str())

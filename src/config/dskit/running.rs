@@ -13,13 +13,13 @@ use std::path::Path;
 use annulus_core::inspect::{GossipSettings, Process, ProcessRing, Program, Replication, RingSpec, RuntimeFile};
 use annulus_core::kv::StoreKind;
 
-use super::input::flatten;
+use super::input::{flatten, is_other_than_runtime_file};
 use super::programs::{CORTEX, Dialect, ONE_TOKEN};
 use super::rings::{Ring, RingKind};
 use super::settings::Settings;
 use super::values::{duration, items, plain};
 use crate::config::runtime::RuntimeConfig;
-use crate::config::text::parse_verbatim;
+use crate::config::text::{decode, parse_documents, parse_verbatim};
 
 const DEFAULT_GOSSIP_PORT: u16 = 7946;
 
@@ -185,8 +185,18 @@ pub fn runtime_file(section: &str) -> Result<RuntimeFile, String> {
 /// Merges the `multi_kv_config` sections of runtime files, each given as a name for errors and its content.
 ///
 /// # Errors
-/// Returns the reason if a file is malformed.
+/// Returns the reason if a file is malformed, or is another kind of file.
 pub fn merge_runtime_files(files: &[(&Path, &[u8])]) -> Result<RuntimeFile, String> {
+    for (file, bytes) in files {
+        // The runtime parser skips unknown sections, so it would take any other file for one that sets nothing.
+        let documents = decode(bytes).ok().and_then(|text| parse_documents(&text).ok()).unwrap_or_default();
+        if documents.into_iter().any(is_other_than_runtime_file) {
+            return Err(format!(
+                "{} is not a runtime file; pass the file itself, not its ConfigMap or the main configuration",
+                file.display()
+            ));
+        }
+    }
     let config = RuntimeConfig::parse_merged(files).map_err(|error| error.to_string())?.multi_kv_config;
     Ok(RuntimeFile { primary: config.primary, mirror_enabled: config.mirror_enabled })
 }

@@ -49,6 +49,14 @@ fn runtime_file_of_loki_is_unknown_until_it_is_given() {
     assert_gate(&run(&two_files, &[&early, &empty]), "runtime", "closed", "names memberlist");
     let no_file = replay("loki/solo", "404 Not Found", |page| page.replace("/var/loki/ui/u0/runtime.yaml", "''"));
     assert_gate(&run(&no_file, &[]), "runtime", "open", "");
+    for other in [
+        "{apiVersion: v1, kind: ConfigMap, data: {runtime.yaml: 'multi_kv_config: {primary: memberlist}'}}",
+        "{loki: {runtimeConfig: {multi_kv_config: {primary: memberlist}}}}",
+        "{ingester: {lifecycler: {}}, overrides: {}}",
+    ] {
+        let refused = run(&no_file, &[&file("other", other)]);
+        assert!(refused.code == 2 && refused.stderr.contains("is not a runtime file"), "{other}: {}", refused.stderr);
+    }
     let malformed = run(&no_file, &[&file("malformed", "multi_kv_config: [")]);
     assert!(malformed.code == 2 && !malformed.stderr.contains("contacting"), "{}", malformed.stderr);
 }
