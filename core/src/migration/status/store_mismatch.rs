@@ -33,6 +33,7 @@ pub(crate) struct StoreMismatch {
 #[derive(Debug)]
 struct Sighting {
     since: Instant,
+    last: Instant,
     count: usize,
     ids: Vec<Arc<str>>,
 }
@@ -94,15 +95,17 @@ impl StoreMismatch {
         let ids: Vec<_> = seen.clone().take(MAX_LISTED_KEYS).map(|(id, _)| (*id).clone()).collect();
         let count = seen.count();
         let since = self.rings.get(key).map_or(now.mono, |sighting| sighting.since);
-        self.rings.insert(key.clone(), Sighting { since, count, ids });
+        self.rings.insert(key.clone(), Sighting { since, last: now.mono, count, ids });
     }
 
     /// Returns a message for each ring whose mismatch has lasted a heartbeat timeout. That is longer than all nodes
-    /// need to reload a runtime file.
+    /// need to reload a runtime file. Only samples prolong a mismatch, because the secondary may have been switched off.
     pub(crate) fn problems(&self, shared: &Shared, now: Now) -> impl Iterator<Item = (&Arc<str>, String)> {
         let (primary, other, mirror) = (shared.primary_name(), shared.other_name(), shared.durable.mirror);
         let (timeout, is_observer) = (shared.config.heartbeat_timeout, shared.config.observer);
-        let lasts = move |sighting: &Sighting| now.mono.saturating_duration_since(sighting.since) >= timeout;
+        let lasts = move |sighting: &Sighting| {
+            sighting.last - sighting.since >= timeout && now.mono.saturating_duration_since(sighting.last) < timeout
+        };
         self.rings.iter().filter(move |(_, sighting)| lasts(sighting)).map(move |(key, sighting)| {
             let ids = sighting.ids.iter().map(|id| &**id).collect::<Vec<_>>().join(", ");
             let (seconds, count) = (now.mono.saturating_duration_since(sighting.since).as_secs(), sighting.count);

@@ -109,3 +109,11 @@ fn stale_own_or_transient_entries_in_the_secondary_raise_no_problem() {
     assert_eq!(goes_on(&mut node, wired, for_a_moment), None, "nodes reload their config at different times");
     assert!(Duration::from_secs(40) < node.0.core.shared.config.heartbeat_timeout);
 }
+
+#[test]
+fn a_secondary_that_is_switched_off_ends_the_problem() {
+    let (mut node, fleet) = (joiner(), |now| ring(now, &["a", "b"], 2));
+    assert!(goes_on(&mut node, fleet, fleet).is_some());
+    node.0.wait(secs(60));
+    assert!(node.0.core.problems(node.0.now).iter().all(|one| one.code != MigrationFault::FleetOnOtherStore));
+}
