@@ -97,7 +97,7 @@ impl Sharder {
 
     fn report(&self, table: &Table, summary: Summary) {
         let events = &self.registry.events;
-        let refusal = summary.refusal.as_ref().filter(|_| summary.left.is_none() && !summary.wrong_store);
+        let refusal = summary.refusal.as_ref().filter(|_| summary.left.is_none());
         for (code, text) in [
             // This one outlasts a failed start, so that the rollout stops even if the application continues.
             (ProblemCode::LeaseStoreRefused, summary.refusal.as_ref().filter(|_| summary.wrong_store)),
