@@ -242,8 +242,11 @@ async fn lookup(
     output.print(&answer, || {
         let (hash, errors) = (answer.hash, answer.max_errors);
         let subject = key.map_or_else(|| "hash".to_owned(), |key| format!("key {} hashes to", escape(key)));
+        let addresses: std::collections::BTreeSet<_> = answer.instances.iter().map(|owner| &owner.address).collect();
+        let caveat =
+            if addresses.len() < answer.instances.len() { ", but owners at one address fail together" } else { "" };
         format!(
-            "{}\n{subject} {hash}; a request still succeeds if {errors} of its owners fail\n",
+            "{}\n{subject} {hash}; a request still succeeds if {errors} of its owners fail{caveat}\n",
             owners("OWNER", &answer.instances)
         )
     })
