@@ -1,7 +1,7 @@
 //! Measures `ask` between two processes beside bare TCP, ractor and kameo, and within one process beside actix.
 //!
 //! ```sh
-//! cargo bench --bench messages    # two minutes, after building interop/actors-bench
+//! cargo bench --bench messages    # first builds interop/actors-bench
 //! ```
 
 mod actor;

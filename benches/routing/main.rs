@@ -2,9 +2,8 @@
 //!
 //! ```text
 //! cargo bench --bench routing
+//! cargo bench --bench routing -- --nginx    # CPU time beside the `nginx` on the PATH
 //! ```
-//!
-//! The comparison with nginx needs `nginx` on the `PATH`.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods, missing_docs)]
 
@@ -90,8 +89,11 @@ fn main() -> anyhow::Result<()> {
     if let Some(owner) = std::env::args().skip_while(|argument| argument != proxies::BE_GATEWAY).nth(1) {
         return proxies::gateway(&owner);
     }
+    if std::env::args().any(|argument| argument == "--nginx") {
+        return proxies::compare();
+    }
     latencies();
-    proxies::compare()
+    Ok(())
 }
 
 #[tokio::main]

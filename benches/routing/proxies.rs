@@ -42,7 +42,7 @@ pub(crate) async fn compare() -> Result<()> {
     let mut gateway = FleetProcess::spawn(Command::new(std::env::current_exe()?).args([BE_GATEWAY, &owner]))?;
     let mut proxies: Vec<(u32, String)> = vec![(gateway.id(), serde_json::from_value(gateway.read_reply()?)?)];
 
-    let mut table = Table::new("routing-cpu", ["Proxy", "CPU time per request", "Ratio to nginx"]);
+    let mut table = Table::new("proxies", ["Proxy", "CPU time per request", "Ratio to nginx"]);
     let directory = tempfile::tempdir()?;
     let nginx = nginx(&owner, directory.path()).await;
     match &nginx {
