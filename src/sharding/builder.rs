@@ -303,7 +303,7 @@ impl Driver {
                 () = table.ended.cancelled() => return,
                 _ = pulse.tick() => table.send(Input::Alive),
                 Some(ticket) = self.tickets.recv() => {
-                    let shard = OwnedShard(ticket.run.clone(), router.clone());
+                    let shard = OwnedShard::new(ticket.run.clone(), router.clone());
                     spawn(ticket, shard);
                 }
             }

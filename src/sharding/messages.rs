@@ -97,7 +97,7 @@ impl OwnedShard {
     /// Returns [`StateError`] if the value cannot be encoded in 16 MiB, or the table has no message port. The next
     /// owner then gets [`StateError::Lost`].
     pub fn hand_over(&self, state: &impl Serialize) -> Result<(), StateError> {
-        self.0.hand_over(state).inspect_err(|error| self.router().table.report_loss(self.id(), error))
+        self.0.run.hand_over(state).inspect_err(|error| self.router().table.report_loss(self.id(), error))
     }
 
     /// Returns the value that the previous owner [handed over](OwnedShard::hand_over). Call it as the shard loads. If
@@ -107,7 +107,7 @@ impl OwnedShard {
     /// Returns [`StateError::Absent`] for a new shard, and another [`StateError`] if state may have been lost. Trying
     /// again does not bring it back, so start empty or read your database instead of failing the load.
     pub fn take_state<T: DeserializeOwned>(&self) -> Result<T, StateError> {
-        self.0.take_state().inspect_err(|error| {
+        self.0.run.take_state().inspect_err(|error| {
             if *error != StateError::Absent && matches!(self.origin(), Origin::Released(_)) {
                 self.router().table.report_loss(self.id(), error);
             }

@@ -12,32 +12,41 @@ use crate::actors::sharding::run::{Entry, Run, Served};
 
 /// One run of a shard on this node, passed to the shard's task or actor. Clones are cheap.
 #[derive(Clone)]
-pub struct OwnedShard(pub(super) Arc<Run>, pub(super) ShardRouter);
+pub struct OwnedShard(pub(super) Arc<Ownership>);
+
+pub(super) struct Ownership {
+    pub(super) run: Arc<Run>,
+    router: ShardRouter,
+}
 
 impl OwnedShard {
+    pub(super) fn new(run: Arc<Run>, router: ShardRouter) -> Self {
+        Self(Arc::new(Ownership { run, router }))
+    }
+
     /// Returns the shard's number, counted from 0.
     #[must_use]
     pub fn id(&self) -> u32 {
-        self.0.shard
+        self.0.run.shard
     }
 
     /// Returns the shard's table, through which the shard can reach other keys.
     #[must_use]
-    pub const fn router(&self) -> &ShardRouter {
-        &self.1
+    pub fn router(&self) -> &ShardRouter {
+        &self.0.router
     }
 
     /// Returns the fencing token. With leases, it is greater than that of every earlier run of this shard on any node.
     /// Without leases, it is always 0.
     #[must_use]
     pub fn epoch(&self) -> u64 {
-        self.0.epoch
+        self.0.run.epoch
     }
 
     /// Returns how the shard's previous run ended, and on which instance.
     #[must_use]
     pub fn origin(&self) -> &Origin {
-        &self.0.origin
+        &self.0.run.origin
     }
 
     /// Returns `true` if this run has not ended and its lease, if any, is valid. A shard that is stopping is still
@@ -46,13 +55,13 @@ impl OwnedShard {
     /// The process can be paused right after the call, so protect external writes with [`OwnedShard::epoch`].
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.0.is_held()
+        self.0.run.is_held()
     }
 
     /// Waits until the shard must stop and its requests on this node have finished. The task should then save the
     /// shard's state and return. Cancel safe.
     pub async fn stopping(&self) -> StopReason {
-        self.0.stopping().await
+        self.0.run.stopping().await
     }
 }
 
