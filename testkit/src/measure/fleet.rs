@@ -47,6 +47,11 @@ impl FleetProcess {
         self.child.id()
     }
 
+    /// Returns the process, for sending signals.
+    pub const fn child(&self) -> &ChildGuard {
+        &self.child
+    }
+
     /// Limits the wait for each reply. By default there is no limit.
     pub fn with_reply_timeout(mut self, timeout: Duration) -> Self {
         self.reply_timeout = timeout;
