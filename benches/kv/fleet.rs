@@ -83,6 +83,7 @@ async fn window(nodes: &[Node], writes: &Writes, before: Memory, length: Duratio
         "cas_p99_ms": quantile(&mut took, 0.99),
         "kb_per_s": bytes / seconds / count / 1e3,
         "rss_mb": resident / count / 1024.0,
+        "writes_per_s": took.len() as f64 / seconds,
         "failed": failed,
         "age_p99_s": quantile(&mut ages, 0.99),
     }))

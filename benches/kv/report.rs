@@ -14,13 +14,24 @@ pub(crate) struct Run {
     pub(crate) windows: Vec<Value>,
 }
 
+impl Run {
+    /// Returns the sum of the windows' heartbeat rates.
+    fn work(&self) -> f64 {
+        self.windows.iter().filter_map(|window| window["writes_per_s"].as_f64()).sum()
+    }
+}
+
+/// The share by which two sides' work may differ in a ratio. It allows for writes at the edges of windows.
+const WORK_TOLERANCE: f64 = 0.05;
+
 /// Each column's title and JSON field. The first [`COSTS`] columns have ratios.
-const COLUMNS: [(&str, &str); 6] = [
+const COLUMNS: [(&str, &str); 7] = [
     ("CPU per node, ms/s", "cpu_ms_per_s"),
     ("Memory per node, MiB", "rss_mb"),
     ("Traffic per node, KB/s", "kb_per_s"),
     ("CAS time p99, ms", "cas_p99_ms"),
     ("Heartbeat age p99, s", "age_p99_s"),
+    ("Heartbeats/s", "writes_per_s"),
     ("Failed heartbeats", "failed"),
 ];
 const COSTS: usize = 3;
@@ -42,9 +53,12 @@ pub(crate) fn print(runs: &[Run], options: &Options) {
             }
             table.row(run.instances, [run.side.title().to_owned()].into_iter().chain(cells));
         }
-        let Some(dskit) = runs.iter().find(|run| run.side == Side::Dskit).map(columns) else { continue };
+        let Some(dskit) = runs.iter().find(|run| run.side == Side::Dskit) else { continue };
         for run in runs.iter().filter(|run| run.side != Side::Dskit) {
-            let ratios = dskit.iter().zip(columns(run)).take(COSTS).map(|(dskit, annulus)| dskit.ratio_to(&annulus));
+            let is_equal = (run.work() / dskit.work() - 1.0).abs() <= WORK_TOLERANCE;
+            let costs = columns(dskit).into_iter().zip(columns(run)).take(COSTS);
+            let ratios = costs
+                .map(|(dskit, annulus)| if is_equal { dskit.ratio_to(&annulus) } else { "unequal work".to_owned() });
             let cells = [format!("dskit ÷ {}", run.side.title())].into_iter().chain(ratios);
             table.row(run.instances, cells.chain(vec![String::new(); COLUMNS.len() - COSTS]));
         }

@@ -1,8 +1,8 @@
 //! Compares a flip under load and the cost of mirroring with dskit: N nodes in one process, and a real Consul.
 //!
 //! ```sh
-//! cargo bench --bench migration                   # 100 and 300 instances: under six minutes
-//! cargo bench --bench migration -- --sizes 300    # 300 instances only: three minutes
+//! cargo bench --bench migration                   # 100 instances: three minutes
+//! cargo bench --bench migration -- --sizes 300    # more writes than dskit sustains on two cores
 //! ```
 //!
 //! Each side is a process with N nodes, each with a multi store over Consul and gossip and with default settings.
@@ -17,10 +17,12 @@
 //!
 //! | file | subject |
 //! |---|---|
+//! | `consul` | the Consul server |
 //! | `fleet` | the process with N Annulus nodes; `interop/dskit-mirror` is the other side |
 //! | `proxy` | measures the load on Consul |
 //! | `report` | the tables |
 
+mod consul;
 mod fleet;
 mod proxy;
 mod report;
@@ -34,12 +36,13 @@ use anyhow::{Context, Result};
 use clap::{Args, Parser};
 use serde_json::json;
 
+use self::consul::Consul;
 use self::proxy::Meter;
 use self::report::Report;
 use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
 use annulus_testkit::measure::fleet::FleetProcess;
 use annulus_testkit::peers::go;
-use annulus_testkit::servers::consul::Consul;
+use annulus_testkit::servers;
 
 /// Reload interval of the runtime file. Both sides default to 10 s, which would only slow the benchmark.
 const RELOAD: Duration = Duration::from_secs(1);
@@ -47,8 +50,8 @@ const RELOAD: Duration = Duration::from_secs(1);
 /// Measures a flip under load and the cost of mirroring.
 #[derive(Debug, Parser)]
 struct Options {
-    /// Sizes of the ring.
-    #[arg(long, value_delimiter = ',', default_value = "100,300")]
+    /// Sizes of the ring. Both sides sustain the default's write rate on two cores.
+    #[arg(long, value_delimiter = ',', default_value = "100")]
     sizes: Vec<usize>,
     /// Length of a window, in seconds.
     #[arg(long, default_value_t = 7)]
@@ -101,12 +104,13 @@ fn main() -> Result<()> {
     }
     let runtime = tokio::runtime::Runtime::new()?;
     let dskit = if options.no_go { None } else { go::build("dskit-mirror", "dskit-mirror", &[]) };
+    let consul_program = servers::consul::program().context("Consul is missing; run scripts/fetch-peers")?;
     let own = std::env::current_exe()?;
     let mut report = Report::default();
     for _ in 0..options.rounds {
         for size in &options.sizes {
             for program in [Some(&own), dskit.as_ref()].into_iter().flatten() {
-                let Some(consul) = Consul::start() else { return Ok(()) };
+                let consul = runtime.block_on(Consul::start(&consul_program))?;
                 let (address, meter) = runtime.block_on(proxy::start(&consul))?;
                 let mut side = Side::start(program, *program == own, &address.to_string(), *size, &options)?;
                 side.run(&meter, &options, &mut report)?;

@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Instant;
 
 use annulus_testkit::measure::process_stats::Process;
-use annulus_testkit::servers::consul::Consul;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
+
+use crate::consul::Consul;
 
 /// Maximum size of a request line and its headers, in bytes.
 const MAX_HEAD: usize = 64 * 1024;
@@ -92,14 +93,14 @@ impl Reading {
 pub(crate) async fn start(consul: &Consul) -> Result<(SocketAddr, Meter)> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let (address, counts) = (listener.local_addr()?, Arc::<Counts>::default());
-    let (shared, upstream) = (counts.clone(), consul.addr());
+    let (shared, upstream) = (counts.clone(), consul.addr);
     tokio::spawn(async move {
         while let Ok((client, _)) = listener.accept().await {
             let counts = shared.clone();
             tokio::spawn(async move { serve(client, upstream, &counts).await });
         }
     });
-    Ok((address, Meter { counts, consul: Process::with_id(consul.pid()) }))
+    Ok((address, Meter { counts, consul: Process::with_id(consul.process.id()) }))
 }
 
 async fn serve(client: TcpStream, consul: SocketAddr, counts: &Counts) -> Result<()> {

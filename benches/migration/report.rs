@@ -45,8 +45,8 @@ const LATENCY: &[(&str, &str, &str, f64)] = &[
     ("Failed heartbeats per window, mirror on", "mirror", "cas_failed", 1.0),
 ];
 
-/// The ring size of the README's figures.
-const HEADLINE_SIZE: u64 = 300;
+/// The share by which the programs' applied writes may differ in a ratio. It allows for writes at the edges of windows.
+const WORK_TOLERANCE: f64 = 0.05;
 
 impl Report {
     pub(crate) fn add(&mut self, result: Value) {
@@ -68,21 +68,11 @@ impl Report {
                 for size in self.results.keys() {
                     let windows = PROGRAMS.map(|(program, _)| self.windows(*size, program, phase));
                     cells.extend(windows.iter().map(|windows| Samples::field(windows.iter().copied(), field).plain()));
-                    // Divide totals, because a median would hide periodic work that falls into a single window.
-                    let [annulus, dskit] =
-                        windows.map(|windows| windows.iter().filter_map(|one| one[field].as_f64()).sum::<f64>());
-                    cells.push(match (has_ratio, dskit > 0.0) {
-                        (false, _) => String::new(),
-                        (true, false) => NOT_MEASURED.to_owned(),
-                        (true, true) => digits(annulus / dskit),
-                    });
+                    cells.push(if has_ratio { ratio(&windows, field) } else { String::new() });
                 }
                 table.row(if row == 0 { phase_title } else { "" }, cells);
             }
         }
-        let cpu = |program| Samples::field(self.windows(HEADLINE_SIZE, program, "mirror"), "consul_cpu_percent");
-        table.headline("consul-cpu-annulus", &cpu("annulus").plain());
-        table.headline("consul-cpu-dskit", &cpu("dskit").plain());
         table
     }
 
@@ -103,8 +93,8 @@ impl Report {
             heads.extend(extra.map(str::to_owned));
         }
         let mut table = Table::new(name, heads).label_columns(labels.len());
-        if self.windows(HEADLINE_SIZE, "dskit", "after").is_empty() {
-            table.incomplete(&format!("dskit was not measured with {HEADLINE_SIZE} instances"));
+        if self.results.keys().any(|size| self.windows(*size, "dskit", "after").is_empty()) {
+            table.incomplete("dskit was not measured");
         }
         table
     }
@@ -112,5 +102,21 @@ impl Report {
     fn windows(&self, size: u64, program: &str, phase: &str) -> Vec<&Value> {
         let results = self.results.get(&size).into_iter().flatten();
         results.filter(|result| result["program"] == program && result["phase"] == phase).collect()
+    }
+}
+
+/// Divides Annulus's total of `field` by dskit's, provided that Consul applied as many writes for both. A median would
+/// hide periodic work that falls into a single window.
+fn ratio(windows: &[Vec<&Value>; 2], field: &str) -> String {
+    let quotient = |field: &str| {
+        let total = |side: &[&Value]| side.iter().filter_map(|window| window[field].as_f64()).sum::<f64>();
+        total(&windows[0]) / total(&windows[1])
+    };
+    if windows.iter().any(Vec::is_empty) {
+        NOT_MEASURED.to_owned()
+    } else if (quotient("consul_applied_per_s") - 1.0).abs() <= WORK_TOLERANCE {
+        digits(quotient(field))
+    } else {
+        "unequal work".to_owned()
     }
 }

@@ -146,6 +146,7 @@ func (f *fleet) window(length time.Duration, beforeKB float64) map[string]float6
 		"cas_p99_ms":   measure.Quantile(took, 0.99),
 		"kb_per_s":     bytes / seconds / count / 1e3,
 		"rss_mb":       resident / count / 1024,
+		"writes_per_s": float64(len(took)) / seconds,
 		"failed":       float64(failed),
 		"age_p99_s":    measure.Quantile(f.ages(), 0.99),
 	}
