@@ -1,17 +1,21 @@
 //! The child process that runs N Annulus nodes. `interop/memberlist-bench` runs the same phases with memberlist.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use annulus::config::{Compression, Profile};
 use annulus::swim::MemberState;
-use annulus::{Config, Node};
+use annulus::{Config, Node, NodeEvent};
 use annulus_testkit::measure::fleet::{Commands, live_count, node_config};
 use annulus_testkit::measure::process_stats::{Memory, cpu_seconds, loopback};
 use anyhow::{Context, Result, bail};
+use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 use tokio::task::LocalSet;
 
+use crate::alarms::{Death, unix_seconds};
 use crate::{ClusterOptions, Threads};
 
 const PORT: u16 = 7946;
@@ -19,12 +23,13 @@ const PORT: u16 = 7946;
 /// Polling interval for member lists, the same as on the memberlist side.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(crate) fn main(nodes: usize, options: &ClusterOptions) -> Result<()> {
+pub(crate) fn main(first: usize, nodes: usize, options: &ClusterOptions) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     LocalSet::new().block_on(&runtime, async {
         let mut commands = Commands::from_stdin();
         let before = Memory::now()?;
-        let mut cluster = Cluster::start(nodes, options).await?;
+        let mut cluster = Cluster::start(first..first + nodes, options).await?;
+        let (death_sender, deaths) = mpsc::channel();
         println!(
             "{}",
             json!({
@@ -49,6 +54,17 @@ pub(crate) fn main(nodes: usize, options: &ClusterOptions) -> Result<()> {
                 }
                 ["kill"] => json!({ "dead_ms": cluster.kill_the_last(options.limit).await? }),
                 ["leave"] => json!({ "left_ms": cluster.the_last_leaves(options.limit).await? }),
+                ["join"] => {
+                    for node in &cluster.nodes {
+                        node.join(vec![SocketAddr::from((address(0)?, PORT))]).await?;
+                    }
+                    json!({})
+                }
+                ["record"] => {
+                    cluster.record_deaths(&death_sender);
+                    json!({})
+                }
+                ["deaths"] => json!({ "deaths": deaths.try_iter().collect::<Vec<_>>() }),
                 _ => bail!("there is no command {command:?}"),
             };
             println!("{answer}");
@@ -60,7 +76,7 @@ struct Cluster {
     nodes: Vec<Node>,
 }
 
-fn name(index: usize) -> String {
+pub(crate) fn name(index: usize) -> String {
     format!("node-{index:03}")
 }
 
@@ -91,9 +107,9 @@ fn config(index: usize, options: &ClusterOptions) -> Result<Config> {
 }
 
 impl Cluster {
-    async fn start(count: usize, options: &ClusterOptions) -> Result<Self> {
-        let mut nodes = Vec::with_capacity(count);
-        for index in 0..count {
+    async fn start(indices: Range<usize>, options: &ClusterOptions) -> Result<Self> {
+        let mut nodes = Vec::with_capacity(indices.len());
+        for index in indices {
             let builder = Node::builder(config(index, options)?);
             nodes.push(match options.threads {
                 Threads::Shared => builder.start_local()?,
@@ -125,6 +141,20 @@ impl Cluster {
             "join_cpu_s": cpu_seconds()? - cpu,
             "join_mb": (loopback()?.0 - bytes) / 1e6,
         }))
+    }
+
+    /// Forwards each node's future [`NodeEvent::MemberFailed`] events to `deaths`.
+    fn record_deaths(&self, deaths: &mpsc::Sender<Death>) {
+        for (observer, node) in self.nodes.iter().enumerate() {
+            let (mut events, deaths) = (node.events(), deaths.clone());
+            tokio::spawn(async move {
+                while let Some(event) = events.next().await {
+                    if let NodeEvent::MemberFailed { name } = event {
+                        let _ = deaths.send(Death { observer, member: name, unix_seconds: unix_seconds() });
+                    }
+                }
+            });
+        }
     }
 
     /// Measures the cost of an idle cluster.

@@ -4,6 +4,7 @@
 //! cargo bench --bench membership                                            # three minutes
 //! cargo bench --bench membership -- --nodes 5 --rounds 1 --idle 2           # quick run
 //! cargo bench --bench membership -- --storms --profiles lan,wan --busy      # only joins, also under load
+//! cargo bench --bench membership -- --alarms                                # false alarms: nine minutes
 //! ```
 //!
 //! The Annulus side runs complete [`annulus::Node`]s, including actors and the gossip store, over loopback UDP and TCP.
@@ -18,7 +19,9 @@
 //! | `runs` | starts and controls both sides' processes |
 //! | `load` | a compiler beside them |
 //! | `report` | the tables |
+//! | `alarms` | a separate scenario, in which some members stall |
 
+mod alarms;
 mod cluster;
 mod load;
 mod report;
@@ -56,6 +59,11 @@ struct Options {
     /// Leave out everything but the further join storms.
     #[arg(long, requires = "profiles")]
     storms: bool,
+    /// Instead of all other phases, count false alarms while some members stall.
+    #[arg(long, conflicts_with_all = ["nodes", "profiles", "rounds", "idle", "no_go", "json"])]
+    alarms: bool,
+    #[command(flatten)]
+    alarm_options: alarms::AlarmOptions,
     /// Leave out memberlist.
     #[arg(long)]
     no_go: bool,
@@ -70,6 +78,9 @@ struct Options {
     /// Internal: run as the child process that hosts this many nodes.
     #[arg(long, hide = true)]
     be_cluster: Option<usize>,
+    /// Internal: the number of the child's first node, if the cluster has several processes.
+    #[arg(long, default_value_t = 0, hide = true)]
+    first: usize,
     /// Passed by `cargo bench`; ignored.
     #[arg(long, hide = true)]
     bench: bool,
@@ -104,9 +115,12 @@ enum Threads {
 fn main() -> Result<()> {
     let options = Options::parse();
     if let Some(nodes) = options.be_cluster {
-        return cluster::main(nodes, &options.cluster);
+        return cluster::main(options.first, nodes, &options.cluster);
     }
     let runner = Runner::new(&options)?;
+    if options.alarms {
+        return alarms::main(&runner, &options);
+    }
     let mut report = Report::new(options.json);
     if !options.storms {
         all_phases(&options, &runner, &mut report)?;

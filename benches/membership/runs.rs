@@ -1,10 +1,12 @@
 //! Starts and controls the child processes that run the Annulus and memberlist clusters.
 //!
 //! A cluster reads one command per line from standard input: `storm`, `idle SECONDS`, `kill` or `leave`. It replies
-//! with one line of JSON, and exits at end of input.
+//! with one line of JSON, and exits at end of input. `alarms` also uses `join` (join node 0 in another process),
+//! `record` (start recording deaths) and `deaths` (return them).
 
 use std::env;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use annulus_testkit::measure::fleet::FleetProcess;
 use annulus_testkit::measure::process_stats::{has_namespaces, in_namespace};
@@ -42,20 +44,32 @@ impl Runner {
         [Some(Side::Annulus), go].into_iter().flatten()
     }
 
-    pub(crate) fn start(&self, side: Side, nodes: usize, options: &ClusterOptions) -> Result<Cluster> {
+    /// Returns the command for a child process. `namespace` wraps its program to select a network namespace.
+    pub(crate) fn command(
+        &self,
+        side: Side,
+        nodes: usize,
+        options: &ClusterOptions,
+        namespace: impl FnOnce(&Path) -> Command,
+    ) -> Result<Command> {
         let own = env::current_exe()?;
         let program = match (side, &self.go) {
             (Side::Memberlist, Some(go)) => go.as_path(),
             (Side::Memberlist, None) => bail!("memberlist takes no part"),
             (Side::Annulus, _) => &own,
         };
-        let mut command = in_namespace(program);
+        let mut command = namespace(program);
         if side == Side::Annulus {
             command.args(["--threads", if options.threads == Threads::Own { "own" } else { "shared" }]);
         }
         command.arg(if side == Side::Annulus { "--be-cluster" } else { "--nodes" }).arg(nodes.to_string());
         command.args(["--profile", &options.profile, "--compression", &options.compression, "--limit"]);
         command.arg(format!("{}s", options.limit.as_secs()));
+        Ok(command)
+    }
+
+    pub(crate) fn start(&self, side: Side, nodes: usize, options: &ClusterOptions) -> Result<Cluster> {
+        let mut command = self.command(side, nodes, options, in_namespace)?;
         eprintln!("{side:?}, {nodes} nodes, {}", options.profile);
         let mut cluster = Cluster { process: FleetProcess::spawn(&mut command)?, nodes, results: Map::new() };
         // The process prints its first line once all its nodes are running.

@@ -24,14 +24,17 @@ import (
 
 func main() {
 	nodes := flag.Int("nodes", 20, "how many members")
-	profile := flag.String("profile", "lan", "lan, local, wan or grafana")
+	first := flag.Int("first", 0, "number of the first member, if the cluster has several processes")
+	profile := flag.String("profile", "lan", "lan, local, wan, grafana or no-lifeguard")
 	compression := flag.String("compression", "lzw", "lzw (memberlist's default) or none")
 	limit := flag.Duration("limit", time.Minute, "longest wait for one phase")
+	stagger := flag.Duration("stagger", 0, "time over which the members start, so that their timers are out of step")
 	flag.Parse()
 
 	before, anonymousBefore := memoryKB()
-	cluster := create(*nodes, *profile, *compression == "lzw")
+	cluster := create(*first, *nodes, *profile, *compression == "lzw", *stagger)
 	answer(map[string]any{"program": "memberlist", "nodes": *nodes, "profile": *profile, "compression": *compression})
+	var deaths deathLog
 	commands := bufio.NewScanner(os.Stdin)
 	for commands.Scan() {
 		words := strings.Fields(commands.Text())
@@ -55,6 +58,13 @@ func main() {
 		case len(words) == 1 && words[0] == "leave":
 			leaver := *nodes - 2
 			answer(map[string]any{"left_ms": cluster.gone(leaver, *limit, func() { go cluster.members[leaver].Leave(*limit) })})
+		case len(words) == 1 && words[0] == "join":
+			answer(cluster.join())
+		case len(words) == 1 && words[0] == "record":
+			go deaths.record(cluster.departures)
+			answer(map[string]any{})
+		case len(words) == 1 && words[0] == "deaths":
+			answer(map[string]any{"deaths": deaths.all()})
 		default:
 			panic("there is no command " + commands.Text())
 		}
@@ -96,13 +106,16 @@ func (e *events) NotifyLeave(node *memberlist.Node) {
 func name(i int) string    { return fmt.Sprintf("node-%03d", i) }
 func address(i int) string { return fmt.Sprintf("127.1.%d.%d", i/200, 1+i%200) }
 
-func create(nodes int, profile string, compress bool) *cluster {
+func create(first, nodes int, profile string, compress bool, stagger time.Duration) *cluster {
 	// Deep enough for everybody's view of everybody: a handler that waits would hold its member up.
 	c := &cluster{departures: make(chan departure, nodes*nodes)}
 	for i := range nodes {
+		if i > 0 {
+			time.Sleep(stagger / time.Duration(nodes))
+		}
 		config := settings(profile)
-		config.Name = name(i)
-		config.BindAddr, config.AdvertiseAddr = address(i), address(i)
+		config.Name = name(first + i)
+		config.BindAddr, config.AdvertiseAddr = address(first+i), address(first+i)
 		config.BindPort, config.AdvertisePort = 7946, 7946
 		config.LogOutput = io.Discard
 		config.EnableCompression = compress
@@ -128,6 +141,11 @@ func settings(profile string) *memberlist.Config {
 		config.ProbeInterval, config.ProbeTimeout = 5*time.Second, 2*time.Second
 		config.TCPTimeout = 2 * time.Second
 		config.DisableTcpPings = true
+		return config
+	case "no-lifeguard":
+		// LAN timings without local health, and with the suspicion timeout fixed at its minimum.
+		config := memberlist.DefaultLANConfig()
+		config.AwarenessMaxMultiplier, config.SuspicionMaxTimeoutMult = 1, 1
 		return config
 	case "lan":
 		return memberlist.DefaultLANConfig()

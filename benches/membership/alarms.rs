@@ -1,0 +1,236 @@
+//! Counts false deaths and times real ones while some members stall, like the Lifeguard paper's interval experiment.
+//!
+//! Each pair of a detector and a stall pattern has its own cluster, and all clusters run at once. A cluster has three
+//! kinds of member:
+//!
+//! * Healthy members share one process, which is never disturbed. Every death of one of them is false.
+//! * Stalled members have a process each, which is repeatedly suspended with SIGSTOP.
+//! * Victims have a process each. At intervals, the oldest is killed and a new one joins.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::path::Path;
+use std::process::Command;
+use std::thread::{self, sleep};
+use std::time::{Duration, UNIX_EPOCH};
+
+use annulus::config::parse_duration;
+use annulus_testkit::child_process::ChildGuard;
+use annulus_testkit::measure::fleet::FleetProcess;
+use annulus_testkit::measure::process_stats::in_namespace;
+use annulus_testkit::measure::samples::Samples;
+use annulus_testkit::measure::table::Table;
+use anyhow::{Context, Result, ensure};
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::name;
+use crate::runs::{Runner, Side};
+use crate::{ClusterOptions, Options, SETTLE};
+
+/// The numbers of the members of each kind. Later victims continue the sequence.
+const HEALTHY: Range<usize> = 0..24;
+const STALLED: Range<usize> = 24..32;
+const VICTIMS: Range<usize> = 32..36;
+
+/// Time between kills. A victim lives for four such intervals, which is longer than one push/pull interval.
+const KILL_INTERVAL: Duration = Duration::from_secs(8);
+
+/// The title, implementation and profile of each detector. The last one is the control.
+const DETECTORS: [(&str, Side, &str); 3] = [
+    ("Annulus", Side::Annulus, "lan"),
+    ("memberlist", Side::Memberlist, "lan"),
+    ("control", Side::Memberlist, "no-lifeguard"),
+];
+
+#[derive(Debug, Args)]
+pub(crate) struct AlarmOptions {
+    /// Stall patterns for --alarms, each as the time suspended and the time running.
+    #[arg(long, value_delimiter = ',', default_value = "4s/1s,4s/1ms,16s/1ms,48s/1ms", value_parser = Stall::parse)]
+    stalls: Vec<Stall>,
+    /// Members to kill in each cluster of --alarms. This sets the length of the run.
+    #[arg(long, default_value_t = 55)]
+    kills: u16,
+}
+
+/// One cycle of a stalled member.
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    suspended: Duration,
+    /// A lower bound, because sending the signals also takes time.
+    running: Duration,
+}
+
+impl Stall {
+    fn parse(text: &str) -> Result<Self> {
+        let (suspended, running) = text.split_once('/').context("expected two times, such as 16s/1ms")?;
+        let stall = Self { suspended: parse_duration(suspended)?, running: parse_duration(running)? };
+        ensure!(!stall.suspended.is_zero(), "the time suspended must not be zero");
+        Ok(stall)
+    }
+
+    /// Runs as many cycles as fit into `length`. Their number is the same for each detector, whatever the load.
+    fn repeat(self, process: &ChildGuard, length: Duration) {
+        for _ in 0..length.as_nanos() / (self.suspended + self.running).as_nanos() {
+            process.pause();
+            sleep(self.suspended);
+            process.resume();
+            sleep(self.running);
+        }
+    }
+}
+
+/// One member's event that another member is dead.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Death {
+    /// The reporting member's index within its process.
+    pub(crate) observer: usize,
+    pub(crate) member: String,
+    pub(crate) unix_seconds: f64,
+}
+
+/// Reads the wall clock, which all processes share.
+pub(crate) fn unix_seconds() -> f64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()
+}
+
+/// The events of one cluster.
+struct Outcome {
+    seen_by_healthy: Vec<Death>,
+    seen_by_stalled: Vec<Death>,
+    /// The name of each victim, and the time when it was killed.
+    kills: Vec<(String, f64)>,
+}
+
+impl Outcome {
+    /// Returns, for each kill, the seconds until all healthy members had reported it, or infinity if one never did.
+    fn detection_times(&self) -> Samples {
+        let until_all_report = |(victim, killed): &(String, f64)| {
+            let reports = self.seen_by_healthy.iter().filter(|death| death.member == *victim);
+            let delay = |observer| {
+                let first = reports.clone().find(|death| death.observer == observer && death.unix_seconds > *killed);
+                first.map_or(f64::INFINITY, |death| death.unix_seconds - killed)
+            };
+            HEALTHY.map(delay).fold(0.0, f64::max)
+        };
+        self.kills.iter().map(until_all_report).collect()
+    }
+}
+
+/// Counts the events that declare one of `members` dead.
+fn count(deaths: &[Death], members: Range<usize>) -> usize {
+    let names: Vec<String> = members.map(name).collect();
+    deaths.iter().filter(|death| names.contains(&death.member)).count()
+}
+
+pub(crate) fn main(runner: &Runner, options: &Options) -> Result<()> {
+    let AlarmOptions { ref stalls, kills } = options.alarm_options;
+    let heads = [
+        "Suspended / running",
+        "Detector",
+        "False deaths seen by healthy members",
+        "False deaths seen by stalled members",
+        "Deaths of stalled members",
+        "Detection of a kill, s",
+    ];
+    let mut table = Table::new("alarms", heads).label_columns(2);
+    let mut false_deaths_in_control = 0;
+    thread::scope(|scope| {
+        let mut runs = Vec::new();
+        for &stall in stalls {
+            for (title, side, profile) in DETECTORS {
+                let cluster = ClusterOptions { profile: profile.to_owned(), ..options.cluster.clone() };
+                runs.push((stall, title, scope.spawn(move || run(runner, side, &cluster, stall, kills))));
+                // Keep the clusters from resuming their members at the same moment and competing for the CPU.
+                sleep(Duration::from_millis(330));
+            }
+        }
+        for (stall, title, run) in runs {
+            let outcome = run.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            let by_healthy = count(&outcome.seen_by_healthy, HEALTHY);
+            let by_stalled = count(&outcome.seen_by_stalled, HEALTHY);
+            if title == "control" {
+                false_deaths_in_control += by_healthy + by_stalled;
+            }
+            let cells = [
+                title.to_owned(),
+                by_healthy.to_string(),
+                by_stalled.to_string(),
+                count(&outcome.seen_by_healthy, STALLED).to_string(),
+                outcome.detection_times().plain(),
+            ];
+            table.row(format!("{:?} / {:?}", stall.suspended, stall.running), cells);
+        }
+        anyhow::Ok(())
+    })?;
+    if false_deaths_in_control == 0 {
+        table.incomplete("the stalls caused no false death in the control");
+    }
+    let length = length(kills, &options.cluster).as_secs();
+    table.print(&format!("Events in {length} s, and median (range) of {kills} kills, in one cluster per row"));
+    Ok(())
+}
+
+/// Returns how long members stall, which includes the time to detect the last kill.
+fn length(kills: u16, options: &ClusterOptions) -> Duration {
+    KILL_INTERVAL * kills.into() + options.limit
+}
+
+/// Runs the scenario in one cluster.
+fn run(runner: &Runner, side: Side, options: &ClusterOptions, stall: Stall, kills: u16) -> Result<Outcome> {
+    let mut command = runner.command(side, HEALTHY.len(), options, in_namespace)?;
+    if side == Side::Memberlist {
+        // Members that start together would gossip in lockstep, which is slower. Annulus randomises its timers.
+        command.args(["--stagger", "1s"]);
+    }
+    let mut healthy = start(&mut command, "storm")?;
+    let add_member = |index: usize| {
+        let mut command = runner.command(side, 1, options, |program| in_namespace_of(&healthy, program))?;
+        start(command.args(["--first", &index.to_string()]), "join")
+    };
+    let mut stalled = STALLED.map(add_member).collect::<Result<Vec<_>>>()?;
+    let mut victims = VICTIMS.map(add_member).collect::<Result<VecDeque<_>>>()?;
+    sleep(SETTLE);
+
+    let kills = thread::scope(|scope| {
+        for process in stalled.iter().map(FleetProcess::child) {
+            scope.spawn(move || stall.repeat(process, length(kills, options)));
+            // Again, avoid resuming members at the same moment.
+            sleep(Duration::from_millis(40));
+        }
+        let mut killed = Vec::new();
+        for round in 0..usize::from(kills) {
+            sleep(KILL_INTERVAL);
+            let victim = victims.pop_front().context("no victim is left")?;
+            victim.child().signal("KILL");
+            killed.push((name(VICTIMS.start + round), unix_seconds()));
+            victims.push_back(add_member(VICTIMS.end + round)?);
+        }
+        sleep(options.limit);
+        anyhow::Ok(killed)
+    })?;
+    let mut seen_by_stalled = Vec::new();
+    for process in &mut stalled {
+        seen_by_stalled.extend(deaths(process)?);
+    }
+    Ok(Outcome { seen_by_healthy: deaths(&mut healthy)?, seen_by_stalled, kills })
+}
+
+/// Starts a process whose members record deaths, and sends it the command that makes them join.
+fn start(command: &mut Command, join: &str) -> Result<FleetProcess> {
+    let mut process = FleetProcess::spawn(command)?;
+    process.read_reply()?;
+    process.request("record")?;
+    process.request(join)?;
+    Ok(process)
+}
+
+fn in_namespace_of(process: &FleetProcess, program: &Path) -> Command {
+    let mut command = Command::new("nsenter");
+    command.args(["--net", "--target", &process.id().to_string(), "--"]).arg(program);
+    command
+}
+
+fn deaths(process: &mut FleetProcess) -> Result<Vec<Death>> {
+    Ok(serde_json::from_value(process.request("deaths")?["deaths"].take())?)
+}
