@@ -1,6 +1,5 @@
 //! Five processes under load follow `docs/migration.md` until Consul is switched off. Run with `scripts/soak retire`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,30 +9,16 @@ use annulus_testkit::servers::consul::{self, Consul};
 use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::servers::kubernetes::Kubernetes;
 use annulus_testkit::servers::postgres::Postgres;
-use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::{
-    COUNTERS, Clients, DEADLINE, Fleet, MAX_NODES, assert_no_lost_update, assert_no_overlap, assert_no_stale_owner,
-};
+use super::{Clients, DEADLINE, Fleet, MAX_NODES, PAUSE, PROGRAM, assert_rising_epochs};
 
 const NOTES: &str = "kv/annulus/kv/notes";
 const RETIREMENT: &str = "migration/retirement";
-const PAUSE: Duration = Duration::from_millis(250);
 
 impl Clients {
-    /// Calls a route under `/api/v1`, which must succeed.
-    async fn api(&self, node: usize, method: Method, path: &str, body: Option<Value>) -> Value {
-        let url = format!("http://127.0.0.1:{}/annulus/api/v1/{path}", self.ports[node]);
-        let request = self.http.request(method, url).timeout(DEADLINE).header("content-type", "application/json");
-        let response = request.body(body.map(|body| body.to_string()).unwrap_or_default()).send().await.unwrap();
-        let (status, text) = (response.status(), response.text().await.unwrap());
-        assert!(status.is_success(), "n{node}: {path}: {status}: {text}");
-        serde_json::from_str(&text).unwrap()
-    }
-
     /// Adds numbered entries to a value in the node's store until the load stops. Returns their number.
     async fn write_notes(self: Arc<Self>) -> usize {
         let mut written = 0;
@@ -46,46 +31,6 @@ impl Clients {
         }
         written
     }
-}
-
-impl Fleet {
-    async fn restart_each(&mut self) {
-        for node in 0..MAX_NODES {
-            self.remove(&[node]).await;
-            self.add(&[node]).await;
-            self.clients.progress(100).await;
-        }
-    }
-
-    /// Waits until every node's response meets a condition.
-    async fn wait_for(&self, path: &str, condition: impl Fn(&Value) -> bool) {
-        let deadline = Instant::now() + 2 * DEADLINE;
-        for node in 0..MAX_NODES {
-            loop {
-                let response = self.clients.api(node, Method::GET, path, None).await;
-                if condition(&response) {
-                    break;
-                }
-                assert!(Instant::now() < deadline, "n{node}: {path}: {response}\n{}", self.log());
-                sleep(PAUSE).await;
-            }
-        }
-    }
-}
-
-/// Checks that each run of a shard or of the singleton has a higher epoch than the last. Returns the number of runs of
-/// the shards and of the singleton.
-fn assert_rising_epochs(log: &str) -> [usize; 2] {
-    ["loading a shard", "starting the reporter"].map(|message| {
-        let mut epochs = BTreeMap::new();
-        let runs: Vec<_> = log.lines().filter(|line| line.contains(message)).collect();
-        for line in &runs {
-            let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name));
-            let epoch: u64 = field("epoch=").unwrap().parse().unwrap();
-            assert!(epochs.insert(field("shard="), epoch).unwrap_or(0) < epoch, "{line}\n{log}");
-        }
-        runs.len()
-    })
 }
 
 /// Runs the manual's clean-up command, and checks that exactly the seals remain.
@@ -117,7 +62,7 @@ async fn leave_consul(store: &str, leases: &str, settings: &str, arguments: &[&s
     let old = format!("consul: {{ host: '{}' }}", consul.host());
     configure(&format!("store: consul, {old}"), "");
     let common = ["--config", file.path().to_str().unwrap(), "--postgres", &postgres.url()];
-    let mut fleet = Fleet::start(&[&common[..], arguments].concat()).await;
+    let mut fleet = Fleet::start(PROGRAM, &[&common[..], arguments].concat()).await;
     fleet.add(&[3, 4]).await;
     let clients = fleet.clients.clone();
     let (load, notes) = (clients.start_load(DEADLINE), tokio::spawn(clients.clone().write_notes()));
@@ -129,7 +74,7 @@ async fn leave_consul(store: &str, leases: &str, settings: &str, arguments: &[&s
         &format!("{multi}, lease_stores: [consul, {leases}], {old}{settings}"),
         "migration: { enabled: true, require_parity: true, steady_for: 5s }\nmemberlist: { ready_without_seeds: always }",
     );
-    fleet.restart_each().await;
+    fleet.restart(0..MAX_NODES).await;
     for goal in ["flipped", "sealed", "clean"] {
         println!("migrating to {goal}");
         clients.api(0, Method::POST, "migration/guide?strict=true", Some(json!({ "goal": goal }))).await;
@@ -148,24 +93,17 @@ async fn leave_consul(store: &str, leases: &str, settings: &str, arguments: &[&s
     println!("killing Consul");
     clean_up(&consul);
     consul.stop();
-    let longer_than_a_lease = Instant::now() + Duration::from_secs(15);
-    while Instant::now() < longer_than_a_lease {
-        clients.progress(100).await;
-    }
+    let longer_than_a_lease = Duration::from_secs(15);
+    clients.progress_for(longer_than_a_lease).await;
     assert_eq!(assert_rising_epochs(&fleet.log()), runs, "a shard restarted:\n{}", fleet.log());
     configure(&format!("store: {store}, lease_stores: [{leases}]{settings}"), "");
-    fleet.restart_each().await;
+    fleet.restart(0..MAX_NODES).await;
     clients.stop_load(load).await;
 
     let notes = notes.await.unwrap();
     fleet.wait_for(NOTES, |found| (0..notes).all(|note| found["value"][note.to_string()]["value"] == note)).await;
-    let reads = join_all((0..COUNTERS).map(|counter| clients.call(0, counter, false, DEADLINE))).await;
+    fleet.assert_orderly_history().await;
     let (history, log) = (clients.history(), fleet.log());
-    let failed: Vec<_> = history.iter().filter(|call| call.result.is_err()).collect();
-    assert!(failed.is_empty(), "{} of {} requests failed: {failed:#?}\n{log}", failed.len(), history.len());
-    assert_no_lost_update(&history, &reads.into_iter().map(|read| read.unwrap().value).collect::<Vec<_>>());
-    assert_no_stale_owner(&history);
-    assert_no_overlap(&log);
     let [shards, singleton] = assert_rising_epochs(&log);
     assert!(runs[1] > 0 && singleton > runs[1], "the singleton must start in both stores:\n{log}");
     println!("{} requests, {notes} values, {shards} runs of shards, {singleton} of the singleton", history.len());

@@ -4,9 +4,11 @@
 #![allow(clippy::unwrap_used)]
 
 mod leaving_consul;
+mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -19,12 +21,15 @@ use annulus_testkit::servers::etcd::Etcd;
 use annulus_testkit::servers::postgres::Postgres;
 use annulus_testkit::{PortLease, http_client, wait_until};
 use futures_util::future::join_all;
-use reqwest::{Client, Method};
+use reqwest::{Client, Method, StatusCode};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
 
+const PROGRAM: &str = env!("CARGO_BIN_EXE_embed_counter");
 const DEADLINE: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_millis(250);
 const MAX_NODES: usize = 5;
 const COUNTERS: usize = 100;
 const CLIENTS: usize = 8;
@@ -32,6 +37,7 @@ const CLIENTS: usize = 8;
 /// The service's processes, named `n0`, `n1` and so on.
 struct Fleet {
     processes: BTreeMap<usize, ChildGuard>,
+    program: String,
     arguments: Vec<String>,
     /// The directory of the log file. All processes append to that file, so its lines are in the order of events.
     directory: tempfile::TempDir,
@@ -41,7 +47,7 @@ struct Fleet {
 
 impl Fleet {
     /// Starts three processes and waits until they share the shards.
-    async fn start(arguments: &[&str]) -> Self {
+    async fn start(program: &str, arguments: &[&str]) -> Self {
         let mut ports = PortLease::new(2 * MAX_NODES).release();
         let gossip_ports = ports.split_off(MAX_NODES);
         let clients = Clients {
@@ -54,6 +60,7 @@ impl Fleet {
         };
         let mut fleet = Self {
             processes: BTreeMap::new(),
+            program: program.to_owned(),
             arguments: arguments.iter().map(ToString::to_string).collect(),
             directory: tempfile::tempdir().unwrap(),
             gossip_ports,
@@ -66,7 +73,7 @@ impl Fleet {
     async fn add(&mut self, nodes: &[usize]) {
         for &node in nodes {
             let log = File::options().create(true).append(true).open(self.directory.path().join("log")).unwrap();
-            let mut command = clean_command(env!("CARGO_BIN_EXE_embed_counter"));
+            let mut command = clean_command(&self.program);
             command.arg(format!("n{node}"));
             command.args([self.clients.ports[node], self.gossip_ports[node]].map(|port| port.to_string()));
             command.args(self.gossip_ports[..3].iter().map(|port| format!("127.0.0.1:{port}")));
@@ -84,6 +91,30 @@ impl Fleet {
         for process in &mut leaving {
             assert!(wait_until(DEADLINE, async || !process.is_running()).await, "{}", self.log());
             assert_eq!(process.wait_for_exit(DEADLINE), Some(0), "{}", self.log());
+        }
+    }
+
+    /// Restarts nodes one at a time, under load.
+    async fn restart(&mut self, nodes: Range<usize>) {
+        for node in nodes {
+            self.remove(&[node]).await;
+            self.add(&[node]).await;
+            self.clients.progress(100).await;
+        }
+    }
+
+    /// Waits until every node's response meets a condition.
+    async fn wait_for(&self, path: &str, condition: impl Fn(&Value) -> bool) {
+        let deadline = Instant::now() + 2 * DEADLINE;
+        for node in 0..MAX_NODES {
+            loop {
+                let response = self.clients.api(node, Method::GET, path, None).await;
+                if condition(&response) {
+                    break;
+                }
+                assert!(Instant::now() < deadline, "n{node}: {path}: {response}\n{}", self.log());
+                tokio::time::sleep(PAUSE).await;
+            }
         }
     }
 
@@ -106,6 +137,18 @@ impl Fleet {
             tables.iter().all(|table| table.as_ref().is_some_and(is_settled))
         };
         assert!(wait_until(DEADLINE, all_settled).await, "{ids:?} did not settle:\n{}", self.log());
+    }
+
+    /// Checks that no request failed, no update was lost and no shard had two owners. The load must have stopped.
+    /// Returns the number of handoffs.
+    async fn assert_orderly_history(&self) -> usize {
+        let reads = join_all((0..COUNTERS).map(|counter| self.clients.call(0, counter, false, DEADLINE))).await;
+        let (history, log) = (self.clients.history(), self.log());
+        let failed: Vec<_> = history.iter().filter(|call| call.result.is_err()).collect();
+        assert!(failed.is_empty(), "{} of {} requests failed: {failed:#?}\n{log}", failed.len(), history.len());
+        assert_no_lost_update(&history, &reads.into_iter().map(|read| read.unwrap().value).collect::<Vec<_>>());
+        assert_no_stale_owner(&history);
+        assert_no_overlap(&log)
     }
 
     fn log(&self) -> String {
@@ -154,6 +197,21 @@ impl Clients {
         result
     }
 
+    /// Calls a route under `/api/v1`, and returns the response's status and body.
+    async fn try_api(&self, node: usize, method: Method, path: &str, body: Option<Value>) -> (StatusCode, String) {
+        let url = format!("http://127.0.0.1:{}/annulus/api/v1/{path}", self.ports[node]);
+        let request = self.http.request(method, url).timeout(DEADLINE).header("content-type", "application/json");
+        let response = request.body(body.map(|body| body.to_string()).unwrap_or_default()).send().await.unwrap();
+        (response.status(), response.text().await.unwrap())
+    }
+
+    /// Calls a route under `/api/v1`, which must succeed.
+    async fn api(&self, node: usize, method: Method, path: &str, body: Option<Value>) -> Value {
+        let (status, text) = self.try_api(node, method, path, body).await;
+        assert!(status.is_success(), "n{node}: {path}: {status}: {text}");
+        serde_json::from_str(&text).unwrap()
+    }
+
     /// Starts clients that add to random counters through random nodes, and sometimes read them.
     fn start_load(self: &Arc<Self>, timeout: Duration) -> Vec<JoinHandle<()>> {
         let run = |clients: Arc<Self>| async move {
@@ -179,6 +237,14 @@ impl Clients {
         let from = self.history.lock().unwrap().len();
         let succeeded = || self.history.lock().unwrap()[from..].iter().filter(|call| call.result.is_ok()).count();
         assert!(wait_until(DEADLINE, async || succeeded() >= count).await, "requests do not succeed");
+    }
+
+    /// Waits for at least `duration`, during which requests must keep succeeding.
+    async fn progress_for(&self, duration: Duration) {
+        let end = Instant::now() + duration;
+        while Instant::now() < end {
+            self.progress(100).await;
+        }
     }
 
     fn history(&self) -> Vec<Call> {
@@ -235,10 +301,25 @@ fn assert_no_overlap(log: &str) -> usize {
     releases
 }
 
+/// Checks that each run of a shard or of the singleton has a higher epoch than the last. Returns the number of runs of
+/// the shards and of the singleton.
+fn assert_rising_epochs(log: &str) -> [usize; 2] {
+    ["loading a shard", "starting the reporter"].map(|message| {
+        let mut epochs = BTreeMap::new();
+        let runs: Vec<_> = log.lines().filter(|line| line.contains(message)).collect();
+        for line in &runs {
+            let field = |name: &str| line.split(' ').find_map(|word| word.strip_prefix(name));
+            let epoch: u64 = field("epoch=").unwrap().parse().unwrap();
+            assert!(epochs.insert(field("shard="), epoch).unwrap_or(0) < epoch, "{line}\n{log}");
+        }
+        runs.len()
+    })
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn scaling_and_a_rolling_restart_fail_no_request_and_lose_no_update() {
     let state = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::start(&["--directory", state.path().to_str().unwrap()]).await;
+    let mut fleet = Fleet::start(PROGRAM, &["--directory", state.path().to_str().unwrap()]).await;
     let clients = fleet.clients.clone();
     let load = clients.start_load(DEADLINE);
     clients.progress(300).await;
@@ -253,21 +334,15 @@ async fn scaling_and_a_rolling_restart_fail_no_request_and_lose_no_update() {
     clients.progress(100).await;
     clients.stop_load(load).await;
 
-    let reads = join_all((0..COUNTERS).map(|counter| clients.call(0, counter, false, DEADLINE))).await;
-    let history = clients.history();
-    let failed: Vec<_> = history.iter().filter(|call| call.result.is_err()).collect();
-    assert!(failed.is_empty(), "{} of {} requests failed: {failed:#?}\n{}", failed.len(), history.len(), fleet.log());
-    let releases = assert_no_overlap(&fleet.log());
+    let releases = fleet.assert_orderly_history().await;
     assert!(releases >= 128, "every shard leaves its owner and returns, but only {releases} were released");
-    assert_no_lost_update(&history, &reads.into_iter().map(|read| read.unwrap().value).collect::<Vec<_>>());
-    assert_no_stale_owner(&history);
-    println!("{} requests, {releases} handoffs", history.len());
+    println!("{} requests, {releases} handoffs", clients.history().len());
 }
 
 /// Suspends an owner until others have taken over its shards and written to them, and then lets it continue.
 async fn a_paused_owner_is_replaced_and_fenced(store_flag: &str, store: &str) {
     let Some(postgres) = Postgres::start().await else { return };
-    let fleet = Fleet::start(&[store_flag, store, "--postgres", &postgres.url(), "--lease", "3"]).await;
+    let fleet = Fleet::start(PROGRAM, &[store_flag, store, "--postgres", &postgres.url(), "--lease", "3"]).await;
     let clients = &*fleet.clients;
     let load = fleet.clients.start_load(Duration::from_millis(500));
     clients.progress(300).await;
