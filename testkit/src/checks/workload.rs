@@ -28,6 +28,8 @@ struct Shared {
     retired: Mutex<BTreeSet<String>>,
     lookups: AtomicU64,
     writes: AtomicU64,
+    /// The number of each node's latest write. It outlives a restart, because writing an entry again would hide a loss.
+    numbers: Mutex<BTreeMap<String, u64>>,
     lookups_failed: Mutex<Vec<String>>,
     writes_failed: Mutex<Vec<String>>,
     lost: Mutex<BTreeSet<String>>,
@@ -37,6 +39,10 @@ struct Shared {
 impl Shared {
     fn is_active(&self, node: &Node) -> bool {
         !self.stop.load(Ordering::Acquire) && !self.retired.lock().unwrap().contains(node.id())
+    }
+
+    fn next_number(&self, node: &Node) -> u64 {
+        *self.numbers.lock().unwrap().entry(node.id().to_owned()).and_modify(|number| *number += 1).or_insert(1)
     }
 }
 
@@ -229,9 +235,8 @@ async fn look_up(node: Node, shared: Arc<Shared>) {
 /// Writes to keys that all nodes share. Each compare-and-swap adds a new entry.
 async fn write(node: Node, shared: Arc<Shared>, pause: Duration) {
     let kv = node.kv::<LwwMap<Value>>(JSON_PREFIX);
-    let mut number = 0_u64;
     while shared.is_active(&node) {
-        number += 1;
+        let number = shared.next_number(&node);
         let key = format!("writes-{:04}", number / WRITES_PER_KEY);
         let entry = format!("{}-{number}", node.id());
         let (name, begun) = (entry.clone(), Instant::now());
