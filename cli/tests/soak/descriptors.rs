@@ -27,8 +27,13 @@ async fn node_recovers_from_file_descriptor_exhaustion() {
                 taken.extend(connected.ok().and_then(Result::ok));
             }
         }
-        // Packets need no new descriptor, so the peer still sees the node as alive.
-        assert_eq!(agents.list[1].active_instances(RING).await, all);
+        // Packets need no new descriptor, so the peer still sees the node as alive. The full soak holds the
+        // connections for longer than the heartbeat timeout.
+        let mut polls = tokio::time::interval(Duration::from_millis(200));
+        for _ in 0..sized(1, 26) {
+            polls.tick().await;
+            assert_eq!(agents.list[1].active_instances(RING).await, all);
+        }
         drop(taken);
         agents.see(&all).await;
     }
