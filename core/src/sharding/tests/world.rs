@@ -255,10 +255,14 @@ impl World {
         self.schedule(Duration::ZERO, node, Event::Input(input));
     }
 
-    /// Makes one of the node's shards panic.
+    /// Makes one of the node's shards panic. Without leases, its unacknowledged write is lost with it.
     pub(super) fn crash_shard(&mut self, node: usize) {
         if let Some((&shard, app)) = self.nodes[node].apps.iter().next() {
             let run = app.run;
+            if self.config.lease.is_none() {
+                // Only an epoch can fence a write that arrives after the next owner has loaded the shard.
+                self.queue.retain(|_, (.., event)| !matches!(event, Event::Write { run: of, .. } if *of == run));
+            }
             self.schedule(Duration::ZERO, node, Event::Finish { shard, run, clean: false });
         }
     }
