@@ -75,6 +75,18 @@ async fn move_once(agents: &mut Agents, writer: &Writer, turn: u64, order: &str,
     agents.see(&all.into_iter().collect::<Vec<_>>()).await;
 }
 
+/// Turns the mirror on after an abort, and keeps the old store's values. The nodes do not repair the stale copies
+/// themselves, because the abort ended while killed nodes were on record as reading the new store.
+async fn resolve_stale_copies(agent: &Agent, old: &str) {
+    let mirrored = migrate(agent, &["mirror"]).await;
+    assert!(mirrored.status.success(), "mirror: {mirrored:?}");
+    let mut resolve = tokio::process::Command::from(annulus_command());
+    resolve.args(["migrate", "resolve", "--all", "--keep", old, "--yes", "--node", agent.http()]);
+    let mut output = None;
+    let resolved = wait_until(WAIT_TIMEOUT, async || output.insert(resolve.output().await.unwrap()).status.success());
+    assert!(resolved.await, "resolve: {output:?}");
+}
+
 /// Migrates and rolls back repeatedly.
 async fn led(name: &str, settings: String, after_a_move: impl Fn()) {
     let (count, turns) = sized((5, 1), (12, 11));
@@ -88,6 +100,9 @@ async fn led(name: &str, settings: String, after_a_move: impl Fn()) {
     for turn in 0..turns {
         let (order, store) = if turn % 2 == 0 { ("flip", "memberlist") } else { ("abort", name) };
         move_once(&mut agents, &writer, turn, order, store).await;
+        if order == "abort" {
+            resolve_stale_copies(&agents.list[0], name).await;
+        }
         after_a_move();
     }
     for order in ["seal", "finish"] {
