@@ -60,10 +60,9 @@ fn growth(sender: usize, is_paused: bool, limit: usize) -> usize {
 
 #[test]
 fn a_stalled_owner_costs_no_more_than_the_queue_limits() {
-    // A call that waits in a send queue also keeps its message, in case the shard moves.
-    for (case, sender, is_paused, copies) in [("local", 0, false, 1), ("remote", 1, false, 1), ("paused", 1, true, 2)] {
+    for (case, sender, is_paused) in [("local", 0, false), ("remote", 1, false), ("paused", 1, true)] {
         let [limited, unlimited] = [LIMIT, usize::MAX].map(|limit| growth(sender, is_paused, limit));
         println!("{case} owner: {limited} bytes with a limit of {LIMIT}, and {unlimited} without");
-        assert!(limited < copies * (LIMIT + LIMIT / 2) && unlimited > 10 * LIMIT, "{case}");
+        assert!(limited < LIMIT + LIMIT / 2 && unlimited > 10 * LIMIT, "{case}");
     }
 }

@@ -105,7 +105,8 @@ impl Link {
         if let Some(fault) = &state.closed {
             return Err(fault.clone());
         }
-        if state.pending.len() >= MAX_PENDING || state.unsent_bytes >= max_bytes {
+        // A request counts twice, because its caller keeps the message in case the shard moves.
+        if state.pending.len() >= MAX_PENDING || 2 * state.unsent_bytes >= max_bytes {
             return Err(self.fault(Kind::Full, "the send queue is full; send less, or raise max_queued"));
         }
         state.last_id += 1;
