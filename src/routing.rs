@@ -235,7 +235,7 @@ impl Router {
         let is_grpc = is_grpc(&head);
         let forwarded = match destination {
             Destination::Owners(owners) => match self.forwarder.prepare(head, body).await {
-                Ok(request) => request.send_to_any(&owners).await,
+                Ok(ref mut request) => request.send_to_any(&owners).await,
                 Err(refusal) => Err(refusal),
             },
             Destination::Unavailable(reason) => Err(Refusal::unavailable(reason)),

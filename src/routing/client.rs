@@ -72,7 +72,9 @@ impl Client {
     pub(super) fn new(http1_dialer: Dialer, http2_dialer: Dialer) -> Self {
         let mut pool = legacy::Client::builder(TokioExecutor::new());
         pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT);
-        let (http1, http1_uploads) = (pool.build(http1_dialer.clone()), pool.build(http1_dialer.clone().for_uploads()));
+        let http1_uploads = pool.build(http1_dialer.clone().for_uploads());
+        // Copying a small body behind its head is cheaper than a vectored write.
+        let http1 = pool.http1_writev(false).build(http1_dialer.clone());
         Self { http1_dialer, http2_dialer, http1, http1_uploads, http2: Arc::default() }
     }
 

@@ -1,6 +1,7 @@
 //! Opens connections to other instances, over the real or the simulated network.
 
 use std::io;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub(super) struct Dialer {
-    pub(super) connector: Connector,
+    /// Shared, because the pool clones its dialer for every request.
+    pub(super) connector: Arc<Connector>,
     /// The network of a test cluster. It replaces `connector`, so it does not use TLS.
     #[cfg(feature = "testing")]
     simulated: Option<Dial>,
@@ -41,7 +43,7 @@ impl Dialer {
         #[cfg(target_os = "linux")]
         tcp.set_tcp_user_timeout(Some(KEEPALIVE_TIMEOUT));
         Self {
-            connector,
+            connector: Arc::new(connector),
             #[cfg(feature = "testing")]
             simulated: ring.service_network(),
         }
@@ -50,7 +52,7 @@ impl Dialer {
     /// Returns a dialer without the TCP user timeout, which also ends a connection whose live peer pauses reading.
     /// Keepalive probes still detect a vanished peer once everything has been sent.
     pub(super) fn for_uploads(mut self) -> Self {
-        let tcp = self.connector.tcp_mut();
+        let tcp = Arc::make_mut(&mut self.connector).tcp_mut();
         tcp.set_keepalive_interval(Some(Duration::from_secs(1)));
         #[cfg(target_os = "linux")]
         tcp.set_tcp_user_timeout(None);

@@ -152,7 +152,7 @@ impl Outgoing<'_> {
     }
 
     /// Tries the owners in order and returns the first usable response.
-    pub(super) async fn send_to_any(mut self, owners: &[Arc<str>]) -> Forwarded {
+    pub(super) async fn send_to_any(&mut self, owners: &[Arc<str>]) -> Forwarded {
         let (may_repeat, mut reasons) = (self.is_idempotent(), Vec::new());
         for (attempt, owner) in owners.iter().enumerate() {
             let left = u32::try_from(owners.len() - attempt).unwrap_or(u32::MAX);
@@ -188,12 +188,11 @@ impl Outgoing<'_> {
     /// Sends the request to one instance and waits for the response until `end`.
     pub(super) async fn send(&mut self, address: &str, end: Instant) -> Result<Attempt, Refusal> {
         match self.send_once(address, end).await? {
-            // The server is closing the pooled connection, so open a new one.
-            Attempt::Failed(error) if error.kind == SendErrorKind::Unprocessed && self.has_body() => {
-                self.send_once(address, end).await
-            }
-            attempt => Ok(attempt),
+            Attempt::Failed(error) if error.kind == SendErrorKind::Unprocessed && self.has_body() => {}
+            attempt => return Ok(attempt),
         }
+        // The server is closing the pooled connection, so open a new one.
+        self.send_once(address, end).await
     }
 
     async fn send_once(&mut self, address: &str, mut end: Instant) -> Result<Attempt, Refusal> {
@@ -278,16 +277,16 @@ fn lists(headers: &HeaderMap, name: HeaderName, wanted: &str) -> bool {
 }
 
 fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    // Most messages have none, and one scan is faster than a lookup for each name.
-    if !headers.keys().any(|name| HOP_BY_HOP.contains(name)) {
-        return;
-    }
+    // Most messages have one or none, so a scan is faster than a lookup for each name.
+    let mut names: Vec<HeaderName> = headers.keys().filter(|name| HOP_BY_HOP.contains(name)).cloned().collect();
     // RFC 9112 §6.3: Transfer-Encoding overrides Content-Length, which would truncate the forwarded body.
-    if headers.contains_key(TRANSFER_ENCODING) {
-        headers.remove(CONTENT_LENGTH);
+    if names.contains(&TRANSFER_ENCODING) {
+        names.push(CONTENT_LENGTH);
     }
-    let named: Vec<HeaderName> = elements(headers, CONNECTION).filter_map(|name| name.parse().ok()).collect();
-    for name in named.iter().chain(&HOP_BY_HOP) {
+    if names.contains(&CONNECTION) {
+        names.extend(elements(headers, CONNECTION).filter_map(|name| name.parse::<HeaderName>().ok()));
+    }
+    for name in names {
         headers.remove(name);
     }
 }

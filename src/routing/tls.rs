@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::client::Client;
 use super::dialer::Dialer;
@@ -70,7 +71,7 @@ impl ClientTls {
             .with_server_name(self.server_name.as_deref().map(server_name).transpose()?)
             .with_explanation(explain);
         let mut dialer = dialer.clone();
-        dialer.connector = dialer.connector.with_tls(tls);
+        dialer.connector = Arc::new(Arc::unwrap_or_clone(dialer.connector).with_tls(tls));
         Ok(dialer)
     }
 }
