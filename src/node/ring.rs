@@ -105,16 +105,19 @@ impl RingHandle {
     /// Returns [`RingError`] if the ring is empty or too few of the key's replicas are healthy for a quorum.
     #[inline]
     pub fn get(&self, key: u32, operation: Operation) -> Result<ReplicationSet, RingError> {
-        if self.shadow.is_some() || may_trace() {
-            return self.get_observed(key, operation);
+        if self.shadow.is_none()
+            && !may_trace()
+            && let Some(proxy) = self.snapshot.cached()
+        {
+            return SnapshotRef::Proxied(proxy).into_replicas(key, operation);
         }
-        self.current().into_replicas(key, operation)
+        self.get_slow(key, operation)
     }
 
-    /// Like [`RingHandle::get`], with tracing and shadow lookups. Kept out of line so that callers can inline the rest.
+    /// The part of [`RingHandle::get`] that is not inlined: tracing, shadow lookups and a snapshot's first use.
     #[cold]
     #[inline(never)]
-    fn get_observed(&self, key: u32, operation: Operation) -> Result<ReplicationSet, RingError> {
+    fn get_slow(&self, key: u32, operation: Operation) -> Result<ReplicationSet, RingError> {
         let _span = self.enter_span(key);
         let answer = self.current().into_replicas(key, operation);
         if let Some(shadow) = &self.shadow {

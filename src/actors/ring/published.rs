@@ -103,15 +103,18 @@ impl<T: Publishable> Published<T> {
     /// Returns the current snapshot for a lookup. Never waits. Allocates only on a thread's first call for a snapshot.
     #[inline(always)]
     pub(crate) fn local(&self) -> SnapshotRef<T> {
+        self.cached().map_or_else(|| self.uncached(), SnapshotRef::Proxied)
+    }
+
+    /// Returns this thread's proxy for the current snapshot, if it has one.
+    #[inline(always)]
+    pub(crate) fn cached(&self) -> Option<Arc<Proxy<T>>> {
         let version = self.version.load(Ordering::Acquire);
         let cached = T::thread_cache().try_with(|cache| {
             let cache = cache.try_borrow().ok()?;
             cache.get(self.slot).filter(|(cached, _)| *cached == version)?.1.upgrade()
         });
-        match cached {
-            Ok(Some(proxy)) => SnapshotRef::Proxied(proxy),
-            _ => self.uncached(),
-        }
+        cached.ok().flatten()
     }
 
     /// Creates this thread's proxy. Returns a direct reference instead if that would mean waiting for another thread,
