@@ -33,6 +33,7 @@ pub(super) const fn row(key: &'static str, flag: &'static str, mapping: Mapping)
 }
 
 const COMPRESSION: &str = "write memberlist.compression: none, lzw or snappy";
+const CAS_BACKOFF: &str = "retries after a conflict use a built-in backoff";
 
 /// The `memberlist` block. Its flags start with `-memberlist.`.
 pub(in crate::config) const MEMBERLIST: &[DskitSetting] = &[
@@ -58,6 +59,8 @@ pub(in crate::config) const MEMBERLIST: &[DskitSetting] = &[
         "processed-messages-queue-size",
         Nothing("messages are merged on arrival, without per-key queues"),
     ),
+    row("cas_retry_min_backoff", "cas-retry-min-backoff", Nothing(CAS_BACKOFF)),
+    row("cas_retry_max_backoff", "cas-retry-max-backoff", Nothing(CAS_BACKOFF)),
     row("advertise_addr", "advertise-addr", Key("memberlist.advertise_addr")),
     row("advertise_port", "advertise-port", Key("memberlist.advertise_port")),
     row("cluster_label", "cluster-label", Key("memberlist.cluster_label")),

@@ -189,6 +189,12 @@ pub(super) static DSKIT: &[(&str, &[Upstream])] = &[
                 Unsupported("Annulus does not fetch runtime files over HTTP"),
             ),
             row("runtime_config_last_reload_successful", Gauge, &["config"], Differs("`config` is `annulus`")),
+            row(
+                "runtime_config_source_last_reload_successful",
+                Gauge,
+                &["config", "source"],
+                Unsupported("Annulus reports one result for all runtime files"),
+            ),
         ],
     ),
     (
