@@ -244,8 +244,9 @@ impl Client {
         body: Option<String>,
     ) -> anyhow::Result<ApiResponse<T>> {
         let text = self.read(method, path, body).await?;
-        let json: Value = serde_json::from_slice(&text)
-            .with_context(|| format!("{} did not answer with JSON; is it an annulus node?", self.url))?;
+        let json: Value = serde_json::from_slice(&text).with_context(|| {
+            format!("{} did not answer with JSON; is it an annulus node, with its API at this path?", self.url)
+        })?;
         let read = T::deserialize(&json);
         let read = read.with_context(|| {
             format!("unexpected response from {}; does the node run another version of annulus?", self.url)
@@ -292,7 +293,7 @@ impl Client {
         let text = text.ok().flatten().unwrap_or_default();
         match serde_json::from_slice::<Failure>(&text) {
             Ok(Failure { error }) => Err(NodeError { status, message: error }.into()),
-            Err(_) => bail!("{} answered {status}; is it an annulus node?", self.url),
+            Err(_) => bail!("{} answered {status}; is it an annulus node, with its API at this path?", self.url),
         }
     }
 

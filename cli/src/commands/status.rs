@@ -123,7 +123,10 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster>>, view: &View) -> anyhow:
         ));
     }
     if roster.iter().any(|node| node.state == NodeState::Alive && node.member.is_some()) {
-        text.push_str("\nNodes shown as alive were not queried: they announce no API (http.listen, http.advertise).\n");
+        text.push_str(
+            "\nNodes shown as alive were not queried: they announce no API (set http.listen, or call \
+             Node::announce_api).\n",
+        );
     }
     let is_new = |problem: &&Problem| verdict.is_none_or(|verdict| !repeats(problem, verdict));
     let of_nodes =

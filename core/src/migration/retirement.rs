@@ -66,7 +66,7 @@ impl fmt::Display for Retirement {
 pub fn final_step(old: StoreName, new: StoreName) -> String {
     format!(
         "once `annulus migrate status` lists no use of {old}, set kv.store: {new} and remove the migration section on \
-         every node"
+         every node; with leases, keep only their new store in kv.lease_stores"
     )
 }
 

@@ -33,6 +33,7 @@ async fn main() -> anyhow::Result<()> {
         .ring_with(RingConfig::named("items").with(|ring| ring.replication_factor = 1))
         .build()?;
     let node = Node::builder(config).start().await?;
+    node.announce_api(format!("http://{address}/annulus")).await?;
 
     let shared = web::Data::new(node.clone());
     let pages = move || web::scope("/annulus").service(annulus::http::actix::scope(&shared));

@@ -34,6 +34,7 @@ async fn main() -> anyhow::Result<()> {
         .ring_with(RingConfig::named("items").with(|ring| ring.replication_factor = 1))
         .build()?;
     let node = Node::builder(config).start().await?;
+    node.announce_api(format!("http://{address}/annulus")).await?;
 
     // Requests without a key are served locally.
     let key = |request: &Parts| request.uri.path().strip_prefix("/items/").map(key_hash);

@@ -180,6 +180,9 @@ async fn main() -> anyhow::Result<()> {
         node = node.backend("kubernetes", KubernetesBackend::from_kubeconfig(file).await?);
     }
     let node = node.start().await?;
+    if node.gossip_addr().is_some() {
+        node.announce_api(format!("http://{}/annulus", listener.local_addr()?)).await?;
+    }
 
     let ring = node.ring("servers").context("the configuration has no ring named servers")?;
     let mut builder = Sharding::builder(&ring, "counters", SHARDS);

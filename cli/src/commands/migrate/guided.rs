@@ -385,7 +385,7 @@ fn progress(status: &GuideStatus) -> String {
 }
 
 fn text(status: &GuideStatus, names: StoreNames) -> String {
-    let mut table = Table::new(&["NODE", "STAGE", "GATES CLOSED"]);
+    let mut table = Table::new(&["NODE", "STAGE", "GATES NOT OPEN"]);
     for (node, ack) in &status.fleet.nodes {
         let closed = ack.as_ref().map(|ack| ack.closed.keys().cloned().collect::<Vec<_>>().join(", "));
         let at = ack.as_ref().map_or("no response", |ack| ack.stage.as_str());

@@ -130,7 +130,10 @@ impl ShardMachine {
         }
         let blockers: Vec<String> = status.participants.iter().filter_map(|one| one.blocker(&to)).collect();
         if !blockers.is_empty() {
-            return Err(format!("{}. Every instance needs both stores in kv.lease_stores", blockers.join("; ")));
+            return Err(format!(
+                "{}. Every instance needs both stores in kv.lease_stores, and gossip cannot be one",
+                blockers.join("; ")
+            ));
         }
         let to = if self.config.lease_stores.first() == Some(&to) { Side::First } else { Side::Second };
         Ok(LeaseOrder::Move { to, dry_run })
