@@ -70,8 +70,9 @@ pub(crate) async fn compare() -> Result<()> {
 async fn nginx(owner: &str, directory: &Path) -> Result<(ChildGuard, String)> {
     let address = listen().await.1;
     let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path tmp;"));
+    // A single process never changes its user, but under root the default user and its group must exist.
     let config = format!(
-        "daemon off; master_process off; pid nginx.pid; events {{}}
+        "daemon off; master_process off; user root; pid nginx.pid; events {{}}
         http {{
             access_log off; keepalive_requests 1000000; {}
             upstream owner {{ server {owner}; keepalive {CONNECTIONS}; keepalive_requests 1000000; }}

@@ -56,8 +56,15 @@ pub(crate) async fn serve() -> Result<String> {
 }
 
 pub(crate) async fn call(address: &str) -> Result<Value> {
-    let mut swarm = swarm()?;
-    swarm.dial(address.parse::<Multiaddr>()?)?;
+    let (mut swarm, address) = (swarm()?, address.parse::<Multiaddr>()?);
+    swarm.dial(address.clone())?;
+    let peer = loop {
+        if let SwarmEvent::ConnectionEstablished { peer_id, .. } = swarm.select_next_some().await {
+            break peer_id;
+        }
+    };
+    // The registry asks only the peers whose addresses it was given.
+    swarm.add_peer_address(peer, address);
     tokio::spawn(swarm.count());
     let echo = loop {
         match RemoteActorRef::<Echo>::lookup(NAME).await? {
