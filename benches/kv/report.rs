@@ -1,6 +1,6 @@
 //! Prints the results of each side and ring size, and the ratio of dskit to Annulus.
 
-use annulus_testkit::measure::samples::Samples;
+use annulus_testkit::measure::samples::{Samples, for_equal_work};
 use annulus_testkit::measure::table::Table;
 use serde_json::Value;
 
@@ -20,9 +20,6 @@ impl Run {
         self.windows.iter().filter_map(|window| window["writes_per_s"].as_f64()).sum()
     }
 }
-
-/// The share by which two sides' work may differ in a ratio. It allows for writes at the edges of windows.
-const WORK_TOLERANCE: f64 = 0.05;
 
 /// Each column's title and JSON field. The first [`COSTS`] columns have ratios.
 const COLUMNS: [(&str, &str); 7] = [
@@ -55,10 +52,9 @@ pub(crate) fn print(runs: &[Run], options: &Options) {
         }
         let Some(dskit) = runs.iter().find(|run| run.side == Side::Dskit) else { continue };
         for run in runs.iter().filter(|run| run.side != Side::Dskit) {
-            let is_equal = (run.work() / dskit.work() - 1.0).abs() <= WORK_TOLERANCE;
+            let work = run.work() / dskit.work();
             let costs = columns(dskit).into_iter().zip(columns(run)).take(COSTS);
-            let ratios = costs
-                .map(|(dskit, annulus)| if is_equal { dskit.ratio_to(&annulus) } else { "unequal work".to_owned() });
+            let ratios = costs.map(|(dskit, annulus)| for_equal_work(dskit.ratio_to(&annulus), work));
             let cells = [format!("dskit ÷ {}", run.side.title())].into_iter().chain(ratios);
             table.row(run.instances, cells.chain(vec![String::new(); COLUMNS.len() - COSTS]));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulus_testkit::measure::samples::{NOT_MEASURED, Samples, digits};
+use annulus_testkit::measure::samples::{NOT_MEASURED, Samples, digits, for_equal_work};
 use annulus_testkit::measure::table::Table;
 use serde_json::Value;
 
@@ -44,9 +44,6 @@ const LATENCY: &[(&str, &str, &str, f64)] = &[
     ("Heartbeat, after the flip, p99, ms", "after", "cas_p99_ms", 1.0),
     ("Failed heartbeats per window, mirror on", "mirror", "cas_failed", 1.0),
 ];
-
-/// The share by which the programs' applied writes may differ in a ratio. It allows for writes at the edges of windows.
-const WORK_TOLERANCE: f64 = 0.05;
 
 impl Report {
     pub(crate) fn add(&mut self, result: Value) {
@@ -114,9 +111,7 @@ fn ratio(windows: &[Vec<&Value>; 2], field: &str) -> String {
     };
     if windows.iter().any(Vec::is_empty) {
         NOT_MEASURED.to_owned()
-    } else if (quotient("consul_applied_per_s") - 1.0).abs() <= WORK_TOLERANCE {
-        digits(quotient(field))
     } else {
-        "unequal work".to_owned()
+        for_equal_work(digits(quotient(field)), quotient("consul_applied_per_s"))
     }
 }

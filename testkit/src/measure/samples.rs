@@ -80,6 +80,14 @@ pub fn time(nanos: f64) -> String {
     format!("{} {unit}", digits(nanos / length))
 }
 
+/// Returns the `ratio` of two sides' costs, or a refusal unless `work`, the ratio of their completed work, is near 1.
+#[must_use]
+pub fn for_equal_work(ratio: String, work: f64) -> String {
+    /// Allows for writes at the edges of windows.
+    const TOLERANCE: f64 = 0.05;
+    if (work - 1.0).abs() <= TOLERANCE { ratio } else { "unequal work".to_owned() }
+}
+
 /// Formats a figure to about three significant digits, with commas between thousands.
 #[must_use]
 pub fn digits(value: f64) -> String {
