@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 use std::thread::{self, sleep};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use annulus::config::parse_duration;
 use annulus_testkit::child_process::ChildGuard;
@@ -35,6 +35,9 @@ const VICTIMS: Range<usize> = 32..36;
 
 /// Time between kills. A victim lives for four such intervals, which is longer than one push/pull interval.
 const KILL_INTERVAL: Duration = Duration::from_secs(8);
+
+/// A member normally starts and joins in milliseconds. A longer time than this shows that other load stalls members.
+const OVERLOAD: Duration = Duration::from_secs(1);
 
 /// The title, implementation and profile of each detector. The last one is the control.
 const DETECTORS: [(&str, Side, &str); 3] = [
@@ -100,6 +103,7 @@ struct Outcome {
     seen_by_stalled: Vec<Death>,
     /// The name of each victim, and the time when it was killed.
     kills: Vec<(String, f64)>,
+    slowest_join: Duration,
 }
 
 impl Outcome {
@@ -147,6 +151,9 @@ pub(crate) fn main(runner: &Runner, options: &Options) -> Result<()> {
         }
         for (stall, title, run) in runs {
             let outcome = run.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            if outcome.slowest_join > OVERLOAD {
+                table.incomplete("the machine was overloaded, so healthy members may have stalled too");
+            }
             let by_healthy = count(&outcome.seen_by_healthy, HEALTHY);
             let by_stalled = count(&outcome.seen_by_stalled, HEALTHY);
             if title == "control" {
@@ -192,6 +199,7 @@ fn run(runner: &Runner, side: Side, options: &ClusterOptions, stall: Stall, kill
     let mut victims = VICTIMS.map(add_member).collect::<Result<VecDeque<_>>>()?;
     sleep(SETTLE);
 
+    let mut slowest_join = Duration::ZERO;
     let kills = thread::scope(|scope| {
         for process in stalled.iter().map(FleetProcess::child) {
             scope.spawn(move || stall.repeat(process, length(kills, options)));
@@ -204,7 +212,9 @@ fn run(runner: &Runner, side: Side, options: &ClusterOptions, stall: Stall, kill
             let victim = victims.pop_front().context("no victim is left")?;
             victim.child().signal("KILL");
             killed.push((name(VICTIMS.start + round), unix_seconds()));
+            let joining = Instant::now();
             victims.push_back(add_member(VICTIMS.end + round)?);
+            slowest_join = slowest_join.max(joining.elapsed());
         }
         sleep(options.limit);
         anyhow::Ok(killed)
@@ -213,7 +223,7 @@ fn run(runner: &Runner, side: Side, options: &ClusterOptions, stall: Stall, kill
     for process in &mut stalled {
         seen_by_stalled.extend(deaths(process)?);
     }
-    Ok(Outcome { seen_by_healthy: deaths(&mut healthy)?, seen_by_stalled, kills })
+    Ok(Outcome { seen_by_healthy: deaths(&mut healthy)?, seen_by_stalled, kills, slowest_join })
 }
 
 /// Starts a process whose members record deaths, and sends it the command that makes them join.
