@@ -54,8 +54,8 @@ const OPERATIONS: &[(&str, &str, &str)] = &[
     ("heartbeat", "heartbeat", "New snapshot after a heartbeat"),
 ];
 
-/// The ring size of the README's figures.
-const HEADLINE: Size = Size { instances: 1000, tokens: 128 };
+/// The ring size of the README's figures. It fits in a core's cache, so its times depend least on other load.
+const HEADLINE: Size = Size { instances: 60, tokens: 128 };
 
 impl Measured {
     fn head(&self) -> String {
