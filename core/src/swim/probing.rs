@@ -170,6 +170,14 @@ impl Probing {
         }
     }
 
+    /// Ends a probe that expired during a stall. The fault is local, so the target is not suspected.
+    pub(super) fn abandon(&mut self, now: Instant, seq_no: u32, shared: &mut Shared) {
+        if self.current.take_if(|probe| probe.seq_no == seq_no).is_some() {
+            shared.awareness.worsen(1);
+            self.begin_overdue(now, shared);
+        }
+    }
+
     /// Handles [`Timer::ProbeEnd`]. Returns a suspicion if the target did not respond on any path.
     ///
     /// The caller must apply it before calling [`begin_overdue`](Self::begin_overdue), so that the next ping carries

@@ -4,7 +4,7 @@
 //! [`Swim::handle`] defines the order of the steps, and the functions below it select the state machines.
 
 use std::net::SocketAddr;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -21,6 +21,10 @@ use crate::clock::Now;
 use crate::wire::compact::Outbound;
 use crate::wire::message::{Ack, Message, PushPull, StreamMessage};
 use crate::wire::{Label, WireError, decode_packet};
+
+/// A timer that is later than this suggests that the process was stalled, and that an ack or a refutation may still be
+/// unread. Such a probe is abandoned, and such a suspicion is extended by this time.
+const STALL: Duration = Duration::from_millis(500);
 
 impl Swim {
     /// Processes `input`, then all work that is due at `now`, in this order:
@@ -84,8 +88,12 @@ impl Swim {
 
     fn on_timer(&mut self, now: Instant, due: Instant, timer: Timer) {
         let shared = &mut self.shared;
+        let is_late = now > due + STALL;
         match timer {
             Timer::Probe => self.probing.interval_due(now, due, shared),
+            Timer::ProbeTimeout(seq_no) | Timer::ProbeEnd(seq_no) if is_late => {
+                self.probing.abandon(now, seq_no, shared);
+            }
             Timer::ProbeTimeout(seq_no) => self.probing.timeout_due(now, seq_no, shared),
             Timer::ProbeEnd(seq_no) => self.on_probe_end(now, seq_no),
             Timer::RelayNack(seq_no) => self.responder.nack_due(seq_no, shared),
@@ -117,6 +125,7 @@ impl Swim {
                 self.continue_join(now, id);
             }
             Timer::JoinGrace(id) => self.joins.grace_due(id, shared),
+            Timer::Suspicion(name) if is_late => self.rules.extend_suspicion(now + STALL, name, shared),
             Timer::Suspicion(name) => {
                 let change = self.rules.suspicion_due(now, name, shared);
                 self.on_change(now, change);

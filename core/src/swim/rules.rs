@@ -80,6 +80,11 @@ impl Rules {
         self.dead(now, verdict, shared)
     }
 
+    /// Extends a suspicion whose timer has just fired.
+    pub(super) fn extend_suspicion(&mut self, until: Instant, name: NodeName, shared: &mut Shared) {
+        self.suspicions.extend(until, name, shared);
+    }
+
     /// Restarts the full suspicion timeout of a suspect after the core is resumed.
     pub(super) fn resume_suspicion(&mut self, now: Instant, name: NodeName, shared: &mut Shared) {
         self.suspicions.start(now, name, shared.local.name.clone(), shared);

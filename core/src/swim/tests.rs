@@ -14,6 +14,7 @@ mod probes;
 mod properties;
 mod rules;
 mod size;
+mod stalls;
 mod zones;
 
 const fn secs(seconds: u64) -> std::time::Duration {

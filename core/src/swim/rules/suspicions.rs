@@ -39,6 +39,13 @@ impl Suspicions {
         suspicion.is_some_and(|suspicion| suspicion.confirm(from, &mut shared.effects.timers, name))
     }
 
+    /// Extends a suspicion whose timer has just fired.
+    pub(crate) fn extend(&mut self, until: Instant, name: NodeName, shared: &mut Shared) {
+        if let Some(suspicion) = self.running.get_mut(&name) {
+            suspicion.timer = shared.effects.timers.schedule(until, Timer::Suspicion(name));
+        }
+    }
+
     /// Ends the suspicion of a member that has refuted or is dead.
     pub(crate) fn end(&mut self, name: &NodeName, shared: &mut Shared) {
         if let Some(suspicion) = self.running.remove(name) {

@@ -31,6 +31,8 @@ pub(super) struct Node {
     pub(super) name: NodeName,
     pub(super) addr: SocketAddr,
     pub(super) up: bool,
+    /// Until this time, the node's timers do not fire and its inputs are queued.
+    pub(super) stalled_until: Instant,
     /// Nodes of different groups cannot reach each other.
     pub(super) group: u32,
     /// The zone that it announced when it was added.
@@ -57,6 +59,7 @@ pub(super) struct Node {
 }
 
 enum Delivery {
+    Queued { to: usize, input: Box<Input> },
     Packet { to: SocketAddr, from: usize, bytes: Bytes },
     Request { to: SocketAddr, from: usize, exchange: ExchangeId, bytes: Bytes },
     Reply { to: usize, exchange: ExchangeId, bytes: Option<Bytes> },
@@ -127,6 +130,7 @@ impl Net {
             name,
             addr,
             up: true,
+            stalled_until: self.now.mono,
             group: 0,
             zone,
             mute: false,
@@ -179,6 +183,12 @@ impl Net {
     }
 
     pub(super) fn input(&mut self, node: usize, input: Input) {
+        let resumes = self.nodes[node].stalled_until;
+        if self.now.mono < resumes {
+            self.queue.insert((resumes, self.next), Delivery::Queued { to: node, input: Box::new(input) });
+            self.next += 1;
+            return;
+        }
         self.nodes[node].swim.handle(self.now, input);
         self.drain(node);
     }
@@ -213,7 +223,7 @@ impl Net {
             let delivery = self.queue.keys().next().map(|(at, _)| *at);
             let timer = (0..self.nodes.len())
                 .filter(|i| self.nodes[*i].up)
-                .filter_map(|i| Some((self.nodes[i].swim.next_deadline()?, i)))
+                .filter_map(|i| Some((self.nodes[i].swim.next_deadline()?.max(self.nodes[i].stalled_until), i)))
                 .min();
             let next = [delivery, timer.map(|(at, _)| at)].into_iter().flatten().min();
             let Some(next) = next.filter(|next| *next <= end) else {
@@ -344,6 +354,7 @@ impl Net {
 
     fn deliver(&mut self, delivery: Delivery) {
         match delivery {
+            Delivery::Queued { to, input } => self.input(to, *input),
             Delivery::Packet { to, from, bytes } => {
                 let Some(to) = self.at(to) else { return };
                 if self.reaches(from, to) && !self.nodes[to].no_packets {

@@ -219,7 +219,8 @@ fn helpers_that_stay_silent_lower_local_health() {
     let pings = sent(&outputs);
     let Message::Ping(ping) = &pings[0].1[0] else { panic!("{pings:?}") };
     let target = &ping.node.as_str()[1..];
-    one.tick(Duration::from_millis(2_900));
+    one.tick(Duration::from_millis(500));
+    one.tick(Duration::from_millis(2_400));
     assert_eq!(one.state(&format!("n{target}")), Some((MemberState::Alive, 1)));
     one.tick(Duration::from_millis(100));
     assert_eq!(one.state(&format!("n{target}")), Some((MemberState::Suspect, 1)));
