@@ -209,11 +209,6 @@ impl Consul {
         format!("http://{}", self.addr())
     }
 
-    /// Returns the server's process ID.
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
     /// Returns whether the server has the key, bypassing Annulus.
     ///
     /// # Panics
