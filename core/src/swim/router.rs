@@ -106,10 +106,8 @@ impl Swim {
                 self.contact(now, targets, Purpose::Rejoin);
             }
             Timer::FastRejoin => {
-                let awaits_name = self.fast_rejoin.due(now, self.rejoin.seeds(), shared);
-                if awaits_name {
-                    self.push_pulls.begin_with_random(now, 1, Purpose::Repair, shared);
-                }
+                let target = self.fast_rejoin.due(now, self.rejoin.seeds(), shared);
+                self.contact(now, target, Purpose::Repair);
             }
             Timer::CatchUp => {
                 let target = self.catch_up.due(due, shared);
@@ -349,7 +347,7 @@ impl Swim {
         if dialed.purpose.is_join() {
             self.twin.joined(now, dialed.to, &remote.nodes, &mut self.shared);
         }
-        self.fast_rejoin.responded(&remote.nodes, &mut self.shared);
+        self.fast_rejoin.responded(dialed.to, &remote.nodes, &mut self.shared);
         // A bridge always rebroadcasts the members that it learns, because its zone learns of other zones only through
         // it.
         let rebroadcast = self.shared.is_bridge() || self.catch_up.should_rebroadcast(dialed.purpose);

@@ -4,7 +4,8 @@
 //! * A seed that has no seeds of its own restarts alone. Its peers therefore ping it every second, without naming a
 //!   target. If the ack says that the seed does not know the sender, a push/pull follows.
 //! * A node that returns on another address gets no gossip until peers release its name. It therefore repeats its
-//!   push/pull until a peer accepts it.
+//!   push/pull with the peers that reserved the name until they accept it. Other responses prove nothing, because a
+//!   peer that joined after the crash may never have known the old address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rand::RngExt;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, IteratorRandom};
 
 use crate::swim::push_pull::merge::is_at;
 use crate::swim::shared::Shared;
@@ -27,8 +28,12 @@ const MAX_PINGS: usize = 8;
 /// Average number of members of a large cluster that ping live seeds in one round.
 const LIVE_SEED_PINGERS: usize = 16;
 
-/// Maximum extra push/pulls to obtain the name. A conflict that outlasts them is probably with a running process.
-const MAX_NAME_ATTEMPTS: u32 = 60;
+/// The number of rounds with a push/pull to obtain the name. A conflict that outlasts them is probably with a running
+/// process, so only one round in this many has a push/pull afterwards.
+const NAME_ATTEMPTS: u32 = 60;
+
+/// Maximum number of peers whose release of the name is awaited. More than one is tracked in case a peer dies.
+const MAX_RESERVING_PEERS: usize = 3;
 
 /// The ack payload that tells the sender of a ping that it is unknown.
 const UNKNOWN_SENDER: &[u8] = b"annulus:unknown";
@@ -49,9 +54,10 @@ pub(crate) struct FastRejoin {
     pings: BTreeMap<u32, SocketAddr>,
     /// The number of consecutive acks in which a seed did not know this node.
     unknown_to: BTreeMap<SocketAddr, u32>,
-    /// Whether the last peer to respond reserved this node's name for another address.
-    name_reserved: bool,
-    name_attempts: u32,
+    /// The peers whose last response reserved this node's name for another address.
+    reserved_by: Vec<SocketAddr>,
+    /// The number of rounds since a peer last released the name, or since the wait began.
+    rounds_waited: u32,
 }
 
 impl FastRejoin {
@@ -63,33 +69,40 @@ impl FastRejoin {
     }
 
     pub(crate) fn awaits_name(&self, shared: &Shared) -> bool {
-        self.name_reserved && shared.has_live_peers()
+        !self.reserved_by.is_empty() && shared.has_live_peers()
     }
 
-    /// Handles [`Timer::FastRejoin`]. Returns whether to start a push/pull to obtain this node's name.
-    pub(crate) fn due(&mut self, now: Instant, seeds: &[SocketAddr], shared: &mut Shared) -> bool {
+    /// Handles [`Timer::FastRejoin`]. Returns the peer for a push/pull to obtain this node's name, if one is due.
+    pub(crate) fn due(&mut self, now: Instant, seeds: &[SocketAddr], shared: &mut Shared) -> Option<SocketAddr> {
         self.pings.clear();
         if shared.is_leaving {
-            return false;
+            return None;
         }
         self.timer = Some(shared.effects.timers.schedule(now + INTERVAL, Timer::FastRejoin));
         if !shared.config.rejoin_interval.is_zero() {
             self.ping_seeds(seeds, shared);
         }
-        let retry = self.awaits_name(shared) && self.name_attempts < MAX_NAME_ATTEMPTS;
-        self.name_attempts += u32::from(retry);
-        retry
+        if !self.awaits_name(shared) {
+            return None;
+        }
+        self.rounds_waited = self.rounds_waited.wrapping_add(1);
+        if self.rounds_waited > NAME_ATTEMPTS && !self.rounds_waited.is_multiple_of(NAME_ATTEMPTS) {
+            return None;
+        }
+        let peers = live_peers(shared);
+        let reserving = self.reserved_by.iter().filter(|peer| peers.contains(peer));
+        let rng = &mut shared.effects.rng;
+        reserving.choose(rng).or_else(|| peers.iter().choose(rng)).copied()
     }
 
     fn ping_seeds(&mut self, seeds: &[SocketAddr], shared: &mut Shared) {
         self.unknown_to.retain(|seed, _| seeds.contains(seed));
-        let members: BTreeSet<SocketAddr> =
-            shared.members.iter().filter(|member| member.is_live()).filter_map(|member| member.socket_addr()).collect();
+        let peers = live_peers(shared);
         let (live, missing): (Vec<SocketAddr>, Vec<SocketAddr>) =
-            seeds.iter().copied().filter(|seed| *seed != shared.local.addr).partition(|seed| members.contains(seed));
+            seeds.iter().copied().filter(|seed| *seed != shared.local.addr).partition(|seed| peers.contains(seed));
         let mut targets: Vec<SocketAddr> = missing.sample(&mut shared.effects.rng, MAX_PINGS).copied().collect();
         // A seed that restarts quickly fails no probe, so it still counts as live.
-        if shared.effects.rng.random_range(0..members.len().max(1)) < LIVE_SEED_PINGERS {
+        if shared.effects.rng.random_range(0..peers.len() + 1) < LIVE_SEED_PINGERS {
             targets.extend(live.sample(&mut shared.effects.rng, MAX_PINGS).copied());
         }
         for to in targets {
@@ -108,15 +121,30 @@ impl FastRejoin {
         (count.is_power_of_two() && !shared.is_leaving).then_some(seed)
     }
 
-    /// Handles the members in the response to a push/pull.
-    pub(crate) fn responded(&mut self, nodes: &[PushNode], shared: &mut Shared) {
+    /// Handles the members in the response to a push/pull with `from`.
+    pub(crate) fn responded(&mut self, from: SocketAddr, nodes: &[PushNode], shared: &mut Shared) {
+        // This node dials itself if it has the address of a seed, or of a member that is not yet known to be dead.
+        if from == shared.local.addr {
+            return;
+        }
         let reserved = nodes.iter().any(|node| {
             shared.is_self(&node.name) && node.state != Some(MemberState::Left) && !is_at(node, shared.local.addr)
         });
-        if self.name_reserved && !reserved && self.timer.is_some() {
+        let (before, peers) = (self.reserved_by.len(), live_peers(shared));
+        self.reserved_by.retain(|peer| *peer != from && peers.contains(peer));
+        if reserved && self.reserved_by.len() < MAX_RESERVING_PEERS {
+            self.reserved_by.push(from);
+        }
+        if !reserved && self.reserved_by.len() < before && self.timer.is_some() {
+            self.rounds_waited = 0;
             // Peers release the name at slightly different times, so some have rejected the earlier announcements.
             shared.announce();
         }
-        self.name_reserved = reserved;
     }
+}
+
+/// Returns the addresses of the live members, except this node's address.
+fn live_peers(shared: &Shared) -> BTreeSet<SocketAddr> {
+    let addresses = shared.members.iter().filter(|member| member.is_live()).filter_map(|member| member.socket_addr());
+    addresses.filter(|address| *address != shared.local.addr).collect()
 }
