@@ -16,6 +16,8 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      # Fetches the Kubernetes control plane, which Debian lacks.
+      - uses: mamba-org/setup-micromamba@v3
       # The version whose rustdoc `tests/compatibility/rustdoc.rs` can read.
       - run: curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.95
       - run: . "$HOME/.cargo/env" && .ci/run
