@@ -4,7 +4,7 @@
 //! cargo bench --bench membership                                            # three minutes
 //! cargo bench --bench membership -- --nodes 5 --rounds 1 --idle 2           # quick run
 //! cargo bench --bench membership -- --storms --profiles lan,wan --busy      # only joins, also under load
-//! cargo bench --bench membership -- --alarms                                # false alarms: nine minutes
+//! cargo bench --bench membership -- --alarms --compression none             # false alarms: nine minutes
 //! ```
 //!
 //! The Annulus side runs complete [`annulus::Node`]s, including actors and the gossip store, over loopback UDP and TCP.
