@@ -8,13 +8,14 @@ use annulus_core::guide::StepCheck;
 use anyhow::{Result, ensure};
 
 use crate::SECOND;
-use crate::fleet::Method;
+use crate::fleet::{Method, NODES};
 use crate::world::World;
 
-/// Fails if the verdicts disagree for longer than a node needs to update its acknowledgement.
+/// Fails if the verdicts disagree for a second per node. An acknowledgement lags behind its node's gates for less than
+/// a second, but the nodes' gates can change one after another.
 pub(crate) fn check(world: &World) -> Result<()> {
     let compare = || world.fleet.cluster.run(compare(world));
-    for _ in 0..10 {
+    for _ in 0..10 * NODES {
         if compare().is_ok() {
             return Ok(());
         }
