@@ -2,20 +2,22 @@
 //!
 //! The test counts allocations in the whole two-node process, from the write on one node until lookups on the other
 //! reflect it. This covers the compare-and-swap, broadcast, packet, store, watch, ring watcher, snapshot and ring
-//! status. Mirroring into a store of whole values, such as Consul or etcd, adds one read and one write of the value per
-//! node.
+//! status. Mirroring into a store of whole values, such as Consul or etcd, adds one read and one write of the value.
+//!
+//! The nodes run in virtual time, so that a slow machine does not add their periodic work to each sample.
 
 #![allow(clippy::unwrap_used)]
 
 use std::alloc::System;
 use std::time::Duration;
 
-use annulus::clock::Now;
 use annulus::config::StoreKind;
 use annulus::kv::{CasAction, Codec as _, Value};
 use annulus::ring::{Desc, RingCodec};
+use annulus::stores::memory::Memory;
+use annulus::testing::{Cluster, RING};
 use annulus::{Config, Node};
-use annulus_testkit::cluster::fleet::{Fleet, RING, RING_KEY, two_stores, until};
+use annulus_testkit::cluster::fleet::{RING_KEY, two_stores};
 use annulus_testkit::measure::large_ring::{self, id, with_heartbeat};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 
@@ -37,7 +39,8 @@ fn customise(config: &mut Config, mirror: bool) {
         two_stores(config, StoreKind::Memberlist, StoreKind::InMemory);
         config.kv.multi.mirror_enabled = true;
     }
-    // The nodes' own heartbeats would be counted too, and more of them on a slower machine.
+    config.rings[0].key = "ring".into();
+    // The nodes' own heartbeats would be counted too.
     config.rings[0].heartbeat_period = Duration::from_secs(600);
     config.rings[0].heartbeat_timeout = Duration::from_secs(3600);
     // Avoid push/pull during the test.
@@ -45,46 +48,46 @@ fn customise(config: &mut Config, mirror: bool) {
 }
 
 /// Writes a heartbeat on one node and waits until the other sees it.
-async fn beat(nodes: &[Node], index: usize, date: i64) {
+fn beat(cluster: &Cluster, index: usize) {
+    let (writer, reader) = (cluster.node(0), cluster.node(1));
+    let date = writer.now().unix_secs();
     let write = move |stored: Option<&Value>| {
         let ring: &Desc = stored.unwrap().downcast_ref().unwrap();
         CasAction::Write(Value::new(with_heartbeat(ring, index, date)))
     };
-    nodes[0].store().cas(RING_KEY, Box::new(write)).await.unwrap();
+    cluster.run(writer.store().cas(RING_KEY, Box::new(write))).unwrap();
     let id = id(index);
-    until("the other node shows the heartbeat", async || {
-        let snapshot = nodes[1].ring(RING).unwrap().snapshot();
+    cluster.until("the other node shows the heartbeat", || {
+        let snapshot = reader.ring(RING).unwrap().snapshot();
         snapshot.heartbeat(&id).is_some_and(|heartbeat| heartbeat.timestamp == date)
-    })
-    .await;
+    });
     // Frequently polled calls must not copy the ring either.
-    assert!(nodes[1].problems().len() < 100);
-    assert_eq!(annulus_testkit::page(&nodes[1], "/api/v1/summary").await.0, 200);
+    assert!(reader.problems().len() < 100);
+    assert_eq!(cluster.run(annulus_testkit::page(reader, "/api/v1/summary")).0, 200);
 }
 
 /// Returns the bytes that both nodes allocate for one heartbeat in a ring of this size.
-async fn cost(instances: usize, mirror: bool) -> usize {
-    let mut fleet = Fleet::empty(move |_, config| customise(config, mirror));
-    fleet.add(1).await;
-    let ring = Value::new(large_ring::desc(instances, 8));
-    fleet.nodes[0].store().cas(RING_KEY, Box::new(move |_| CasAction::Write(ring.clone()))).await.unwrap();
-    fleet.add(2).await;
-    until("both nodes have the ring", async || {
-        fleet.nodes.iter().all(|node| node.ring(RING).unwrap().snapshot().instances().len() == instances + 2)
-    })
-    .await;
-    if mirror {
-        fleet.mirrored().await;
+fn cost(instances: usize, mirror: bool) -> usize {
+    let memory = Memory::new();
+    let cluster = Cluster::builder(2)
+        .configure(move |_, config| customise(config, mirror))
+        .build_with(move |_, builder| builder.memory_store(memory.clone()))
+        .start();
+    let (mut ring, now) = (large_ring::desc(instances, 8), cluster.node(0).now().unix_secs());
+    for index in 0..instances {
+        ring = with_heartbeat(&ring, index, now - 1);
     }
+    cluster.run(cluster.node(0).store().join(RING_KEY, Value::new(ring))).unwrap();
+    let has_ring = |node: &Node| node.ring(RING).unwrap().snapshot().instances().len() == instances + 2;
+    let has_mirrored = |node: &Node| node.migration().is_none_or(|status| status.backfill.verified);
+    cluster.until("every store has the ring", || cluster.nodes().all(|node| has_ring(node) && has_mirrored(node)));
 
-    let now = Now::read().unix_secs();
     let mut costs = Vec::new();
-    for number in 0..HEARTBEATS {
+    for index in 0..HEARTBEATS {
         let before = allocated();
-        beat(&fleet.nodes, number, now + 1 + number as i64).await;
+        beat(&cluster, index);
         costs.push(allocated() - before);
     }
-    fleet.stop().await;
     costs.sort_unstable();
     println!(
         "{instances} instances: {} to {} bytes, {} in the middle",
@@ -95,21 +98,20 @@ async fn cost(instances: usize, mirror: bool) -> usize {
     costs[HEARTBEATS / 2]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn heartbeat_allocation_does_not_grow_with_ring_size() {
-    let small = cost(100, false).await;
-    let large = cost(10_000, false).await;
+#[test]
+fn heartbeat_allocation_does_not_grow_with_ring_size() {
+    let small = cost(100, false);
+    let large = cost(10_000, false);
     assert!(large <= small + LEVELS, "{small} bytes among 100 instances, {large} among 10 000");
 
-    let mirrored = cost(10_000, true).await;
+    let mirrored = cost(10_000, true);
     let ring = Value::new(large_ring::desc(10_000, 8));
     let before = allocated();
     let bytes = RingCodec.encode(&ring).unwrap();
     drop(RingCodec.decode_sharing(&bytes, &ring).unwrap());
     let whole = allocated() - before;
-    // Allow for several copies of the value, because the store occasionally retries a write.
     assert!(
-        mirrored <= large + 3 * whole + LEVELS,
+        (large + whole..large + 2 * whole).contains(&mirrored),
         "{mirrored} bytes with a mirror, {large} without, {whole} for a value"
     );
 }
