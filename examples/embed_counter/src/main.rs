@@ -63,7 +63,7 @@ struct Arguments {
     http_port: u16,
     /// The port for gossip.
     gossip_port: u16,
-    /// The gossip addresses of other instances.
+    /// The gossip addresses of other instances, in addition to those in the configuration file.
     seeds: Vec<String>,
     /// Run without leases, and save shards in this directory, which all instances share.
     #[arg(long, conflicts_with_all = ["postgres", "lease"])]
@@ -74,7 +74,7 @@ struct Arguments {
     /// Keep leases in Consul at this address.
     #[arg(long, requires = "postgres")]
     consul: Option<String>,
-    /// Read the stores and the ring `servers` from this configuration file.
+    /// Read the stores and the ring `servers` from this configuration file. Requires --postgres.
     #[arg(long, requires = "postgres")]
     config: Option<PathBuf>,
     /// Register the cluster of this kubeconfig file as the store `kubernetes`.
@@ -102,7 +102,7 @@ impl Arguments {
         };
         Ok(builder
             .bind(address.ip(), self.gossip_port)
-            .join_members(&self.seeds)
+            .with(|config| config.memberlist.join_members.extend_from_slice(&self.seeds))
             .address(address.to_string())
             .build()?)
     }
@@ -230,4 +230,20 @@ fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
             _ = tokio::signal::ctrl_c() => {}
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_in_the_configuration_file_are_kept() -> anyhow::Result<()> {
+        let file = tempfile::Builder::new().suffix(".yaml").tempfile()?;
+        std::fs::write(&file, "memberlist: { join_members: ['127.0.0.1:7002'] }")?;
+        let path = file.path().to_string_lossy();
+        let command = ["embed_counter", "a", "9001", "7001", "127.0.0.1:7003", "--postgres", "url", "--config", &path];
+        let config = Arguments::try_parse_from(command)?.node_config("127.0.0.1:9001".parse()?)?;
+        assert_eq!(config.memberlist.join_members, ["127.0.0.1:7002", "127.0.0.1:7003"]);
+        Ok(())
+    }
 }
