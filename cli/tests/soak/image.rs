@@ -12,13 +12,18 @@ use annulus_testkit::{root, wait_until};
 
 use crate::is_whole;
 
-/// Simulates a container engine with the image, a volume and the files that Kubernetes mounts.
+/// Simulates a container engine with the image, a volume, and the files that Kubernetes mounts. Every engine provides
+/// the random devices, which the program reads if it is linked with glibc.
 const RUN: &str = r#"
 set -e
 mount --make-rprivate /
 mount --bind "$IMAGE" "$IMAGE"
-mkdir -p "$IMAGE/proc"
+mkdir -p "$IMAGE/proc" "$IMAGE/dev"
 mount -t proc proc "$IMAGE/proc"
+for device in /dev/random /dev/urandom; do
+    touch "$IMAGE$device"
+    mount --bind "$device" "$IMAGE$device"
+done
 cp /etc/hosts /etc/resolv.conf "$IMAGE/etc"
 cp "$SETTINGS" "$IMAGE/etc/annulus/annulus.yaml"
 mount -t tmpfs -o mode=700,uid=65532,gid=65532 tmpfs "$IMAGE/var/lib/annulus"
