@@ -109,9 +109,12 @@ impl Removals {
     }
 
     /// Handles a flip by dropping the corrections that described the old primary. Keeps only the corrections that hide
-    /// an entry that is still tracked as absent.
+    /// an entry that is still tracked as absent, and the reads in progress.
     pub(super) fn flipped(&mut self, shared: &mut Shared) {
-        self.checks.retain(|_, check| check.reading.is_some());
+        self.checks.retain(|_, check| {
+            *check = Check { reading: check.reading.take(), ..Check::default() };
+            check.reading.is_some()
+        });
         if shared.config.observer {
             // An observer writes no tombstone, so it would hide these entries for as long as the fleet sees them.
             shared.durable.absences = Absences::default();
@@ -122,7 +125,7 @@ impl Removals {
         self.publish(shared);
     }
 
-    /// Returns whether a read that may confirm a removal is in progress. A flip waits for such reads.
+    /// Returns whether a read that may confirm a removal is in progress. A flip's carry-over waits for such reads.
     pub(super) fn is_confirming(&self) -> bool {
         self.checks.values().any(|check| check.reading.is_some())
     }
@@ -287,6 +290,9 @@ impl Check {
 
     /// Applies `found`, the result of a confirming read. Everything in `reading.known` was in the primary before the
     /// read began, so where the two differ, `found` is the more recent state.
+    ///
+    /// A read that ends after a flip confirms only absences, which are then followed in the new primary. Any other
+    /// correction would overrule the new primary, including its tombstones, and nothing would withdraw it.
     fn confirm(&mut self, shared: &mut Shared, key: &Arc<str>, reading: &Reading, found: &Ring, now: Now) {
         let Some(known) = known_ring(shared, key) else { return };
         let timing = timing(&shared.config, key);
@@ -301,11 +307,10 @@ impl Check {
                 && remote.timestamp() < local.timestamp()
                 && !remote.is_restart_of(local)
         });
-        for (id, absence) in absences_of(shared, key).into_iter().filter(|(_, absence)| absence.side == reading.side) {
-            if let Some(entry) = found.get(&id).filter(Entry::is_live) {
-                shared.durable.absences.0.remove(&(key.clone(), id.clone()));
-                correct(shared, key, &id, absence.last.timestamp().max(entry.timestamp()), Some(entry), now);
-            }
+        if reading.side == shared.durable.primary {
+            show_returned(shared, key, found, now);
+        } else {
+            differences.retain(|(_, _, remote)| remote.is_none());
         }
         self.reverted.clear();
         // Skip entries that changed during the read. The watch update that changed an entry triggers its own check.
@@ -338,6 +343,17 @@ impl Check {
                 }
                 (_, None) => {}
             }
+        }
+    }
+}
+
+/// Shows and stops tracking the absent entries that are back in `found`, the primary's ring.
+fn show_returned(shared: &mut Shared, key: &Arc<str>, found: &Ring, now: Now) {
+    let primary = shared.durable.primary;
+    for (id, absence) in absences_of(shared, key).into_iter().filter(|(_, absence)| absence.side == primary) {
+        if let Some(entry) = found.get(&id).filter(Entry::is_live) {
+            shared.durable.absences.0.remove(&(key.clone(), id.clone()));
+            correct(shared, key, &id, absence.last.timestamp().max(entry.timestamp()), Some(entry), now);
         }
     }
 }

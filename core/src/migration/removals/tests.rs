@@ -12,7 +12,7 @@ use crate::clock::Now;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::migration::{
     Input, MonotonicWatch, MultiConfig, MultiCore, Objection, OpEffect, OpId, OpKind, Output, RuntimeMulti, Side, Task,
-    TaskResult,
+    TaskId, TaskResult,
 };
 use crate::ring::InstanceState::{self, Active, Leaving, Left};
 use crate::ring::partition::{PartitionOwner, PartitionRingDesc};
@@ -29,6 +29,8 @@ struct Fixture {
     /// Consul, which keeps no tombstones, and gossip.
     stores: [Option<Value>; 2],
     down: [bool; 2],
+    /// The waiting requests of each store that is paused.
+    paused: [Option<Vec<(TaskId, Task)>>; 2],
     shown: Option<Value>,
     primary_reads: usize,
 }
@@ -39,7 +41,7 @@ impl Fixture {
         let core = MultiCore::new(config.clone(), now);
         let watch = MonotonicWatch::new(core.view(), config.tombstone_ttl);
         let stores = [Some(Value::new(Desc::default())), None];
-        Self { core, watch, now, stores, down: [false; 2], shown: None, primary_reads: 0 }
+        Self { core, watch, now, stores, down: [false; 2], paused: [None, None], shown: None, primary_reads: 0 }
     }
 
     /// Starts with the instances a, b and c in Consul. With mirroring on, the backfill copies them to gossip.
@@ -53,10 +55,13 @@ impl Fixture {
         self.core.handle(self.now, input);
         while let Some(output) = self.core.poll_output() {
             match output {
-                Output::Task { id, side, task } => {
-                    let result = self.run(side, task);
-                    self.core.handle(self.now, Input::TaskDone { id, result });
-                }
+                Output::Task { id, side, task } => match &mut self.paused[side.index()] {
+                    Some(waiting) => waiting.push((id, task)),
+                    None => {
+                        let result = self.run(side, task);
+                        self.core.handle(self.now, Input::TaskDone { id, result });
+                    }
+                },
                 Output::Corrections(corrections) => {
                     self.shown = self.watch.correct(corrections).pop().map(|(_, value)| value).or(self.shown.take());
                 }
@@ -127,6 +132,23 @@ impl Fixture {
     fn switch(&mut self, primary: StoreKind, mirror: bool) {
         self.input(Input::RuntimeLoaded(RuntimeMulti { primary: Some(primary), mirror_enabled: Some(mirror) }));
         assert_eq!(self.core.shared.primary_name(), primary);
+    }
+
+    /// Flips to gossip, and calls `edit` during the carry-over. Consul responds only after the flip.
+    fn flip_during(&mut self, edit: impl FnOnce(&mut Self)) {
+        self.paused = [Some(Vec::new()), Some(Vec::new())];
+        self.input(Input::RuntimeLoaded(RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: None }));
+        edit(self);
+        self.resume(Side::B);
+        assert!(self.watch.side() == Side::B && self.core.removals.is_confirming());
+        self.resume(Side::A);
+    }
+
+    fn resume(&mut self, side: Side) {
+        for (id, task) in self.paused[side.index()].take().unwrap() {
+            let result = self.run(side, task);
+            self.input(Input::TaskDone { id, result });
+        }
     }
 
     fn shown(&self) -> Vec<String> {
@@ -244,6 +266,32 @@ fn a_flip_before_the_tombstone_keeps_the_entry_hidden_and_still_writes_the_tombs
         assert_eq!(node.shown(), ["a", "b"]);
     }
     assert_eq!([Side::A, Side::B].map(|side| live(&node.ring(side))), [["a", "b"]; 2]);
+}
+
+#[test]
+fn a_read_of_the_old_primary_that_ends_after_the_flip_does_not_overrule_a_tombstone() {
+    for unregisters in [false, true] {
+        let mut node = Fixture::with_three(false);
+        node.heartbeat(Side::A, "c", Leaving);
+        if unregisters {
+            node.remove("c");
+        }
+        node.flip_during(|node| node.heartbeat(Side::A, "c", Active));
+        node.heartbeat(Side::B, "c", Left);
+        assert_eq!(node.shown(), ["a", "b"]);
+        node.wait(1);
+        node.heartbeat(Side::B, "c", Active);
+        assert_eq!(node.shown(), ["a", "b", "c"]);
+    }
+}
+
+#[test]
+fn a_read_of_the_old_primary_that_ends_after_the_flip_still_confirms_a_removal() {
+    let mut node = Fixture::with_three(false);
+    node.flip_during(|node| node.remove("c"));
+    assert_eq!(node.shown(), ["a", "b"]);
+    node.wait(2 * TIMEOUT);
+    assert_eq!(live(&node.ring(Side::B)), ["a", "b"]);
 }
 
 #[test]
