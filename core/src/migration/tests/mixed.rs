@@ -64,7 +64,7 @@ struct Fleet {
     central_kind: StoreKind,
     /// Whether some responses of the central store are late or stale.
     central_slow: bool,
-    /// The instances that a wipe or restore removed, changed or brought back.
+    /// The instances that a wipe or restore removed, changed or brought back, in the store or as a watch saw it.
     set_back: BTreeSet<Arc<str>>,
     /// The runtime file that starting nodes read.
     file: RuntimeMulti,

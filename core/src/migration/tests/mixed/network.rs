@@ -9,6 +9,12 @@ use crate::kv::{Mergeable as _, StoreError, StoreKind};
 use crate::migration::tests::stores::{Snapshot, unavailable};
 use crate::ring::{Desc, merge_dskit};
 
+/// Returns the IDs of the instances whose entries differ between two rings.
+fn differing_ids<'a>(one: &'a Desc, other: &'a Desc) -> impl Iterator<Item = Arc<str>> + 'a {
+    let ids = one.instances.keys().chain(other.instances.keys());
+    ids.filter(|id| one.instances.get(*id) != other.instances.get(*id)).cloned()
+}
+
 impl Fleet {
     pub(super) fn reachable(&self, n: usize, side: Side) -> Result<(), StoreError> {
         let (up, store) = match side {
@@ -41,9 +47,11 @@ impl Fleet {
         let mut snapshot = Snapshot::default();
         let oldest = self.central.past(RING).first().filter(|_| !wipe);
         snapshot.keys.extend(oldest.map(|ring| (RING.into(), ring.clone())));
-        let [before, after] = [self.central.keys.get(RING), oldest].map(|ring| ring.cloned().unwrap_or_default());
-        let changed = |id: &&Arc<str>| before.instances.get(*id) != after.instances.get(*id);
-        self.set_back.extend(before.instances.keys().chain(after.instances.keys()).filter(changed).cloned());
+        let [stored, after] = [self.central.keys.get(RING), oldest].map(|ring| ring.cloned().unwrap_or_default());
+        // A watch that missed a removal cannot distinguish it from the reset, on a plain reader either.
+        let watched = self.running().filter_map(|(_, process)| process.wired.as_ref()?.last_from_central());
+        let changes = watched.chain([&stored]).flat_map(|before| differing_ids(before, &after));
+        self.set_back.extend(changes.collect::<Vec<_>>());
         self.central.restore(snapshot, false);
         self.notify_central();
     }

@@ -45,6 +45,11 @@ impl Wired {
     pub(super) const fn awaits_change(&self) -> bool {
         self.watch.pending
     }
+
+    /// Returns the ring that the central store last delivered, if the node watches that store.
+    pub(super) fn last_from_central(&self) -> Option<&Desc> {
+        self.watch.last.as_ref()?.as_ref().filter(|_| self.view.primary == Side::A)
+    }
 }
 
 fn ring_of(value: &Value) -> &Desc {
