@@ -281,8 +281,6 @@ fn fleet_flips_with_a_manually_reconfigured_go_node() {
         world.run_until(secs(50));
         Coordinators::arrive(&guides, &mut world, Stage::Flipped);
         world.settle(true);
-        // An entry written only once, while nodes had different primaries, may stay marked as left. See `other_kind`.
-        world.violations.retain(|what| !what.contains(STATIC) && !what.contains("once"));
         for n in 0..3 {
             for side in [Side::A, Side::B] {
                 let ring = world.raw(n, side, RING).unwrap_or_default();

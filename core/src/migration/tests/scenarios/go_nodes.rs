@@ -5,7 +5,8 @@
 //!   one heartbeat period plus one mirror write. Its next heartbeat is newer and is merged into both stores.
 //! - A reader on an Annulus node never sees an older heartbeat, but may see a live instance as left during that time.
 //! - Entries written once before mirroring began survive.
-//! - In the end, both stores hold all Annulus instances with their last acknowledged heartbeats.
+//! - In the end, both stores hold all Annulus instances with their last acknowledged heartbeats, except heartbeats that
+//!   the Go node overwrote in Consul.
 //!
 //! *Not* guaranteed: an entry that an Annulus node writes only once, while nodes have different primaries, may be
 //! marked as left permanently, because the Go node saw a value without it. The test counts these entries.

@@ -4,8 +4,10 @@
 //! value. In Consul that replaces the stored value. In memberlist, entries missing from the value become tombstones. A
 //! flip only swaps the stores.
 
+use std::sync::Arc;
+
 use super::nodes::put;
-use super::{Map, RING, Side, SimEvent, World, millis};
+use super::{Entry, Map, RING, Side, SimEvent, World, millis};
 use crate::kv::StoreKind;
 use crate::migration::RuntimeMulti;
 
@@ -18,13 +20,20 @@ pub(crate) struct Go {
     delay: u64,
     /// The pending mirror write: its target store and value.
     waiting: Option<(Side, Map)>,
+    /// The ring entries that this node's mirror writes removed from Consul or replaced with older ones.
+    erased: Vec<(Arc<str>, Entry)>,
 }
 
 impl World {
     /// Turns node `n` into a Go node. Its writes are not checked, because Annulus makes no guarantees about them.
     pub(crate) fn make_go(&mut self, n: usize, delay: u64) {
         self.nodes[n].watch.clear();
-        self.nodes[n].go = Some(Go { primary: Side::A, mirror: false, delay, waiting: None });
+        self.nodes[n].go = Some(Go { primary: Side::A, mirror: false, delay, waiting: None, erased: Vec::new() });
+    }
+
+    /// Returns whether this entry reached Consul, and a Go node's mirror write then erased it.
+    pub(super) fn erased_from_consul(&self, name: &Arc<str>, entry: Entry) -> bool {
+        self.nodes.iter().filter_map(|node| node.go.as_ref()).any(|go| go.erased.contains(&(name.clone(), entry)))
     }
 
     pub(super) fn go_runtime(&mut self, n: usize, runtime: RuntimeMulti) {
@@ -75,12 +84,14 @@ impl World {
     }
 
     pub(super) fn go_mirror(&mut self, n: usize) {
-        let Some((side, value)) = self.nodes[n].go.as_mut().and_then(|go| go.waiting.take()) else { return };
+        let Some(go) = &mut self.nodes[n].go else { return };
+        let Some((side, value)) = go.waiting.take() else { return };
         self.tally.fault("mirrored by overwriting");
         match side {
             Side::A if self.consul.up => {
-                let older = |there: &Map| !value.covers(there);
-                if self.consul.keys.get(RING).is_some_and(older) {
+                if let Some(there) = self.consul.keys.get(RING).filter(|there| !value.covers(there)) {
+                    let erased = there.0.iter().filter(|(name, entry)| !value.has(name, entry));
+                    go.erased.extend(erased.map(|(name, entry)| (name.clone(), *entry)));
                     self.tally.fault("Consul overwritten with an older value");
                 }
                 self.overwrite_consul(&RING.into(), value);

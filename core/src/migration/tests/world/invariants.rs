@@ -213,11 +213,13 @@ impl World {
                 let there = self.raw(n, *side, key).unwrap_or_default();
                 let lacks = |(name, acked): &(&Arc<str>, &Acked)| !acked.lone && !there.has(name, &acked.entry);
                 for (name, acked) in entries.iter().filter(lacks) {
+                    // The next heartbeat would repair the secondary, but heartbeats have stopped.
+                    if (*side, primary) == (Side::A, Side::B) && self.erased_from_consul(name, acked.entry) {
+                        continue;
+                    }
                     lost += 1;
-                    found.push(format!(
-                        "finally, {side:?} of node {n} lacks {name} {:?} of {key}: {there:?}",
-                        acked.entry
-                    ));
+                    let (wanted, stored) = (acked.entry, there.0.get(name));
+                    found.push(format!("finally, {side:?} of node {n} lacks {name} {wanted:?} of {key}: {stored:?}"));
                 }
                 for (name, (_, live)) in &*there.0 {
                     if live.is_none() && !self.removed.contains(name) {
@@ -231,9 +233,9 @@ impl World {
             let seen = node.seen.get(key).cloned().unwrap_or_default();
             // Check only live entries, because a reader need not see every tombstone.
             let missed = |(name, entry): &(&Arc<str>, &Entry)| !seen.has(name, entry) && entry.1.is_some();
-            if let Some((name, _)) = there.0.iter().find(missed) {
-                found
-                    .push(format!("finally, readers of node {n} were not shown {name} of {key}: {seen:?} < {there:?}"));
+            if let Some((name, entry)) = there.0.iter().find(missed) {
+                let seen = seen.0.get(name);
+                found.push(format!("finally, readers of node {n} were not shown {name} {entry:?} of {key}: {seen:?}"));
             }
         }
         if node.core.outbox_len() > 0 {
