@@ -175,8 +175,8 @@ impl Objection {
             ),
             Self::MirrorLags { lag_ms, limit_ms } => format!("the mirror lags by {lag_ms} ms (limit {limit_ms} ms)"),
             Self::NotCompared { age_ms, error } => format!(
-                "the stores have not been compared {}{}",
-                if Option::is_some(age_ms) { "recently" } else { "yet" },
+                "the stores {}{}",
+                if Option::is_some(age_ms) { "must be compared again" } else { "have not been compared yet" },
                 prefixed(": ", error)
             ),
             Self::Unreadable { keys, such_as } => format!(

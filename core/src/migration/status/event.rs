@@ -117,7 +117,7 @@ pub enum MigrationEvent {
         /// A description of the gate's state.
         reason: String,
     },
-    /// A gate closed. Reported while mirroring is on or a flip is pending.
+    /// A gate closed or became unknown. Reported while mirroring is on or a flip is pending.
     GateClosed {
         /// The gate's name.
         gate: String,
@@ -288,7 +288,7 @@ impl fmt::Display for MigrationEvent {
             Self::StoreWentBack { store } => write!(f, "{store} was restored or wiped; comparing the stores"),
             Self::Phase { from, to } => write!(f, "from stage {} to {}", from.as_str(), to.as_str()),
             Self::GateOpened { gate, reason } => write!(f, "gate {gate} is open: {reason}"),
-            Self::GateClosed { gate, reason } => write!(f, "gate {gate} is closed: {reason}"),
+            Self::GateClosed { gate, reason } => write!(f, "gate {gate} is not open: {reason}"),
             Self::OutboxHighWater { keys, oldest } => {
                 write!(
                     f,
