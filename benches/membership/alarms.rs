@@ -186,10 +186,6 @@ fn length(kills: u16, options: &ClusterOptions) -> Duration {
 /// Runs the scenario in one cluster.
 fn run(runner: &Runner, side: Side, options: &ClusterOptions, stall: Stall, kills: u16) -> Result<Outcome> {
     let mut command = runner.command(side, HEALTHY.len(), options, in_namespace)?;
-    if side == Side::Memberlist {
-        // Members that start together would gossip in lockstep, which is slower. Annulus randomises its timers.
-        command.args(["--stagger", "1s"]);
-    }
     let mut healthy = start(&mut command, "storm")?;
     let add_member = |index: usize| {
         let mut command = runner.command(side, 1, options, |program| in_namespace_of(&healthy, program))?;

@@ -61,6 +61,9 @@ impl Runner {
         let mut command = namespace(program);
         if side == Side::Annulus {
             command.args(["--threads", if options.threads == Threads::Own { "own" } else { "shared" }]);
+        } else {
+            // Members that start together would gossip in lockstep, which is slower. Annulus randomises its timers.
+            command.args(["--stagger", "1s"]);
         }
         command.arg(if side == Side::Annulus { "--be-cluster" } else { "--nodes" }).arg(nodes.to_string());
         command.args(["--profile", &options.profile, "--compression", &options.compression, "--limit"]);
