@@ -5,5 +5,6 @@
 mod api;
 mod backends;
 mod data;
+mod frames;
 mod names;
 mod rustdoc;

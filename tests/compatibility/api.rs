@@ -1,4 +1,4 @@
-//! Checks that every item which a release of `annulus` exported is unchanged, including re-exports from the core.
+//! Checks that every released item of `annulus` and `annulus-kubernetes` is unchanged, including those from the core.
 //!
 //! The facts name each item by a public path of `annulus`, so moving it between private modules changes nothing. A
 //! type that programs can obtain but not name, such as the error of an exported function, is written `_::Name`.
@@ -27,19 +27,19 @@ fn released_items_are_unchanged() {
     assert_compatible("api", &Api::new(&crates, &baseline).facts(&baseline));
 }
 
-/// The APIs of `annulus` and `annulus-core`. Items are identified by the path of their definition.
+/// The APIs of the published libraries. Items are identified by the path of their definition.
 struct Api<'a> {
     items: BTreeMap<String, (&'a Documented, &'a Item)>,
     /// Maps each path that can appear in a declaration to the path of the item's definition.
     spellings: BTreeMap<String, String>,
-    /// The paths under which `annulus` exports an item.
+    /// The paths under which `annulus` or `annulus-kubernetes` exports an item.
     exports: BTreeMap<String, Vec<String>>,
     /// The name under which each item appears in the API baseline.
     names: BTreeMap<String, String>,
 }
 
 impl<'a> Api<'a> {
-    fn new(crates: &'a [Documented; 2], baseline: &Facts) -> Self {
+    fn new(crates: &'a [Documented], baseline: &Facts) -> Self {
         let (items, spellings, exports, names) = Default::default();
         let mut api = Self { items, spellings, exports, names };
         for documented in crates {
@@ -50,7 +50,7 @@ impl<'a> Api<'a> {
             }
             for (path, id) in documented.exports() {
                 let definition = documented.definition(id).unwrap_or_else(|| panic!("{path} has no definition"));
-                if path.starts_with("annulus::") {
+                if !path.starts_with("annulus_core::") {
                     api.exports.entry(definition.clone()).or_default().push(path.clone());
                 }
                 api.spellings.insert(path, definition);

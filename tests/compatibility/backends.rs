@@ -2,6 +2,11 @@
 //!
 //! `tests/releases/COMMIT/shards` and `custom-stores` hold the output of [`record_shards`] and [`record_migration`] at
 //! that commit: every key of each backend in `NAME.json`, and the files of `node-0`. The nodes run in virtual time.
+//! The submodules check the additions of format 4 in the same way.
+
+mod kubernetes;
+mod lease_moves;
+mod root;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,7 +18,7 @@ use annulus::config::StoreName;
 use annulus::migration::{Epoch, Stage};
 use annulus::node::GuideOrder;
 use annulus::sharding::{LeaseStore, OwnedShard, ShardState, ShardStatus, Sharding, ShardingBuilder};
-use annulus::stores::backend::{Backend as _, Consistency};
+use annulus::stores::backend::{Backend, Consistency};
 use annulus::testing::{Cluster, ClusterBuilder, MemoryBackend, RING};
 use annulus_core::sharding::{Lane, Record};
 use annulus_testkit::checks::releases::{recording, released};
@@ -45,7 +50,7 @@ fn read_json<T: DeserializeOwned>(fixture: &Path, name: &str) -> T {
     serde_json::from_slice(&fs::read(fixture.join(format!("{name}.json"))).unwrap()).unwrap()
 }
 
-async fn dump(backend: &MemoryBackend, fixture: &Path, name: &str) {
+async fn dump(backend: &impl Backend, fixture: &Path, name: &str) {
     let mut values = BTreeMap::new();
     for (key, _) in backend.list("", Consistency::Linearizable).await.unwrap() {
         let stored = backend.get(&key, Consistency::Linearizable).await.unwrap().unwrap();
@@ -54,7 +59,7 @@ async fn dump(backend: &MemoryBackend, fixture: &Path, name: &str) {
     write_json(fixture, name, &json!(values));
 }
 
-fn dumped(fixture: &Path, name: &str) -> Vec<(String, Vec<u8>)> {
+fn dumped(fixture: &Path, name: &str) -> BTreeMap<String, Vec<u8>> {
     let values: BTreeMap<String, String> = read_json(fixture, name);
     values.into_iter().map(|(key, value)| (key, BASE64_STANDARD.decode(value).unwrap())).collect()
 }
@@ -75,12 +80,17 @@ fn reopen(builder: ClusterBuilder, fixture: &Path, backends: &[MemoryBackend]) -
 /// Catches a field that is dropped on reading, which the assertions on known fields would miss.
 fn assert_encoded_again(node: &Node, fixture: &Path, name: &str) {
     for (key, stored) in dumped(fixture, name) {
+        let key = key.strip_prefix(&node.config().kv.root).unwrap();
         let encoded = if let Some((_, record)) = key.split_once("-leases/leased/") {
-            let lane = record.strip_prefix("sessions/").map_or(Lane::Table, |id| Lane::Watch(id.parse().unwrap()));
+            let lane = match record.strip_prefix("sessions/") {
+                Some(id) => Lane::Watch(id.parse().unwrap()),
+                None if record == "mark" => Lane::Mark,
+                None => Lane::Table,
+            };
             assert_eq!(lane.key(), record);
             Record::decode(lane, &stored).unwrap().encode()
         } else {
-            let codec = node.codecs().for_key(&key).unwrap_or_else(|| panic!("{key} has no codec"));
+            let codec = node.codecs().for_key(key).unwrap_or_else(|| panic!("{key} has no codec"));
             codec.encode(&codec.decode(&stored).unwrap()).unwrap()
         };
         assert_eq!(encoded, stored, "{key} in {fixture:?}");
@@ -93,7 +103,10 @@ fn table(node: &Node, name: &str) -> ShardingBuilder {
 }
 
 fn running_shards(nodes: usize, backend: &MemoryBackend) -> ClusterBuilder {
-    let builder = Cluster::builder(nodes).backend(STORES[0], backend.clone());
+    with_tables(Cluster::builder(nodes).backend(STORES[0], backend.clone()))
+}
+
+fn with_tables(builder: ClusterBuilder) -> ClusterBuilder {
     builder.configure(|_, config| config.rings[0].num_tokens = 8).service(|node, _| async move {
         for name in TABLES {
             table(&node, name).start(|shard: OwnedShard| async move { drop(shard.stopping().await) }).await.unwrap();
@@ -149,10 +162,14 @@ fn released_shard_claims_and_leases_keep_their_owners_and_epochs() {
         // Another seed gives the new process another session.
         let backend = MemoryBackend::default();
         let cluster = reopen(running_shards(0, &backend).seed(2), &fixture, &[backend]);
-        cluster.until("node-0 takes over every shard", || all_run_on(cluster.node(0), &["node-0"]));
-        for (now, before) in shards(cluster.node(0))["leased"].iter().zip(&recorded["leased"]) {
-            assert!(before.epoch > 0 && now.epoch > before.epoch, "{before:?} became {now:?}");
-        }
+        assert_takes_over(&cluster, &recorded);
+    }
+}
+
+fn assert_takes_over(cluster: &Cluster, recorded: &Shards) {
+    cluster.until("node-0 takes over every shard", || all_run_on(cluster.node(0), &["node-0"]));
+    for (now, before) in shards(cluster.node(0))["leased"].iter().zip(&recorded["leased"]) {
+        assert!(before.epoch > 0 && now.epoch > before.epoch, "{before:?} became {now:?}");
     }
 }
 

@@ -297,8 +297,12 @@ async fn released_values_are_encoded_again_to_the_same_bytes() {
     for fixture in [StoreKind::Consul, StoreKind::Etcd].into_iter().flat_map(Fixture::all) {
         let (node, _disk) = fixture.start((StoreKind::InMemory, ""), &[], false).await;
         let dump: Dump = fixture.json("store.json");
-        assert_eq!(dump.len(), if fixture.is_format_1() { 3 } else { 9 }, "{:?}", dump.keys());
+        // Format 4 added the migration record.
+        let other_keys = dump.keys().filter(|key| !key.ends_with("/record"));
+        assert_eq!(other_keys.count(), if fixture.is_format_1() { 3 } else { 9 }, "{:?}", dump.keys());
         for (key, stored) in dump {
+            // The record's key names the stores, and this node has another primary.
+            let key = key.replace("/consul.", "/inmemory.").replace("/etcd.", "/inmemory.");
             let codec = node.codecs().for_key(&key).unwrap_or_else(|| panic!("{key} has no codec"));
             let value = codec.decode(&BASE64_STANDARD.decode(&stored).unwrap()).unwrap();
             assert_eq!(BASE64_STANDARD.encode(codec.encode(&value).unwrap()), stored, "{key} in {:?}", fixture.0);

@@ -88,7 +88,12 @@ fn released_features_exist() {
     let metadata = ["metadata", "--no-deps", "--offline", "--format-version", "1"];
     let output = std::process::Command::new(env!("CARGO")).args(metadata).current_dir(root()).output().unwrap();
     let metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
-    let package = metadata["packages"].as_array().unwrap().iter().find(|it| it["name"] == "annulus").unwrap();
+    assert_compatible("features", &features(&metadata, "annulus"));
+    assert_compatible("kubernetes-features", &features(&metadata, "annulus-kubernetes"));
+}
+
+fn features(metadata: &serde_json::Value, package: &str) -> Facts {
+    let package = metadata["packages"].as_array().unwrap().iter().find(|it| it["name"] == package).unwrap();
     let features = package["features"].as_object().unwrap();
     let is_public = |name: &&str| features.contains_key(*name) && !name.starts_with('_');
     let mut facts = Facts::new();
@@ -97,5 +102,5 @@ fn released_features_exist() {
         let enabled = features[name].as_array().unwrap().iter().filter_map(serde_json::Value::as_str);
         facts.extend(enabled.filter(is_public).map(|other| format!("{name} enables {other}")));
     }
-    assert_compatible("features", &facts);
+    facts
 }

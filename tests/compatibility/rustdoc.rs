@@ -1,4 +1,4 @@
-//! Loads rustdoc's JSON for `annulus` and `annulus-core`.
+//! Loads rustdoc's JSON for `annulus`, `annulus-core` and `annulus-kubernetes`.
 
 use std::collections::HashMap;
 use std::os::unix::fs::PermissionsExt;
@@ -8,6 +8,8 @@ use std::process::Command;
 use annulus_testkit::{root, skip_or_fail};
 use rustdoc_types::{Crate, Id, ItemEnum};
 
+const LIBRARIES: [&str; 3] = ["annulus", "annulus-core", "annulus-kubernetes"];
+
 /// The documentation of one crate.
 pub(super) struct Documented {
     pub(super) json: Crate,
@@ -15,10 +17,10 @@ pub(super) struct Documented {
     pub(super) declarations: HashMap<Id, String>,
 }
 
-/// Documents `annulus` and `annulus-core`. Skips the test if this compiler writes another format.
-pub(super) fn load() -> Option<[Documented; 2]> {
+/// Documents the published libraries. Skips the test if this compiler writes another format.
+pub(super) fn load() -> Option<Vec<Documented>> {
     let folder = document();
-    Some([Documented::read(folder.join("annulus.json"))?, Documented::read(folder.join("annulus_core.json"))?])
+    LIBRARIES.iter().map(|name| Documented::read(folder.join(name.replace('-', "_") + ".json"))).collect()
 }
 
 fn document() -> PathBuf {
@@ -35,7 +37,8 @@ fn document() -> PathBuf {
     let is_inherited = |name: &String| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     std::env::vars().map(|(name, _)| name).filter(is_inherited).for_each(|name| _ = cargo.env_remove(name));
     let output = cargo
-        .args("doc --quiet --locked --no-deps --all-features --lib -p annulus-core -p annulus".split(' '))
+        .args("doc --quiet --locked --no-deps --all-features --lib".split(' '))
+        .args(LIBRARIES.iter().flat_map(|name| ["-p", name]))
         .env("RUSTDOCFLAGS", "-Z unstable-options --output-format json --cap-lints allow")
         .env("RUSTDOC", &rustdoc)
         .current_dir(root())

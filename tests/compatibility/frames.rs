@@ -1,0 +1,159 @@
+//! Checks the messages that only Annulus nodes exchange: the frames of actor messages, and compact gossip.
+//!
+//! Each fact is a sample's name and bytes. Every sample must decode from the bytes that it encodes to, so unchanged
+//! bytes show that the release and the current code understand each other.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::clock::Now;
+use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input, Output};
+use annulus_core::kv::{Codecs, LwwMap, Value};
+use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, MessageErrorKind, Request, Verb, from_payload, to_payload};
+use annulus_core::wire::compact::{Beat, Compact, CompactMessage, Outbound, Symbol};
+use annulus_testkit::checks::releases::{Facts, assert_compatible, recording, released};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A number whose bytes all differ, which reveals a change of the byte order.
+const ID: u64 = 0x0102_0304_0506_0708;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+enum Message {
+    Reset,
+    Add(i64),
+    Register { name: String, address: IpAddr, weight: Option<f64> },
+}
+
+#[test]
+fn released_frames_of_actor_messages_keep_their_bytes() {
+    let register = Message::Register { name: "grüß".to_owned(), address: [192, 0, 2, 1].into(), weight: Some(0.5) };
+    let messages = vec![Message::Reset, Message::Add(-300), register];
+    let payload = &to_payload(&messages).unwrap();
+    assert_eq!(from_payload(payload), Ok(messages));
+
+    let request = |verb| Frame::Request(Request { id: ID, verb, shard: 3, timeout_ms: 5000, name: b"batch", payload });
+    let failure = |kind| Frame::Failure(ID, kind, b"reason");
+    let samples = [
+        ("hello", Frame::Hello(ID, b"label")),
+        ("ask", request(Verb::ASK)),
+        ("tell", request(Verb::TELL)),
+        ("fetch-state", request(Verb::FETCH_STATE)),
+        ("discard-state", request(Verb::DISCARD_STATE)),
+        ("ping", request(Verb::PING)),
+        ("reply", Frame::Reply(ID, payload)),
+        ("failure-unavailable", failure(MessageErrorKind::Unavailable)),
+        ("failure-unknown-message", failure(MessageErrorKind::UnknownMessage)),
+        ("failure-encoding", failure(MessageErrorKind::Encoding)),
+        ("failure-too-large", failure(MessageErrorKind::TooLarge)),
+        ("failure-full", failure(MessageErrorKind::Full)),
+        ("failure-unsupported", failure(MessageErrorKind::Unsupported)),
+        ("failure-refused", failure(MessageErrorKind::Refused)),
+        ("failure-closed", failure(MessageErrorKind::Closed)),
+        ("failure-timeout", failure(MessageErrorKind::Timeout)),
+        ("failure-interrupted", failure(MessageErrorKind::Interrupted)),
+        ("failure-bad-reply", failure(MessageErrorKind::BadReply)),
+        ("close", Frame::Close),
+    ];
+
+    let mut facts = Facts::new();
+    for (name, frame) in samples {
+        let mut bytes = Vec::new();
+        frame.encode(&mut bytes);
+        assert_eq!(Frame::decode(&bytes, MAX_MESSAGE), Ok(Some((frame, bytes.len()))));
+        facts.insert(format!("{name} {}", hex::encode(bytes)));
+    }
+    assert_compatible("actor-frames", &facts);
+}
+
+#[test]
+fn released_compact_messages_keep_their_bytes() {
+    let beats = || [0, -3, 400].map(|offset| Beat { digest: ID, timestamp: 1_700_000_000 + offset }).to_vec();
+    let pairs = || Bytes::from_static(b"pairs");
+    let samples = [
+        ("beats", CompactMessage::Beats(beats())),
+        ("request", CompactMessage::Request(vec![ID, 1])),
+        ("entries", CompactMessage::Entries { is_response: false, pairs: pairs() }),
+        ("entries-response", CompactMessage::Entries { is_response: true, pairs: pairs() }),
+        ("compare", CompactMessage::Compare { sum: ID, stale: beats() }),
+        ("sketch", CompactMessage::Sketch(vec![Symbol { sum: ID, check: 0x0a0b_0c0d, count: -200 }])),
+        ("request-sketch", CompactMessage::RequestSketch(256)),
+        ("store", CompactMessage::Store { id: ID, pairs: pairs() }),
+        ("stored", CompactMessage::Stored { id: ID, unix_millis: 1_700_000_000_123 }),
+    ];
+
+    let mut facts = Facts::new();
+    for (name, body) in samples {
+        let message = Compact { from: "node-1".into(), body };
+        let bytes = message.encode();
+        facts.insert(format!("{name} {}", hex::encode(&bytes)));
+        assert_eq!(Compact::decode(bytes), Ok(message));
+    }
+    assert_compatible("compact-gossip", &facts);
+}
+
+fn at(second: u64) -> Now {
+    Now { unix: Duration::from_secs(1_700_000_000 + second), ..Now::read() }
+}
+
+fn empty_store() -> GossipStore {
+    let codecs = Arc::new(Codecs::default());
+    codecs.register("map/", Arc::new(LwwMap::<u32>::codec()));
+    GossipStore::new(GossipConfig { node: Some("node-1".into()), ..GossipConfig::default() }, codecs)
+}
+
+/// Returns the store's response to a checksum that differs from its own.
+fn sketch(store: &mut GossipStore) -> String {
+    let compare = Compact { from: "node-2".into(), body: CompactMessage::Compare { sum: 0, stale: Vec::new() } };
+    store.handle(at(10), Input::UserMessage(compare.encode()));
+    let response = std::iter::from_fn(|| store.poll_output()).find_map(|output| match output {
+        Output::Send(Outbound::ToMember { bytes, .. }) => Some(bytes),
+        _ => None,
+    });
+    hex::encode(response.unwrap())
+}
+
+/// Records a store with a removed entry, a deleted key and a recreated key.
+fn record_state(file: &Path) {
+    let mut store = empty_store();
+    let mut map = LwwMap::<u32>::new();
+    map.insert(at(0), "kept", 7);
+    map.insert(at(0), "removed", 8);
+    map.remove(at(1), "removed");
+    for key in ["map/plain", "map/deleted", "map/recreated"] {
+        store.join(at(2), key, &Value::new(map.clone())).unwrap();
+    }
+
+    store.delete(at(3), "map/deleted").unwrap();
+    store.delete(at(3), "map/recreated").unwrap();
+    map.insert(at(4), "kept", 9);
+    store.join(at(4), "map/recreated", &Value::new(map)).unwrap();
+
+    let recorded = serde_json::json!({ "state": hex::encode(store.local_state()), "sketch": sketch(&mut store) });
+    fs::write(file, format!("{recorded:#}\n")).unwrap();
+}
+
+/// If equal states had different digests, repair with a node of that release would never end.
+#[test]
+fn a_released_gossip_state_is_merged_whole_and_has_the_same_digests() {
+    if let Some(file) = recording("gossip-state.json") {
+        record_state(&file);
+    }
+    for file in released("gossip-state.json") {
+        let recorded: BTreeMap<String, String> = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
+        let mut store = empty_store();
+        store.handle(at(10), Input::RemoteState { bytes: hex::decode(&recorded["state"]).unwrap().into(), join: true });
+
+        assert_eq!(store.list(""), ["map/plain", "map/recreated"]);
+        for (key, number) in [("map/plain", 7), ("map/recreated", 9)] {
+            let value = store.get(key).unwrap().value;
+            assert_eq!(value.downcast_ref::<LwwMap<u32>>().unwrap().iter().collect::<Vec<_>>(), [("kept", &number)]);
+        }
+        assert_eq!(hex::encode(store.local_state()), recorded["state"]);
+        assert_eq!(sketch(&mut store), recorded["sketch"]);
+    }
+}
