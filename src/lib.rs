@@ -209,6 +209,12 @@ pub mod wire {
 #[doc = include_str!("../docs/embedding.md")]
 pub mod embedding {}
 
+/// A guide to the values that nodes share. This module contains only documentation.
+///
+#[cfg(any(doc, doctest))]
+#[doc = include_str!("../docs/values.md")]
+pub mod values {}
+
 /// A troubleshooting guide for operators. This module contains only documentation.
 ///
 /// Its links to other pages work only in the repository, in `docs/operations.md`.
