@@ -54,7 +54,8 @@
 //! ```
 //!
 //! Continue with the **[embedding guide](crate::embedding)**. It covers lookups, request routing, sharded work, data
-//! hand-over, shared values and testing. The main types are [`Config`], [`Node`] and [`RingHandle`].
+//! hand-over and testing. [Shared values](crate::values) have their own guide. The main types are [`Config`], [`Node`]
+//! and [`RingHandle`].
 //!
 //! # What Annulus does not promise
 //!
@@ -232,8 +233,3 @@ pub mod operations {}
 #[cfg(doc)]
 #[doc = include_str!("../docs/runbooks.md")]
 pub mod runbooks {}
-
-/// Compiles the README's examples as doctests.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct Readme;

@@ -17,4 +17,5 @@ mod repo;
 mod ring;
 mod sharding;
 mod stores;
+mod tutorial;
 mod wire;

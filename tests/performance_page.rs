@@ -21,11 +21,11 @@ fn pages() -> String {
     PAGES.map(|path| read(root(), path)).concat()
 }
 
-/// Rounds the number at the start of a figure to one significant digit.
+/// Rounds the number at the start of a figure to two significant digits.
 fn rounded(figure: &str) -> String {
     let (number, unit) = figure.split_at(figure.find(' ').unwrap_or(figure.len()));
     let Ok(number) = number.replace(',', "").parse::<f64>() else { return figure.to_owned() };
-    format!("{}{unit}", format!("{number:.0e}").parse::<f64>().unwrap())
+    format!("{}{unit}", format!("{number:.1e}").parse::<f64>().unwrap())
 }
 
 /// Returns the name and the content of each `<!-- KIND: NAME -->CONTENT<!-- /KIND -->`.

@@ -2,7 +2,7 @@
 //!
 //! A table lies between the lines `<!-- table: NAME -->` and `<!-- /table -->`, both in a benchmark's output and in the
 //! page. It carries its headline figures as lines `<!-- headline: NAME = TEXT -->`. The README shows such a figure as
-//! `<!-- figure: NAME -->TEXT<!-- /figure -->`, rounded to one significant digit.
+//! `<!-- figure: NAME -->TEXT<!-- /figure -->`, rounded to two significant digits.
 
 use std::process::Command;
 
