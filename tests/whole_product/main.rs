@@ -1,7 +1,8 @@
 //! Migrates fleets of complete nodes while clients use them, and checks everything that the clients are told.
 //!
 //! A seed selects the stores, the operator's steps, the pauses and the clients' requests. Odd seeds inject faults.
-//! After the migration, each seed restarts and crashes nodes that run shard tables.
+//! After the migration, each seed runs the episodes in `afterwards`, then restarts and crashes nodes that run shard
+//! tables.
 //!
 //! - `ANNULUS_SEED=100..200` runs a range of seeds, and prints one line for each that fails.
 //! - `ANNULUS_SEED=137` replays one seed, and prints the history of the key that failed.
@@ -9,6 +10,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod afterwards;
 mod clients;
 mod faults;
 mod fleet;
@@ -70,7 +72,9 @@ fn seeded_migrations_keep_what_clients_were_told() {
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);
     let mut world = World::start(setup);
-    let result = operator::migrate(&mut world).and_then(|()| restarts::run(&mut world));
+    let result = operator::migrate(&mut world)
+        .and_then(|()| afterwards::run(&mut world))
+        .and_then(|()| restarts::run(&mut world));
     let mut oracle = world.oracle.lock();
     if replayed().is_some_and(|seeds| seeds.count() == 1) {
         println!("{setup:?}\n{}", oracle.report());

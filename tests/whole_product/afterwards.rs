@@ -1,0 +1,36 @@
+//! Runs episodes from the life of a fleet whose old store has been destroyed.
+//!
+//! An episode starts and ends with a complete fleet, no faults and resting clients. Every key is then read through
+//! every node.
+
+use anyhow::{Result, anyhow};
+use rand::seq::SliceRandom as _;
+
+use crate::fleet::{NODES, Setup};
+use crate::world::World;
+
+struct Episode {
+    name: &'static str,
+    /// Selects the seeds that run the episode.
+    applies: fn(&Setup) -> bool,
+    run: fn(&mut World) -> Result<()>,
+}
+
+const EPISODES: &[Episode] = &[];
+
+/// Runs the seed's episodes in a random order.
+pub(crate) fn run(world: &mut World) -> Result<()> {
+    let mut episodes: Vec<_> = EPISODES.iter().filter(|episode| (episode.applies)(&world.setup)).collect();
+    episodes.shuffle(&mut world.rng);
+
+    for Episode { name, run, .. } in episodes {
+        world.note(format!("EPISODE {name}"));
+        world.oracle.lock().count(format!("episode: {name}"));
+        run(world).and_then(|()| audit(world)).map_err(|error| anyhow!("in the episode \"{name}\", {error}"))?;
+    }
+    Ok(())
+}
+
+fn audit(world: &mut World) -> Result<()> {
+    (0..NODES).try_for_each(|number| world.audit(number))
+}
