@@ -2,6 +2,7 @@
 
 mod backend_servers;
 mod backends;
+mod changing_types;
 mod consul_load;
 mod consul_malformed_responses;
 mod consul_outage;

@@ -1,6 +1,7 @@
 //! The HTTP client for commands that query a running node.
 
 pub(crate) mod connection;
+mod envelope;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -244,7 +245,7 @@ impl Client {
         body: Option<String>,
     ) -> anyhow::Result<ApiResponse<T>> {
         let text = self.read(method, path, body).await?;
-        let json: Value = serde_json::from_slice(&text).with_context(|| {
+        let json = envelope::parse(&text).with_context(|| {
             format!("{} did not answer with JSON; is it an annulus node, with its API at this path?", self.url)
         })?;
         let read = T::deserialize(&json);
@@ -332,7 +333,9 @@ impl Events<'_> {
                 searched = 0;
                 // Comments and empty lines are only keep-alives.
                 if let Some(data) = line.strip_prefix(b"data: ") {
-                    return serde_json::from_slice(data).context("cannot parse an event from the node");
+                    return envelope::parse(data)
+                        .and_then(T::deserialize)
+                        .context("cannot parse an event from the node");
                 }
                 continue;
             }

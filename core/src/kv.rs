@@ -6,6 +6,7 @@
 //! - `panic_guard`: catches panics in application codecs and types, and reports them as [`Panicked`].
 //! - [`beacons`]: measures gossip propagation delay.
 //! - [`json`]: keeps JSON values encoded in memory, and checks JSON input.
+//! - [`undecodable`]: finds entries that do not decode, and keeps writes from adding any.
 //! - [`laws`]: checks the merge laws for application types.
 //! - [`client`]: the client for applications.
 //! - [`gossip`], [`pair`]: the gossip store and its wire format.
@@ -26,6 +27,7 @@ mod panic_guard;
 pub(crate) mod snappy;
 pub mod store;
 pub mod types;
+pub mod undecodable;
 pub mod value;
 
 pub use admission::{Admitted, Known, Refused};

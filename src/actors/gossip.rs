@@ -8,6 +8,7 @@ pub(crate) mod propagation;
 mod report;
 mod sending;
 pub(crate) mod shared;
+mod undecodable_keys;
 pub(crate) mod watch_hub;
 
 use std::sync::Arc;

@@ -76,7 +76,9 @@ impl From<StoreError> for ApiError {
             StoreError::Refused { .. } | StoreError::ReadOnly { .. } => StatusCode::FORBIDDEN,
             StoreError::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
             StoreError::Conflict { .. } | StoreError::Aborted(_) => StatusCode::CONFLICT,
-            StoreError::Decode { .. } | StoreError::Type { .. } => StatusCode::UNPROCESSABLE_ENTITY,
+            StoreError::Decode { .. } | StoreError::Type { .. } | StoreError::Unreadable { .. } => {
+                StatusCode::UNPROCESSABLE_ENTITY
+            }
             StoreError::NoCodec { .. } | StoreError::Absent { .. } => StatusCode::NOT_FOUND,
             // A panic in application code, or a variant added to the core crate later.
             _ => StatusCode::INTERNAL_SERVER_ERROR,

@@ -86,8 +86,9 @@ enum StoreEdit {
     Join(Value),
 }
 
-/// An encoded value to write, and its delta.
+/// A value to write, with its encoding and its delta.
 struct Prepared {
+    value: Value,
     bytes: Vec<u8>,
     delta: Value,
     /// Whether the caller needs the exact resulting version. For a join or a heartbeat, a lower bound is enough.
@@ -101,7 +102,24 @@ struct Write {
     joins: bool,
 }
 
+/// How much of a stored value must decode.
+#[derive(Clone, Copy)]
+enum Decoding {
+    /// All of it, because the application reads it.
+    Whole,
+    /// Undecodable entries are carried along, because the value is only merged, copied or compared.
+    Partial,
+}
+
 impl StoreEdit {
+    /// The application's callbacks run in its own tasks, so they all arrive as `Decide`.
+    const fn decoding(&self) -> Decoding {
+        match self {
+            Self::Decide(_) => Decoding::Whole,
+            Self::Cas(_) | Self::Join(_) => Decoding::Partial,
+        }
+    }
+
     /// Returns the bytes that replace the stored bytes `found`, or `None` if nothing changes. If the callback is slow,
     /// `turn` is released so that other writers of the key can proceed.
     async fn prepare(
@@ -134,7 +152,7 @@ impl StoreEdit {
             return Ok(None);
         }
         let needs_version = !joins && !base.is_some_and(|base| is_heartbeat(&base, &delta));
-        Ok(Some(Prepared { bytes, delta, needs_version }))
+        Ok(Some(Prepared { value, bytes, delta, needs_version }))
     }
 }
 

@@ -47,6 +47,7 @@ impl RootedStore {
             if let StoreError::TooLarge { key, .. }
             | StoreError::Conflict { key, .. }
             | StoreError::Decode { key, .. }
+            | StoreError::Unreadable { key, .. }
             | StoreError::NoCodec { key }
             | StoreError::Type { key, .. }
             | StoreError::Panicked { key, .. } = &mut error

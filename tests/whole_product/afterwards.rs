@@ -3,6 +3,8 @@
 //! An episode starts and ends with a complete fleet, no faults and resting clients. Every key is then read through
 //! every node.
 
+pub(crate) mod deploys;
+
 use anyhow::{Result, anyhow};
 use rand::seq::SliceRandom as _;
 
@@ -16,7 +18,10 @@ struct Episode {
     run: fn(&mut World) -> Result<()>,
 }
 
-const EPISODES: &[Episode] = &[];
+const EPISODES: &[Episode] = &[
+    // Half of the fleets that end in gossip, and a quarter of the others.
+    Episode { name: "deploys", applies: |setup| setup.seed % 3 == 1, run: deploys::run },
+];
 
 /// Runs the seed's episodes in a random order.
 pub(crate) fn run(world: &mut World) -> Result<()> {

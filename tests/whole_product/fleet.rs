@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
+use crate::afterwards::deploys::{self, Version};
 use crate::server::{Link, Server};
 use crate::{SECOND, values};
 
@@ -100,6 +101,8 @@ pub(crate) struct Identity {
 pub(crate) struct Deployment {
     pub(crate) stores: [Cell<Stores>; NODES],
     pub(crate) runtime_file: RuntimeFile,
+    /// The version of the application that the next node starts with. `None` lacks the type that deploys change.
+    pub(crate) version: Cell<Option<Version>>,
     /// By number in the cluster.
     pub(crate) replacements: RefCell<BTreeMap<usize, Identity>>,
 }
@@ -115,8 +118,12 @@ pub(crate) struct Fleet {
 impl Fleet {
     pub(crate) fn start(setup: Setup) -> Self {
         let stores = [Stores::Old; NODES].map(Cell::new);
-        let deployment =
-            Rc::new(Deployment { stores, runtime_file: RuntimeFile::new(WIRED), replacements: RefCell::default() });
+        let deployment = Rc::new(Deployment {
+            stores,
+            runtime_file: RuntimeFile::new(WIRED),
+            version: Cell::new(None),
+            replacements: RefCell::default(),
+        });
         let servers = [0, 1].map(|side| Server::shared(setup.seed * 2 + side));
         let (found, linked) = (deployment.clone(), servers.clone());
         let builder = Cluster::builder(NODES).seed(setup.seed).configure(move |number, config| {
@@ -133,7 +140,9 @@ impl Fleet {
         });
         let lease_stores = <[MemoryBackend; 2]>::default();
         let [gamma, delta] = lease_stores.clone();
+        let deployed = deployment.clone();
         let builder = builder.build_with(move |node, builder| {
+            let builder = deploys::register(builder, deployed.version.get());
             let [alpha, beta] = linked.clone().map(|server| Link { server, node });
             let builder = builder.backend("gamma", gamma.clone()).backend("delta", delta.clone());
             values::register(builder).backend("alpha", alpha).backend("beta", beta)

@@ -1,20 +1,33 @@
 //! A codec for any mergeable value that serde can serialise. Uses CBOR on the wire and JSON for display.
 
+pub(crate) mod earlier_releases;
+mod scoped;
+pub(super) mod sink;
+pub(super) mod source;
+pub(super) mod structure;
+#[cfg(test)]
+mod tests;
+
 use std::any::TypeId;
 use std::marker::PhantomData;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use self::source::OnFailure;
 use super::codec::{Codec, CodecError};
 use super::pair::MAX_VALUE_LEN;
-use super::types::lww_map::{LwwMap, json_map};
+use super::types::lww_map::LwwMap;
+use super::types::lww_map::json_map::EncodedMap;
 use super::value::{Mergeable, Value};
 
 /// A codec that encodes values of type `T` as CBOR.
 ///
 /// Replicas are sometimes compared by their bytes, so the encoding should be canonical. Use `BTreeMap` rather than
 /// `HashMap` inside `T`.
+///
+/// The entries of each [`LwwMap`] and [`LwwRegister`](super::LwwRegister) inside `T` keep the bytes that they were
+/// decoded from, including fields that this program does not know.
 ///
 /// ```
 /// # use annulus_core as annulus;
@@ -29,6 +42,8 @@ use super::value::{Mergeable, Value};
 /// ```
 pub struct CborCodec<T> {
     id: String,
+    /// Whether entries keep their writer's bytes.
+    keeps_originals: bool,
     value: PhantomData<fn() -> T>,
 }
 
@@ -36,7 +51,13 @@ impl<T> CborCodec<T> {
     /// Creates a codec with the given id. The id is sent with every value, so all nodes must use the same id for the
     /// same type.
     pub fn new(id: impl Into<String>) -> Self {
-        Self { id: id.into(), value: PhantomData }
+        Self { id: id.into(), keeps_originals: true, value: PhantomData }
+    }
+
+    /// Creates a codec for Annulus's own records, which are unsafe to read in part. It may change.
+    #[doc(hidden)]
+    pub fn for_records(id: impl Into<String>) -> Self {
+        Self { keeps_originals: false, ..Self::new(id) }
     }
 
     fn error(&self, reason: impl ToString) -> CodecError {
@@ -47,6 +68,49 @@ impl<T> CborCodec<T> {
 impl<T: Mergeable> CborCodec<T> {
     fn typed<'a>(&self, value: &'a Value) -> Result<&'a T, CodecError> {
         value.downcast_ref().ok_or_else(|| self.error("the value has the wrong type"))
+    }
+
+    fn decode_with(&self, bytes: &[u8], on_failure: OnFailure) -> Result<Value, CodecError>
+    where
+        T: Serialize + DeserializeOwned,
+    {
+        if bytes.len() > MAX_VALUE_LEN {
+            return Err(
+                self.error(format!("the value has {} bytes, more than the limit of {MAX_VALUE_LEN}", bytes.len()))
+            );
+        }
+
+        // The decoder limits nesting to 128 levels, and serde caps allocations based on a declared length.
+        let decoded = if !self.keeps_originals {
+            serde_cbor::from_slice::<T>(bytes).map(Value::new)
+        } else if TypeId::of::<T>() == TypeId::of::<LwwMap<serde_json::Value>>() {
+            decode_json(bytes, on_failure)
+        } else {
+            decode_losslessly::<T, T>(bytes, on_failure)
+        };
+        decoded.map_err(|error| self.error(error))
+    }
+}
+
+fn decode_json(bytes: &[u8], on_failure: OnFailure) -> serde_cbor::Result<Value> {
+    decode_losslessly::<EncodedMap, LwwMap<serde_json::Value>>(bytes, on_failure)
+}
+
+/// Decodes a `T` by way of `Form`. Its entries keep their bytes only if that is needed to encode them again, so the
+/// value takes no extra memory while all writers have the same type.
+fn decode_losslessly<Form, T>(bytes: &[u8], on_failure: OnFailure) -> serde_cbor::Result<Value>
+where
+    Form: DeserializeOwned + Into<T>,
+    T: Mergeable + Serialize,
+{
+    let with_originals = |on_failure| source::decode::<Form>(bytes, on_failure).map(Form::into);
+    match serde_cbor::from_slice::<Form>(bytes).map(Form::into) {
+        Ok(plain) if sink::encodes_to(&plain, bytes) => Ok(Value::new(plain)),
+        // Entries must fail as they did in the first pass, or an untagged enum could select another variant. They
+        // cannot be located if the application's type reads them through another format.
+        Ok(plain) => Ok(Value::new(with_originals(OnFailure::Fail).unwrap_or(plain))),
+        Err(error) if on_failure == OnFailure::Fail => Err(error),
+        Err(_) => Ok(Value::partly_decoded(with_originals(OnFailure::Keep)?, sink::find_undecodable::<T>)),
     }
 }
 
@@ -60,20 +124,15 @@ impl<T: Mergeable + Serialize + DeserializeOwned> Codec for CborCodec<T> {
     }
 
     fn encode(&self, value: &Value) -> Result<Vec<u8>, CodecError> {
-        serde_cbor::to_vec(self.typed(value)?).map_err(|error| self.error(error))
+        sink::encode(self.typed(value)?).map_err(|error| self.error(error))
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError> {
-        if bytes.len() > MAX_VALUE_LEN {
-            return Err(
-                self.error(format!("the value has {} bytes, more than the limit of {MAX_VALUE_LEN}", bytes.len()))
-            );
-        }
-        if TypeId::of::<T>() == TypeId::of::<LwwMap<serde_json::Value>>() {
-            return json_map::decode(bytes).map(Value::new).map_err(|error| self.error(error));
-        }
-        // The decoder limits nesting to 128 levels, and serde caps allocations based on a declared length.
-        serde_cbor::from_slice::<T>(bytes).map(Value::new).map_err(|error| self.error(error))
+        self.decode_with(bytes, OnFailure::Fail)
+    }
+
+    fn decode_partly(&self, bytes: &[u8], _: Option<&Value>) -> Result<Value, CodecError> {
+        self.decode_with(bytes, OnFailure::Keep)
     }
 
     fn empty(&self) -> Option<Value> {
@@ -96,7 +155,7 @@ impl<T: Mergeable + Serialize + DeserializeOwned> Codec for CborCodec<T> {
 
 impl<T> Clone for CborCodec<T> {
     fn clone(&self) -> Self {
-        Self::new(self.id.clone())
+        Self { id: self.id.clone(), ..*self }
     }
 }
 

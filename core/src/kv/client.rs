@@ -54,6 +54,9 @@ impl<T: Mergeable> Kv<T> {
 
     /// Returns the current value, or `None` if the key does not exist.
     ///
+    /// In gossip, the value hides the entries that this node cannot decode, and the node reports a problem. In other
+    /// stores, such an entry makes reads and updates fail with [`StoreError::Decode`].
+    ///
     /// # Errors
     /// Returns the store's error, or [`StoreError::Type`] if the stored value is not a `T`.
     pub async fn get(&self, key: &str) -> Result<Option<T>, StoreError> {
@@ -74,7 +77,7 @@ impl<T: Mergeable> Kv<T> {
     ///
     /// # Errors
     /// Returns the store's error, [`StoreError::Aborted`] with the error from `f`, or [`StoreError::Type`] if the
-    /// stored value is not a `T`.
+    /// stored value is not a `T`. Returns [`StoreError::Unreadable`] if the new value would not decode again.
     pub async fn cas<F>(&self, key: &str, mut f: F) -> Result<CasOutcome, StoreError>
     where
         F: FnMut(Option<T>) -> Result<Option<T>, String> + Send,

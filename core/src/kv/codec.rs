@@ -25,7 +25,7 @@ pub trait Codec: Send + Sync + 'static {
     /// Returns the codec's id on the wire. Called once, at registration.
     fn id(&self) -> &str;
 
-    /// Encodes a value.
+    /// Encodes a value. Stores decode the result before they accept a write, and refuse the write if that fails.
     ///
     /// # Errors
     /// Returns [`CodecError`] if the value has the wrong type.
@@ -45,6 +45,16 @@ pub trait Codec: Send + Sync + 'static {
     fn decode_sharing(&self, bytes: &[u8], stored: &Value) -> Result<Value, CodecError> {
         let _ = stored;
         self.decode(bytes)
+    }
+
+    /// Decodes a value in order to merge, copy or compare it. Entries that do not decode are kept as bytes. Only the
+    /// built-in codec implements this, and it may change.
+    #[doc(hidden)]
+    fn decode_partly(&self, bytes: &[u8], stored: Option<&Value>) -> Result<Value, CodecError> {
+        match stored {
+            Some(stored) => self.decode_sharing(bytes, stored),
+            None => self.decode(bytes),
+        }
     }
 
     /// Returns an empty value. If a key is deleted before this node knows its value, the gossip store keeps the empty

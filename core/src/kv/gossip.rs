@@ -197,7 +197,7 @@ impl GossipStore {
     /// # Errors
     /// Returns [`StoreError::NoCodec`], [`StoreError::Aborted`], [`StoreError::Type`], [`StoreError::Panicked`] or
     /// [`StoreError::TooLarge`]. Returns [`StoreError::Refused`] if the key is empty or too long, or the store is full.
-    /// Nothing is changed on error.
+    /// Returns [`StoreError::Unreadable`] if the change would not decode. Nothing is changed on error.
     pub fn cas(
         &mut self,
         now: Now,

@@ -9,7 +9,7 @@ mod numbers;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -17,6 +17,8 @@ use serde_json::Value as Json;
 
 use self::canonical::Canonical;
 use self::items::Items;
+use super::cbor::sink;
+use super::cbor::source::Original;
 use super::pair::MAX_VALUE_LEN;
 
 /// Maximum nesting depth of an entry's value. The CBOR decoder accepts 127 levels, of which the map takes two.
@@ -67,7 +69,7 @@ static IS_STANDARD: LazyLock<bool> = LazyLock::new(|| {
 
 /// A JSON value as canonical CBOR.
 pub(super) struct EncodedJson {
-    bytes: Box<[u8]>,
+    bytes: Arc<[u8]>,
     /// The decoded value. It is built the first time that the application reads the value by reference.
     tree: OnceLock<Box<Json>>,
 }
@@ -111,6 +113,9 @@ impl EncodedJson {
 
 impl Serialize for EncodedJson {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if sink::accepts_bytes::<S>() {
+            return sink::write_bytes(serializer, Original { bytes: self.bytes.clone(), decoded: Ok(()) });
+        }
         match *IS_STANDARD {
             true => Items::new(&self.bytes).serialize(serializer),
             false => self.to_tree().serialize(serializer),

@@ -128,8 +128,8 @@ pub trait Store: Send + Sync + 'static {
     fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
 
     /// Returns the entry as a write would see it. Never reads from a server that may lag, and on gossip waits until the
-    /// node has joined. Used when copying one store to another. Equivalent to [`Store::get`] for a store whose reads
-    /// are always current.
+    /// node has joined. Used when copying one store to another. The value may therefore carry entries that this node
+    /// cannot decode, even where [`Store::get`] would fail.
     fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
 
     /// Like [`Store::list`], with the consistency of [`Store::get_latest`].

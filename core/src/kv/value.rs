@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use super::panic_guard::{Label, Panicked, guarded};
+use super::undecodable::Undecodable;
 use crate::clock::Now;
 
 /// A value that replicas can change independently and then merge (a join-semilattice).
@@ -90,7 +91,7 @@ pub enum ValueError {
 
 trait Erased: Send + Sync {
     fn type_of(&self) -> TypeId;
-    fn as_any(&self) -> Option<&dyn Any>;
+    fn as_any(&self) -> &dyn Any;
     fn label(&self) -> &OnceLock<Arc<Label>>;
     fn debug(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result;
     fn join(&self, other: &dyn Erased, now: Now) -> Result<Option<(Value, Value)>, ValueError>;
@@ -99,6 +100,7 @@ trait Erased: Send + Sync {
     fn without_tombstones(&self, before: Option<i64>) -> Result<(Value, usize), Panicked>;
     fn forgotten(&self, earlier: Option<&dyn Erased>, before: Option<i64>) -> Result<Option<Value>, Panicked>;
     fn is_empty(&self) -> Result<bool, Panicked>;
+    fn undecodable(&self) -> Option<&Undecodable>;
 }
 
 /// Wraps an application value, and catches panics in every call to its code.
@@ -107,6 +109,20 @@ struct Guarded<T: Mergeable> {
     value: Option<T>,
     /// The value's key, once known. Derived values inherit it.
     label: OnceLock<Arc<Label>>,
+    /// Exists if the value may hold undecodable entries. Derived values inherit it.
+    search: Option<Box<Search<T>>>,
+}
+
+/// A search for undecodable entries, which runs when its result is first needed.
+struct Search<T> {
+    run: fn(&T) -> Option<Undecodable>,
+    found: OnceLock<Option<Undecodable>>,
+}
+
+impl<T> Search<T> {
+    fn new(run: fn(&T) -> Option<Undecodable>) -> Box<Self> {
+        Box::new(Self { run, found: OnceLock::new() })
+    }
 }
 
 impl<T: Mergeable> Guarded<T> {
@@ -122,13 +138,20 @@ impl<T: Mergeable> Guarded<T> {
         result
     }
 
-    /// Wraps another value with the same label.
-    fn with_same_label(&self, value: T) -> Self {
-        Self { value: Some(value), label: self.label.clone() }
+    /// Wraps a value that was computed from this one and `other`.
+    fn derived(&self, value: T, other: Option<&dyn Erased>) -> Self {
+        let search = self.next_search().or_else(|| other?.as_any().downcast_ref::<Self>()?.next_search());
+        Self { value: Some(value), label: self.label.clone(), search }
     }
 
-    fn wrap(&self, value: T) -> Value {
-        Value(Arc::new(self.with_same_label(value)))
+    fn wrap(&self, value: T, other: Option<&dyn Erased>) -> Value {
+        Value(Arc::new(self.derived(value, other)))
+    }
+
+    /// Returns the search for a derived value, or `None` if this value is known to have no undecodable entries.
+    fn next_search(&self) -> Option<Box<Search<T>>> {
+        let search = self.search.as_ref().filter(|search| search.found.get() != Some(&None))?;
+        Some(Search::new(search.run))
     }
 }
 
@@ -144,7 +167,7 @@ impl<T: Mergeable> Drop for Guarded<T> {
 
 /// Downcasts the other value to `T`.
 fn typed<T: Mergeable>(other: &dyn Erased) -> Result<&T, TypeMismatch> {
-    other.as_any().and_then(|other| other.downcast_ref()).ok_or(TypeMismatch)
+    other.as_any().downcast_ref::<Guarded<T>>().and_then(|other| other.value.as_ref()).ok_or(TypeMismatch)
 }
 
 impl<T: Mergeable> Erased for Guarded<T> {
@@ -152,8 +175,8 @@ impl<T: Mergeable> Erased for Guarded<T> {
         TypeId::of::<T>()
     }
 
-    fn as_any(&self) -> Option<&dyn Any> {
-        self.value.as_ref().map(|value| value as &dyn Any)
+    fn as_any(&self) -> &dyn Any {
+        self
     }
 
     fn label(&self) -> &OnceLock<Arc<Label>> {
@@ -174,16 +197,16 @@ impl<T: Mergeable> Erased for Guarded<T> {
         }
         Ok(self.run("join", |value| {
             // Wrap the clone first, so that it is dropped safely if the join panics.
-            let mut joined = self.with_same_label(value.clone());
+            let mut joined = self.derived(value.clone(), Some(other));
             let change = joined.value.as_mut().and_then(|joined| joined.join(update, now))?;
-            let change = self.wrap(change);
+            let change = self.wrap(change, Some(other));
             Some((Value(Arc::new(joined)), change))
         })?)
     }
 
     fn delta(&self, base: Option<&dyn Erased>, now: Now) -> Result<Option<Value>, ValueError> {
-        let base = base.map(typed::<T>).transpose()?;
-        Ok(self.run("delta", |value| value.delta(base, now).map(|delta| self.wrap(delta)))?)
+        let typed_base = base.map(typed::<T>).transpose()?;
+        Ok(self.run("delta", |value| value.delta(typed_base, now).map(|delta| self.wrap(delta, base)))?)
     }
 
     fn content(&self) -> Result<Vec<String>, Panicked> {
@@ -192,7 +215,7 @@ impl<T: Mergeable> Erased for Guarded<T> {
 
     fn without_tombstones(&self, before: Option<i64>) -> Result<(Value, usize), Panicked> {
         self.run("remove_tombstones", |value| {
-            let mut copy = self.with_same_label(value.clone());
+            let mut copy = self.derived(value.clone(), None);
             let removed = copy.value.as_mut().map_or(0, |copy| copy.remove_tombstones(before));
             (Value(Arc::new(copy)), removed)
         })
@@ -200,18 +223,34 @@ impl<T: Mergeable> Erased for Guarded<T> {
 
     fn forgotten(&self, earlier: Option<&dyn Erased>, before: Option<i64>) -> Result<Option<Value>, Panicked> {
         let earlier = earlier.and_then(|earlier| typed::<T>(earlier).ok());
-        self.run("forgotten", |value| value.forgotten(earlier, before).map(|forgotten| self.wrap(forgotten)))
+        self.run("forgotten", |value| value.forgotten(earlier, before).map(|forgotten| self.wrap(forgotten, None)))
     }
 
     fn is_empty(&self) -> Result<bool, Panicked> {
         self.run("is_empty", Mergeable::is_empty)
+    }
+
+    fn undecodable(&self) -> Option<&Undecodable> {
+        let search = self.search.as_ref()?;
+        search.found.get_or_init(|| self.run("encode", search.run).ok().flatten()).as_ref()
     }
 }
 
 impl Value {
     /// Wraps a value.
     pub fn new<T: Mergeable>(value: T) -> Self {
-        Self(Arc::new(Guarded { value: Some(value), label: OnceLock::new() }))
+        Self(Arc::new(Guarded { value: Some(value), label: OnceLock::new(), search: None }))
+    }
+
+    /// Wraps a value that has undecodable entries. `search` finds them in this value and in those derived from it.
+    pub(super) fn partly_decoded<T: Mergeable>(value: T, search: fn(&T) -> Option<Undecodable>) -> Self {
+        Self(Arc::new(Guarded { value: Some(value), label: OnceLock::new(), search: Some(Search::new(search)) }))
+    }
+
+    /// Returns the entries that this node cannot decode. Takes constant time unless the value derives from one that
+    /// had any.
+    pub(super) fn undecodable(&self) -> Option<&Undecodable> {
+        self.0.undecodable()
     }
 
     /// Returns a reference to the value if it is a `T`.

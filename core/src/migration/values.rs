@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::shared::merge::{merged, without_expired_tombstones};
 use crate::clock::Now;
 use crate::kv::Value;
+use crate::kv::cbor::earlier_releases::ignoring_added_defaults;
 use crate::ring::Desc;
 use crate::ring::partition::PartitionRingDesc;
 use crate::sharding::Board;
@@ -66,7 +67,7 @@ impl Difference {
     pub fn between(original: Option<&Value>, copy: Option<&Value>, now: Now) -> Self {
         let (original, copy) = (live(original, now), live(copy, now));
         let (original, copy) = (original.as_ref(), copy.as_ref());
-        Self { missing: minus(original, copy, now), extra: minus(copy, original, now) }
+        ignoring_added_defaults(|| Self { missing: minus(original, copy, now), extra: minus(copy, original, now) })
     }
 
     /// Returns the part of this difference that later reads still show. Writes since the first reads add nothing, so

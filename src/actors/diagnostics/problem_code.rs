@@ -573,6 +573,12 @@ problem_codes! {
             `protocol: UDP`. Or set `memberlist.transport: tcp` on all nodes.",
         alert: "AnnulusUdpBlocked",
     }
+    UndecodableEntry = "undecodable_entry" {
+        explanation: "Gossip holds entries that this node cannot decode, usually because they were written with \
+            [another version of their type](values.md#changing-a-type). The node keeps and relays them, but its reads \
+            omit them.",
+        remedy: "Deploy a version that can read the entries in the message, or overwrite or remove them.",
+    }
     UndialableMember = "undialable_member" {
         explanation: "A member was rejected because peers cannot connect to the address that it advertises: port 0, or \
             an unspecified, multicast, broadcast or link-local IPv6 address. The member sees the cluster, but no other \

@@ -16,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::confirmations::{Confirmation, Confirmations};
 use super::omitted_keys::LeftOutKeys;
 use super::report;
+use super::undecodable_keys::UndecodableKeys;
 use crate::actors::diagnostics::events::{EventHub, NodeEvent};
 use crate::actors::diagnostics::lost_broadcasts::UpdateSources;
 use crate::actors::gossip::watch_hub::{NotifyConfig, WatchHub};
@@ -47,6 +48,7 @@ pub(crate) struct GossipShared {
     pub(crate) merging_peers: Arc<Mutex<MergingPeers>>,
     /// Keys that did not fit in the last push/pull.
     pub(crate) left_out: LeftOutKeys,
+    undecodable: UndecodableKeys,
     /// Counts whether updates arrive by broadcast or by push/pull.
     pub(crate) news: Arc<UpdateSources>,
     /// Compare-and-swap counters.
@@ -80,6 +82,7 @@ impl GossipShared {
             needs_full_encoding: Arc::new(AtomicBool::new(true)),
             merging_peers: Arc::new(Mutex::new(MergingPeers::Annulus)),
             left_out: LeftOutKeys::default(),
+            undecodable: UndecodableKeys::default(),
             news: Arc::new(UpdateSources::new(node)),
             cas: CasCounts::default(),
             unsent: AtomicBool::new(false),
@@ -142,6 +145,7 @@ impl GossipShared {
                 }
             }
         }
+        self.undecodable.update(&self.events, &changed);
         for (key, entry) in changed {
             self.hub.publish(key, entry);
         }

@@ -57,7 +57,7 @@ pub(crate) enum NotAdded {
 
 /// Returns the codec for the nodes' shard claims. Every node relays claims, even if it runs no shard table.
 pub(crate) fn board_codec() -> Arc<dyn Codec> {
-    Arc::new(CborCodec::<Board>::new(BOARD_CODEC))
+    Arc::new(CborCodec::<Board>::for_records(BOARD_CODEC))
 }
 
 impl Registry {

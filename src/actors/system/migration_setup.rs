@@ -50,7 +50,7 @@ pub(super) fn start_mirror(
     let heartbeat_timeout = timeouts.min().unwrap_or(defaults.heartbeat_timeout);
     let [primary, secondary] = multi.names();
     let record_key = config.kv.full_key(&format!("annulus-migration/{}/record", multi.pair_name()));
-    codecs.register_apart(&record_key, Arc::new(CborCodec::<Record>::new("annulus.migration.record")));
+    codecs.register_apart(&record_key, Arc::new(CborCodec::<Record>::for_records("annulus.migration.record")));
     let settings = MultiConfig {
         record_key: (!config.node.observer).then(|| record_key.into()),
         primary,
@@ -97,8 +97,11 @@ pub(super) fn start_guide(
     let [key, ack_prefix] =
         ["decisions", "answers/"].map(|name| config.kv.full_key(&format!("annulus-migration/{scope}{name}")));
     // The guide manages these keys itself, so they are neither mirrored nor compared.
-    codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::new("annulus.migration.decisions")));
-    codecs.register_prefix_apart(&ack_prefix, Arc::new(CborCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
+    codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::for_records("annulus.migration.decisions")));
+    codecs.register_prefix_apart(
+        &ack_prefix,
+        Arc::new(CborCodec::<LwwRegister<Ack>>::for_records("annulus.migration.answer")),
+    );
     let mirror = &two_stores.shared;
     // Sort by name, so that all nodes have the same first server, whichever of the two they list first.
     let mut servers: Vec<_> =

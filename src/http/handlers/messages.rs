@@ -59,7 +59,7 @@ pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
     let codec = call.node().codecs().for_key_and_id(&pair.key, &pair.codec);
     // Omit the value for heartbeats, which have none, and for messages that cannot be decoded.
     let value = codec.filter(|_| !pair.value.is_empty()).and_then(|codec| {
-        let value = codec.decode(&pair.value).ok()?;
+        let value = codec.decode_partly(&pair.value, None).ok()?;
         JsonForm::of(&*codec, &value).ok()
     });
     Ok(json(&WithValue { message: to_response(&message), value }))

@@ -7,10 +7,13 @@ use std::time::Duration;
 
 use annulus_core::backoff::Backoff;
 use annulus_core::clock::Now;
+use annulus_core::kv::pair::MAX_VALUE_LEN;
+use annulus_core::kv::undecodable::check_write;
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Codec, Codecs, Decide, Entry, FailedServer, Store, StoreError, StoreKind, StoreName,
     Value, ValueSize, Watch,
 };
+use annulus_core::migration::values::is_membership;
 use annulus_core::ring::Desc;
 use futures_util::{StreamExt as _, future, stream};
 use parking_lot::Mutex;
@@ -19,7 +22,7 @@ use tokio::runtime::Handle;
 use super::feed::Feed;
 use super::mailbox::Watches;
 use super::view::WatchView;
-use super::{Prepared, StoreEdit, Tombstones, codec_for, pause, stored_size};
+use super::{Decoding, Prepared, StoreEdit, Tombstones, codec_for, pause, stored_size};
 use crate::env::Env;
 use crate::stores::backend::{Backend, BackendError, BackendFuture, Consistency, GuardError, Refusal};
 use crate::stores::target::Target;
@@ -108,14 +111,31 @@ impl RemoteStore {
         Self { env, backend, settings, codecs, watches, writers, rings }
     }
 
-    fn decode(&self, codec: &dyn Codec, key: &str, bytes: &[u8]) -> Result<Value, StoreError> {
+    fn decode(&self, codec: &dyn Codec, key: &str, bytes: &[u8], decoding: Decoding) -> Result<Value, StoreError> {
         let last = self.rings.lock().get(key).cloned();
-        let value = last.map_or_else(|| codec.decode(bytes), |last| codec.decode_sharing(bytes, &last));
+        let value = match decoding {
+            Decoding::Whole => last.map_or_else(|| codec.decode(bytes), |last| codec.decode_sharing(bytes, &last)),
+            Decoding::Partial => codec.decode_partly(bytes, last.as_ref()),
+        };
         let value = value.map_err(|error| StoreError::of_decoding(key, error))?;
         if value.is::<Desc>() {
             self.rings.lock().insert(key.to_owned(), value.clone());
         }
         Ok(value)
+    }
+
+    /// Refuses an application value whose encoding, `bytes`, would not decode again.
+    fn check(&self, codec: &dyn Codec, key: &str, value: &Value, bytes: &[u8]) -> Result<(), StoreError> {
+        if is_membership(value) {
+            return Ok(());
+        }
+        check_write(codec, value, bytes).map_err(|error| match bytes.len() {
+            ..=MAX_VALUE_LEN => StoreError::of_write_check(key, &error),
+            size => {
+                let limit = self.backend.value_limit(key, size).unwrap_or(usize::MAX).min(MAX_VALUE_LEN);
+                StoreError::too_large(self.settings.name, key, size, limit)
+            }
+        })
     }
 
     /// Returns `Linearizable` if `consistent_reads` is set, and `weakest` otherwise.
@@ -137,13 +157,18 @@ impl RemoteStore {
         }
     }
 
-    fn read(&self, key: &str, weakest: Consistency) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+    fn read(
+        &self,
+        key: &str,
+        weakest: Consistency,
+        decoding: Decoding,
+    ) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
         let key = key.to_owned();
         Box::pin(async move {
             let codec = codec_for(&self.codecs, &key)?;
             let found = self.backend.get(&key, self.consistency(weakest)).await;
             let Some(found) = found.map_err(|error| self.error("read", &key, &error))? else { return Ok(None) };
-            Ok(Some(Entry { value: self.decode(&*codec, &key, &found.value)?, version: found.version }))
+            Ok(Some(Entry { value: self.decode(&*codec, &key, &found.value, decoding)?, version: found.version }))
         })
     }
 
@@ -171,12 +196,14 @@ impl RemoteStore {
             let found = self.backend.get(&key, Consistency::Leader).await;
             let found = found.map_err(|error| self.error("read", &key, &error))?;
             let stored = found.as_ref().map(|found| found.value.as_slice());
-            let stored = stored.zip(stored.map(|bytes| self.decode(&*codec, &key, bytes)).transpose()?);
-            let Some(Prepared { bytes, delta, needs_version }) =
+            let stored =
+                stored.zip(stored.map(|bytes| self.decode(&*codec, &key, bytes, edit.decoding())).transpose()?);
+            let Some(Prepared { value, bytes, delta, needs_version }) =
                 edit.prepare(&self.env, &key, &*codec, stored, &tombstones, &mut turn).await?
             else {
                 return Ok(CasOutcome::Unchanged);
             };
+            self.check(&*codec, &key, &value, &bytes)?;
             let expected = found.map(|found| found.version);
             let write = match needs_version {
                 true => self.backend.write(&key, bytes, expected),
@@ -224,7 +251,7 @@ impl Store for RemoteStore {
     }
 
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        self.read(key, Consistency::Stale)
+        self.read(key, Consistency::Stale, Decoding::Whole)
     }
 
     fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
@@ -232,7 +259,7 @@ impl Store for RemoteStore {
     }
 
     fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
-        self.read(key, Consistency::Leader)
+        self.read(key, Consistency::Leader, Decoding::Partial)
     }
 
     fn get_bytes(&self, key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>> {
@@ -278,6 +305,7 @@ impl Store for RemoteStore {
             let value = self.settings.tombstones.stored_form(&value, self.env.now());
             let value = value.map_err(|source| StoreError::Panicked { key: key.clone(), source })?;
             let bytes = codec.encode(&value).map_err(|error| StoreError::of_encoding(&key, &error))?;
+            self.check(&*codec, &key, &value, &bytes)?;
             let written = self.backend.write_lower_bound(&key, bytes, Some(version)).await;
             Ok(written.map_err(|error| self.error("write", &key, &error))?.is_some())
         })

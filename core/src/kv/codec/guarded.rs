@@ -96,6 +96,10 @@ impl Codec for KeyCodec {
         self.call("decode", |codec| codec.decode_sharing(bytes, stored)).map(|value| self.labelled(value))
     }
 
+    fn decode_partly(&self, bytes: &[u8], stored: Option<&Value>) -> Result<Value, CodecError> {
+        self.call("decode", |codec| codec.decode_partly(bytes, stored)).map(|value| self.labelled(value))
+    }
+
     fn empty(&self) -> Option<Value> {
         self.run("empty", |codec| codec.empty()).ok().flatten().map(|value| self.labelled(value))
     }

@@ -180,7 +180,7 @@ impl GossipStore {
             return Vec::new();
         }
         let codec = self.codecs.key_codec_with_id(&pair.key, &pair.codec);
-        let value = codec.and_then(|codec| codec.decode(&pair.value).ok());
+        let value = codec.and_then(|codec| codec.decode_partly(&pair.value, None).ok());
         value.as_ref().map(Value::content).unwrap_or_default()
     }
 

@@ -263,7 +263,7 @@ impl GossipStore {
         let bytes = bytes.filter(|_| next.codec.is_all_of(&merged.change, incoming)).cloned();
         match self.commit(now, key, next, merged, bytes, origin) {
             Ok(_) => {}
-            Err(CommitError::Encode) => return Err(Rejection::Value),
+            Err(CommitError::Encode | CommitError::Unreadable(_)) => return Err(Rejection::Value),
             Err(CommitError::Panicked(_)) => return Err(Rejection::Panicked),
             Err(CommitError::TooLarge(size)) => {
                 self.report_limit(
@@ -292,11 +292,7 @@ impl GossipStore {
 /// Decodes a value. Empty input is treated as the Snappy block of an empty message, as dskit's receivers do, although
 /// dskit's protobuf codecs never produce empty output.
 fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Value, Rejection> {
-    let decoded = match stored {
-        Some(stored) => codec.decode_sharing(bytes, stored),
-        None => codec.decode(bytes),
-    };
-    let decoded = match decoded {
+    let decoded = match codec.decode_partly(bytes, stored) {
         Err(error) if bytes.is_empty() && error.panicked().is_none() => codec.decode(&[0]),
         decoded => decoded,
     };

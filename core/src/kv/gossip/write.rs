@@ -14,6 +14,7 @@ use crate::kv::codec::{Codec, CodecError, Codecs, KeyCodec};
 use crate::kv::pair::{MAX_VALUE_LEN, check_key};
 use crate::kv::panic_guard::Panicked;
 use crate::kv::store::{CasOutcome, StoreError, StoreKind};
+use crate::kv::undecodable::check_write;
 use crate::kv::value::{TypeMismatch, Value};
 use crate::wire::message::UserBroadcast;
 
@@ -30,6 +31,8 @@ pub(super) enum Origin {
 pub(super) enum CommitError {
     /// The codec failed to encode the merged value.
     Encode,
+    /// The encoded change does not decode.
+    Unreadable(CodecError),
     Panicked(Panicked),
     TooLarge(usize),
     /// A description of the store-wide limit that was reached.
@@ -91,6 +94,7 @@ impl GossipStore {
         let (store, key) = (StoreKind::Memberlist, key.to_owned());
         match *error {
             CommitError::Encode => StoreError::Type { key, source: TypeMismatch },
+            CommitError::Unreadable(ref error) => StoreError::of_write_check(&key, error),
             CommitError::Panicked(ref source) => StoreError::Panicked { key, source: source.clone() },
             CommitError::TooLarge(size) => StoreError::TooLarge { store, key, size, limit: MAX_VALUE_LEN },
             CommitError::NoRoom(ref reason) => {
@@ -136,6 +140,9 @@ impl GossipStore {
                 let most = self.config.max_bytes;
                 return Err(CommitError::NoRoom(format!("all values together would exceed the limit of {most} bytes")));
             }
+        }
+        if origin == Origin::Local && beats.is_none() && !next.liveness.deleted {
+            check_write(&*next.codec, &change, &wire.value).map_err(CommitError::Unreadable)?;
         }
         if origin == Origin::Local {
             next.own = Some(own_change(next.own, &change, now));

@@ -7,23 +7,7 @@ use std::iter::repeat_n;
 
 use serde::ser::{Error as _, Serialize, Serializer};
 
-/// CBOR's major types.
-const UNSIGNED: u8 = 0;
-const NEGATIVE: u8 = 1;
-pub(super) const TEXT: u8 = 3;
-pub(super) const ARRAY: u8 = 4;
-pub(super) const MAP: u8 = 5;
-
-/// Splits off the head of an item. Returns the major type, the head's argument and the remaining bytes.
-pub(super) fn split_head(bytes: &[u8]) -> Option<(u8, u64, &[u8])> {
-    let (first, rest) = bytes.split_first()?;
-    let (major, info) = (first >> 5, first & 31);
-    if info < 24 {
-        return Some((major, info.into(), rest));
-    }
-    let (argument, rest) = rest.split_at_checked(1 << (info - 24))?;
-    Some((major, argument.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)), rest))
-}
+use crate::kv::cbor::structure::{ARRAY, MAP, NEGATIVE, TEXT, UNSIGNED, split_head};
 
 /// A cursor over canonical CBOR. Each call of `serialize` consumes one item.
 pub(super) struct Items<'a>(Cell<&'a [u8]>);

@@ -62,7 +62,9 @@ fn damaged_cbor_is_accepted_and_refused_as_by_the_decoder_of_trees() {
         let offset = rng.random_range(0..bytes.len().min(60));
         bytes[offset] = rng.random();
         let expected = serde_cbor::from_slice::<LwwMap<Json>>(&bytes).ok().map(|map| serde_cbor::to_vec(&map).unwrap());
-        assert_eq!(codec.decode(&bytes).ok().map(|map| codec.encode(&map).unwrap()), expected, "seed {seed}");
+        let decoded = codec.decode(&bytes).ok();
+        let decoded = decoded.map(|map| serde_cbor::to_vec(map.downcast_ref::<LwwMap<Json>>().unwrap()).unwrap());
+        assert_eq!(decoded, expected, "seed {seed}");
         accepted += usize::from(expected.is_some());
     }
     assert_total!((500..4500).contains(&accepted), "{accepted}");

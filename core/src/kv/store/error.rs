@@ -114,6 +114,19 @@ pub enum StoreError {
     /// The node is shutting down, or the actor behind this store died while it handled the operation.
     #[error("the {}store is closed", if *.0 == StoreKind::Multi { String::new() } else { format!("{} ", .0) })]
     Closed(StoreKind),
+    /// The write was refused, because its value encodes to bytes that do not decode. Change the value or its type.
+    #[error(
+        "cannot write key {key:?}, because the value would not decode again: {reason}. Check that the type can read \
+         its own encoding; common causes are an IP address or UUID inside a tagged enum or a flattened struct, a \
+         skipped field without a default, and more than 127 levels of nesting"
+    )]
+    #[non_exhaustive]
+    Unreadable {
+        /// The key.
+        key: String,
+        /// The decoder's error message, with the entry's name if it is known.
+        reason: String,
+    },
 }
 
 fn subject(store: StoreKind) -> &'static str {
@@ -196,6 +209,15 @@ impl StoreError {
     /// Converts an encoding error into a type mismatch, or into a panic error if the codec panicked.
     pub fn of_encoding(key: &str, error: &CodecError) -> Self {
         Self::of_value(key, error.panicked().cloned().map_or(ValueError::Type(TypeMismatch), ValueError::Panicked))
+    }
+
+    /// Converts an error from decoding the bytes that were about to be written to `key`.
+    #[doc(hidden)]
+    pub fn of_write_check(key: &str, error: &CodecError) -> Self {
+        match Self::of_decoding(key, error.clone()) {
+            Self::Decode { key, reason } => Self::Unreadable { key, reason },
+            panicked => panicked,
+        }
     }
 
     /// Converts an error from decoding the stored bytes of `key`.

@@ -1,13 +1,14 @@
 //! A mergeable last-writer-wins map.
 
 pub(crate) mod json_map;
+mod slot_serde;
 mod slot_value;
 
 use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
-use serde::de::{Deserialize, DeserializeOwned, Deserializer};
+use serde::de::{Deserialize, DeserializeOwned};
 use serde::ser::Serialize;
 
 pub use self::json_map::JsonEdit;
@@ -30,8 +31,12 @@ const LATEST_MICROS: i64 = 16_725_225_600_000_000;
 /// Clones share structure, so cloning is cheap and changing one entry does not copy the rest.
 ///
 /// Each entry has a stamp: the time of its last write, in microseconds since the Unix epoch. The greater stamp wins. On
-/// equal stamps, a removal wins over a value, and otherwise the greater CBOR encoding wins. Replicas therefore
-/// converge, provided that equal values have equal encodings (do not use `HashMap` inside `V`).
+/// equal stamps, a removal wins over a value, and otherwise the greater CBOR encoding wins, where a struct with more
+/// fields counts as greater. Replicas therefore converge, provided that equal values have equal encodings (do not use
+/// `HashMap` inside `V`).
+///
+/// With [`CborCodec`], an entry keeps its writer's data until it is written again, even on nodes with another version
+/// of `V`. An entry that such a node cannot decode is invisible there, but can be overwritten or removed by name.
 ///
 /// A removed entry remains as a tombstone until the store expires it. Stamps in the future are accepted, so that a
 /// wrong clock does not lose a write. Only stamps beyond the year 2500 are rejected.
@@ -61,22 +66,25 @@ const LATEST_MICROS: i64 = 16_725_225_600_000_000;
 #[derive(Clone, PartialEq, serde::Serialize, serde::Deserialize)]
 #[serde(transparent, bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
 pub struct LwwMap<V> {
+    #[serde(serialize_with = "slot_serde::serialize_entries")]
     entries: DigestMap<Slot<V>>,
 }
 
 /// One entry. Without a value it is a tombstone.
-#[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-#[serde(bound(serialize = "V: Serialize", deserialize = "V: Deserialize<'de>"))]
+#[derive(Clone, Debug, PartialEq, serde::Serialize)]
 struct Slot<V> {
     /// Omitted for a tombstone. A value may serialise as null, so only the field's absence marks a tombstone.
-    #[serde(default = "Option::default", skip_serializing_if = "Option::is_none", deserialize_with = "present")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<SlotValue<V>>,
     /// Microseconds since the Unix epoch.
     stamp: i64,
 }
 
-fn present<'de, V: Deserialize<'de>, D: Deserializer<'de>>(deserializer: D) -> Result<Option<V>, D::Error> {
-    V::deserialize(deserializer).map(Some)
+impl<V> Slot<V> {
+    /// Returns the value, unless the entry is a tombstone or undecodable.
+    fn readable(&self) -> Option<&SlotValue<V>> {
+        self.value.as_ref()?.readable()
+    }
 }
 
 /// The bounds required of values in a [`LwwMap`].
@@ -99,7 +107,7 @@ impl<V: LwwValue> Slot<V> {
             (None, Some(_)) => Ordering::Greater,
             (Some(_), None) => Ordering::Less,
             (Some(SlotValue::Plain(mine)), Some(SlotValue::Plain(theirs))) if mine == theirs => Ordering::Equal,
-            (Some(mine), Some(theirs)) => mine.encoding().cmp(&theirs.encoding()),
+            (Some(mine), Some(theirs)) => mine.break_tie(theirs),
         })
     }
 }
@@ -114,7 +122,7 @@ impl<V> LwwMap<V> {
     /// Returns the value for a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&V> {
-        self.held(key).map(SlotValue::get)
+        self.held(key)?.get()
     }
 
     fn held(&self, key: &str) -> Option<&SlotValue<V>> {
@@ -123,19 +131,19 @@ impl<V> LwwMap<V> {
 
     /// Iterates over the entries in key order, skipping tombstones.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &V)> {
-        self.entries.iter().filter_map(|(key, slot)| Some((&**key, slot.value.as_ref()?.get())))
+        self.entries.iter().filter_map(|(key, slot)| Some((&**key, slot.value.as_ref()?.get()?)))
     }
 
     /// Returns the number of entries, excluding tombstones. Takes linear time.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.entries.values().filter(|slot| slot.value.is_some()).count()
+        self.entries.values().filter(|slot| slot.readable().is_some()).count()
     }
 
     /// Returns `true` if the map has no entries. Unlike [`Mergeable::is_empty`], this ignores tombstones.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.entries.values().all(|slot| slot.value.is_none())
+        self.entries.values().all(|slot| slot.readable().is_none())
     }
 
     /// Returns when an entry was last written or removed, in microseconds since the Unix epoch.
@@ -152,11 +160,12 @@ impl<V: LwwValue> LwwMap<V> {
         self.write(now, key.as_ref().into(), Some(SlotValue::Plain(value)));
     }
 
-    /// Removes an entry and returns its value. Leaves a tombstone if the entry existed.
+    /// Removes an entry and returns its value. Leaves a tombstone if the entry existed, even if this node cannot decode
+    /// it.
     pub fn remove(&mut self, now: Now, key: &str) -> Option<V> {
-        let value = self.get(key)?.clone();
+        let value = self.held(key)?.get().cloned();
         self.write(now, key.into(), None);
-        Some(value)
+        value
     }
 
     fn write(&mut self, now: Now, key: Arc<str>, value: Option<SlotValue<V>>) {
@@ -181,7 +190,8 @@ impl<V: LwwValue> LwwMap<V> {
         &'a self,
         earlier: &'a Self,
     ) -> impl Iterator<Item = (&'a str, Option<&'a V>, Option<&'a V>)> {
-        self.held_changes(earlier).map(|(key, old, new)| (key, old.map(SlotValue::get), new.map(SlotValue::get)))
+        self.held_changes(earlier)
+            .map(|(key, old, new)| (key, old.and_then(SlotValue::get), new.and_then(SlotValue::get)))
     }
 
     /// Like [`LwwMap::changes_since`], but keeps the values encoded.
@@ -189,13 +199,13 @@ impl<V: LwwValue> LwwMap<V> {
         &'a self,
         earlier: &'a Self,
     ) -> impl Iterator<Item = (&'a str, Option<&'a SlotValue<V>>, Option<&'a SlotValue<V>>)> {
-        let value = |slot: Option<&'a Arc<Slot<V>>>| slot.and_then(|slot| slot.value.as_ref());
+        let value = |slot: Option<&'a Arc<Slot<V>>>| slot.and_then(|slot| slot.readable());
         let changes = self.entries.changes_since(&earlier.entries);
         changes.map(move |one| (&**one.key, value(one.before), value(one.after))).filter(|(_, old, new)| old != new)
     }
 
-    /// Returns a digest of all entries and stamps, including tombstones. Equal maps have equal digests on every
-    /// node. After the first call, the digest is maintained incrementally.
+    /// Returns a digest of all entries and stamps, including tombstones. Maps with the same writes have equal digests
+    /// on every node. After the first call, the digest is maintained incrementally.
     #[must_use]
     pub fn digest(&self) -> u128 {
         self.entries.digest()
@@ -226,7 +236,7 @@ impl<V: LwwValue> LwwMap<V> {
 
 impl<V: LwwValue> MapEntry for Slot<V> {
     fn digest(&self, key: &str) -> u128 {
-        let value = self.value.as_ref().and_then(SlotValue::encoding);
+        let value = self.value.as_ref().map(SlotValue::encoding);
         let parts = [Some(key.as_bytes()), Some(&self.stamp.to_le_bytes()), value.as_deref()];
         digest_of(parts.into_iter().flatten())
     }
@@ -262,8 +272,8 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
                 (old, Some(new)) if new.stamp < LATEST_MICROS && old.is_none_or(|old| new.order(old).is_gt()) => {
                     delta.push((key.clone(), new.clone()));
                 }
-                // A missing tombstone is not a removal, because readers receive maps without tombstones.
-                (Some(old), None) if old.value.is_some() => {
+                // A missing tombstone or undecodable entry is not a removal, because readers do not see them.
+                (Some(old), None) if old.readable().is_some() => {
                     let stamp = micros(now).max(old.stamp.saturating_add(1));
                     delta.push((key.clone(), Arc::new(Slot { value: None, stamp })));
                 }

@@ -55,6 +55,7 @@ pub(crate) const fn should_mirror_after(error: &StoreError) -> bool {
         StoreError::Conflict { .. }
             | StoreError::Aborted(_)
             | StoreError::Type { .. }
+            | StoreError::Unreadable { .. }
             | StoreError::NoCodec { .. }
             | StoreError::Panicked { .. }
     )

@@ -8,29 +8,29 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
 
 use super::slot_value::SlotValue;
-use super::{LwwMap, Slot, present};
+use super::{LwwMap, Slot};
 use crate::clock::Now;
 use crate::kv::json::{EncodedJson, JsonError};
 use crate::kv::pair::MAX_VALUE_LEN;
 
-/// Decodes the CBOR of a map. The result equals that of the map's `Deserialize`.
-pub(in crate::kv) fn decode(bytes: &[u8]) -> serde_cbor::Result<LwwMap<Json>> {
-    let mut entries = Vec::new();
-    let mut deserializer = serde_cbor::Deserializer::from_slice(bytes);
-    deserializer.deserialize_map(EachEntry::new(|key, slot: EncodedSlot| {
-        entries.push((key, Arc::new(Slot { value: slot.value.map(SlotValue::from), stamp: slot.stamp })));
-        true
-    }))?;
-    deserializer.end()?;
-    Ok(LwwMap { entries: entries.into_iter().collect() })
+/// A map whose values stay encoded. It equals the result of the map's own `Deserialize`.
+pub(in crate::kv) struct EncodedMap(LwwMap<Json>);
+
+impl<'de> Deserialize<'de> for EncodedMap {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut entries = Vec::new();
+        deserializer.deserialize_map(EachEntry::new(|key, slot: Slot<EncodedJson>| {
+            entries.push((key, Arc::new(Slot { value: slot.value.map(SlotValue::<Json>::from), stamp: slot.stamp })));
+            true
+        }))?;
+        Ok(Self(LwwMap { entries: entries.into_iter().collect() }))
+    }
 }
 
-/// The encoded form of a [`Slot`].
-#[derive(Deserialize)]
-struct EncodedSlot {
-    #[serde(default, deserialize_with = "present")]
-    value: Option<EncodedJson>,
-    stamp: i64,
+impl From<EncodedMap> for LwwMap<Json> {
+    fn from(map: EncodedMap) -> Self {
+        map.0
+    }
 }
 
 /// Changes to the entries of a map of JSON values.

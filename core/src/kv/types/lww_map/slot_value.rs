@@ -1,12 +1,16 @@
-//! The value of a map entry, which stays encoded if it is JSON.
+//! The value of a map entry, which keeps its encoding if it is JSON or was written with another version of its type.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::fmt;
 use std::sync::Arc;
 
+use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value as Json;
 
+use crate::kv::cbor::source::Original;
+use crate::kv::cbor::{earlier_releases, sink, structure};
 use crate::kv::json::EncodedJson;
 
 /// A value of type `V`.
@@ -15,6 +19,8 @@ pub(super) enum SlotValue<V> {
     Plain(V),
     /// Exists only if `V` is [`serde_json::Value`].
     Encoded(Arc<Encoded<V>>),
+    /// Exists only in values that this node's type would not encode to the same bytes again.
+    Original(Box<Original<Self>>),
 }
 
 pub(super) struct Encoded<V> {
@@ -40,23 +46,78 @@ impl From<EncodedJson> for SlotValue<Json> {
     }
 }
 
+impl From<SlotValue<EncodedJson>> for SlotValue<Json> {
+    fn from(value: SlotValue<EncodedJson>) -> Self {
+        match value {
+            SlotValue::Plain(json) => json.into(),
+            SlotValue::Encoded(encoded) => encoded.json.copy().into(),
+            SlotValue::Original(original) => {
+                let Original { bytes, decoded } = *original;
+                Self::Original(Box::new(Original { bytes, decoded: decoded.map(Self::from) }))
+            }
+        }
+    }
+}
+
 impl<V> SlotValue<V> {
-    /// Returns the value. An encoded value is decoded on first use, and the result is cached for the life of the entry.
-    pub(super) fn get(&self) -> &V {
+    /// Returns the value, unless it is undecodable. A JSON value is decoded on first use, and the result is cached for
+    /// the life of the entry.
+    pub(super) fn get(&self) -> Option<&V> {
         match self {
-            Self::Plain(value) => value,
-            Self::Encoded(encoded) => (encoded.tree)(&encoded.json),
+            Self::Plain(value) => Some(value),
+            Self::Encoded(encoded) => Some((encoded.tree)(&encoded.json)),
+            Self::Original(_) => self.readable()?.get(),
+        }
+    }
+
+    /// Returns the value as this node's type sees it, without its writer's bytes, or `None` if it is undecodable.
+    pub(super) fn readable(&self) -> Option<&Self> {
+        match self {
+            Self::Original(original) => original.decoded.as_ref().ok(),
+            _ => Some(self),
         }
     }
 }
 
 impl<V: Serialize> SlotValue<V> {
-    /// Returns the CBOR encoding, or `None` if the value fails to encode. Such a value cannot be sent either, so only
+    /// Returns the CBOR encoding. It is empty if the value fails to encode. Such a value cannot be sent either, so only
     /// one replica can hold it.
-    pub(super) fn encoding(&self) -> Option<Cow<'_, [u8]>> {
+    pub(super) fn encoding(&self) -> Cow<'_, [u8]> {
         match self {
-            Self::Plain(value) => serde_cbor::to_vec(value).ok().map(Cow::Owned),
-            Self::Encoded(encoded) => Some(Cow::Borrowed(encoded.json.bytes())),
+            Self::Plain(value) => Cow::Owned(sink::encode(value).unwrap_or_default()),
+            Self::Encoded(encoded) => Cow::Borrowed(encoded.json.bytes()),
+            Self::Original(original) => Cow::Borrowed(&original.bytes),
+        }
+    }
+
+    /// Orders two values that have the same stamp.
+    pub(super) fn break_tie(&self, other: &Self) -> Ordering {
+        let order = structure::compare(&self.encoding(), &other.encoding());
+        match order {
+            Ordering::Equal => order,
+            Ordering::Greater if earlier_releases::ignores_added_defaults() && self.is_copy_of(other) => {
+                Ordering::Equal
+            }
+            Ordering::Less if earlier_releases::ignores_added_defaults() && other.is_copy_of(self) => Ordering::Equal,
+            _ if earlier_releases::is_on() => self.earlier_order(other).unwrap_or(order),
+            _ => order,
+        }
+    }
+
+    /// Returns `true` if decoding `original` and encoding the result gives this value's bytes.
+    fn is_copy_of(&self, original: &Self) -> bool {
+        original.readable().is_some_and(|decoded| decoded.encoding() == self.encoding())
+    }
+
+    /// Returns the order that earlier releases use, if its winner is exactly of this node's type. Any other winner may
+    /// owe its place to defaults that stand for lost fields.
+    fn earlier_order(&self, other: &Self) -> Option<Ordering> {
+        let mine = self.readable()?.encoding();
+        let theirs = other.readable()?.encoding();
+        match mine.cmp(&theirs) {
+            Ordering::Greater if mine == self.encoding() => Some(Ordering::Greater),
+            Ordering::Less if theirs == other.encoding() => Some(Ordering::Less),
+            _ => None,
         }
     }
 }
@@ -69,6 +130,8 @@ impl<V: PartialEq> PartialEq for SlotValue<V> {
             (Self::Plain(plain), Self::Encoded(encoded)) | (Self::Encoded(encoded), Self::Plain(plain)) => {
                 encoded.peek(|value| value == plain)
             }
+            (Self::Original(one), Self::Original(other)) if one.bytes == other.bytes => true,
+            _ => self.readable().is_some_and(|one| Some(one) == other.readable()),
         }
     }
 }
@@ -78,15 +141,32 @@ impl<V: fmt::Debug> fmt::Debug for SlotValue<V> {
         match self {
             Self::Plain(value) => value.fmt(f),
             Self::Encoded(encoded) => encoded.peek(|value| value.fmt(f)),
+            Self::Original(original) => match &original.decoded {
+                Ok(value) => value.fmt(f),
+                Err(reason) => write!(f, "<undecodable: {reason}>"),
+            },
         }
     }
 }
 
 impl<V: Serialize> Serialize for SlotValue<V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self {
-            Self::Plain(value) => value.serialize(serializer),
-            Self::Encoded(encoded) => encoded.json.serialize(serializer),
+        let Original { bytes, decoded } = match self {
+            Self::Plain(value) => return value.serialize(serializer),
+            Self::Encoded(encoded) => return encoded.json.serialize(serializer),
+            Self::Original(original) => &**original,
+        };
+        match decoded {
+            // If an earlier release's copy loses the tie, the two nodes hold different bytes for good.
+            Ok(value) if earlier_releases::is_on() && value.break_tie(self).is_lt() => value.serialize(serializer),
+            _ if sink::accepts_bytes::<S>() => {
+                let decoded = decoded.as_ref().map(|_| ()).map_err(Arc::clone);
+                sink::write_bytes(serializer, Original { bytes: bytes.clone(), decoded })
+            }
+            Ok(value) => value.serialize(serializer),
+            Err(_) => {
+                serde_cbor::from_slice::<serde_cbor::Value>(bytes).map_err(S::Error::custom)?.serialize(serializer)
+            }
         }
     }
 }

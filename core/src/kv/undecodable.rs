@@ -1,0 +1,44 @@
+//! Entries that a node holds but cannot decode, and the check that keeps a write from adding any.
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::codec::{Codec, CodecError};
+use super::value::Value;
+use crate::wording::and_more;
+
+/// The entries of a value that this node's type cannot decode.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Undecodable {
+    /// The path of the first such entry.
+    pub(super) entry: String,
+    /// The decoder's error message for that entry.
+    pub(super) reason: Arc<str>,
+    pub(super) count: usize,
+}
+
+impl fmt::Display for Undecodable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "entry {:?} ({}){}", self.entry, self.reason, and_more(self.count - 1))
+    }
+}
+
+/// Returns the undecodable entries of a value that came from a store.
+#[must_use]
+pub fn entries_of(value: &Value) -> Option<&Undecodable> {
+    value.undecodable()
+}
+
+/// Checks that `bytes`, the encoding of a `value` that is about to be written, can be decoded. Other writers' entries
+/// that the value only carries along are exempt.
+///
+/// # Errors
+/// Returns the reason why the bytes do not decode.
+pub fn check_write(codec: &dyn Codec, value: &Value, bytes: &[u8]) -> Result<(), CodecError> {
+    match codec.decode_partly(bytes, None)?.undecodable() {
+        Some(found) if value.undecodable().is_none_or(|carried| carried.count < found.count) => {
+            Err(CodecError::new(codec.id(), found.to_string()))
+        }
+        _ => Ok(()),
+    }
+}
