@@ -112,6 +112,7 @@ pub use labels::{ForeignLabels, MAX_FOREIGN_LABELS};
 pub use lifecycle::join::JOIN_GRACE;
 pub use members::member::Member;
 pub use members::place::{MAX_ZONE, NodeRole, Place};
+pub use members::removal_window::RemovalWindow;
 pub use members::table::MAX_MEMBERS;
 pub use members::trailer::{MAX_APPLICATION_META, Mirroring, Trailer};
 pub use probing::fallbacks::{Detour, ProbeWay};

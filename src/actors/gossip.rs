@@ -5,6 +5,7 @@ pub(crate) mod client;
 pub(crate) mod confirmations;
 mod omitted_keys;
 pub(crate) mod propagation;
+pub(crate) mod removals;
 mod report;
 mod sending;
 pub(crate) mod shared;

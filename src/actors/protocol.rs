@@ -167,6 +167,10 @@ pub(crate) enum SetMeta {
     Api(Option<String>),
     /// The stores that this node writes to.
     Mirroring(annulus_core::swim::Mirroring),
+    /// Whether a central store is the primary of this node's two stores.
+    CentralPrimary(bool),
+    /// The Unix time in seconds before which this node has dropped deleted keys.
+    DeleteHorizon(u32),
 }
 message!(SetMeta => Result<(), MetaError>);
 
@@ -194,6 +198,13 @@ pub(crate) struct EncodeState {
     pub(crate) ours: bool,
 }
 message!(EncodeState => Bytes);
+
+/// Reports the member list after a change.
+pub(crate) struct MembersChanged {
+    pub(crate) own: annulus_core::wire::NodeName,
+    pub(crate) members: Arc<[Arc<annulus_core::swim::Member>]>,
+}
+message!(MembersChanged => ());
 
 /// Requeues the local changes of the last minute, for example because the membership actor lost its queue.
 pub(crate) struct RebroadcastOwn;

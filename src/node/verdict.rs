@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Node, NotReady, Problem, readiness};
 use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::gossip::removals::short_window_text;
 use crate::actors::ring::watcher::verdict::{code, earlier_merge};
 use crate::actors::system::System;
 
@@ -161,5 +162,8 @@ fn notices(system: &System) -> Vec<Notice> {
         code: "observer".to_owned(),
         text: "This node is an observer (node.observer). It writes to no store and mirrors nothing.".to_owned(),
     });
-    observer.into_iter().chain(merges).chain(is_unlabelled.then(notice)).collect()
+    let windows = system.contents.iter().flat_map(|contents| contents.short_windows(system.env.now()));
+    let windows =
+        windows.map(|window| Notice { code: "removal_window_short".to_owned(), text: short_window_text(&window) });
+    observer.into_iter().chain(merges).chain(windows).chain(is_unlabelled.then(notice)).collect()
 }

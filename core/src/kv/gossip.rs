@@ -33,12 +33,14 @@ mod compact;
 mod digests;
 mod duplicates;
 mod history;
+mod key_digest;
 mod liveness;
 mod merge;
 mod message;
 mod push_pull;
 mod receive;
 mod recreation;
+mod removals;
 mod sketch;
 mod state;
 mod sweep;
@@ -60,6 +62,7 @@ use self::merge::Merged;
 pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
 pub use self::push_pull::IncomingState;
 pub use self::recreation::MergingPeers;
+pub use self::removals::{Fleet, ShortWindow};
 pub use self::state::Contents;
 use self::state::{OWN_CHANGE_LIFETIME, Stored};
 pub use self::tombstone_counts::TombstoneCount;
@@ -254,7 +257,8 @@ impl GossipStore {
     /// the codec has no [empty](Codec::empty) value to substitute. Returns [`StoreError::Refused`] if the key limit
     /// leaves no room to record the delete.
     pub fn delete(&mut self, now: Now, key: &str) -> Result<(), StoreError> {
-        let stored = self.lookup(key).or_else(|| write::empty_entry(&self.codecs, key));
+        let stored = self.lookup(key).filter(|stored| !stored.is_old_delete());
+        let stored = stored.or_else(|| write::empty_entry(&self.codecs, key));
         let Some(mut stored) = stored.filter(|stored| !stored.liveness.deleted) else { return Ok(()) };
         stored.liveness = stored.liveness.deleted(now);
         let merged = Merged::whole(stored.value.clone());

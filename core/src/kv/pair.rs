@@ -20,7 +20,7 @@ mod extended;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-pub(crate) use self::extended::ExtendedPair;
+pub(crate) use self::extended::{ExtendedPair, Extension};
 
 /// Maximum key length, in bytes.
 pub const MAX_KEY_LEN: usize = 512;
@@ -160,7 +160,7 @@ pub struct StatePairs {
 }
 
 impl StatePairs {
-    /// Iterates over the remaining pairs, including the field that Annulus adds.
+    /// Iterates over the remaining pairs, including the fields that Annulus adds.
     pub(crate) fn extended(&mut self) -> impl Iterator<Item = Result<ExtendedPair, PairError>> {
         std::iter::from_fn(|| Some(self.next_frame()?.and_then(ExtendedPair::from_bytes)))
     }

@@ -3,5 +3,6 @@
 pub(super) mod local_node;
 pub(super) mod member;
 pub(super) mod place;
+pub(super) mod removal_window;
 pub(super) mod table;
 pub(super) mod trailer;

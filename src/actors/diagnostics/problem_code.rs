@@ -406,6 +406,12 @@ problem_codes! {
             been written again exist.",
         remedy: "Bring the other store back. The restore is automatic.",
     }
+    ReturnedTooLate = "returned_too_late" {
+        explanation: "The named member and this node were out of contact for longer than [removals](values.md#removals) \
+            were kept. Keys and entries that were removed meanwhile may have returned on every node.",
+        remedy: "Check the values, and remove those keys and entries again. Restart such a member before you reconnect \
+            it, or raise `memberlist.removal_window`. The problem clears after an hour.",
+    }
     RingDegraded = "ring_degraded" {
         explanation: "Instances of the ring are dead, but every key can still be written and read. The message names \
             them, and gives the share of writes that one more failure would stop. An instance that stopped \

@@ -1,8 +1,8 @@
 //! The gossip store and the related state that survives restarts of the gossip actor.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use actix::Recipient;
 use annulus_core::clock::Now;
@@ -15,12 +15,12 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::confirmations::{Confirmation, Confirmations};
 use super::omitted_keys::LeftOutKeys;
-use super::report;
 use super::undecodable_keys::UndecodableKeys;
+use super::{removals, report};
 use crate::actors::diagnostics::events::{EventHub, NodeEvent};
 use crate::actors::diagnostics::lost_broadcasts::UpdateSources;
 use crate::actors::gossip::watch_hub::{NotifyConfig, WatchHub};
-use crate::actors::protocol::{BroadcastUpdates, SendCompact};
+use crate::actors::protocol::{BroadcastUpdates, SendCompact, SetMeta};
 use crate::env::Env;
 
 /// State that survives restarts of the actor.
@@ -40,6 +40,8 @@ pub(crate) struct GossipShared {
     pub(crate) broadcasts: Recipient<BroadcastUpdates>,
     /// Sends compact messages to the stores of other nodes.
     pub(crate) compact_sender: Recipient<SendCompact>,
+    /// Changes this node's announcement. Set at startup.
+    pub(crate) announce: OnceLock<Recipient<SetMeta>>,
     /// Tasks waiting for peers to confirm a write.
     pub(crate) confirmations: Confirmations,
     /// Whether some members do not support the compact encoding.
@@ -78,6 +80,7 @@ impl GossipShared {
             events,
             broadcasts,
             compact_sender,
+            announce: OnceLock::new(),
             confirmations: Confirmations::default(),
             needs_full_encoding: Arc::new(AtomicBool::new(true)),
             merging_peers: Arc::new(Mutex::new(MergingPeers::Annulus)),
@@ -136,6 +139,14 @@ impl GossipShared {
                         report::refused(&self.events, &key, &id);
                     }
                     self.events.publish(NodeEvent::EntriesRefused { key: key.to_string(), refused });
+                }
+                Output::DeleteHorizon { unix_secs } => {
+                    if let Some((membership, horizon)) = self.announce.get().zip(unix_secs.try_into().ok()) {
+                        membership.do_send(SetMeta::DeleteHorizon(horizon));
+                    }
+                }
+                Output::ReturnedLate { member, away, window } => {
+                    removals::report_late(&self.events, member.as_str(), away, window);
                 }
                 Output::DatedAhead { key, ahead } => report::future_timestamp(&self.events, &key, ahead),
                 Output::Broadcast(broadcast) => broadcasts.push(broadcast),

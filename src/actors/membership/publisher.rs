@@ -10,7 +10,7 @@ use annulus_core::swim::{Member, Swim, Trailer};
 
 use super::shared::MembershipShared;
 use crate::actors::membership::members::Members;
-use crate::actors::protocol::RebroadcastOwn;
+use crate::actors::protocol::{MembersChanged, RebroadcastOwn};
 
 /// Maximum staleness of the published counters while no member changes.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -109,6 +109,7 @@ impl Publisher {
             list.sort_unstable_by(|a, b| a.name.cmp(&b.name));
             self.list = list.into();
             let own = &self.shared.local.name;
+            self.shared.store.members.do_send(MembersChanged { own: own.clone(), members: self.list.clone() });
             let mut others = self.list.iter().filter(|member| member.is_live() && member.name != *own);
             let peers_read_own_types = others.clone().any(|member| member.reads_own_types());
             let merging = others.clone().map(|member| match Trailer::of(&member.announced) {

@@ -177,6 +177,12 @@ impl Handler<SetMeta> for Membership {
                 SetMeta::Application(meta) => local_meta.application = meta,
                 SetMeta::Api(api) => local_meta.trailer.api = api,
                 SetMeta::Mirroring(mirroring) => local_meta.trailer.mirroring = Some(mirroring),
+                SetMeta::CentralPrimary(is_central) => {
+                    local_meta.trailer.removals.iter_mut().for_each(|window| window.central_primary = is_central);
+                }
+                SetMeta::DeleteHorizon(horizon) => {
+                    local_meta.trailer.removals.iter_mut().for_each(|window| window.delete_horizon = horizon);
+                }
             }
             local_meta.trailer.around(&local_meta.application)
         };

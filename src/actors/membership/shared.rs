@@ -19,7 +19,7 @@ use crate::actors::diagnostics::rejected_peers::RejectedPeers;
 use crate::actors::membership::keys::WireOptions;
 use crate::actors::membership::members::Members;
 use crate::actors::membership::seed_tracker::{DnsStats, SeedContext, SeedStatus, SeedTracker};
-use crate::actors::protocol::{EncodeState, OpenStream, RebroadcastOwn, RemoteState, UserMessages};
+use crate::actors::protocol::{EncodeState, MembersChanged, OpenStream, RebroadcastOwn, RemoteState, UserMessages};
 use crate::env::Env;
 use crate::transport::{ByteBudget, PacketQueue, Transport};
 
@@ -85,13 +85,14 @@ pub(crate) struct StoreRecipients {
     pub(crate) remote_states: Recipient<RemoteState>,
     pub(crate) local_state: Recipient<EncodeState>,
     pub(crate) rebroadcast: Recipient<RebroadcastOwn>,
+    pub(crate) members: Recipient<MembersChanged>,
 }
 
 impl StoreRecipients {
     /// Returns the recipients of the actor that holds the store.
     pub(crate) fn of<A>(store: &Addr<A>) -> Self
     where
-        A: Actor<Context = Context<A>>,
+        A: Actor<Context = Context<A>> + Handler<MembersChanged>,
         A: Handler<UserMessages> + Handler<RemoteState> + Handler<EncodeState> + Handler<RebroadcastOwn>,
     {
         Self {
@@ -99,6 +100,7 @@ impl StoreRecipients {
             remote_states: store.clone().recipient(),
             local_state: store.clone().recipient(),
             rebroadcast: store.clone().recipient(),
+            members: store.clone().recipient(),
         }
     }
 }

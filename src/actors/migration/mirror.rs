@@ -64,6 +64,8 @@ pub(crate) struct Mirror {
     members: Option<Arc<Members>>,
     /// The mirror setting last announced to the other members.
     announced: Option<bool>,
+    /// Whether the primary was last announced as a central store.
+    announced_central: Option<bool>,
     /// When the next listing of unmirrored keys is due. `None` means at once.
     listed: Option<Instant>,
     /// The problems that are currently raised.
@@ -97,6 +99,7 @@ impl Mirror {
             parity: PendingReplies::default(),
             members: None,
             announced: None,
+            announced_central: None,
             listed: None,
             troubles: BTreeSet::new(),
             log: Log::default(),
@@ -119,6 +122,7 @@ impl Mirror {
                 Output::View(view) => {
                     self.shared.views.send_replace(view);
                     self.announce(view.mirror_enabled && !self.shared.config.observer);
+                    self.announce_primary(view);
                     self.listed = None;
                 }
                 Output::Corrections(corrections) => {

@@ -7,7 +7,7 @@ use actix::{Addr, AsyncContext as _, Context};
 use annulus_core::backoff::Backoff;
 use annulus_core::kv::gossip::{Contents, GossipConfig};
 use annulus_core::kv::{Codecs, SharedStore};
-use annulus_core::swim::{LocalNode, Mirroring, Place, SwimConfig, Trailer};
+use annulus_core::swim::{LocalNode, Mirroring, Place, RemovalWindow, SwimConfig, Trailer};
 use annulus_core::wire::grafana;
 use annulus_core::wire::message::NodeName;
 use annulus_core::wire::{EncryptionVersion, Key, KeyError, Keyring, Label, PacketOptions};
@@ -144,11 +144,23 @@ pub(super) fn start_gossip(
         _ => own_types.then_some(Mirroring::Off),
     };
     let ring_settings = own_types.then(|| placement_check::announcement(config));
-    let trailer =
-        Trailer { compact, own_types, observer, mirroring, ring_settings, api: None, front: front.unwrap_or_default() };
+    let removal_window = config.memberlist.removal_window;
+    let started = env.now().unix_secs().try_into().unwrap_or_default();
+    let removals = (own_types && !removal_window.is_zero()).then(|| RemovalWindow::new(started));
+    let trailer = Trailer {
+        compact,
+        own_types,
+        observer,
+        mirroring,
+        removals,
+        ring_settings,
+        api: None,
+        front: front.unwrap_or_default(),
+    };
     let store_config = GossipConfig {
         left_timeout: config.memberlist.left_ingesters_timeout,
         obsolete_timeout: config.memberlist.obsolete_entries_timeout,
+        removal_window,
         max_keys: usize::try_from(config.memberlist.max_keys).unwrap_or(usize::MAX),
         max_bytes: usize::try_from(config.memberlist.max_bytes.0).unwrap_or(usize::MAX),
         own_types_to_all: to_all,
@@ -166,6 +178,7 @@ pub(super) fn start_gossip(
     let senders = (membership.clone().recipient(), membership.clone().recipient());
     let gossip_shared =
         GossipShared::new(&config.node.id, store_config, notifying, codecs.clone(), events.clone(), senders);
+    gossip_shared.announce.get_or_init(|| membership.clone().recipient());
     let gossip_shared = Arc::new(gossip_shared);
     let wire = WireOptions::new(swim.packet.clone());
     let network = transport.clone();

@@ -13,12 +13,11 @@ use bytes::{Bytes, BytesMut};
 
 use super::receive::Update;
 use super::sketch::{FIRST_SYMBOLS, MAX_SYMBOLS};
-use super::state::pair;
 use super::write::Origin;
-use super::{GossipStore, MergingPeers, MessageWay, Output};
+use super::{GossipStore, MessageWay, Output};
 use crate::clock::Now;
 use crate::kv::codec::Codec;
-use crate::kv::pair::{ExtendedPair, KeyValuePair, append_state, read_state};
+use crate::kv::pair::{ExtendedPair, append_state, read_state};
 use crate::kv::types::digest_map::digest_of;
 use crate::kv::value::Value;
 use crate::wire::NodeName;
@@ -45,10 +44,6 @@ const MAX_REPAIR_BYTES: usize = 1 << 20;
 
 /// Maximum number of overdue heartbeats listed in one comparison.
 const MAX_STALE_HEARTBEATS: usize = 8;
-
-/// Maximum total size of the values hashed in one step, in bytes. If more values remain, the comparison is
-/// postponed.
-const MAX_DIGEST_BYTES: usize = 4 << 20;
 
 /// Entry names and timestamps, grouped by key.
 type TimestampsByKey = BTreeMap<Arc<str>, Vec<(Arc<str>, i64)>>;
@@ -171,36 +166,6 @@ impl GossipStore {
         self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
     }
 
-    /// Computes the digests of the values that changed. Returns `false` if the work exceeds the budget for one step.
-    fn update_digests(&mut self) -> bool {
-        let mut room = MAX_DIGEST_BYTES;
-        while let Some(key) = self.digests.next_changed() {
-            let Some(stored) = self.lookup(&key).filter(|stored| !stored.liveness.deleted) else {
-                self.digests.whole(&key, None);
-                continue;
-            };
-            // Exclude tombstones, because nodes expire them at different times.
-            let bytes = match stored.value.without_tombstones(None) {
-                (_, 0) => self
-                    .encoded(&key, &stored)
-                    .and_then(|pair| KeyValuePair::from_bytes(pair).ok())
-                    .map(|pair| pair.value),
-                (alive, _) => stored.codec.encode(&alive).ok().map(Bytes::from),
-            };
-            let size = bytes.as_ref().map_or(0, Bytes::len);
-            let digest = bytes.map(|bytes| digest_of([key.as_bytes(), stored.codec.id().as_bytes(), &bytes]) as u64);
-            // A node that missed a recreation with equal content must learn of it, or its writes would be discarded.
-            // Earlier versions do not know the cutoff, so their digests would never match one that includes it.
-            let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { stored.liveness.cutoff };
-            self.digests.whole(&key, digest.map(|digest| digest.wrapping_add_signed(cutoff)));
-            match room.checked_sub(size) {
-                Some(left) => room = left,
-                None => return false,
-            }
-        }
-        true
-    }
-
     fn compare(&mut self, now: Now, from: &NodeName, sum: u64, stale: Vec<Beat>) {
         let ours = self.newer_heartbeats(&stale);
         if !ours.is_empty() {
@@ -300,7 +265,7 @@ impl GossipStore {
             let (codec, liveness, version) = (stored.codec.clone(), stored.liveness, stored.version);
             let admitted = self.admitted(now, &key, &codec, change, liveness, Some(&stored));
             let Ok(Some(value)) = admitted else { continue };
-            let update = Update { value: &value, bytes: None, liveness };
+            let update = Update { value: &value, bytes: None, liveness, horizon: 0 };
             if self.merge_remote(now, &key, codec, update, Some(stored), Origin::Remote).is_err() {
                 self.stats.invalid_value += 1;
             }
@@ -336,9 +301,9 @@ impl GossipStore {
         let stored = self.lookup(key)?;
         let value = match self.digests.roll(key).filter(|_| !stored.liveness.deleted) {
             Some(roll) => roll.part(&stored.value, names)?,
-            None => stored.value.clone(),
+            None => return self.encoded(&key.into(), &stored),
         };
-        Some(pair(key, &*stored.codec, &value, stored.liveness).ok()?.to_bytes())
+        Some(stored.pair(key, &value).ok()?.to_bytes())
     }
 
     fn send_pairs(&mut self, now: Now, to: &NodeName, parts: Vec<Bytes>, is_answer: bool) {
@@ -389,10 +354,7 @@ impl GossipStore {
     pub fn store_request(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
         let (stored, from) = (self.lookup(key)?, self.config.node.clone()?);
         let mut pairs = BytesMut::new();
-        append_state(
-            &mut pairs,
-            &pair(key, &*stored.codec, stored.repeatable(change), stored.liveness).ok()?.to_bytes(),
-        );
+        append_state(&mut pairs, &stored.pair(key, stored.repeatable(change)).ok()?.to_bytes());
         Some(Compact { from, body: CompactMessage::Store { id, pairs: pairs.freeze() } }.encode())
     }
 }

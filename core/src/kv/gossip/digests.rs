@@ -74,11 +74,9 @@ impl Digests {
         }
         let Some(Some(roll)) = self.rolls.get_mut(key) else {
             if deleted {
-                self.changed.remove(key);
                 self.whole(key, None);
-            } else {
-                self.changed.insert(key.into());
             }
+            self.changed.insert(key.into());
             return Vec::new();
         };
         let empty = if deleted { codec.empty() } else { None };

@@ -39,12 +39,17 @@ impl Liveness {
     pub(super) fn of(pair: &ExtendedPair, codec: &dyn Codec) -> Result<Self, InvalidTimestamp> {
         match (pair.update_time_millis, pair.deleted) {
             (millis @ 1..MAX_TIMESTAMP_MILLIS, deleted) => {
-                Ok(Self { millis, deleted, cutoff: 0 }.with_cutoff(pair.cutoff_millis, codec))
+                Ok(Self { millis, deleted, cutoff: 0 }.with_cutoff(pair.added.cutoff_millis, codec))
             }
             // No valid sender omits the time of a delete, and no peer would honour such a delete.
             (_, true) => Err(InvalidTimestamp),
             (_, false) => Ok(Self::default()),
         }
+    }
+
+    /// Returns the time of the event in Unix seconds.
+    pub(super) const fn secs(self) -> i64 {
+        self.millis / 1000
     }
 
     /// Returns how far in the future the event is, if that exceeds `max_clock_skew`.

@@ -65,13 +65,13 @@ impl Merged {
         Self { change: value.clone(), value }
     }
 
-    /// Drops tombstones older than `timeout` from the value and the change. A zero timeout keeps them all. Returns
+    /// Drops tombstones older than `before` from the value and the change. `None` keeps them all. Returns
     /// `None` if nothing remains of the change.
     ///
     /// An expired tombstone is kept if it removes an entry that is live in `stored`, because this node and perhaps its
     /// peers have missed the removal. The next sweep drops it.
-    pub(super) fn without_expired(self, stored: Option<&Value>, now: Now, timeout: Duration) -> Option<Self> {
-        let Some(before) = expiry(now, timeout) else { return Some(self) };
+    pub(super) fn without_expired(self, stored: Option<&Value>, before: Option<i64>) -> Option<Self> {
+        let Some(before) = before else { return Some(self) };
         let (change, expired) = self.change.without_tombstones(Some(before));
         if expired == 0 || stored.is_some_and(|stored| self.removes_live_entry(stored, &change)) {
             return Some(self);

@@ -18,6 +18,9 @@ pub struct GossipConfig {
     /// How long deleted keys are kept. 0 keeps them forever. Must exceed two push/pull periods, or a node that missed
     /// the delete restores the key. Default 5 minutes (dskit's 30 seconds is too short).
     pub obsolete_timeout: Duration,
+    /// How long removals of the application's keys and entries are kept, if the [fleet](super::Fleet) allows it. With
+    /// the default, 0, only the two timeouts apply.
+    pub removal_window: Duration,
     /// Maximum number of keys, including deleted ones. Further keys are refused and counted. Default 100 000.
     pub max_keys: usize,
     /// Approximate limit on the total size of all encoded values. Above it, local writes are refused and updates from
@@ -43,6 +46,7 @@ impl Default for GossipConfig {
         Self {
             left_timeout: Duration::from_secs(5 * 60),
             obsolete_timeout: Duration::from_secs(5 * 60),
+            removal_window: Duration::ZERO,
             max_keys: 100_000,
             max_bytes: 512 << 20,
             max_clock_skew: Duration::from_secs(30 * 60),
@@ -102,6 +106,20 @@ pub enum Output {
         refused: Refused,
         /// The names of some recent entries with timestamps in the future.
         ahead: Vec<String>,
+    },
+    /// Announce to the members that this node has dropped the keys that were deleted before a time.
+    DeleteHorizon {
+        /// The time.
+        unix_secs: i64,
+    },
+    /// A member was out of contact for longer than removals were kept, so removed data may have returned.
+    ReturnedLate {
+        /// The member.
+        member: NodeName,
+        /// The time since it was declared dead.
+        away: Duration,
+        /// The shortest window of any key.
+        window: Duration,
     },
     /// An update from a peer was dropped because of a store limit. Emitted at most once every ten seconds.
     NoRoom {

@@ -109,7 +109,7 @@ impl GossipStore {
             return Some(bytes.clone());
         }
         // A stored value should always encode. If one does not, skip it so that other keys are unaffected.
-        let pair = stored.pair(key, &stored.value).ok()?;
+        let pair = stored.whole_pair(key).ok()?;
         let bytes = pair.to_bytes();
         self.contents.lock().encoded(key, bytes.clone(), pair.value.len());
         Some(bytes)

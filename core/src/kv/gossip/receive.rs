@@ -10,7 +10,7 @@ use super::duplicates::message_marker;
 use super::history::Direction;
 use super::liveness::Liveness;
 use super::merge::{self, Merged};
-use super::state::{FUTURE_REPORT_INTERVAL, LIMIT_REPORT_INTERVAL, REFUSED_REPORT_INTERVAL, Stored, pair};
+use super::state::{FUTURE_REPORT_INTERVAL, LIMIT_REPORT_INTERVAL, REFUSED_REPORT_INTERVAL, Stored};
 use super::write::{CommitError, Origin, new_key};
 use super::{GossipStore, MessageWay, Output};
 use crate::clock::Now;
@@ -27,6 +27,8 @@ pub(super) struct Update<'a> {
     /// The received bytes, if the whole update was admitted.
     pub(super) bytes: Option<&'a Bytes>,
     pub(super) liveness: Liveness,
+    /// The time before which the peer may have dropped tombstones.
+    pub(super) horizon: i64,
 }
 
 /// The reason why a peer's pair was rejected.
@@ -126,19 +128,44 @@ impl GossipStore {
             self.stats.invalid_time += 1;
             return Ok(());
         };
-        if !self.check_timestamp(now, &pair.key, liveness) {
+        let is_kept_delete = liveness.deleted && self.keeps_delete(now.unix_secs(), &codec, liveness);
+        if liveness.deleted && self.keeps_removals(&codec) {
+            self.announce_horizon_after(liveness);
+        }
+        if !is_kept_delete && !self.check_timestamp(now, &pair.key, liveness) {
             return Ok(());
         }
-        let stored = self.lookup_swept(now, &pair.key);
+
+        let mut stored = self.lookup_swept(now, &pair.key);
+        let horizon = if self.has_horizon(&codec) { self.horizon_of(now, pair.added.horizon_secs) } else { 0 };
+        if let Some(stored) = &mut stored {
+            self.adopt_horizon(now, &pair.key, stored, horizon);
+        }
         if stored.as_ref().is_some_and(|stored| stored.is_identical(pair, liveness)) {
             return Ok(());
         }
-        let value = decode(&*codec, &pair.value, stored.as_ref().map(|stored| &stored.value))?;
-        let kept = stored.as_ref().filter(|stored| !stored.liveness.merge(liveness, &*codec).discards(stored.liveness));
-        let admitted = self.admitted(now, &pair.key, &codec, value.clone(), liveness, kept)?;
-        let Some(admitted) = admitted else { return Ok(()) };
-        let bytes = Some(&pair.value).filter(|_| admitted.is_same(&value));
-        self.merge_remote(now, &pair.key, codec, Update { value: &admitted, bytes, liveness }, stored, origin)
+
+        let content = stored.as_ref().filter(|stored| !stored.is_old_delete()).map(|stored| &stored.value);
+        let no_content = liveness.deleted && pair.added.no_content;
+        let value = match content {
+            Some(content) if no_content => content.clone(),
+            None if stored.as_ref().is_some_and(|old_delete| old_delete.liveness >= liveness) => return Ok(()),
+            None if no_content || liveness.expired(now, self.config.obsolete_timeout) => {
+                if is_kept_delete {
+                    self.keep_delete(now, &pair.key, codec, liveness);
+                }
+                return Ok(());
+            }
+            _ => decode(&*codec, &pair.value, content)?,
+        };
+
+        let kept = stored.as_ref().filter(|stored| stored.survives(stored.liveness.merge(liveness, &*codec)));
+        let current = kept.map_or_else(|| value.clone(), |stored| self.past_horizon(now, stored, &value, horizon));
+        let Some(admitted) = self.admitted(now, &pair.key, &codec, current, liveness, kept)? else { return Ok(()) };
+        let bytes = Some(&pair.value).filter(|_| admitted.is_same(&value) && !no_content);
+        let update = Update { value: &admitted, bytes, liveness, horizon };
+        self.merge_remote(now, &pair.key, codec, update, stored, origin)?;
+        self.merge_old_tombstones(now, pair, liveness)
     }
 
     /// Checks the timestamp of a pair's creation or delete, and returns whether to merge the pair. Rejects only deletes
@@ -186,7 +213,7 @@ impl GossipStore {
             return Ok(Some(value));
         }
         self.stats.entries_refused.add(refused);
-        let reply = reply.and_then(|reply| Some((pair(key, codec, &reply, stored?.liveness).ok()?, reply.content())));
+        let reply = reply.and_then(|reply| Some((stored?.pair(key, &reply).ok()?, reply.content())));
         if let Some((pair, content)) = &reply {
             let version = self.contents.current_version(key);
             self.record(now, Direction::Sent, MessageWay::Broadcast, pair, content, version);
@@ -226,17 +253,16 @@ impl GossipStore {
         stored: Option<Stored>,
         origin: Origin,
     ) -> Result<(), Rejection> {
-        let Update { value: incoming, bytes, liveness } = update;
-        let left_timeout = self.config.left_timeout;
+        let Update { value: incoming, bytes, liveness, horizon } = update;
         let latest = stored.as_ref().map_or(liveness, |stored| stored.liveness.merge(liveness, &*codec));
         let (next, merged, origin) = match stored {
-            Some(mut stored) if !latest.discards(stored.liveness) => {
-                let merged =
-                    if latest.ignores(liveness) { None } else { merge::merged(&*codec, &stored.value, incoming, now)? };
-                let merged = merged.and_then(|merged| merged.without_expired(Some(&stored.value), now, left_timeout));
+            Some(mut stored) if stored.survives(latest) => {
+                stored.codec = codec;
+                let merged = if latest.ignores(liveness) { None } else { stored.merged(incoming, now)? };
+                let expired = self.expired_before(now, &stored);
+                let merged = merged.and_then(|merged| merged.without_expired(Some(&stored.value), expired));
                 let turned = latest != stored.liveness;
                 stored.liveness = latest;
-                stored.codec = codec;
                 let merged = match merged {
                     Some(merged) => merged,
                     None if turned => Merged::whole(stored.value.clone()),
@@ -245,22 +271,40 @@ impl GossipStore {
                 (stored, merged, Origin::Remote)
             }
             discarded => {
-                let first = merge::first(&*codec, incoming, now)?
-                    .and_then(|first| first.without_expired(None, now, left_timeout));
+                let origin = if discarded.is_some() { Origin::Remote } else { origin };
+                let mut next = match discarded {
+                    Some(old) => Stored { codec, value: incoming.clone(), ..old.restarted(latest, now) },
+                    None => new_key(codec, incoming.clone(), latest),
+                };
+                next.retained.horizon = horizon;
+                let first = merge::first(&*next.codec, incoming, now)?
+                    .and_then(|first| first.without_expired(None, self.expired_before(now, &next)));
                 let merged = match first {
                     Some(merged) => merged,
-                    // Store a delete or a cutoff even without entries, because the deleted value may still arrive from
-                    // another peer.
-                    None if latest.deleted || latest.cutoff > 0 => Merged::whole(incoming.without_tombstones(None).0),
+                    // Store the key even without entries, because the deleted value or the removed entries may still
+                    // arrive from another peer.
+                    None if latest.deleted || latest.cutoff > 0 || self.keeps_removals(&next.codec) => {
+                        Merged::whole(incoming.without_tombstones(None).0)
+                    }
                     None => return Ok(()),
                 };
-                match discarded {
-                    Some(old) => (Stored { codec, ..old.restarted(latest, now) }, merged, Origin::Remote),
-                    None => (new_key(codec, merged.value.clone(), latest), merged, origin),
-                }
+                (next, merged, origin)
             }
         };
         let bytes = bytes.filter(|_| next.codec.is_all_of(&merged.change, incoming)).cloned();
+        self.commit_remote(now, key, next, merged, bytes, origin)
+    }
+
+    /// Commits a peer's update, and reports it if it exceeds a limit.
+    pub(super) fn commit_remote(
+        &mut self,
+        now: Now,
+        key: &str,
+        next: Stored,
+        merged: Merged,
+        bytes: Option<Bytes>,
+        origin: Origin,
+    ) -> Result<(), Rejection> {
         match self.commit(now, key, next, merged, bytes, origin) {
             Ok(_) => {}
             Err(CommitError::Encode | CommitError::Unreadable(_)) => return Err(Rejection::Value),
@@ -291,7 +335,7 @@ impl GossipStore {
 
 /// Decodes a value. Empty input is treated as the Snappy block of an empty message, as dskit's receivers do, although
 /// dskit's protobuf codecs never produce empty output.
-fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Value, Rejection> {
+pub(super) fn decode(codec: &dyn Codec, bytes: &[u8], stored: Option<&Value>) -> Result<Value, Rejection> {
     let decoded = match codec.decode_partly(bytes, stored) {
         Err(error) if bytes.is_empty() && error.panicked().is_none() => codec.decode(&[0]),
         decoded => decoded,

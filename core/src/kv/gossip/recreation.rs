@@ -72,6 +72,11 @@ impl GossipStore {
 }
 
 impl Stored {
+    /// Returns `true` if the key has content, and keeps it when its liveness becomes `latest`.
+    pub(super) fn survives(&self, latest: Liveness) -> bool {
+        !self.is_old_delete() && !latest.discards(self.liveness)
+    }
+
     /// Returns the state to commit new content to, without any record of the old content.
     pub(super) fn restarted(&self, liveness: Liveness, now: Now) -> Self {
         let new = new_key(self.codec.clone(), self.value.clone(), liveness);

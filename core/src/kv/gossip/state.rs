@@ -1,6 +1,6 @@
 //! The gossip store's data, kept where it outlives the owning actor.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,13 +10,14 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::history::{History, RecordedMessage, RecordedMessages};
 use super::liveness::Liveness;
+use super::removals::{FleetView, Ledger, NoContent, Retained};
 use super::tombstone_counts::{TombstoneCount, TombstoneCounts};
 use super::unknown_keys::UnknownKeys;
 use super::{GossipStats, Output};
 use crate::clock::Now;
 use crate::kv::admission::Refused;
 use crate::kv::codec::{Codec, CodecError, KeyCodec};
-use crate::kv::pair::{ExtendedPair, KeyValuePair};
+use crate::kv::pair::{ExtendedPair, Extension, KeyValuePair, MAX_VALUE_LEN};
 use crate::kv::value::Value;
 
 /// A live handle to all data of a gossip store. Cheap to clone.
@@ -112,10 +113,13 @@ pub(super) struct State {
     pub(super) last_version: u64,
     pub(super) outputs: VecDeque<Output>,
     pub(super) next_sweep: Option<Instant>,
-    /// `sweep_after` is the last key visited by the current sweep for expired tombstones. `sweep_again` is whether that
-    /// sweep has seen anything that will expire later.
+    /// The keys that the sweep visits: those that are not [settled](Stored::settled).
+    pub(super) unsettled: BTreeSet<Arc<str>>,
+    /// The last key visited by the current sweep.
     pub(super) sweep_after: Option<Arc<str>>,
-    pub(super) sweep_again: bool,
+    /// The removals that are kept for the removal window.
+    pub(super) ledger: Ledger,
+    pub(super) fleet: FleetView,
     pub(super) stats: GossipStats,
     /// Refused entries not yet reported, and the time of the last report.
     pub(super) refused: Refused,
@@ -139,18 +143,36 @@ impl State {
     /// Stores an entry and returns the old one. Drop the old entry only after releasing the lock, because dropping it
     /// runs application code.
     pub(super) fn put(&mut self, key: Arc<str>, stored: Stored) -> Option<Stored> {
+        let old = self.entries.get(&key);
+        let was_settled = old.is_none_or(|old| old.settled);
+        if let Some(old) = old {
+            self.bytes = self.bytes.saturating_sub(old.size_bound);
+            self.ledger.remove(&key, old);
+        }
+
         self.bytes = self.bytes.saturating_add(stored.size_bound);
-        let old = self.entries.insert(key, stored);
-        self.bytes = self.bytes.saturating_sub(old.as_ref().map_or(0, |old| old.size_bound));
-        old
+        self.ledger.add(&key, &stored);
+        if stored.settled {
+            self.unsettled.remove(&key);
+        } else if was_settled {
+            self.unsettled.insert(key.clone());
+        }
+        self.entries.insert(key, stored)
     }
 
     /// Removes a key and returns its entry. Drop it after releasing the lock.
     pub(super) fn purge(&mut self, key: &str) -> Option<Stored> {
-        let old = self.entries.remove(key);
-        self.bytes = self.bytes.saturating_sub(old.as_ref().map_or(0, |old| old.size_bound));
-        self.tombstones.purged(key, old.as_ref().map_or(0, |old| old.tombstones));
-        old
+        let (key, old) = self.entries.remove_entry(key)?;
+        self.bytes = self.bytes.saturating_sub(old.size_bound);
+        self.tombstones.purged(&key, old.tombstones);
+        self.ledger.remove(&key, &old);
+        self.unsettled.remove(&key);
+        Some(old)
+    }
+
+    /// Brings the next sweep forward to `at`.
+    pub(super) fn sweep_by(&mut self, at: Option<Instant>) {
+        self.next_sweep = self.next_sweep.into_iter().chain(at).min();
     }
 
     /// Caches a key's encoding and records its exact size.
@@ -170,6 +192,8 @@ pub(super) struct Stored {
     pub(super) value: Value,
     /// Expired tombstones, kept so that the entries they removed cannot return.
     pub(super) forgotten: Option<Value>,
+    /// Tombstones that have left `value`, but not the removal window.
+    pub(super) retained: Retained,
     pub(super) liveness: Liveness,
     /// When this node deleted the key or learned of the delete. `None` for a live key.
     pub(super) deleted_since: Option<Instant>,
@@ -180,7 +204,7 @@ pub(super) struct Stored {
     pub(super) size_bound: usize,
     /// The encoded pair, cached for push/pull and cleared on every change.
     pub(super) encoded: Option<Bytes>,
-    /// Whether the last sweep found no tombstones and the value has not changed since.
+    /// Whether the last sweep left nothing for the next one, and the value has not changed since.
     pub(super) settled: bool,
     /// The Unix second in which expired tombstones were last removed.
     pub(super) swept_at: i64,
@@ -212,36 +236,44 @@ pub(super) const FUTURE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 impl Stored {
     /// Returns a pair that carries `value`, which is all or part of the stored value.
     pub(super) fn pair(&self, key: &str, value: &Value) -> Result<ExtendedPair, CodecError> {
-        pair(key, &*self.codec, value, self.liveness)
+        let bytes = if value.is::<NoContent>() { Bytes::new() } else { self.codec.encode(value)?.into() };
+        Ok(self.pair_of(key, bytes))
+    }
+
+    /// Returns a pair that carries the value and its old tombstones.
+    pub(super) fn whole_pair(&self, key: &str) -> Result<ExtendedPair, CodecError> {
+        let mut pair = self.pair(key, &self.value)?;
+        let old = self.old_tombstones().map(|old| self.codec.encode(&old)).transpose()?.unwrap_or_default();
+        // If the value has outgrown its old tombstones, the next sweep drops them.
+        if pair.value.len() + old.len() <= MAX_VALUE_LEN {
+            pair.added.old_tombstones = old.into();
+        }
+        Ok(pair)
+    }
+
+    /// Builds a pair from an encoded value.
+    pub(super) fn pair_of(&self, key: &str, value: Bytes) -> ExtendedPair {
+        let pair = KeyValuePair {
+            key: key.to_owned(),
+            value,
+            codec: self.codec.id().to_owned(),
+            deleted: self.liveness.deleted,
+            update_time_millis: self.liveness.millis,
+        };
+        let added = Extension {
+            cutoff_millis: self.liveness.cutoff,
+            horizon_secs: self.retained.horizon,
+            old_tombstones: Bytes::new(),
+            no_content: self.is_old_delete(),
+        };
+        ExtendedPair { pair, added }
     }
 
     /// Returns `true` if the pair is byte-identical to the cached encoding, as most pairs in a push/pull are.
-    pub(super) fn is_identical(&self, pair: &KeyValuePair, liveness: Liveness) -> bool {
+    pub(super) fn is_identical(&self, pair: &ExtendedPair, liveness: Liveness) -> bool {
         let encoded =
             self.encoded.as_ref().filter(|encoded| self.liveness == liveness && encoded.len() > pair.value.len());
-        let known = encoded.and_then(|encoded| KeyValuePair::from_bytes(encoded.clone()).ok());
-        known.is_some_and(|known| known.value == pair.value)
+        let known = encoded.and_then(|encoded| ExtendedPair::from_bytes(encoded.clone()).ok());
+        known.is_some_and(|known| known.value == pair.value && known.added.old_tombstones == pair.added.old_tombstones)
     }
-}
-
-/// Encodes a value as a pair.
-pub(super) fn pair(
-    key: &str,
-    codec: &dyn Codec,
-    value: &Value,
-    liveness: Liveness,
-) -> Result<ExtendedPair, CodecError> {
-    Ok(pair_of(key, codec, codec.encode(value)?.into(), liveness))
-}
-
-/// Builds a pair from an encoded value.
-pub(super) fn pair_of(key: &str, codec: &dyn Codec, value: Bytes, liveness: Liveness) -> ExtendedPair {
-    let pair = KeyValuePair {
-        key: key.to_owned(),
-        value,
-        codec: codec.id().to_owned(),
-        deleted: liveness.deleted,
-        update_time_millis: liveness.millis,
-    };
-    ExtendedPair { pair, cutoff_millis: liveness.cutoff }
 }

@@ -1,7 +1,6 @@
 //! Removal of expired tombstones and deleted keys.
 
 use std::ops::Bound;
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::state::Stored;
@@ -18,57 +17,92 @@ impl GossipConfig {
     }
 }
 
-/// Maximum keys, and approximate maximum bytes of values, per sweep step.
-const STEP_LIMITS: (usize, usize) = (512, 4 << 20);
+/// Maximum keys per sweep step.
+const STEP_KEYS: usize = 512;
+
+/// Approximate maximum bytes of values per sweep step.
+const STEP_BYTES: usize = 4 << 20;
 
 impl GossipStore {
     /// Runs one step of the sweep if it is due. Each call continues with the next batch of keys.
     pub(super) fn sweep(&mut self, now: Now) {
-        let mut candidates: Vec<(Arc<str>, Stored)> = Vec::new();
-        let (mut again, mut more) = (false, false);
-        {
-            let mut state = self.contents.lock();
-            if state.next_sweep.is_none_or(|at| at > now.mono) {
-                return;
-            }
-            state.next_sweep = None;
-            let from = state.sweep_after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-            let behind = state.entries.range::<str, _>((from, Bound::Unbounded));
-            let mut room = STEP_LIMITS.1;
-            for (key, stored) in behind.filter(|(_, stored)| stored.liveness.deleted || !stored.settled) {
-                if candidates.len() >= STEP_LIMITS.0 || (room < stored.size_bound && !candidates.is_empty()) {
-                    more = true;
-                    break;
-                }
-                room = room.saturating_sub(stored.size_bound);
-                candidates.push((key.clone(), stored.clone()));
+        if self.contents.lock().next_sweep.is_none_or(|at| at > now.mono) {
+            return;
+        }
+        let mut visited = 0_usize;
+        for _ in 0..STEP_KEYS {
+            let Some(bytes) = self.sweep_next(now).or_else(|| self.expire_oldest(now)) else {
+                return self.end_sweep(now);
+            };
+            visited = visited.saturating_add(bytes);
+            if visited >= STEP_BYTES {
+                break;
             }
         }
-        let last = candidates.last().map(|(key, _)| key.clone());
-        for (key, stored) in candidates {
-            if self.can_purge(now, &stored) {
-                self.stats.keys_purged += 1;
-                self.stats.deleted_keys = self.stats.deleted_keys.saturating_sub(1);
-                let mut state = self.contents.lock();
-                if !stored.liveness.expired(now, self.config.obsolete_timeout) {
-                    state.purged_ahead = state.purged_ahead.max(stored.liveness.millis);
-                }
-                let _purged = state.purge(&key);
-                state.stats = self.stats;
-                drop(state);
-                self.digests.forget(&key);
-                continue;
-            }
-            let to_purge = stored.liveness.deleted && !self.config.obsolete_timeout.is_zero();
-            again |= self.forget_tombstones(now, &key, &stored) || to_purge;
-        }
+        self.contents.lock().next_sweep = Some(now.mono);
+    }
+
+    /// Sweeps the next unsettled key, and returns its size.
+    fn sweep_next(&mut self, now: Now) -> Option<usize> {
         let mut state = self.contents.lock();
-        state.sweep_again |= again;
-        state.sweep_after = last.filter(|_| more);
-        if more {
-            state.next_sweep = Some(now.mono);
-        } else if std::mem::take(&mut state.sweep_again) {
-            state.next_sweep = self.config.sweep_interval().map(|interval| now.mono + interval);
+        let from = state.sweep_after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let key = state.unsettled.range::<str, _>((from, Bound::Unbounded)).next()?.clone();
+        let size = state.entries.get(&key).map_or(0, |stored| stored.size_bound + stored.retained.bytes());
+        state.sweep_after = Some(key.clone());
+        drop(state);
+
+        self.sweep_key(now, &key);
+        Some(size)
+    }
+
+    fn end_sweep(&self, now: Now) {
+        let expiry = self.next_expiry(now);
+        let mut state = self.contents.lock();
+        state.sweep_after = None;
+        state.next_sweep = expiry;
+        if !state.unsettled.is_empty() {
+            state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
+        }
+    }
+
+    pub(super) fn sweep_key(&mut self, now: Now, key: &str) {
+        let Some(mut stored) = self.lookup(key) else { return };
+        if stored.is_old_delete() || self.can_purge(now, &stored) {
+            if self.keeps_delete(now.unix_secs(), &stored.codec, stored.liveness) {
+                return self.keep_delete(now, key, stored.codec, stored.liveness);
+            }
+            if !stored.liveness.expired(now, self.config.obsolete_timeout) {
+                let mut state = self.contents.lock();
+                state.purged_ahead = state.purged_ahead.max(stored.liveness.millis);
+            }
+            return self.purge(key);
+        }
+
+        self.age_tombstones(now, key, &mut stored);
+        self.fit_tombstones(now, key, &mut stored, 0);
+        let awaits_purge = stored.liveness.deleted && !self.config.obsolete_timeout.is_zero();
+        stored.settled = stored.tombstones == 0 && !awaits_purge;
+        self.put_back(key, stored);
+    }
+
+    /// Forgets a deleted key.
+    pub(super) fn purge(&mut self, key: &str) {
+        self.stats.keys_purged += 1;
+        self.stats.deleted_keys = self.stats.deleted_keys.saturating_sub(1);
+        let mut state = self.contents.lock();
+        let _purged = state.purge(key);
+        state.stats = self.stats;
+        drop(state);
+        self.digests.forget(key);
+    }
+
+    /// Stores a key whose live entries have not changed.
+    pub(super) fn put_back(&mut self, key: &str, stored: Stored) {
+        let horizon = stored.retained.horizon;
+        let replaced = self.contents.lock().put(key.into(), stored);
+        // The digest of a deleted key depends on the horizon that all deleted keys share.
+        if replaced.is_some_and(|replaced| replaced.retained.horizon != horizon || replaced.liveness.deleted) {
+            self.digests.invalidate(&key.into());
         }
     }
 
@@ -88,38 +122,38 @@ impl GossipStore {
     /// sweep. The peer may have dropped one already, and created the entry again with a version that would lose against
     /// it.
     pub(super) fn lookup_swept(&mut self, now: Now, key: &str) -> Option<Stored> {
-        let stored = self.lookup(key)?;
-        if stored.tombstones == 0 || stored.codec.goes_first() || stored.swept_at == now.unix_secs() {
-            return Some(stored);
+        let mut stored = self.lookup(key)?;
+        if stored.is_old_delete() && !self.keeps_removals(&stored.codec) {
+            self.purge(key);
+            return None;
         }
-        self.forget_tombstones(now, &key.into(), &stored);
-        self.lookup(key)
+        let may_expire = stored.tombstones > 0 && !stored.codec.goes_first() && stored.swept_at != now.unix_secs();
+        if may_expire || !(stored.retained.is_empty() || self.keeps_removals(&stored.codec)) {
+            self.age_tombstones(now, key, &mut stored);
+            self.put_back(key, stored.clone());
+        }
+        Some(stored)
     }
 
-    /// Removes the expired tombstones of one value. Returns `true` if other tombstones remain.
-    fn forget_tombstones(&mut self, now: Now, key: &Arc<str>, stored: &Stored) -> bool {
-        let Some(before) = merge::expiry(now, self.config.left_timeout) else { return false };
-        if stored.settled {
-            return false;
-        }
+    /// Takes the tombstones older than `left_timeout` out of the value. They are kept apart while the removal window is
+    /// in force.
+    pub(super) fn age_tombstones(&mut self, now: Now, key: &str, stored: &mut Stored) {
+        let Some(before) = merge::expiry(now, self.config.left_timeout) else { return };
         let (value, removed) = stored.value.without_tombstones(Some(before));
-        let forgotten =
-            if removed > 0 { stored.value.forgotten(stored.forgotten.as_ref(), Some(before)) } else { None };
         let left = value.without_tombstones(None).1 as u64;
-        let settled = left == 0;
-        self.stats.tombstones_removed += removed as u64;
-        let mut state = self.contents.lock();
-        if let Some(kept) = state.entries.get_mut(key) {
-            kept.settled = settled;
-            kept.swept_at = now.unix_secs();
-            kept.tombstones = left;
-            if removed > 0 {
-                kept.value = value;
-                kept.forgotten = forgotten;
-                kept.encoded = None;
+        if removed > 0 {
+            if self.has_horizon(&stored.codec) && !stored.liveness.deleted {
+                stored.retain_tombstones(now);
             }
+            stored.forgotten = stored.value.forgotten(stored.forgotten.as_ref(), Some(before));
+            stored.value = value;
+            stored.encoded = None;
         }
-        state.tombstones.record_sweep(key, stored.tombstones, left, removed as u64);
-        !settled
+        self.drop_unless_kept(now, stored);
+
+        self.stats.tombstones_removed += removed as u64;
+        self.contents.lock().tombstones.record_sweep(&key.into(), stored.tombstones, left, removed as u64);
+        stored.swept_at = now.unix_secs();
+        stored.tombstones = left;
     }
 }

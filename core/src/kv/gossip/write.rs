@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::history::Direction;
 use super::liveness::Liveness;
 use super::merge::{self, Merged};
-use super::state::{OWN_CHANGE_LIFETIME, OwnChange, Stored, pair_of};
+use super::removals::Retained;
+use super::state::{OWN_CHANGE_LIFETIME, OwnChange, Stored};
 use super::{GossipStore, MessageWay, Output, entry};
 use crate::clock::Now;
 use crate::kv::codec::{Codec, CodecError, Codecs, KeyCodec};
@@ -15,7 +16,7 @@ use crate::kv::pair::{MAX_VALUE_LEN, check_key};
 use crate::kv::panic_guard::Panicked;
 use crate::kv::store::{CasOutcome, StoreError, StoreKind};
 use crate::kv::undecodable::check_write;
-use crate::kv::value::{TypeMismatch, Value};
+use crate::kv::value::{TypeMismatch, Value, ValueError};
 use crate::wire::message::UserBroadcast;
 
 /// The source of a change.
@@ -45,6 +46,15 @@ impl From<CodecError> for CommitError {
     }
 }
 
+impl From<ValueError> for CommitError {
+    fn from(error: ValueError) -> Self {
+        match error {
+            ValueError::Type(_) => Self::Encode,
+            ValueError::Panicked(fault) => Self::Panicked(fault),
+        }
+    }
+}
+
 impl GossipStore {
     /// Performs a local write. `combine` merges the value into an existing key.
     pub(super) fn write(
@@ -69,20 +79,20 @@ impl GossipStore {
             }
             Some(stored) if stored.liveness.deleted => {
                 next.liveness = stored.liveness.created(now).merge(stored.liveness, &*rules);
-                if self.all_discard(&rules) {
+                if self.all_discard(&rules) || stored.is_old_delete() {
                     next = next.restarted(next.liveness, now);
                     merge::first(&*rules, incoming, now)
                 } else {
                     merge::recreated(&*rules, &stored.value, incoming, now)
                 }
             }
-            Some(stored) => combine(&*rules, &stored.value, incoming, now),
+            Some(_) => self.combine_past_tombstones(now, key, &mut next, incoming, combine),
         };
         let merged = merged.map_err(|error| StoreError::of_value(key, error))?;
-        let left_timeout = self.config.left_timeout;
+        let expired = self.expired_before(now, &next);
         // A removal may carry a timestamp from another node's clock, so it may have expired already.
-        let merged = merged
-            .and_then(|merged| merged.without_expired(stored.as_ref().map(|stored| &stored.value), now, left_timeout));
+        let merged =
+            merged.and_then(|merged| merged.without_expired(stored.as_ref().map(|stored| &stored.value), expired));
         let Some(merged) = merged else { return Ok(CasOutcome::Unchanged) };
         let delta = merged.change.clone();
         let version =
@@ -126,11 +136,12 @@ impl GossipStore {
             None if in_short => Bytes::new(),
             None => next.codec.encode(&change)?.into(),
         };
-        let wire = pair_of(key, &*next.codec, encoded, next.liveness);
+        self.track_change(now, &mut next, &change)?;
+        let wire = next.pair_of(key, encoded);
         if beats.is_none() {
             next.size_bound = next.size_bound.saturating_add(wire.value.len());
         }
-        let room = self.value_capacity(key, &next.codec)?;
+        let room = self.value_capacity(now, key, &next.codec)?;
         if next.size_bound > MAX_VALUE_LEN.min(room) {
             next.size_bound = next.codec.encode(&value)?.len();
             if next.size_bound > MAX_VALUE_LEN {
@@ -168,7 +179,7 @@ impl GossipStore {
 
         // Declared first, so that the old value's `Drop` (application code) runs after the lock is released.
         #[allow(clippy::needless_late_init, reason = "the place of a declaration decides when it is dropped")]
-        let _replaced;
+        let replaced;
         let mut state = self.contents.lock();
         let before = state.entries.get(key).map(|stored| stored.liveness.deleted);
         state.last_version += 1;
@@ -180,7 +191,7 @@ impl GossipStore {
         if next.codec.goes_first() && !self.config.left_timeout.is_zero() {
             state.tombstones.name(&name, next.tombstones);
         }
-        _replaced = state.put(name.clone(), next);
+        replaced = state.put(name.clone(), next);
         if origin != Origin::RemoteQuiet {
             let local = origin == Origin::Local;
             let broadcast =
@@ -191,9 +202,9 @@ impl GossipStore {
             state.outputs.push_back(Output::Changed { key: name, entry: visible });
             self.stats.changed += 1;
         }
-        let interval = self.config.sweep_interval();
-        if state.next_sweep.is_none() {
-            state.next_sweep = interval.map(|interval| now.mono + interval);
+        // An unsettled key has a sweep scheduled already.
+        if replaced.as_ref().is_none_or(|replaced| replaced.settled) {
+            state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
         }
         match before {
             Some(true) => self.stats.deleted_keys = self.stats.deleted_keys.saturating_sub(1),
@@ -215,14 +226,15 @@ impl GossipStore {
 
     /// Returns the largest size that this key's value may have without exceeding the store-wide limit. An existing
     /// value may always keep its current size, and rings are exempt from the limit.
-    fn value_capacity(&self, key: &str, codec: &KeyCodec) -> Result<usize, CommitError> {
+    fn value_capacity(&mut self, now: Now, key: &str, codec: &KeyCodec) -> Result<usize, CommitError> {
         let state = self.contents.lock();
         let known = state.entries.get(key).map(|stored| stored.size_bound);
-        if known.is_none() && state.entries.len() >= self.config.max_keys {
+        let others = state.bytes.saturating_sub(known.unwrap_or_default());
+        drop(state);
+        if known.is_none() && !self.config.max_keys.checked_sub(1).is_some_and(|limit| self.limit_keys(now, limit)) {
             let most = self.config.max_keys;
             return Err(CommitError::NoRoom(format!("the limit of {most} keys is reached, counting deleted keys")));
         }
-        let others = state.bytes.saturating_sub(known.unwrap_or_default());
         let room = self.config.max_bytes.saturating_sub(others).max(known.unwrap_or_default());
         Ok(if codec.goes_first() { usize::MAX } else { room })
     }
@@ -234,6 +246,7 @@ pub(super) fn new_key(codec: Arc<KeyCodec>, value: Value, liveness: Liveness) ->
         codec,
         value,
         forgotten: None,
+        retained: Retained::default(),
         liveness,
         deleted_since: None,
         discarded_at: None,

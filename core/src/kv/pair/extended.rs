@@ -1,4 +1,4 @@
-//! The field that Annulus adds to dskit's pair. Other programs and earlier versions skip it.
+//! The fields that Annulus adds to dskit's pair. Other programs and earlier versions skip them.
 
 use std::ops::Deref;
 
@@ -7,32 +7,41 @@ use prost::Message;
 
 use super::{KeyValuePair, PairError};
 
-/// A pair with the added field.
+/// A pair with the added fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExtendedPair {
     pub(crate) pair: KeyValuePair,
-    /// The time of the last delete before a live key's creation, in milliseconds since the Unix epoch, or 0 if unknown.
-    pub(crate) cutoff_millis: i64,
+    pub(crate) added: Extension,
 }
 
-/// The field's encoding, which follows that of the pair. The high tag leaves room for dskit's future fields.
-#[derive(Message)]
-struct Extension {
+/// The added fields, whose encoding follows that of the pair. The high tags leave room for dskit's future fields.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Extension {
+    /// The time of the last delete before a live key's creation, in milliseconds since the Unix epoch, or 0 if unknown.
     #[prost(int64, tag = "1001")]
-    cutoff_millis: i64,
+    pub(crate) cutoff_millis: i64,
+    /// The Unix time in seconds before which the key's tombstones may have been dropped.
+    #[prost(int64, tag = "1002")]
+    pub(crate) horizon_secs: i64,
+    /// The tombstones that only the removal window keeps, encoded as a value.
+    #[prost(bytes = "bytes", tag = "1003")]
+    pub(crate) old_tombstones: Bytes,
+    /// Whether the pair is a delete whose value was dropped.
+    #[prost(bool, tag = "1004")]
+    pub(crate) no_content: bool,
 }
 
 impl ExtendedPair {
     /// Like [`KeyValuePair::from_bytes`]. A field of another type under the same tag is skipped.
     pub(crate) fn from_bytes(bytes: Bytes) -> Result<Self, PairError> {
         let pair = KeyValuePair::from_bytes(bytes.clone())?;
-        Ok(Self { pair, cutoff_millis: Extension::decode(bytes).unwrap_or_default().cutoff_millis })
+        Ok(Self { pair, added: Extension::decode(bytes).unwrap_or_default() })
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let (mut bytes, extension) = (self.pair.encode_to_vec(), Extension { cutoff_millis: self.cutoff_millis });
-        bytes.reserve_exact(extension.encoded_len());
-        bytes.extend(extension.encode_to_vec());
+        let mut bytes = self.pair.encode_to_vec();
+        bytes.reserve_exact(self.added.encoded_len());
+        bytes.extend(self.added.encode_to_vec());
         bytes.into()
     }
 }

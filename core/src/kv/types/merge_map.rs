@@ -154,8 +154,7 @@ impl<V: MergeValue> MergeMap<V> {
 impl<V: MergeValue> Mergeable for MergeMap<V> {
     fn join(&mut self, other: &Self, now: Now) -> Option<Self> {
         let mut change = DigestMap::new();
-        for Change { key, before, after } in other.entries.changes_since(&self.entries) {
-            let Some(theirs) = after else { continue };
+        for (key, before, theirs) in self.entries.news_of(&other.entries) {
             if let Some(news) =
                 before.map_or_else(|| Some(Generation::clone(theirs)), |mine| mine.change_from(theirs, now))
             {

@@ -11,6 +11,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::place::{MAX_PLACE, Place};
+use super::removal_window::RemovalWindow;
 use crate::wire::MAX_META;
 
 /// Maximum length of the application's metadata, in bytes. It leaves space for the zone prefix and for the trailer
@@ -46,6 +47,9 @@ const OBSERVER: u8 = 7;
 
 /// The entry type for the settings of the node's rings.
 const RING_SETTINGS: u8 = 8;
+
+/// The entry type for [`RemovalWindow`].
+const REMOVALS: u8 = 10;
 
 /// A node's report of the stores that it writes to.
 ///
@@ -87,6 +91,8 @@ pub struct Trailer {
     pub observer: bool,
     /// The stores that the node writes to. `None` for earlier versions.
     pub mirroring: Option<Mirroring>,
+    /// Set if the node keeps removals for a window. `None` for earlier versions.
+    pub removals: Option<RemovalWindow>,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
     /// The encoded settings that decide owners in the node's rings. `None` for earlier versions.
@@ -106,6 +112,7 @@ impl Trailer {
                 OWN_TYPES => trailer.own_types = true,
                 OBSERVER => (trailer.observer, trailer.own_types) = (true, true),
                 MIRRORING => trailer.mirroring = Mirroring::read(value),
+                REMOVALS => trailer.removals = RemovalWindow::read(value),
                 PREFIX_LEN => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
                 RING_SETTINGS => trailer.ring_settings = Some(Bytes::copy_from_slice(value)),
                 _ => {}
@@ -124,7 +131,8 @@ impl Trailer {
         let room = room.saturating_sub(front.len()).min(255);
         let (front_len, api) = ([front.len() as u8], self.api.as_deref().unwrap_or_default().as_bytes());
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
-        let all: [(u8, &[u8], bool); 7] = [
+        let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
+        let all: [(u8, &[u8], bool); 8] = [
             (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types && !self.observer),
             (OBSERVER, &[], self.observer),
@@ -132,6 +140,7 @@ impl Trailer {
             (MIRRORING, &mirroring, self.mirroring.is_some()),
             (API, api, !api.is_empty()),
             (RING_SETTINGS, self.ring_settings.as_deref().unwrap_or_default(), self.ring_settings.is_some()),
+            (REMOVALS, &removals, self.removals.is_some()),
         ];
         let mut entries = Vec::new();
         for (number, value, is_said) in all {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
-use annulus_core::kv::StoreError;
 use annulus_core::kv::beacons::BEACONS_KEY;
-use annulus_core::migration::{Input, Peer, Side, TableKey};
+use annulus_core::kv::{StoreError, StoreKind};
+use annulus_core::migration::{Input, Peer, Side, TableKey, View};
 use annulus_core::swim::Mirroring;
 
 use super::Mirror;
@@ -35,6 +35,18 @@ impl Mirror {
             && self.announced.replace(mirrors) != Some(mirrors)
         {
             membership.do_send(SetMeta::Mirroring(if mirrors { Mirroring::On } else { Mirroring::Off }));
+        }
+    }
+
+    /// Announces whether a central store is the primary. That makes all members drop their old tombstones, so a node
+    /// that does not know its primary yet announces nothing.
+    pub(super) fn announce_primary(&mut self, view: View) {
+        let is_central = self.shared.config.name(view.primary) != StoreKind::Memberlist;
+        if let Some(membership) = self.shared.announce.as_ref()
+            && !view.waiting_for_runtime
+            && self.announced_central.replace(is_central) != Some(is_central)
+        {
+            membership.do_send(SetMeta::CentralPrimary(is_central));
         }
     }
 

@@ -189,7 +189,8 @@ fn pairs_without_a_time_or_with_an_impossible_cutoff_are_merged() {
     for (name, update_time_millis, cutoff_millis) in [("b", 0, 0), ("c", now, now), ("d", now, i64::MIN)] {
         let value = codec().encode(&counts(&[(name, 1)])).unwrap().into();
         let pair = KeyValuePair { key: KEY.into(), value, codec: "counts".into(), deleted: false, update_time_millis };
-        let bytes = ExtendedPair { pair: pair.clone(), cutoff_millis }.to_bytes();
+        let bytes = ExtendedPair { pair: pair.clone(), added: pair::Extension { cutoff_millis, ..Default::default() } }
+            .to_bytes();
         assert_eq!(KeyValuePair::from_bytes(bytes.clone()), Ok(pair));
         cluster.stores[0].handle(cluster.now, Input::UserMessage(bytes));
     }

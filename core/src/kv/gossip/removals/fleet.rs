@@ -1,0 +1,152 @@
+//! Decides from the members whether the window is in force, and detects members that return too late.
+//!
+//! Only live members count. An earlier version that is away ends the window when it returns.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::clock::Now;
+use crate::kv::gossip::{GossipStore, Output};
+use crate::wire::NodeName;
+
+/// Maximum number of absent members remembered.
+const MAX_ABSENT: usize = 4096;
+
+/// The time that a member may have been away before it was declared dead, in seconds.
+const DETECTION_SECS: i64 = 60;
+
+/// A peer that has run for this many seconds before a node sees it was in another partition.
+const JOIN_SECS: i64 = 300;
+
+/// A summary of the members' announcements. Times are Unix seconds.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Fleet {
+    /// Whether this node or a live Annulus member keeps no window, or has a central store as its primary.
+    pub lacks_window: bool,
+    /// Whether a live member runs another program.
+    pub has_foreign: bool,
+    /// The start time of each live peer that announces one. It tells a return from a restart.
+    pub peers: BTreeMap<NodeName, i64>,
+    /// The members that have left on purpose.
+    pub left: BTreeSet<NodeName>,
+    /// The announced horizons of deleted keys.
+    pub delete_horizons: BTreeSet<i64>,
+}
+
+/// This node's knowledge of the fleet. The window is in force at first, because a dropped tombstone cannot be restored.
+#[derive(Debug, Default)]
+pub(in crate::kv::gossip) struct FleetView {
+    current: Fleet,
+    /// When this node first saw a member list.
+    pub(super) started: i64,
+    /// The latest horizon of deleted keys that a live member announces.
+    pub(super) announced_horizon: i64,
+    absent: BTreeMap<NodeName, Absence>,
+    /// When the last peer failed.
+    alone_since: Option<i64>,
+}
+
+#[derive(Debug)]
+struct Absence {
+    started: i64,
+    since: i64,
+}
+
+impl FleetView {
+    pub(super) const fn allows_window(&self, annulus_only: bool) -> bool {
+        !self.current.lacks_window && (annulus_only || !self.current.has_foreign)
+    }
+
+    /// Replaces the fleet. Returns the peers that are back, each with the start of its absence.
+    fn update(&mut self, now: i64, fleet: Fleet) -> BTreeMap<NodeName, i64> {
+        let mut returned = BTreeMap::new();
+        for (name, started) in fleet.peers.iter().filter(|(name, _)| !self.current.peers.contains_key(*name)) {
+            let known = self.absent.remove(name).filter(|absence| absence.started == *started);
+            // All peers may have been replaced while this node was cut off.
+            let since = known.map(|absence| absence.since).or(self.alone_since.filter(|_| *started < now - JOIN_SECS));
+            returned.extend(since.map(|since| (name.clone(), since)));
+        }
+
+        for (name, started) in std::mem::take(&mut self.current.peers) {
+            if !fleet.peers.contains_key(&name) && !fleet.left.contains(&name) {
+                self.absent.insert(name, Absence { started, since: now });
+                self.alone_since = Some(now);
+            }
+        }
+        if !fleet.peers.is_empty() {
+            self.alone_since = None;
+        }
+        while self.absent.len() > MAX_ABSENT {
+            let oldest = self.absent.values().map(|absence| absence.since).min();
+            self.absent.retain(|_, absence| Some(absence.since) != oldest);
+        }
+
+        self.current = fleet;
+        returned
+    }
+}
+
+impl GossipStore {
+    /// Reports the members. Call it at the start, and after every change.
+    pub fn set_fleet(&mut self, now: Now, fleet: Fleet) {
+        let announced = fleet.delete_horizons.iter().map(|horizon| self.horizon_of(now, *horizon)).max().unwrap_or(0);
+        let mut state = self.contents.lock();
+        if state.fleet.started == 0 {
+            state.fleet.started = now.unix_secs();
+        }
+        state.fleet.announced_horizon = announced;
+        if announced > state.ledger.delete_horizon {
+            state.ledger.delete_horizon = announced;
+            state.sweep_by(Some(now.mono));
+        }
+
+        let rules = |view: &FleetView| [true, false].map(|annulus_only| view.allows_window(annulus_only));
+        let before = rules(&state.fleet);
+        let returned = state.fleet.update(now.unix_secs(), fleet);
+        let has_changed = rules(&state.fleet) != before;
+        let lacks_window = state.fleet.current.lacks_window;
+        drop(state);
+
+        if has_changed {
+            self.change_rules(now);
+        }
+        if lacks_window {
+            self.contents.lock().ledger.early_drops.clear();
+        } else {
+            self.report_late(now, returned);
+        }
+    }
+
+    /// Schedules a sweep and a new digest for every key that may have removals.
+    fn change_rules(&mut self, now: Now) {
+        let keys: Vec<_> = self.contents.lock().entries.keys().cloned().collect();
+        for key in keys {
+            let Some(mut stored) = self.lookup(&key).filter(|stored| self.has_horizon(&stored.codec)) else { continue };
+            if !self.keeps_removals(&stored.codec) {
+                stored.raise_horizon(self.contents.lock().fleet.started);
+            }
+            // The sweep does not count tombstones that never expire.
+            let may_have_recent = !stored.settled || self.config.left_timeout.is_zero();
+            if may_have_recent || stored.liveness.deleted || !stored.retained.is_empty() {
+                stored.settled = false;
+                self.digests.record_write(&key, &stored.codec, &stored.value, stored.liveness.deleted);
+            }
+            let _replaced = self.contents.lock().put(key, stored);
+        }
+        self.contents.lock().sweep_by(Some(now.mono));
+    }
+
+    fn report_late(&self, now: Now, returned: BTreeMap<NodeName, i64>) {
+        let age = |time: i64| Duration::from_secs((now.unix_secs() - time).try_into().unwrap_or(0));
+        let mut state = self.contents.lock();
+        let start = now.unix_secs() - self.config.window_secs();
+        let shortened = state.ledger.early_drops.iter().map(|early| early.horizon).max().filter(|time| *time > start);
+        for (member, since) in returned {
+            if since < shortened.map_or(start, |horizon| horizon + DETECTION_SECS) {
+                let window = age(shortened.unwrap_or(start));
+                state.outputs.push_back(Output::ReturnedLate { member, away: age(since), window });
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Connects the store's removal window to the member list, and reports where the window falls short.
+
+use std::time::Duration;
+
+use actix::Handler;
+use annulus_core::kv::gossip::{Fleet, ShortWindow};
+use annulus_core::swim::Trailer;
+use annulus_core::wire::message::MemberState;
+use annulus_core::wording::rounded_duration;
+
+use super::Gossip;
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::diagnostics::problems::Severity;
+use crate::actors::protocol::MembersChanged;
+
+/// Lifetime of the `returned_too_late` problem.
+const RETURNED_LATE_TTL: Duration = Duration::from_secs(3600);
+
+impl Handler<MembersChanged> for Gossip {
+    type Result = ();
+
+    fn handle(&mut self, members: MembersChanged, ctx: &mut Self::Context) {
+        let fleet = fleet(&members);
+        self.shared.store().set_fleet(self.shared.now(), fleet);
+        self.pump(ctx);
+    }
+}
+
+fn fleet(MembersChanged { own, members }: &MembersChanged) -> Fleet {
+    let mut fleet = Fleet::default();
+    for member in members.iter() {
+        let is_own = member.name == *own;
+        if member.state == MemberState::Left {
+            fleet.left.insert(member.name.clone());
+        }
+        if !member.is_live() && !is_own {
+            continue;
+        }
+
+        let Some(trailer) = Trailer::of(&member.announced) else {
+            fleet.has_foreign = true;
+            fleet.lacks_window |= is_own;
+            continue;
+        };
+        // An observer neither writes nor compares digests, so its version and its stores do not matter.
+        fleet.lacks_window |= !trailer.observer && trailer.removals.is_none_or(|window| window.central_primary);
+        if let Some(window) = trailer.removals {
+            fleet.delete_horizons.insert(window.delete_horizon.into());
+            fleet.peers.extend((!is_own).then(|| (member.name.clone(), window.started.into())));
+        }
+    }
+    fleet
+}
+
+/// Reports that a member was out of contact for longer than removals were kept.
+pub(super) fn report_late(events: &EventHub, member: &str, away: Duration, window: Duration) {
+    let text = format!(
+        "member {member} and this node were out of contact for more than {}, but removals were kept for only {}. Keys \
+         and entries that were removed meanwhile may have returned. Check the values, and remove them again",
+        rounded_duration(away),
+        rounded_duration(window),
+    );
+    events.raise_for(RETURNED_LATE_TTL, ProblemCode::ReturnedTooLate, member, Severity::Warning, text);
+}
+
+/// Returns the text of the notice `removal_window_short`.
+pub(crate) fn short_window_text(window: &ShortWindow) -> String {
+    let key = &window.key;
+    let remaining = rounded_duration(window.remaining);
+    let (subject, remedy) = match window.deleted {
+        true => (format!("Deleted keys, such as {key},"), "Raise memberlist.max_keys"),
+        false => (format!("Removed entries of key {key}"), "Split the key or raise memberlist.max_bytes"),
+    };
+    format!(
+        "{subject} are remembered for only {remaining}, which is less than memberlist.removal_window. A member that is \
+         away for longer can bring them back. {remedy}, and use the same settings on all nodes."
+    )
+}
