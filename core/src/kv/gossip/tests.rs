@@ -6,9 +6,12 @@ pub(super) mod compact_protocol;
 pub(super) mod convergence;
 mod deletes;
 mod invalid_input;
+mod model;
 #[cfg(test)]
 pub(super) mod panics;
 mod recreation;
+mod removal_histories;
+mod removals;
 
 use std::time::Duration;
 
