@@ -14,6 +14,7 @@ mod json_values;
 mod memory;
 mod quorum_loss;
 mod refused_writes;
+mod removals;
 mod restores;
 mod root;
 mod settings;

@@ -45,6 +45,7 @@ fn fleet(MembersChanged { own, members }: &MembersChanged) -> Fleet {
         };
         // An observer neither writes nor compares digests, so its version and its stores do not matter.
         fleet.lacks_window |= !trailer.observer && trailer.removals.is_none_or(|window| window.central_primary);
+        fleet.has_earlier_version |= !trailer.observer && trailer.removals.is_none();
         if let Some(window) = trailer.removals {
             fleet.delete_horizons.insert(window.delete_horizon.into());
             fleet.peers.extend((!is_own).then(|| (member.name.clone(), window.started.into())));

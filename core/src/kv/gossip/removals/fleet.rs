@@ -24,6 +24,8 @@ const JOIN_SECS: i64 = 300;
 pub struct Fleet {
     /// Whether this node or a live Annulus member keeps no window, or has a central store as its primary.
     pub lacks_window: bool,
+    /// Whether one of them announces no window at all, as 0.1.2 and earlier versions do.
+    pub has_earlier_version: bool,
     /// Whether a live member runs another program.
     pub has_foreign: bool,
     /// The start time of each live peer that announces one. It tells a return from a restart.
@@ -103,6 +105,9 @@ impl GossipStore {
 
         let rules = |view: &FleetView| [true, false].map(|annulus_only| view.allows_window(annulus_only));
         let before = rules(&state.fleet);
+        if fleet.has_earlier_version != state.fleet.current.has_earlier_version {
+            state.entries.keys().for_each(|key| self.digests.invalidate(key));
+        }
         let returned = state.fleet.update(now.unix_secs(), fleet);
         let has_changed = rules(&state.fleet) != before;
         let lacks_window = state.fleet.current.lacks_window;
@@ -116,6 +121,12 @@ impl GossipStore {
         } else {
             self.report_late(now, returned);
         }
+    }
+
+    /// Returns [`Fleet::has_earlier_version`]. All digests are computed again when it changes.
+    #[must_use]
+    pub fn is_beside_earlier_version(&self) -> bool {
+        self.contents.lock().fleet.current.has_earlier_version
     }
 
     /// Schedules a sweep and a new digest for every key that may have removals.

@@ -7,7 +7,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::removals::{HOUR, Nested, checksum, keeping, node, read, sweep, update};
 use super::*;
-use crate::test_support::seeds::{seed_count, seeds};
+use crate::test_support::seeds::seeds;
 
 const KEYS: [&str; 2] = ["nested/one", "nested/two"];
 
@@ -104,7 +104,7 @@ fn window(hours: u32) -> GossipConfig {
 
 #[test]
 fn absences_within_the_shortest_window_change_no_result() {
-    for seed in seeds(0..seed_count(30)) {
+    for seed in seeds(0..30) {
         let mut history = History::new(seed, [4, 5, 100].map(window));
         for _ in 0..20 {
             let away = history.rng.random_range(0..3);
@@ -125,7 +125,7 @@ fn absences_within_the_shortest_window_change_no_result() {
 
 #[test]
 fn repair_ends_after_concurrent_changes_full_budgets_and_breaks_of_the_window() {
-    for seed in seeds(0..seed_count(30)) {
+    for seed in seeds(0..30) {
         let mut history = History::new(seed, [window(1), GossipConfig { max_bytes: 1600, ..keeping() }, keeping()]);
         for _ in 0..10 {
             for _ in 0..10 {
