@@ -5,10 +5,11 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::Duration;
 
+use annulus::ProblemCode;
 use annulus::config::{Config, StoreKind, StoreName};
 use annulus::kv::{Counter, Kv, MergeMap};
+use annulus::migration::Keep;
 use annulus::testing::{Cluster, ClusterBuilder, MemoryBackend};
-use annulus::{Keep, ProblemCode};
 use annulus_testkit::cluster::runtime_file::RuntimeFile;
 use annulus_testkit::metric_value;
 
@@ -79,7 +80,7 @@ fn assert_settles_on(cluster: &Cluster, expected: &[&str]) {
 #[track_caller]
 fn assert_repair_has_ended(cluster: &Cluster) {
     let count = |result: &str| -> f64 {
-        let name = format!("METRIC{{result=\"{result}\"}}");
+        let name = format!("annulus_comparisons_total{{result=\"{result}\"}}");
         cluster.run(async { cluster.nodes().map(|node| metric_value(&node.metrics(), &name)).sum() })
     };
     let equal = count("equal");
@@ -166,7 +167,7 @@ fn deleted_keys_give_way_on_all_nodes_when_one_is_full() {
 
     assert_repair_has_ended(&cluster);
     let notices = short_windows(&cluster, 1);
-    assert!(matches!(&notices[..], [text] if text.contains("usage/1-") && text.contains("only 5m")), "{notices:?}");
+    assert!(matches!(&notices[..], [text] if text.contains("usage/1-") && text.contains("only 5 min")), "{notices:?}");
 }
 
 #[test]

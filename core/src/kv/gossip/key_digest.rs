@@ -14,6 +14,9 @@ use crate::kv::types::digest_map::digest_of;
 /// postponed.
 const MAX_DIGEST_BYTES: usize = 4 << 20;
 
+/// The least that one key counts towards that size.
+const MIN_KEY_BYTES: usize = 2 << 10;
+
 impl GossipStore {
     /// Computes the digests of the values that changed. Returns `false` if the work exceeds the budget for one step.
     pub(super) fn update_digests(&mut self) -> bool {
@@ -31,7 +34,7 @@ impl GossipStore {
             // Earlier versions do not know the cutoff, so their digests would never match one that includes it.
             let cutoff = if self.merging_peers == MergingPeers::Annulus { 0 } else { stored.liveness.cutoff };
             self.digests.whole(&key, Some(digest.wrapping_add_signed(cutoff)));
-            match room.checked_sub(bytes.len()) {
+            match room.checked_sub(bytes.len().max(MIN_KEY_BYTES)) {
                 Some(left) => room = left,
                 None => return false,
             }
