@@ -69,7 +69,7 @@ pub use self::verdict::{DeadInstance, Health, Notice, RingVerdict, Verdict};
 #[cfg(feature = "http")]
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{JoinSeeds, ReloadConfig};
+use crate::actors::protocol::{JoinSeeds, RearmTimer, ReloadConfig};
 use crate::actors::supervision::ask::{ask, ask_once};
 use crate::actors::system::partition_rings::PartitionRingEntry;
 use crate::actors::system::rings::RingEntry;
@@ -207,8 +207,8 @@ impl Node {
     /// Returns typed access to the keys under `prefix` in the primary store.
     ///
     /// Values are encoded as CBOR. If other nodes may already hold values, register the type before the node starts,
-    /// with [`NodeBuilder::values`]. Values that arrive before their type is registered are ignored until the next
-    /// push/pull (the periodic full state exchange) delivers them again.
+    /// with [`NodeBuilder::values`]. In gossip, a type that is registered later catches up only then, so the node
+    /// can be ready without its values. Operations wait for them either way.
     ///
     /// In gossip, [`Kv::cas`] is not a lock. It compares against this node's copy only, so concurrent calls on
     /// different nodes can all succeed. Their changes are then merged.
@@ -222,6 +222,9 @@ impl Node {
         let known = self.system.codecs.for_key(prefix);
         if known.is_none_or(|codec| codec.empty().is_some_and(|empty| !empty.is::<T>())) {
             self.system.codecs.register(prefix, cbor_codec::<T>(prefix));
+            if let Some(gossip) = &self.system.gossip_actor {
+                gossip.do_send(RearmTimer);
+            }
         }
         Kv::new(self.store.clone(), prefix).with_codecs(self.system.codecs.clone())
     }
@@ -312,9 +315,10 @@ impl Node {
 
     /// Checks whether the node is ready to receive work.
     ///
-    /// A node is ready when its instance is ready in every joined ring, it is not still looking for its first seed, and
-    /// no problem blocks readiness. An instance must have been ACTIVE for `min_ready_duration` (15 s by default). A
-    /// node is never ready after a call to [`Node::leave`] or [`Node::stop`], or after it has failed.
+    /// A node is ready when its instance is ready in every joined ring, it is not still looking for its first seed, it
+    /// has caught up on the values in gossip, and no problem blocks readiness. An instance must have been ACTIVE for
+    /// `min_ready_duration` (15 s by default). A node is never ready after a call to [`Node::leave`] or [`Node::stop`],
+    /// or after it has failed.
     ///
     /// Readiness does not require enough other instances for a quorum. Otherwise the first instances of a deployment
     /// would never become ready.

@@ -210,7 +210,8 @@ impl NodeArgs {
         self.node.iter().map(|node| self.client_for(node)).collect()
     }
 
-    fn client_for(&self, node: &str) -> anyhow::Result<Client> {
+    /// Returns the client for a URL that the user gave.
+    pub(crate) fn client_for(&self, node: &str) -> anyhow::Result<Client> {
         let url = crate::address::url(node).map_err(anyhow::Error::msg).context("--node")?;
         let endpoint = Endpoint::new("--node", &url, self.ca_cert.as_deref())?;
         let token = match &self.token_file {

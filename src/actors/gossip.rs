@@ -1,6 +1,7 @@
 //! The gossip store actor, which drives the `kv` gossip core.
 
 mod backlog;
+pub(crate) mod catch_up;
 pub(crate) mod client;
 pub(crate) mod confirmations;
 mod omitted_keys;
@@ -9,6 +10,7 @@ pub(crate) mod removals;
 mod report;
 mod sending;
 pub(crate) mod shared;
+mod transfers;
 mod undecodable_keys;
 pub(crate) mod watch_hub;
 
@@ -16,10 +18,13 @@ use std::sync::Arc;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Supervised, WrapFuture};
 use annulus_core::kv::gossip::Input;
+use annulus_core::kv::gossip::transfer::Transfers;
+use annulus_core::swim::Member;
 use bytes::Bytes;
 
 use self::backlog::{Backlog, Job};
 use self::shared::GossipShared;
+use super::membership::shared::MembershipShared;
 use super::protocol::{Barrier, EncodeState, RearmTimer, RebroadcastOwn, RemoteState, UserMessages, drillable};
 use super::supervision::ask::{Deferred, deferred};
 use super::supervision::timer::CoreTimer;
@@ -32,19 +37,43 @@ pub(crate) struct Gossip {
     shared: Arc<GossipShared>,
     timer: CoreTimer,
     backlog: Backlog,
+    /// Survives restarts, so that a node that has caught up stays ready.
+    transfers: Transfers,
+    membership: Arc<MembershipShared>,
+    /// The member list that the store was last given.
+    members: Arc<[Arc<Member>]>,
 }
 
 impl Gossip {
-    pub(crate) fn new(shared: Arc<GossipShared>) -> Self {
-        Self { shared, timer: CoreTimer::default(), backlog: Backlog::default() }
+    pub(crate) fn new(shared: Arc<GossipShared>, membership: Arc<MembershipShared>) -> Self {
+        let now = shared.now();
+        let has_seeds = !membership.join_members.is_empty();
+        let transfers = Transfers::new(now, membership.local.name.clone(), &shared.store(), has_seeds);
+        shared.catch_up.publish(&shared.events, transfers.registered(), transfers.status(now, &shared.store()));
+        Self {
+            shared,
+            timer: CoreTimer::default(),
+            backlog: Backlog::default(),
+            transfers,
+            membership,
+            members: Arc::default(),
+        }
     }
 
     /// Publishes and sends the core's pending outputs, and arms the timer.
     fn pump(&mut self, ctx: &mut Context<Self>) {
-        let (broadcasts, deadline) = {
-            let mut store = self.shared.store();
-            (self.shared.publish(&mut store), store.next_deadline())
-        };
+        self.update_peers();
+        let now = self.shared.now();
+        let mut store = self.shared.store();
+        let status = self.transfers.step(now, &mut store).then(|| self.transfers.status(now, &store));
+        let broadcasts = self.shared.publish(&mut store);
+        let deadline = [store.next_deadline(), self.transfers.next_deadline()].into_iter().flatten().min();
+        drop(store);
+
+        if let Some(status) = status {
+            self.shared.catch_up.publish(&self.shared.events, self.transfers.registered(), status);
+            self.send_requests(ctx);
+        }
         if !broadcasts.is_empty() {
             let shared = self.shared.clone();
             // `send` reports its own failures.
@@ -56,7 +85,7 @@ impl Gossip {
             this.shared.store().handle(now, Input::Tick);
             if let Some(room) = this.shared.left_out.recheck_due(now.mono) {
                 let (answer, _) = tokio::sync::oneshot::channel();
-                this.backlog.extend([Job::LocalState { room, ours: true, encoded: None, answer }]);
+                this.backlog.extend([Job::LocalState { room, ours: true, pages: false, encoded: None, answer }]);
             }
             this.work(ctx);
         });
@@ -64,7 +93,7 @@ impl Gossip {
 
     /// Processes the backlog for one time slice, then yields to other tasks before continuing.
     fn work(&mut self, ctx: &mut Context<Self>) {
-        let has_more = self.backlog.work(&self.shared);
+        let has_more = self.backlog.work(&self.shared, &mut self.transfers);
         self.pump(ctx);
         if has_more {
             let turn = tokio::task::yield_now().into_actor(self);
@@ -82,14 +111,24 @@ impl Actor for Gossip {
         if let Some(interval) = self.shared.hub.interval() {
             ctx.run_interval(interval, |this, _| this.shared.hub.flush());
         }
+        self.await_join(ctx);
         self.pump(ctx);
+    }
+}
+
+impl Drop for Gossip {
+    fn drop(&mut self) {
+        self.shared.catch_up.close();
     }
 }
 
 impl Supervised for Gossip {
     fn restarting(&mut self, _: &mut Self::Context) {
         self.shared.resume();
-        *self = Self::new(self.shared.clone());
+        self.timer = CoreTimer::default();
+        self.backlog = Backlog::default();
+        self.members = Arc::default();
+        self.transfers.restart();
     }
 }
 
@@ -109,7 +148,7 @@ impl Handler<RemoteState> for Gossip {
 
     fn handle(&mut self, RemoteState { bytes, join, permit }: RemoteState, ctx: &mut Self::Context) {
         let state = self.shared.store().begin_state(bytes, join);
-        self.backlog.extend([Job::State { state, _permit: permit }]);
+        self.backlog.extend([Job::State { state, _permit: Some(permit) }]);
         self.work(ctx);
     }
 }
@@ -117,9 +156,9 @@ impl Handler<RemoteState> for Gossip {
 impl Handler<EncodeState> for Gossip {
     type Result = Deferred<Bytes>;
 
-    fn handle(&mut self, EncodeState { room, ours }: EncodeState, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, EncodeState { room, ours, pages }: EncodeState, ctx: &mut Self::Context) -> Self::Result {
         let (answer, deferred) = deferred();
-        self.backlog.extend([Job::LocalState { room, ours, encoded: None, answer }]);
+        self.backlog.extend([Job::LocalState { room, ours, pages, encoded: None, answer }]);
         self.work(ctx);
         deferred
     }

@@ -182,8 +182,8 @@ impl Membership {
                 }));
             }
             Output::RespondStream { exchange, bytes } => self.inbound.complete(exchange.0 & !INBOUND, bytes),
-            Output::NeedUserState { exchange, room, own_types: ours, .. } => {
-                ctx.spawn(self.shared.store.local_state.send(EncodeState { room, ours }).into_actor(self).map(
+            Output::NeedUserState { exchange, room, own_types: ours, pages, .. } => {
+                ctx.spawn(self.shared.store.local_state.send(EncodeState { room, ours, pages }).into_actor(self).map(
                     move |state, this, ctx| {
                         // If the store's state is unavailable, exchange only the member list.
                         let bytes = state.unwrap_or_default();

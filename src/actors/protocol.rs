@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::kv::gossip::transfer::{Envelope, Request, Response};
 use annulus_core::kv::{CasFn, CasOutcome, Decide, StoreError, Value};
 use annulus_core::migration::{OpId, ParityReport, RuntimeMulti, Side};
 use annulus_core::ring::Desc;
@@ -196,6 +197,8 @@ message!(RemoteState => ());
 pub(crate) struct EncodeState {
     pub(crate) room: usize,
     pub(crate) ours: bool,
+    /// Whether the peer fetches values in pages instead.
+    pub(crate) pages: bool,
 }
 message!(EncodeState => Bytes);
 
@@ -205,6 +208,24 @@ pub(crate) struct MembersChanged {
     pub(crate) members: Arc<[Arc<annulus_core::swim::Member>]>,
 }
 message!(MembersChanged => ());
+
+/// A peer's request in a transfer of values. There is no response if it was meant for another member.
+pub(crate) struct TransferRequest(pub(crate) Envelope<Request>);
+message!(TransferRequest => Option<Envelope<Response>>);
+
+/// Starts or ends transfers of values. Responds once the resulting state is published. Safe to repeat.
+#[derive(Clone)]
+pub(crate) enum TransferOrder {
+    /// Start catching up, because the first join attempt has ended.
+    Begin,
+    /// Hand over the keys before leaving.
+    Leave,
+    /// Accept the local keys as complete.
+    Skip,
+    /// Request these keys from an older member.
+    FetchByName(Vec<String>),
+}
+message!(TransferOrder => ());
 
 /// Requeues the local changes of the last minute, for example because the membership actor lost its queue.
 pub(crate) struct RebroadcastOwn;
@@ -220,7 +241,7 @@ pub(crate) type SharedDecide = Arc<Mutex<Decide>>;
 pub(crate) struct Barrier;
 message!(Barrier => ());
 
-/// Re-arms the expiry timer, because a local write may have moved the store's next deadline.
+/// Re-arms the timer, because a local write or a newly registered type may have moved the next deadline.
 pub(crate) struct RearmTimer;
 message!(RearmTimer => ());
 

@@ -38,6 +38,8 @@ use self::spawner::Drills;
 use super::config_watcher::ConfigShared;
 use super::diagnostics::events::EventHub;
 use super::diagnostics::lost_broadcasts::UpdateSources;
+use super::gossip::Gossip;
+use super::gossip::catch_up::CatchUp;
 use super::gossip::propagation::Propagation;
 use super::gossip::shared::GossipShared;
 use super::gossip::watch_hub::WatchHub;
@@ -48,13 +50,14 @@ use super::migration::coordinator::Guide;
 use super::migration::coordinator::shared::GuideShared;
 use super::migration::mirror::Mirror;
 use super::migration::mirror::shared::MirrorShared;
-use super::protocol::ReloadConfig;
+use super::protocol::{ReloadConfig, TransferOrder};
 use super::ring::heartbeat::hand_over::{InstanceOptions, ShardSizes};
+use super::supervision::ask::ask;
 use super::supervision::exit::Exit;
 use super::supervision::supervisor::Tree;
 use super::transport::TransportShared;
 use super::transport::tls::handshakes::Handshakes;
-use crate::config::Config;
+use crate::config::{Config, StoreKind};
 use crate::env::Env;
 use crate::stores::memory::Memory;
 use crate::stores::timed::Requests;
@@ -82,6 +85,7 @@ pub(crate) struct System {
     pub(crate) contents: Option<Contents>,
     /// The gossip store itself.
     pub(crate) gossip: Option<Arc<GossipShared>>,
+    pub(crate) gossip_actor: Option<Addr<Gossip>>,
     /// Measures the gossip propagation delay, if enabled.
     pub(crate) propagation: Option<Arc<Propagation>>,
     /// Counts whether updates arrive by broadcast or by push/pull.
@@ -154,6 +158,22 @@ impl System {
     pub(crate) fn is_joining(&self) -> bool {
         let is_trying = self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying);
         is_trying && self.members.load().list.iter().filter(|member| member.is_live()).count() <= 1
+    }
+
+    /// Passes an order to the gossip actor, if there is one, and waits until it has taken effect or the node has ended.
+    pub(crate) async fn order_transfer(&self, order: TransferOrder) {
+        if let Some(actor) = &self.gossip_actor {
+            let _ = ask(actor.clone(), u32::MAX, || order.clone()).await;
+        }
+    }
+
+    /// Returns the state of catching up, if gossip is the store that this node reads.
+    pub(crate) fn primary_catch_up(&self) -> Option<&CatchUp> {
+        let primary = match &self.mirror {
+            Some(mirror) => mirror.config.name(mirror.views.borrow().primary),
+            None => self.config.kv.store_name(),
+        };
+        self.gossip.as_ref().filter(|_| primary == StoreKind::Memberlist).map(|gossip| &gossip.catch_up)
     }
 
     /// Returns this node's member name.

@@ -8,6 +8,7 @@ pub(crate) mod framing;
 mod mismatch;
 pub(crate) mod streams;
 pub(crate) mod tls;
+pub(crate) mod transfer;
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,6 +20,7 @@ use actix::{
     Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Handler, Recipient, ResponseFuture, Supervised,
     WrapFuture,
 };
+use annulus_core::kv::gossip::transfer::is_transfer;
 use annulus_core::swim::{ContactError, ContactErrorKind};
 use annulus_core::wire::grafana::Connection;
 use annulus_core::wire::stream::MAX_STREAM;
@@ -29,11 +31,11 @@ use tokio_util::task::AbortOnDropHandle;
 use self::streams::StreamCounts;
 use super::diagnostics::rejected_peers::RejectedPeers;
 use super::membership::keys::WireOptions;
-use super::protocol::{OpenStream, StreamRequest, drillable};
+use super::protocol::{OpenStream, StreamRequest, TransferRequest, drillable};
 use crate::config::TransportKind;
 use crate::env::Env;
 use crate::task;
-use crate::transport::io::ReadLimits;
+use crate::transport::io::{ReadError, ReadLimits};
 use crate::transport::{ByteBudget, PacketQueue, Transport};
 
 /// Maximum packets read from the socket at a time.
@@ -58,6 +60,8 @@ pub(crate) struct TransportShared {
     pub(crate) stream_timeout: Duration,
     /// Handles requests on inbound streams.
     pub(crate) requests: Recipient<StreamRequest>,
+    /// Handles the requests of value transfers.
+    pub(crate) transfers: Recipient<TransferRequest>,
     /// The memory budget shared by all streams.
     pub(crate) budget: ByteBudget,
     pub(crate) streams: Arc<StreamCounts>,
@@ -190,7 +194,7 @@ async fn accept(shared: Arc<TransportShared>) -> io::Error {
     }
 }
 
-/// Reads a request, passes it to the membership actor and writes the response.
+/// Reads a request, passes it to the membership or gossip actor and writes the response.
 ///
 /// If a request with an accepted label cannot be decoded, the error is sent back, as in memberlist, so that the peer's
 /// operator can see that a key is missing, for example. A stream with a foreign label is closed without a response.
@@ -226,8 +230,18 @@ async fn serve(
             return Err(unread.error);
         }
     };
-    let answer = shared.requests.send(StreamRequest { from, label, message }).await;
-    if let Ok(Some(bytes)) = answer {
+    let answer = match message {
+        StreamMessage::User(request) if is_transfer(&request) => {
+            let response = transfer::respond(shared, &label, request).await;
+            // A small request yields a whole page, which a slow reader keeps in memory.
+            if !permit.try_grow(response.as_ref().map_or(0, |bytes| bytes.len())) {
+                return Err(ReadError::Overloaded.into());
+            }
+            response
+        }
+        message => shared.requests.send(StreamRequest { from, label, message }).await.unwrap_or_default(),
+    };
+    if let Some(bytes) = answer {
         streams::write(&mut stream, &bytes).await?;
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! Handlers for the JSON API, metrics and health probes, with one module per resource.
 
 pub(super) mod actors;
+pub(super) mod catch_up;
 pub(super) mod events;
 pub(super) mod explain;
 pub(super) mod fleet;

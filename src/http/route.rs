@@ -12,7 +12,8 @@ use futures_util::future::BoxFuture;
 use super::call::{Call, decode};
 use super::error::ApiError;
 use super::handlers::{
-    actors, events, explain, fleet, health, keys, kv, labels, members, messages, migration, partitions, rings, shards,
+    actors, catch_up, events, explain, fleet, health, keys, kv, labels, members, messages, migration, partitions,
+    rings, shards,
 };
 use super::pages;
 use super::response::{Response, json};
@@ -122,6 +123,9 @@ pub static ROUTES: &[Route] = routes! {
     }
     "/api/v1/kv" "list or watch the store's keys" { GET kv::list }
     "/api/v1/kv/{key*}" "read, watch, write or delete a key" { GET kv::get, PUT kv::put, DELETE kv::delete }
+    "/api/v1/catch-up" "progress of catching up on values; request keys by name (POST), or stop waiting (DELETE)" {
+        GET catch_up::show, POST catch_up::fetch, DELETE catch_up::skip
+    }
     "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list }
     "/store/{key*}" "key page; JSON as /api/v1/kv/{key}" { GET pages::store::show, POST pages::store::write }
     "/migration" "migration page; JSON as /api/v1/migration" {

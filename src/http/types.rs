@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::shards::{ShardDrain, ShardTables};
 pub use self::store::{
-    Deleted, GossipedMessage, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys, Written,
+    CatchUp, Deleted, GossipedMessage, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys, Written,
 };
 pub use crate::node::{
     ActorStatus, Explanation, Explanations, Fault, GuideLog, GuideOrder, GuideStatus, GuidedMove, InstanceStatus,

@@ -37,6 +37,13 @@ pub enum NotReady {
     /// A problem of severity [`Severity::NotReady`](super::Severity::NotReady) is active.
     #[error("{0}")]
     Problem(Problem),
+    /// The node does not have all values of a prefix in gossip yet.
+    #[error("catching up on {progress}")]
+    #[non_exhaustive]
+    CatchingUp {
+        /// The prefix and a description of the progress.
+        progress: String,
+    },
 }
 
 /// The error returned by [`RingHandle::set_read_only`](super::RingHandle::set_read_only).

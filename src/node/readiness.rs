@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::{Exit, NotReady, Severity};
+use crate::actors::gossip::catch_up::CatchUp;
 use crate::actors::system::System;
 
 /// Returns all reasons why the node is not ready. See [`Node::ready`](super::Node::ready) for the rules.
@@ -18,7 +19,10 @@ pub(super) fn missing(system: &System) -> Vec<NotReady> {
         Some(NotReady::Ring { ring: ring.config.name.clone(), reason })
     });
     let joining = system.is_joining().then_some(NotReady::Joining);
+    let scopes = system.primary_catch_up().filter(|_| joining.is_none()).map(CatchUp::scopes).unwrap_or_default();
+    let progress = scopes.into_iter().filter(|scope| scope.blocks_readiness).filter_map(|scope| scope.progress);
+    let catching_up = progress.map(|progress| NotReady::CatchingUp { progress });
     let problems =
         system.events.current_problems().into_iter().filter(|problem| problem.severity == Severity::NotReady);
-    rings.chain(joining).chain(problems.map(NotReady::Problem)).collect()
+    rings.chain(joining).chain(catching_up).chain(problems.map(NotReady::Problem)).collect()
 }

@@ -87,9 +87,12 @@ pub(super) fn of(system: &System) -> Verdict {
     let mut findings: Vec<Finding> = rings.iter().filter(|ring| ring.health != Health::Healthy).map(of_ring).collect();
     let problems = system.events.current_problems();
     findings.extend(of_problems(&problems));
-    if !findings.iter().any(|finding| finding.starting) {
-        findings.extend(of_readiness(system));
-    }
+    let missing = readiness::missing(system);
+    let is_catching_up = |reason: &&NotReady| matches!(reason, NotReady::CatchingUp { .. });
+    let is_starting = findings.iter().any(|finding| finding.starting);
+    // Problems and starting rings have their own findings.
+    let other = missing.iter().find(|reason| !is_starting && !matches!(reason, NotReady::Problem(_)));
+    findings.extend(missing.iter().find(is_catching_up).or(other).map(|reason| of_readiness(system, reason)));
     findings.sort_by_key(|finding| (std::cmp::Reverse(finding.health), finding.starting));
     // A lost address can cause all other findings, so it comes first.
     if let Some(lost) = problems.iter().find(|problem| problem.code == ProblemCode::AddressLost.as_str()) {
@@ -131,21 +134,21 @@ fn of_problems(problems: &[Problem]) -> Option<Finding> {
     })
 }
 
-/// Returns a finding if the node is not ready. Ignores reasons that are active problems, which `of_problems` covers.
-fn of_readiness(system: &System) -> Option<Finding> {
+/// Returns the finding for a reason why the node is not ready.
+fn of_readiness(system: &System, reason: &NotReady) -> Finding {
     let uptime = system.env.instant().saturating_duration_since(system.started);
     let (is_new, uptime) = (uptime < MAX_STARTUP, rounded_duration(uptime));
-    let reason = readiness::missing(system).into_iter().find(|reason| !matches!(reason, NotReady::Problem(_)))?;
-    let (starting, text, command) = match &reason {
+    let (starting, text, command) = match reason {
         NotReady::Ring { reason, .. } if is_new => {
             (true, format!("Starting for {uptime}: {reason}."), "wait --for ready")
         }
+        NotReady::CatchingUp { .. } if is_new => (true, format!("Starting for {uptime}: {reason}."), "kv catch-up"),
         NotReady::Joining if is_new => {
             (true, format!("Starting for {uptime}: waiting for a seed to respond."), "members")
         }
         _ => (false, format!("This node is not ready: {reason}."), "status"),
     };
-    Some(Finding { health: Health::Degraded, starting, text, command: format!("annulus {command}") })
+    Finding { health: Health::Degraded, starting, text, command: format!("annulus {command}") }
 }
 
 fn notices(system: &System) -> Vec<Notice> {

@@ -1,5 +1,7 @@
 //! `annulus kv`: reads and writes the store through a node.
 
+mod catch_up;
+
 use annulus::http::MAX_BODY;
 use annulus::http::types::{Deleted, StoreChange, StoreEntry, StoreKeys, Written};
 use annulus_core::kv::json;
@@ -60,12 +62,18 @@ pub(crate) enum KvCommand {
         /// The key.
         key: String,
     },
+    /// Wait until the node has caught up on the values in gossip, and show its progress.
+    ///
+    /// Exits with 1 and names the cause if catching up has stalled, or if keys may be missing.
+    #[command(after_help = "Example:\n  annulus kv catch-up")]
+    CatchUp(catch_up::CatchUpArgs),
 }
 
 impl KvCommand {
     pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<()> {
         let client = target.client()?;
         match self {
+            Self::CatchUp(args) => args.run(target, output).await,
             Self::Get { key } => {
                 let entry: ApiResponse<StoreEntry> = client.get(&path(&key)?).await?;
                 output.print(&entry, || pretty(&entry.value))

@@ -1,6 +1,7 @@
 //! Codecs, which convert values to and from bytes, and the registry that maps keys to codecs.
 
 mod guarded;
+mod scope;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,6 +10,7 @@ use parking_lot::RwLock;
 
 pub(super) use self::guarded::KeyCodec;
 use self::guarded::{KeyScope, Route};
+pub use self::scope::Scope;
 use super::admission::{Admitted, Known};
 use super::heartbeat_tracker::HeartbeatTracker;
 use super::panic_guard::{Faults, Label, Panicked, guarded};

@@ -32,11 +32,13 @@
 mod compact;
 mod digests;
 mod duplicates;
+mod fallback;
 mod history;
 mod key_digest;
 mod liveness;
 mod merge;
 mod message;
+mod peers;
 mod push_pull;
 mod receive;
 mod recreation;
@@ -45,6 +47,7 @@ mod sketch;
 mod state;
 mod sweep;
 mod tombstone_counts;
+pub mod transfer;
 mod unknown_keys;
 mod write;
 
@@ -56,10 +59,12 @@ use std::time::Instant;
 use self::compact::ComparisonSchedule;
 use self::digests::Digests;
 use self::duplicates::DuplicateFilter;
+use self::fallback::Fallback;
 use self::history::Direction;
 pub use self::history::{MessageWay, RecordedMessage, RecordedMessages};
 use self::merge::Merged;
 pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
+pub use self::peers::Peer;
 pub use self::push_pull::IncomingState;
 pub use self::recreation::MergingPeers;
 pub use self::removals::{Fleet, ShortWindow};
@@ -83,6 +88,8 @@ pub struct GossipStore {
     stats: GossipStats,
     digests: Digests,
     comparison: ComparisonSchedule,
+    fallback: Fallback,
+    peers: Arc<[Peer]>,
     /// Recently merged broadcasts, for skipping duplicates.
     duplicates: DuplicateFilter,
     /// Whether some member does not understand compact heartbeats, and so needs them in the full encoding.
@@ -103,7 +110,7 @@ impl GossipStore {
         let stats = contents.lock().stats;
         contents.lock().history.set_limit(&config);
         let name = config.node.as_ref().map_or("", |node| node.as_str());
-        let comparison = ComparisonSchedule::new(name);
+        let comparison = ComparisonSchedule::new(name, config.push_pull_interval);
         let mut store = Self {
             config,
             codecs,
@@ -111,6 +118,8 @@ impl GossipStore {
             stats,
             digests: Digests::default(),
             comparison,
+            fallback: Fallback::default(),
+            peers: Arc::default(),
             duplicates: DuplicateFilter::default(),
             full_encoding_needed: true,
             merging_peers: MergingPeers::None,
@@ -155,6 +164,7 @@ impl GossipStore {
             }
             Input::Tick => {
                 self.sweep(now);
+                self.check_reply(now.mono);
                 self.compare_if_due(now);
             }
         }
@@ -171,7 +181,7 @@ impl GossipStore {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let sweep = self.contents.lock().next_sweep;
-        [sweep, self.comparison.at].into_iter().flatten().min()
+        [sweep, self.comparison.at, self.fallback.reply_due].into_iter().flatten().min()
     }
 
     /// Returns the current entry, or `None` if the key is missing or deleted.
@@ -324,7 +334,7 @@ impl GossipStore {
     #[must_use]
     pub fn describe(&self) -> Vec<KeyInfo> {
         let sizes: BTreeMap<_, _> =
-            self.encoded_entries(true).into_iter().map(|(key, bytes)| (key, bytes.len())).collect();
+            self.encoded_entries(|_| true).into_iter().map(|(key, bytes)| (key, bytes.len())).collect();
         let state = self.contents.lock();
         let info = |(key, stored): (&Arc<str>, &Stored)| KeyInfo {
             key: key.to_string(),

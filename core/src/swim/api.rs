@@ -167,6 +167,8 @@ pub enum Output {
         join: bool,
         /// Whether the peer is known to support Annulus-only value types.
         own_types: bool,
+        /// Whether both nodes are known to transfer values in pages.
+        pages: bool,
     },
     /// A peer's application state arrived.
     RemoteState {

@@ -82,6 +82,25 @@ impl Purpose {
     }
 }
 
+/// The application state that a peer can receive. Each level includes the ones before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Support {
+    /// The value types that other programs know too.
+    Common,
+    OwnTypes,
+    Pages,
+}
+
+impl Support {
+    fn of(meta: &[u8]) -> Self {
+        match Trailer::of(meta) {
+            Some(Trailer { pages: true, .. }) => Self::Pages,
+            Some(Trailer { own_types: true, .. }) => Self::OwnTypes,
+            _ => Self::Common,
+        }
+    }
+}
+
 /// A push/pull in progress.
 #[derive(Debug)]
 enum OpenExchange {
@@ -144,7 +163,7 @@ impl PushPulls {
             if use_compact && member.reads_compact() {
                 self.user_state(exchange, COMPACT_PLACEHOLDER, shared);
             } else {
-                request_user_state(exchange, purpose.is_join(), member.reads_own_types(), shared);
+                request_user_state(exchange, purpose.is_join(), Support::of(&member.announced), shared);
             }
         }
     }
@@ -154,15 +173,17 @@ impl PushPulls {
         let exchange = self.open(now, to, purpose, shared);
         // A seed's capabilities are unknown until it has responded.
         let known = shared.members.iter().find(|member| member.is_live() && member.socket_addr() == Some(to));
-        let own_types = known.is_some_and(|member| member.reads_own_types());
-        request_user_state(exchange, purpose.is_join(), own_types, shared);
+        let support = known.map_or(Support::Common, |member| Support::of(&member.announced));
+        request_user_state(exchange, purpose.is_join(), support, shared);
     }
 
     /// Starts a push/pull with a seed whose ack said that it does not know this node. Only Annulus sends such acks, so
     /// the state includes Annulus-only values, such as shard claims.
     pub(super) fn begin_with_restarted(&mut self, now: Instant, to: SocketAddr, shared: &mut Shared) {
         let exchange = self.open(now, to, Purpose::Rejoin, shared);
-        request_user_state(exchange, true, true, shared);
+        let known = shared.members.iter().find(|member| member.socket_addr() == Some(to));
+        let support = known.map_or(Support::Common, |member| Support::of(&member.announced));
+        request_user_state(exchange, true, support.max(Support::OwnTypes), shared);
     }
 
     fn open(&mut self, now: Instant, to: SocketAddr, purpose: Purpose, shared: &mut Shared) -> ExchangeId {
@@ -191,12 +212,13 @@ impl PushPulls {
             return false;
         }
         shared.effects.stats.push_pulls_accepted += 1;
-        let (is_join, is_compact, own_types) =
-            (remote.join, remote.user_state == COMPACT_PLACEHOLDER, is_annulus_peer(&remote, from));
+        let is_join = remote.join;
+        let is_compact = remote.user_state == COMPACT_PLACEHOLDER;
+        let support = dialer_support(&remote, from);
         self.open.insert(exchange, OpenExchange::Inbound(AcceptedPushPull { from, label, remote }));
         schedule_timeout(now, exchange, shared);
         if !is_compact {
-            request_user_state(exchange, is_join, own_types, shared);
+            request_user_state(exchange, is_join, support, shared);
         }
         true
     }
@@ -274,16 +296,15 @@ fn is_annulus_newcomer(remote: &PushPull) -> bool {
     remote.join && matches!(&remote.nodes[..], [only] if is_ours(&only.meta))
 }
 
-/// Returns whether the peer is known to support Annulus-only value types. If several members share its IP address, all
-/// of them must.
-fn is_annulus_peer(remote: &PushPull, from: SocketAddr) -> bool {
+/// Returns what the dialer is known to support. If several members share its IP address, all of them must.
+fn dialer_support(remote: &PushPull, from: SocketAddr) -> Support {
     if let (true, [only]) = (remote.join, &remote.nodes[..]) {
         // A newcomer lists only itself, so there is no need to identify its entry by the source address.
-        return Trailer::of(&only.meta).is_some_and(|trailer| trailer.own_types);
+        return Support::of(&only.meta);
     }
     let is_live = |node: &&PushNode| matches!(node.state, Some(MemberState::Alive | MemberState::Suspect));
-    let mut there = remote.nodes.iter().filter(is_live).filter(|node| node.addr.to_ip() == Some(from.ip())).peekable();
-    there.peek().is_some() && there.all(|node| Trailer::of(&node.meta).is_some_and(|trailer| trailer.own_types))
+    let there = remote.nodes.iter().filter(is_live).filter(|node| node.addr.to_ip() == Some(from.ip()));
+    there.map(|node| Support::of(&node.meta)).min().unwrap_or(Support::Common)
 }
 
 /// Builds the "busy, retry" response for a newcomer. It lists only this node.
@@ -303,9 +324,11 @@ fn schedule_timeout(now: Instant, exchange: ExchangeId, shared: &mut Shared) {
 }
 
 /// Requests the application's state.
-fn request_user_state(exchange: ExchangeId, join: bool, own_types: bool, shared: &mut Shared) {
+fn request_user_state(exchange: ExchangeId, join: bool, support: Support, shared: &mut Shared) {
+    let own_types = support >= Support::OwnTypes;
+    let pages = support.min(Support::of(&shared.local.meta)) == Support::Pages;
     let room = max_user_state_len(shared);
-    shared.effects.push(Output::NeedUserState { exchange, room, join, own_types });
+    shared.effects.push(Output::NeedUserState { exchange, room, join, own_types, pages });
 }
 
 /// Returns the maximum size of the application's state that a peer accepts together with the member list.

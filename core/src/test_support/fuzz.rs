@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::clock::Now;
 use crate::kv::gossip::Input;
+use crate::kv::gossip::transfer::{Envelope, Transfers};
 use crate::kv::{Codecs, GossipConfig, GossipStore, Value};
 use crate::ring::{Desc, Instance, RingCodec};
 use crate::sharding::frame::{Frame, MAX_MESSAGE, from_payload};
@@ -355,6 +356,9 @@ pub fn compact(data: &[u8]) {
     let instance = Instance { timestamp: now.unix_secs(), tokens: [7].into(), ..Instance::default() };
     let ring = Desc { instances: [("a".into(), instance)].into(), ..Desc::default() };
     let _ = store.join(now, "ring", &Value::new(ring));
+    if let Ok(request) = Envelope::decode(bytes.clone()) {
+        Transfers::new(now, "me".into(), &store, false).respond(&mut store, &request.header);
+    }
     store.handle(now, Input::UserMessage(bytes));
     let mut said = 0;
     while let Some(output) = store.poll_output() {

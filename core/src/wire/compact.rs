@@ -20,6 +20,8 @@
 //! | 6 request sketch | the number of symbols requested (4 bytes) |
 //! | 7 store | a request ID (8 bytes); then key-value pairs as in the state of a push/pull |
 //! | 8 stored | the request ID; the sender's time in milliseconds since the Unix epoch (8 bytes) |
+//!
+//! Kind 9 is a [transfer](crate::kv::gossip::transfer), which has its own layout and travels only on streams.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 

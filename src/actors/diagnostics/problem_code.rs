@@ -172,6 +172,20 @@ problem_codes! {
             `memberlist.udp_buffer_size` on its peers.",
         alert: "AnnulusUdpBlocked",
     }
+    CatchUpIncomplete = "catch_up_incomplete" {
+        explanation: "The node serves the prefix in the subject, but may lack some of its keys. A member that had more \
+            stopped during the [catch-up](values.md#catching-up), a live member was unreachable, or this node cannot \
+            decode some values.",
+        remedy: "Restart no other node. Reconnect the member that the message names; the problem clears when its keys \
+            have arrived. If they are lost, write them again and run `annulus kv catch-up --skip`.",
+    }
+    CatchUpStalled = "catch_up_stalled" {
+        explanation: "The node has made no progress in [catching up](values.md#catching-up) on the prefix in the \
+            subject for 30 seconds, or its limits are too small. Operations on that prefix in gossip fail.",
+        remedy: "Restart no other node, and remove the cause that the message names. `annulus kv catch-up --skip` ends \
+            the wait without the missing keys.",
+        not_ready: "while gossip is the primary store",
+    }
     CertificateExpires = "certificate_expires" {
         explanation: "A certificate for gossip, HTTPS, Consul or etcd has expired or will soon. The subject [names \
             it](security.md#certificates). The warning starts when a tenth of the certificate's lifetime remains, but \
@@ -389,10 +403,10 @@ problem_codes! {
     }
     PushPullLeftOut = "push_pull_left_out" {
         explanation: "The stored values exceed the 20 MiB limit of a full state exchange (push/pull); with encryption, \
-            the member list also counts towards that limit. The key in the subject is left out, so new nodes lack it, \
-            though changes to it are still broadcast. An empty subject means that further keys are left out. Rings are \
-            never left out.",
-        remedy: "Shrink or delete large values. The problem clears with the next push/pull that includes the key.",
+            the member list also counts towards that limit. The key in the subject is left out, so a member of a \
+            release before 0.1.3 may lack it after a restart. Later releases fetch values in pages. An empty subject \
+            means that further keys are left out. Rings are never left out.",
+        remedy: "Upgrade all members, or shrink or delete large values.",
     }
     ReadOnlyFileNotUsed = "read_only_file_not_used" {
         explanation: "The node could not read its saved read-only flag at startup, so an instance that was being \
@@ -573,8 +587,8 @@ problem_codes! {
     }
     UdpBlocked = "udp_blocked" {
         explanation: "The member in the subject responds to probes over TCP only. It counts as alive, but receives \
-            changes only in the periodic state exchange (push/pull), so heartbeats look old. If the subject is this \
-            node, no UDP reaches this node.",
+            changes seconds late, over connections that it opens itself. If the subject is this node, \
+            no UDP reaches this node.",
         remedy: "Open the gossip port for UDP in both directions; in Kubernetes, also declare the container port with \
             `protocol: UDP`. Or set `memberlist.transport: tcp` on all nodes.",
         alert: "AnnulusUdpBlocked",

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
+use annulus_core::kv::gossip::transfer::{Envelope, Request, Response, Transfers};
 use annulus_core::kv::gossip::{GossipStore, IncomingState, Input};
 use annulus_core::wire::compact::Delivery;
 use bytes::Bytes;
@@ -25,11 +26,15 @@ const SLICE: Duration = Duration::from_millis(5);
 pub(super) enum Job {
     /// Gossiped updates.
     Messages { messages: std::vec::IntoIter<Bytes>, _permit: BytePermit },
-    /// The unmerged remainder of a peer's state.
-    State { state: IncomingState, _permit: BytePermit },
+    /// The unmerged remainder of a peer's state, or of a page. The number of pages is limited elsewhere.
+    State { state: IncomingState, _permit: Option<BytePermit> },
+    /// A peer's transfer request. The job before it merges its pairs.
+    Request { request: Request, answer: oneshot::Sender<Option<Envelope<Response>>> },
+    /// The outcome of a local transfer request. The job before it merges its pairs.
+    Response { id: u64, result: Result<Envelope<Response>, String> },
     /// A request for the local state, to be encoded in at most `room` bytes. `ours` is whether the peer is an Annulus
-    /// node. `encoded` is the last key encoded so far.
-    LocalState { room: usize, ours: bool, encoded: Option<Arc<str>>, answer: oneshot::Sender<Bytes> },
+    /// node, and `pages` whether it fetches values in pages. `encoded` is the last key encoded so far.
+    LocalState { room: usize, ours: bool, pages: bool, encoded: Option<Arc<str>>, answer: oneshot::Sender<Bytes> },
 }
 
 /// Unfinished jobs, in order of arrival.
@@ -46,10 +51,10 @@ impl Backlog {
     }
 
     /// Works for one time slice. Returns whether work remains.
-    pub(super) fn work(&mut self, shared: &GossipShared) -> bool {
+    pub(super) fn work(&mut self, shared: &GossipShared, transfers: &mut Transfers) -> bool {
         let now = shared.now();
         while let Some(job) = self.jobs.pop_front() {
-            if let Some(rest) = self.step(job, &mut shared.store(), shared, now) {
+            if let Some(rest) = self.step(job, &mut shared.store(), transfers, shared, now) {
                 self.jobs.push_front(rest);
             }
             if shared.now().mono.saturating_duration_since(now.mono) >= SLICE {
@@ -60,10 +65,20 @@ impl Backlog {
     }
 
     /// Performs one step of a job and returns the remainder.
-    fn step(&mut self, job: Job, store: &mut GossipStore, shared: &GossipShared, now: Now) -> Option<Job> {
+    fn step(
+        &mut self,
+        job: Job,
+        store: &mut GossipStore,
+        transfers: &mut Transfers,
+        shared: &GossipShared,
+        now: Now,
+    ) -> Option<Job> {
         match job {
             Job::Messages { mut messages, _permit } => {
                 let bytes = messages.next()?;
+                if transfers.intercept(now, store, &bytes) {
+                    return Some(Job::Messages { messages, _permit });
+                }
                 let (before, way) = (store.stats().changed, Delivery::of(&bytes));
                 store.handle(now, Input::UserMessage(bytes));
                 match way {
@@ -86,21 +101,30 @@ impl Backlog {
                 }
                 None
             }
-            Job::LocalState { room, ours, encoded, answer } => match store.encode_next(encoded.as_deref()) {
-                Some(key) => Some(Job::LocalState { room, ours, encoded: Some(key), answer }),
-                None => {
-                    let state = store.local_state_within(room, ours);
-                    if ours {
-                        shared.left_out.report(&shared.events, store, &state.left_out, room);
-                    }
-                    // The periodic size check also requests the state, but drops its receiver. The send then fails, so
-                    // the state is not counted as sent to a peer.
-                    if answer.send(state.bytes.clone()).is_ok() {
-                        store.state_sent(now, &state.bytes);
-                    }
-                    None
+            Job::Request { request, answer } => {
+                let _ = answer.send(Some(transfers.respond(store, &request)));
+                None
+            }
+            Job::Response { id, result } => {
+                transfers.completed(now, store, id, result);
+                None
+            }
+            Job::LocalState { room, ours, pages, encoded, answer } => {
+                if !pages && let Some(key) = store.encode_next(encoded.as_deref()) {
+                    return Some(Job::LocalState { room, ours, pages, encoded: Some(key), answer });
                 }
-            },
+                let state =
+                    if pages { store.local_state_beside_pages(room) } else { store.local_state_within(room, ours) };
+                if ours && !pages {
+                    shared.left_out.report(&shared.events, store, &state.left_out, room);
+                }
+                // The periodic size check also requests the state, but drops its receiver. The send then fails, so the
+                // state is not counted as sent to a peer.
+                if answer.send(state.bytes.clone()).is_ok() {
+                    store.state_sent(now, &state.bytes);
+                }
+                None
+            }
         }
     }
 }

@@ -8,10 +8,13 @@ use actix::Addr;
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::GossipStore;
 use annulus_core::kv::{BoxFuture, CasFn, CasOutcome, Decide, Entry, Store, StoreError, StoreKind, Value, Watch};
+use futures_util::{StreamExt as _, stream};
 use rand::RngExt as _;
 use tokio::sync::watch;
 
+use super::catch_up::Keys;
 use super::shared::{GossipShared, Written};
+use super::watch_hub::WatchHub;
 use super::{Gossip, sending};
 use crate::actors::membership::shared::JoinState;
 use crate::actors::protocol::{Barrier, RearmTimer, RebroadcastOwn};
@@ -36,7 +39,7 @@ const MAX_CAS_BACKOFF: Duration = Duration::from_millis(50);
 ///
 /// Writes wait for the first join attempt to finish, so that they build on the cluster's state. Reads whose results are
 /// copied to another store also wait. Otherwise they would mistake the still empty store for the cluster's complete
-/// state.
+/// state. Every operation on an application's values waits until the node has caught up on them.
 pub(crate) struct GossipClient {
     env: Env,
     actor: Addr<Gossip>,
@@ -69,6 +72,37 @@ impl GossipClient {
         Ok(())
     }
 
+    /// Returns `true` if an operation on these keys must wait. Starts catching up on a newly registered type.
+    fn must_wait(&self, keys: Keys<'_>) -> bool {
+        let must_wait = !self.shared.catch_up.has(keys);
+        if must_wait && self.shared.catch_up.is_outdated() {
+            self.actor.do_send(RearmTimer);
+        }
+        must_wait
+    }
+
+    /// Waits until the node has caught up on these keys.
+    async fn caught_up(&self, keys: Keys<'_>) -> Result<(), StoreError> {
+        // The rare wait is boxed, so that it does not enlarge the future of every operation.
+        if self.must_wait(keys) { Box::pin(self.shared.catch_up.wait(keys)).await } else { Ok(()) }
+    }
+
+    /// Opens a watch of the key or prefix `name`, once the node has caught up on it.
+    fn watch(&self, name: &str, keys: fn(&str) -> Keys<'_>, open: fn(&WatchHub, &str) -> Watch) -> Watch {
+        if !self.must_wait(keys(name)) {
+            return open(&self.shared.hub, name);
+        }
+        let shared = self.shared.clone();
+        let name = name.to_owned();
+        let opened = async move {
+            match shared.catch_up.wait_through_stalls(keys(&name)).await {
+                Ok(()) => open(&shared.hub, &name),
+                Err(_) => Box::pin(stream::empty()),
+            }
+        };
+        Box::pin(stream::once(opened).flatten())
+    }
+
     /// Waits until all data received from peers so far has been merged.
     async fn barrier(&self) -> Result<(), StoreError> {
         match with_timeout(ask(self.actor.clone(), MAX_ATTEMPTS, || Barrier)).await? {
@@ -81,9 +115,11 @@ impl GossipClient {
     /// sending to all of them fails.
     async fn write<T>(
         &self,
+        key: &str,
         operation: impl FnOnce(&mut GossipStore, Now) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         self.joined().await?;
+        self.caught_up(Keys::One(key)).await?;
         let Written { outcome, broadcasts, expires } = self.shared.write(operation);
         if expires {
             self.actor.do_send(RearmTimer);
@@ -113,6 +149,7 @@ impl GossipClient {
     /// Runs the callback on the current value and writes the result if the value is unchanged. Retries otherwise.
     async fn decide_and_write(&self, key: Arc<str>, mut decide: Decide) -> Result<CasOutcome, StoreError> {
         self.joined().await?;
+        self.caught_up(Keys::One(&key)).await?;
         // Writers of a key take turns in arrival order, so that none starves. If the wait times out, this writer
         // proceeds anyway.
         let mut turn = self.writers.turn(&key, REQUEST_TIMEOUT).await.unwrap_or(Turn::none());
@@ -121,7 +158,7 @@ impl GossipClient {
             let (current, version) = self.shared.contents.current(&key);
             self.shared.cas.attempts.fetch_add(1, Ordering::Relaxed);
             let action = turn.decide(&mut decide, current).await;
-            if let Some(outcome) = self.write(|store, now| store.write_if(now, &key, version, action)).await? {
+            if let Some(outcome) = self.write(&key, |store, now| store.write_if(now, &key, version, action)).await? {
                 return Ok(outcome);
             }
             if attempt > 3 {
@@ -167,13 +204,17 @@ impl Store for GossipClient {
     }
 
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
+        if self.must_wait(Keys::One(key)) {
+            let key = key.to_owned();
+            return Box::pin(async move { self.caught_up(Keys::One(&key)).await.map(|()| self.shared.hub.get(&key)) });
+        }
         let entry = self.shared.hub.get(key);
         Box::pin(std::future::ready(Ok(entry)))
     }
 
     fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
-        let keys = self.shared.hub.list(prefix);
-        Box::pin(std::future::ready(Ok(keys)))
+        let prefix = prefix.to_owned();
+        Box::pin(async move { self.caught_up(Keys::Prefix(&prefix)).await.map(|()| self.shared.hub.list(&prefix)) })
     }
 
     fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
@@ -181,7 +222,7 @@ impl Store for GossipClient {
         Box::pin(async move {
             self.joined().await?;
             self.barrier().await?;
-            Ok(self.shared.hub.get(&key))
+            self.get(&key).await
         })
     }
 
@@ -190,7 +231,7 @@ impl Store for GossipClient {
         Box::pin(async move {
             self.joined().await?;
             self.barrier().await?;
-            Ok(self.shared.hub.list(&prefix))
+            self.list(&prefix).await
         })
     }
 
@@ -198,7 +239,7 @@ impl Store for GossipClient {
     // store's lock.
     fn cas(&self, key: &str, mut f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
         let key: Arc<str> = key.into();
-        Box::pin(self.counted(async move { self.write(|store, now| store.cas(now, &key, &mut *f)).await }))
+        Box::pin(self.counted(async move { self.write(&key, |store, now| store.cas(now, &key, &mut *f)).await }))
     }
 
     fn cas_with(&self, key: &str, decide: Decide) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
@@ -211,32 +252,34 @@ impl Store for GossipClient {
     }
 
     fn at_hand(&self, key: &str) -> Option<Value> {
-        let is_ready = self.up_to_date.load(Ordering::Relaxed) && self.actor.connected();
+        let is_ready = self.up_to_date.load(Ordering::Relaxed)
+            && self.actor.connected()
+            && self.shared.catch_up.has(Keys::One(key));
         // Return `None` while another writer is active on this key, because the value is about to change.
         (is_ready && !self.writers.is_busy(key)).then(|| self.shared.contents.current(key).0)?
     }
 
     fn join(&self, key: &str, delta: Value) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
         let key: Arc<str> = key.into();
-        Box::pin(self.counted(async move { self.write(|store, now| store.join(now, &key, &delta)).await }))
+        Box::pin(self.counted(async move { self.write(&key, |store, now| store.join(now, &key, &delta)).await }))
     }
 
     fn delete(&self, key: &str) -> BoxFuture<'_, Result<(), StoreError>> {
         let key: Arc<str> = key.into();
-        Box::pin(async move { self.write(|store, now| store.delete(now, &key)).await })
+        Box::pin(async move { self.write(&key, |store, now| store.delete(now, &key)).await })
     }
 
     fn replace(&self, key: &str, version: u64, value: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
         let key: Arc<str> = key.into();
-        Box::pin(async move { self.write(|store, now| store.replace(now, &key, version, value.as_ref())).await })
+        Box::pin(async move { self.write(&key, |store, now| store.replace(now, &key, version, value.as_ref())).await })
     }
 
     fn watch_key(&self, key: &str) -> Watch {
-        self.shared.hub.watch_key(key)
+        self.watch(key, |key| Keys::One(key), WatchHub::watch_key)
     }
 
     fn watch_prefix(&self, prefix: &str) -> Watch {
-        self.shared.hub.watch_prefix(prefix)
+        self.watch(prefix, |prefix| Keys::Prefix(prefix), WatchHub::watch_prefix)
     }
 
     fn remembers_deletion(&self, key: &str) -> bool {

@@ -1,4 +1,4 @@
-//! Reports keys that do not fit in a push/pull.
+//! Reports keys that do not fit in a push/pull with a member of an older release. Other members fetch pages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,6 +41,13 @@ impl LeftOutKeys {
         })
     }
 
+    /// Clears the problems, because no member depends on push/pull for values.
+    pub(super) fn clear(&self, events: &EventHub) {
+        for key in std::mem::take(&mut self.0.lock().keys) {
+            events.clear(ProblemCode::PushPullLeftOut, &key);
+        }
+    }
+
     /// Raises a problem for each omitted key and clears those of keys that fit again. `left_out` is sorted by size,
     /// largest first.
     pub(super) fn report(&self, events: &EventHub, store: &GossipStore, left_out: &[LeftOut], room: usize) {
@@ -54,8 +61,8 @@ impl LeftOutKeys {
         for LeftOut { key, size } in left_out.iter().take(MAX_REPORTED_KEYS) {
             let text = format!(
                 "this key ({size} bytes) is left out of push/pull, because all {keys} keys together exceed the {room} \
-                 bytes that a peer accepts. Its changes spread only by broadcast, so a node that joins later or \
-                 misses a broadcast does not get them. Make the value smaller, or delete unused keys"
+                 bytes that a peer accepts. A member of a release before 0.1.3 may lack it after a restart. Upgrade \
+                 all members, make the value smaller, or delete unused keys"
             );
             events.raise(ProblemCode::PushPullLeftOut, key, Severity::Warning, text);
             named.insert(key.clone());

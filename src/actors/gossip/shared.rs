@@ -13,6 +13,7 @@ use annulus_core::wire::compact::Outbound;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::catch_up::CatchUp;
 use super::confirmations::{Confirmation, Confirmations};
 use super::omitted_keys::LeftOutKeys;
 use super::undecodable_keys::UndecodableKeys;
@@ -35,6 +36,7 @@ pub(crate) struct GossipShared {
     /// A shared handle to the store's contents. The store writes through the same handle, so it is always current.
     pub(crate) contents: Contents,
     pub(crate) hub: Arc<WatchHub>,
+    pub(crate) catch_up: CatchUp,
     pub(crate) events: EventHub,
     /// Broadcasts local changes to the members.
     pub(crate) broadcasts: Recipient<BroadcastUpdates>,
@@ -73,6 +75,7 @@ impl GossipShared {
         Self {
             env: events.env().clone(),
             config,
+            catch_up: CatchUp::new(codecs.clone()),
             codecs,
             contents: store.contents(),
             store: Mutex::new(store),

@@ -47,6 +47,7 @@ const MAX_QUEUED_STATE_BYTES: usize = 3 * annulus_core::wire::stream::MAX_USER_S
 /// The gossip side of a node: transport, membership, store.
 pub(super) struct GossipStack {
     pub(super) client: SharedStore,
+    pub(super) actor: Addr<Gossip>,
     pub(super) hub: Arc<WatchHub>,
     pub(super) membership: Addr<Membership>,
     pub(super) transport: Arc<TransportShared>,
@@ -150,6 +151,7 @@ pub(super) fn start_gossip(
     let trailer = Trailer {
         compact,
         own_types,
+        pages: own_types,
         observer,
         mirroring,
         removals,
@@ -166,6 +168,8 @@ pub(super) fn start_gossip(
         own_types_to_all: to_all,
         node: compact.then(|| name.clone()),
         history_bytes: usize::try_from(config.memberlist.message_history_buffer_bytes.0).unwrap_or(usize::MAX),
+        page_bytes: usize::try_from(config.memberlist.page_size.0).unwrap_or(usize::MAX),
+        push_pull_interval: swim.push_pull_interval,
         ..GossipConfig::default()
     };
     let notifying = NotifyConfig {
@@ -191,6 +195,7 @@ pub(super) fn start_gossip(
         wire: wire.clone(),
         stream_timeout: swim.stream_timeout,
         requests: membership.clone().recipient(),
+        transfers: gossip.clone().recipient(),
         budget: ByteBudget::default(),
         streams: Arc::default(),
         rejected_peers: rejected_peers.clone(),
@@ -233,10 +238,11 @@ pub(super) fn start_gossip(
         joined: watch::Sender::new(JoinState::Trying),
     });
     spawner.spawn_in(transport_context, "transport", TransportActor::new(transport_shared.clone()));
-    spawner.spawn_in(gossip_context, "gossip", Gossip::new(gossip_shared.clone()));
+    spawner.spawn_in(gossip_context, "gossip", Gossip::new(gossip_shared.clone(), membership_shared.clone()));
     spawner.spawn_in(membership_context, "membership", Membership::new(membership_shared.clone()));
     let joined = membership_shared.joined.subscribe();
     GossipStack {
+        actor: gossip.clone(),
         client: ReadOnlyStore::wrap_if(observer, GossipClient::new(env, gossip, gossip_shared.clone(), joined)),
         hub: gossip_shared.hub.clone(),
         membership,

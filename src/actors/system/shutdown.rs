@@ -7,7 +7,7 @@ use actix::Addr;
 use super::{LeaveReport, System};
 use crate::actors::membership::Membership;
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{Drain, GossipNow, LeaveCluster, Shutdown};
+use crate::actors::protocol::{Drain, GossipNow, LeaveCluster, Shutdown, TransferOrder};
 use crate::actors::supervision::ask::ask;
 use crate::config::StoreKind;
 
@@ -104,11 +104,14 @@ impl System {
         }
     }
 
-    /// Sends the queued updates, then the leave message. Returns a description of each failure.
+    /// Sends the queued updates and hands over the values, then sends the leave message. Returns a description of
+    /// each failure.
     async fn leave_members(&self, membership: &Addr<Membership>) -> Vec<String> {
-        let (limit, mut unfinished) = (self.config.memberlist.leave_timeout, Vec::new());
+        let limit = self.config.memberlist.leave_timeout;
         let sent = self.packets_sent();
-        if tokio::time::timeout(limit, self.updates_sent(membership)).await.is_err() {
+        let updates = tokio::time::timeout(limit, self.updates_sent(membership));
+        let (updates, mut unfinished) = tokio::join!(updates, self.hand_over_values(limit));
+        if updates.is_err() {
             unfinished.push("gossip: updates were still waiting to be sent".to_owned());
         }
         let left = async {
@@ -130,6 +133,17 @@ impl System {
         }
         unfinished.extend(self.unsent_leave_error(sent));
         unfinished
+    }
+
+    /// Waits until a remaining member has this node's values. Returns a description of each prefix at risk.
+    async fn hand_over_values(&self, limit: Duration) -> Vec<String> {
+        let Some(catch_up) = self.primary_catch_up() else { return Vec::new() };
+        let handed_over = async {
+            self.order_transfer(TransferOrder::Leave).await;
+            catch_up.handed_over().await;
+        };
+        let _ = tokio::time::timeout(limit, handed_over).await;
+        catch_up.scopes().into_iter().filter_map(|scope| Some(format!("gossip: {}", scope.delays_leave?))).collect()
     }
 
     /// Returns an error text if the leave message could not be sent: there are live peers, but the transport has sent

@@ -241,6 +241,7 @@ impl System {
             propagation,
             news: gossip.as_ref().map(|gossip| gossip.news.clone()),
             gossip: gossip.as_ref().map(|gossip| gossip.store.clone()),
+            gossip_actor: gossip.as_ref().map(|gossip| gossip.actor.clone()),
             joined: gossip.as_ref().map(|gossip| gossip.shared.joined.subscribe()),
             membership_shared: gossip.as_ref().map(|gossip| gossip.shared.clone()),
             hub: gossip.map(|gossip| gossip.hub),

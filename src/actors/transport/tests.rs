@@ -30,6 +30,7 @@ fn shared(transport: Arc<dyn Transport>, options: &PacketOptions) -> Arc<Transpo
         wire,
         stream_timeout: Duration::from_secs(60),
         requests: actix::Context::<crate::actors::membership::Membership>::new().address().recipient(),
+        transfers: actix::Context::<crate::actors::gossip::Gossip>::new().address().recipient(),
         budget: ByteBudget::default(),
         streams: Arc::default(),
     })

@@ -253,6 +253,9 @@ section! {
         /// Maximum total size of the values in the gossip store. Values beyond it, except rings, are rejected and
         /// reported as a problem. Higher values allow more memory use.
         pub max_bytes: ByteSize = ByteSize(512 << 20),
+        /// Maximum size of a page, the unit in which nodes transfer values to catch up or repair. Higher values are
+        /// faster on links with high latency but use more memory. Between 64B and 16MiB.
+        pub page_size: ByteSize = ByteSize(2 << 20),
         /// Memory for recent store messages, which /memberlist and /api/v1/messages show for debugging. Sent and
         /// received messages each get a buffer of this size. 0B disables the history.
         pub message_history_buffer_bytes: ByteSize = ByteSize(0),

@@ -22,6 +22,7 @@ pub(super) fn problems(m: &MemberlistConfig, found: &mut Problems) {
     labels(m, found);
     timings(m, found);
     packets(m, found);
+    found.check((64..=16 << 20).contains(&m.page_size.0), "memberlist.page_size", "must be between 64B and 16MiB");
     encryption(m, found);
     super::tls::problems(m, found);
 }

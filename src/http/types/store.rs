@@ -11,6 +11,16 @@ pub struct StoreKeys {
     pub keys: Vec<String>,
 }
 
+/// The response of `/api/v1/catch-up`. Both lists are empty if the node has caught up.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct CatchUp {
+    /// Each prefix that the node is catching up on, with its progress.
+    pub waiting: Vec<String>,
+    /// The texts of the problems `catch_up_stalled` and `catch_up_incomplete`.
+    pub problems: Vec<String>,
+}
+
 /// The response to `GET /api/v1/kv/{key}`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct StoreEntry {

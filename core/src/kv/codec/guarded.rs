@@ -61,12 +61,6 @@ impl KeyCodec {
         })
     }
 
-    /// Returns `true` if the key holds a value of the application. Rings and claims are registered by key, and the
-    /// records of a migration exist only in gossip.
-    pub(in crate::kv) fn is_for_values(&self) -> bool {
-        self.route.covers == KeyScope::Prefix && !self.route.apart && !self.route.goes_first
-    }
-
     fn labelled(&self, value: Value) -> Value {
         value.set_label(&self.label);
         value

@@ -3,7 +3,7 @@
 //! A node periodically sends a checksum of its state to a random peer. On a mismatch the peer replies with a sketch of
 //! its state, from which the first node computes the differences. It requests the entries that it lacks and sends those
 //! that the peer lacks. An idle cluster sends only an occasional small packet; after a change, nodes compare every
-//! second. If repair fails, the node falls back to a full push/pull, which Go peers always use.
+//! second. If repair fails, the node [falls back](super::fallback) to streams.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,6 +54,7 @@ pub(super) struct ComparisonSchedule {
     /// When the next comparison is due, or `None` if there is nothing to compare.
     pub(super) at: Option<Instant>,
     pause: Duration,
+    idle_pause: Duration,
     /// Random state for jitter, so that nodes started together compare at different times.
     jitter_state: u64,
     /// For each requested digest: when it was last requested, and how many times.
@@ -61,8 +62,13 @@ pub(super) struct ComparisonSchedule {
 }
 
 impl ComparisonSchedule {
-    pub(super) fn new(node: &str) -> Self {
+    pub(super) fn new(node: &str, push_pull_interval: Duration) -> Self {
+        let idle_pause = match push_pull_interval {
+            Duration::ZERO => COMPARE_INTERVAL_IDLE,
+            interval => interval.clamp(COMPARE_INTERVAL_AFTER_CHANGE, COMPARE_INTERVAL_IDLE),
+        };
         Self {
+            idle_pause,
             at: None,
             pause: COMPARE_INTERVAL_AFTER_CHANGE,
             jitter_state: digest_of([node.as_bytes()]) as u64 | 1,
@@ -80,7 +86,12 @@ impl ComparisonSchedule {
     fn schedule_next(&mut self, now: Instant) {
         let pause = self.with_jitter(self.pause);
         self.at = Some(now + pause);
-        self.pause = (self.pause * 2).min(COMPARE_INTERVAL_IDLE);
+        self.pause = (self.pause * 2).min(self.idle_pause);
+    }
+
+    /// Lets every entry be requested again.
+    pub(super) fn forget_requests(&mut self) {
+        self.asked.clear();
     }
 
     /// Returns `pause` with a jitter of ±25 %.
@@ -120,6 +131,9 @@ impl GossipStore {
             self.stats.invalid_pair += 1;
             return;
         };
+        if matches!(said, CompactMessage::Beats(_) | CompactMessage::Compare { .. }) {
+            self.fallback.reply_received();
+        }
         match said {
             CompactMessage::Beats(beats) => {
                 self.stats.beats += beats.len() as u64;
@@ -162,13 +176,15 @@ impl GossipStore {
             self.digests.stalest(|key| state.entries.get(key), now.unix_secs(), MAX_STALE_HEARTBEATS)
         };
         let Some(from) = self.config.node.clone() else { return };
+        self.await_reply(now.mono, !stale.is_empty());
         let message = Compact { from, body: CompactMessage::Compare { sum: self.digests.sum, stale } }.encode();
         self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
     }
 
     fn compare(&mut self, now: Now, from: &NodeName, sum: u64, stale: Vec<Beat>) {
         let ours = self.newer_heartbeats(&stale);
-        if !ours.is_empty() {
+        // An empty list acknowledges the comparison.
+        if !ours.is_empty() || self.peer(from).is_some_and(|peer| peer.pages) {
             self.send_compact(from, CompactMessage::Beats(ours));
         }
         self.apply_heartbeats(now, stale);
@@ -177,9 +193,12 @@ impl GossipStore {
         }
         if sum == self.digests.sum {
             self.stats.compared_equal += 1;
-            self.comparison.asked.clear();
-        } else {
-            self.stats.compared_different += 1;
+            self.comparison.forget_requests();
+            self.fallback.agreed(from);
+            return;
+        }
+        self.stats.compared_different += 1;
+        if self.checksum_differs(from, sum.wrapping_sub(self.digests.sum)) {
             self.comparison.schedule_early(now.mono);
             self.send_sketch(from, FIRST_SYMBOLS);
         }
@@ -194,7 +213,18 @@ impl GossipStore {
         if theirs.len() < FIRST_SYMBOLS || theirs.len() > MAX_SYMBOLS || !self.update_digests() {
             return;
         }
-        match self.digests.sketch(theirs.len()).differences(theirs) {
+        let sketch = self.digests.sketch(theirs.len());
+        // The first symbol covers all digests.
+        let difference =
+            sketch.symbols().first().zip(theirs.first()).map_or(0, |(local, remote)| local.sum ^ remote.sum);
+        if theirs.len() == FIRST_SYMBOLS && !self.sketch_differs(from, difference) {
+            return;
+        }
+        match sketch.differences(theirs) {
+            // Messages carry little, and their receiver broadcasts them again, so many values go faster in pages.
+            Some((local, remote)) if self.is_bulky(from, local.len() + remote.len()) => {
+                self.repair_over_streams(Some(from));
+            }
             Some((annulus_only, only_theirs)) => {
                 self.send_entries(now, from, &annulus_only, false);
                 self.request_entries(now, from, only_theirs);
@@ -204,15 +234,14 @@ impl GossipStore {
             None if theirs.len() * 4 <= MAX_SYMBOLS && theirs.len() < 2 * self.digests.len().max(FIRST_SYMBOLS) => {
                 self.send_compact(from, CompactMessage::RequestSketch((theirs.len() * 4) as u32));
             }
-            None => self.request_push_pull(),
+            None => self.repair_over_streams(Some(from)),
         }
     }
 
-    /// Falls back to a full push/pull.
-    fn request_push_pull(&mut self) {
-        self.comparison.asked.clear();
-        self.stats.exchanges += 1;
-        self.contents.lock().outputs.push_back(Output::Send(Outbound::PushPull));
+    /// Returns `true` if this many differences probably exceed one message, and the peer can transfer pages instead.
+    fn is_bulky(&self, peer: &NodeName, differences: usize) -> bool {
+        let average_size = self.contents.lock().bytes / self.digests.len().max(1);
+        differences.saturating_mul(average_size) > MAX_REPAIR_BYTES && self.peer(peer).is_some_and(|peer| peer.pages)
     }
 
     /// Returns the local heartbeats that are newer than the given ones.
@@ -277,7 +306,7 @@ impl GossipStore {
     fn request_entries(&mut self, now: Now, from: &NodeName, digests: Vec<u64>) {
         let (digests, in_vain) = self.comparison.filter_requests(now.mono, digests);
         if in_vain {
-            return self.request_push_pull();
+            return self.repair_over_streams(Some(from));
         }
         if !digests.is_empty() {
             self.stats.asked += digests.len() as u64;

@@ -157,6 +157,24 @@ impl Digests {
         }
     }
 
+    /// Returns the digest of a whole value, unless it is out of date.
+    pub(super) fn current(&self, key: &str) -> Option<u64> {
+        self.wholes.get(key).copied().filter(|_| !self.changed.contains(key))
+    }
+
+    /// Returns the sum of the digests of `keys`, which must be in order, or `None` if one is out of date.
+    pub(super) fn sum_of<'a>(&self, keys: impl Iterator<Item = &'a Arc<str>>) -> Option<u64> {
+        let mut keys = keys.peekable();
+        let Some(&first) = keys.peek() else { return Some(0) };
+        // Walking both sequences together is several times faster than a lookup for each key.
+        let mut wholes = self.wholes.range(first.clone()..).peekable();
+        keys.try_fold(0_u64, |sum, key| {
+            while wholes.next_if(|(name, _)| *name < key).is_some() {}
+            let digest = wholes.next_if(|(name, _)| *name == key).map_or(0, |(_, digest)| *digest);
+            (!self.changed.contains(key)).then(|| sum.wrapping_add(digest))
+        })
+    }
+
     /// Returns the key or entry that currently has this digest.
     pub(super) fn source(&self, digest: u64) -> Option<&Source> {
         self.sources.get(&digest)

@@ -39,6 +39,17 @@ pub struct GossipConfig {
     /// Bytes of recent messages to keep per direction, for debugging; see
     /// [`Contents::past_messages`](super::Contents::past_messages). The default, 0, keeps none.
     pub history_bytes: usize,
+    /// Maximum size of one page of a [transfer](super::transfer), in bytes. Default 2 MiB.
+    pub page_bytes: usize,
+    /// The longest pause between two attempts to repair, or 0 for no such limit. Default 30 seconds.
+    pub push_pull_interval: Duration,
+}
+
+impl GossipConfig {
+    /// Returns the size of a transfer's first page, which even a slow link carries in time.
+    pub(super) fn first_page_bytes(&self) -> usize {
+        self.page_bytes.min(128 << 10)
+    }
 }
 
 impl Default for GossipConfig {
@@ -53,6 +64,8 @@ impl Default for GossipConfig {
             own_types_to_all: false,
             node: None,
             history_bytes: 0,
+            page_bytes: 2 << 20,
+            push_pull_interval: Duration::from_secs(30),
         }
     }
 }

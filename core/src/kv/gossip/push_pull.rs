@@ -36,6 +36,13 @@ impl GossipStore {
         IncomingState { pairs: read_state(bytes, self.config.max_keys), origin }
     }
 
+    /// Like [`GossipStore::begin_state`], for the pairs of a [transfer](super::transfer). New keys are not broadcast.
+    #[must_use]
+    pub const fn begin_page(pairs: Bytes) -> IncomingState {
+        // Keys beyond `max_keys` are read too, so that they are reported as dropped.
+        IncomingState { pairs: read_state(pairs, usize::MAX), origin: Origin::RemoteQuiet }
+    }
+
     /// Merges the next pair, or returns `false` if none is left. The store may be used freely between calls.
     pub fn merge_next(&mut self, now: Now, state: &mut IncomingState) -> bool {
         let pair = state.pairs.extended().next();
@@ -61,8 +68,25 @@ impl GossipStore {
     /// out, it is therefore the largest values.
     #[must_use]
     pub fn local_state_within(&self, limit: usize, ours: bool) -> LocalState {
+        self.state_of(limit, |stored| ours || !self.is_annulus_only(&stored.codec))
+    }
+
+    /// Like [`GossipStore::local_state_within`], for a peer that [transfers pages](super::transfer). The application's
+    /// values are included only if they are few, so that rings never wait for them.
+    #[must_use]
+    pub fn local_state_beside_pages(&self, limit: usize) -> LocalState {
+        let are_few = {
+            let state = self.contents.lock();
+            let values = state.entries.iter().filter(|(_, stored)| stored.codec.holds_values());
+            let mut sizes = values.map(|(key, stored)| key.len() + stored.size_bound + stored.retained.bytes());
+            sizes.try_fold(self.config.first_page_bytes(), usize::checked_sub).is_some()
+        };
+        self.state_of(limit, |stored| are_few || !stored.codec.holds_values())
+    }
+
+    fn state_of(&self, limit: usize, is_wanted: impl Fn(&Stored) -> bool) -> LocalState {
         let mut entries: Vec<_> = self
-            .encoded_entries(ours)
+            .encoded_entries(is_wanted)
             .into_iter()
             .map(|(key, bytes)| (!self.codecs.goes_first(&key), bytes.len(), key, bytes))
             .collect();
@@ -93,11 +117,11 @@ impl GossipStore {
         Some(key)
     }
 
-    /// Returns the encoded pairs of all keys in key order, and caches the encodings.
-    pub(super) fn encoded_entries(&self, ours: bool) -> Vec<(Arc<str>, Bytes)> {
+    /// Returns the encoded pairs of the wanted keys in key order, and caches the encodings.
+    pub(super) fn encoded_entries(&self, is_wanted: impl Fn(&Stored) -> bool) -> Vec<(Arc<str>, Bytes)> {
         let entries: Vec<_> = {
             let state = self.contents.lock();
-            let wanted = state.entries.iter().filter(|(_, stored)| ours || !self.is_annulus_only(&stored.codec));
+            let wanted = state.entries.iter().filter(|(_, stored)| is_wanted(stored));
             wanted.map(|(key, stored)| (key.clone(), stored.clone())).collect()
         };
         entries.into_iter().filter_map(|(key, stored)| Some((key.clone(), self.encoded(&key, &stored)?))).collect()

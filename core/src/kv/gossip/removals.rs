@@ -65,7 +65,7 @@ impl GossipConfig {
 impl GossipStore {
     /// Returns `true` if keys of this codec have a horizon.
     pub(super) fn has_horizon(&self, codec: &KeyCodec) -> bool {
-        codec.is_for_values() && !self.config.removal_window.is_zero()
+        codec.holds_values() && !self.config.removal_window.is_zero()
     }
 
     /// Returns `true` if the window is in force for keys of this codec. Other programs create keys without a timestamp,

@@ -7,7 +7,8 @@
 //! - Gossip reported its member as dead or departed.
 //! - It sent no heartbeat during the whole period, while local heartbeats were succeeding.
 //!
-//! No instance is removed while local heartbeats fail, or for a heartbeat timeout afterwards.
+//! No instance is removed while local heartbeats fail, or for a heartbeat timeout afterwards. Neither is one while
+//! gossip has other live members but no heartbeat arrives, unless gossip has reported all other instances as gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +34,8 @@ pub struct Forget {
     /// Instances silent for longer than `after`, with their last heartbeats. Used when a heartbeat is in the future and
     /// so has no age.
     pub silent: BTreeMap<Arc<str>, i64>,
-    /// If `true`, no instance is removed, because this node was recently suspended or cut off from the store.
+    /// If `true`, no instance is removed, because this node receives no heartbeats, or was recently suspended or cut
+    /// off from the store.
     pub wait: bool,
 }
 
@@ -48,7 +50,7 @@ pub struct DeferredRemovals {
     pub fresh: usize,
     /// The number of instances in the ring, including this one.
     pub all: usize,
-    /// Whether the removals were deferred because this node was recently suspended or cut off from the store.
+    /// Whether the removals were deferred because of [`Forget::wait`].
     pub waits: bool,
 }
 
@@ -95,6 +97,8 @@ pub(super) struct Evidence {
     timeout: Duration,
     /// Members that gossip reported as dead or departed and has not seen alive since.
     gone: BTreeSet<Arc<str>>,
+    /// Whether gossip has other live members.
+    has_peers: bool,
     /// Each instance's last heartbeat, and the value of `watched` when that heartbeat was first seen.
     heard: BTreeMap<Arc<str>, (i64, Duration)>,
     /// The last ring delivered by the watch.
@@ -113,6 +117,7 @@ impl Evidence {
             period,
             timeout: heartbeat_timeout,
             gone: BTreeSet::new(),
+            has_peers: false,
             heard: BTreeMap::new(),
             seen: Desc::default(),
             watched: Duration::ZERO,
@@ -137,6 +142,7 @@ impl Evidence {
 
     /// Records gossip membership. Dead members are remembered here even after gossip drops them.
     pub(super) fn verdicts(&mut self, gone: BTreeSet<Arc<str>>, live: &BTreeSet<Arc<str>>) {
+        self.has_peers = live.len() > 1;
         self.gone.retain(|id| !live.contains(id));
         // Track only members that are in the ring, which bounds the set.
         self.gone.extend(gone.into_iter().filter(|id| self.heard.contains_key(id)));
@@ -172,8 +178,18 @@ impl Evidence {
             timeout: self.timeout,
             gone: gone.map(|(id, (last, _))| (id.clone(), *last)).collect(),
             silent: quiet.map(|(id, (last, _))| (id.clone(), *last)).collect(),
-            wait: self.overdue(now) || self.wait_until.is_some_and(|until| now < until),
+            wait: self.overdue(now)
+                || self.receives_nothing(watched)
+                || self.wait_until.is_some_and(|until| now < until),
         }
+    }
+
+    /// Returns `true` if all other instances are silent although some may be alive. A write to gossip succeeds even if
+    /// nothing reaches this node, so local heartbeats do not show that others could have arrived.
+    fn receives_nothing(&self, watched: Duration) -> bool {
+        self.has_peers
+            && self.heard.values().all(|(_, since)| watched.saturating_sub(*since) > self.timeout)
+            && self.heard.keys().any(|id| !self.gone.contains(id))
     }
 
     /// Returns the total observation time up to `now`. The time since the last successful write counts for at most 1.1

@@ -111,7 +111,10 @@ impl Member {
         }
     }
 
-    pub(crate) fn to_push_node(&self) -> PushNode {
+    /// Returns the member as a push/pull lists it. For Annulus itself; it may change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_push_node(&self) -> PushNode {
         PushNode {
             name: self.name.clone(),
             addr: self.addr,

@@ -48,6 +48,9 @@ const OBSERVER: u8 = 7;
 /// The entry type for the settings of the node's rings.
 const RING_SETTINGS: u8 = 8;
 
+/// The entry type for support of [transfers in pages](crate::kv::gossip::transfer). It has no value.
+const PAGES: u8 = 9;
+
 /// The entry type for [`RemovalWindow`].
 const REMOVALS: u8 = 10;
 
@@ -87,6 +90,8 @@ pub struct Trailer {
     /// Whether the node supports Annulus-only value types. See
     /// [`Codec::is_known_to_others`](crate::kv::Codec::is_known_to_others).
     pub own_types: bool,
+    /// Whether the node [transfers values in pages](crate::kv::gossip::transfer).
+    pub pages: bool,
     /// Whether the node is an observer, which writes to no store. Implies `own_types`.
     pub observer: bool,
     /// The stores that the node writes to. `None` for earlier versions.
@@ -109,6 +114,7 @@ impl Trailer {
             match number {
                 API => trailer.api = std::str::from_utf8(value).ok().map(str::to_owned),
                 COMPACT => trailer.compact = true,
+                PAGES => trailer.pages = true,
                 OWN_TYPES => trailer.own_types = true,
                 OBSERVER => (trailer.observer, trailer.own_types) = (true, true),
                 MIRRORING => trailer.mirroring = Mirroring::read(value),
@@ -132,7 +138,7 @@ impl Trailer {
         let (front_len, api) = ([front.len() as u8], self.api.as_deref().unwrap_or_default().as_bytes());
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
         let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
-        let all: [(u8, &[u8], bool); 8] = [
+        let all: [(u8, &[u8], bool); 9] = [
             (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types && !self.observer),
             (OBSERVER, &[], self.observer),
@@ -140,6 +146,7 @@ impl Trailer {
             (MIRRORING, &mirroring, self.mirroring.is_some()),
             (API, api, !api.is_empty()),
             (RING_SETTINGS, self.ring_settings.as_deref().unwrap_or_default(), self.ring_settings.is_some()),
+            (PAGES, &[], self.pages),
             (REMOVALS, &removals, self.removals.is_some()),
         ];
         let mut entries = Vec::new();
@@ -290,7 +297,7 @@ mod tests {
 
     #[test]
     fn unknown_trailer_entries_are_skipped() {
-        let all = Bytes::from_static(b"app\x09\x01x\x02\x02:1\x7f\x00\x09ann\xb5");
+        let all = Bytes::from_static(b"app\x7e\x01x\x02\x02:1\x7f\x00\x09ann\xb5");
         assert_eq!((application(&all), Trailer::of(&all)), (Bytes::from_static(b"app"), Some(api(":1"))));
     }
 

@@ -132,7 +132,8 @@ pub(super) fn auto_forget(shared: &HeartbeatShared, forgets: bool, findings: &Fi
     };
     let why = match held.waits {
         true => {
-            "this node's own heartbeats failed recently, so those of other instances may have failed too".to_owned()
+            "this node receives no heartbeats, or its own heartbeats failed recently, so the instances may be alive"
+                .to_owned()
         }
         false => format!(
             "only {} of {} instances, including this one, have a recent heartbeat, so this node's view may be \

@@ -1,0 +1,63 @@
+//! `annulus kv catch-up`: follows or ends a node's wait for the values in gossip.
+
+use std::time::Duration;
+
+use annulus::http::types::{CatchUp, StoreKeys};
+use anyhow::{Context as _, bail};
+use reqwest::Method;
+
+use crate::client::{ApiResponse, NodeArgs};
+use crate::output::log::print_stderr;
+use crate::output::{Format, escape};
+
+const PATH: &str = "/api/v1/catch-up";
+
+/// Number of keys in one request. Keys of the maximum length then fit in the limit on a request's body.
+const KEYS_PER_REQUEST: usize = 4096;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct CatchUpArgs {
+    /// List the keys of the older member with this HTTP API, so that the node can request them by name. Releases before
+    /// 0.1.3 cannot list a large store by gossip.
+    #[arg(long, value_name = "URL", value_parser = crate::address::url)]
+    from: Option<String>,
+    /// Stop waiting, and accept the node's keys as complete. Missing keys then read as absent, and are lost once the
+    /// members that have them stop.
+    #[arg(long, conflicts_with = "from")]
+    skip: bool,
+}
+
+impl CatchUpArgs {
+    pub(super) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<()> {
+        let client = target.client()?;
+        if self.skip {
+            let status: ApiResponse<CatchUp> = client.request(Method::DELETE, PATH, None).await?;
+            return output.print(&status, || "the node serves the keys that it has".to_owned());
+        }
+        if let Some(from) = &self.from {
+            let listed = target.client_for(from)?.get::<StoreKeys>("/api/v1/kv").await.context("--from")?;
+            for keys in listed.keys.chunks(KEYS_PER_REQUEST) {
+                let body = serde_json::json!({ "keys": keys }).to_string();
+                client.request::<CatchUp>(Method::POST, PATH, Some(body)).await?;
+            }
+        }
+
+        let mut shown = Vec::new();
+        loop {
+            let status: ApiResponse<CatchUp> = client.get(PATH).await?;
+            if let Some(problem) = status.problems.first() {
+                bail!("{}", escape(problem));
+            }
+            if status.waiting.is_empty() {
+                return output.print(&status, || "the node has caught up".to_owned());
+            }
+            if shown != status.waiting {
+                shown.clone_from(&status.waiting);
+                print_stderr(&format!("catching up on {}", escape(&shown.join("; "))));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,425 @@
+//! Transfers application values in pages, over streams that this node opens. A push/pull holds at most 20 MiB.
+//!
+//! Transfers serve three purposes, separately for each registered [`Scope`]:
+//!
+//! - **Catching up.** A node requests summaries until it finds a *source*, a member that has the scope's type and has
+//!   caught up itself. It pulls that member's keys in order, and resumes with another source after a failure. If there
+//!   is no source, it merges the copies of all members, including those of older releases.
+//! - **Repair.** If comparisons by packet fail, the node exchanges the keys that differ with one member.
+//! - **Leaving.** A node delays its leave until a remaining member has its keys.
+//!
+//! A page request lists the digests that the sender has in a range of keys, so the responder keeps no state and sends
+//! only the keys that differ.
+//!
+//! [`Transfers`] is a state machine without I/O. After any of its inputs, and at its deadline, call
+//! [`Transfers::step`] and send the requests from [`Transfers::poll_request`].
+
+mod failures;
+mod message;
+mod older;
+mod pages;
+mod pass;
+mod replica;
+mod status;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use self::failures::Failures;
+pub use self::message::{Envelope, Request, Response, TransferError, is_transfer};
+use self::message::{MAX_SCOPES, Page, Standing, Summary};
+use self::older::OlderFetch;
+use self::replica::{Replica, View};
+pub use self::status::ScopeStatus;
+use super::peers::Peer;
+use super::{GossipStore, Output};
+use crate::clock::Now;
+use crate::kv::codec::Scope;
+use crate::wire::NodeName;
+use crate::wire::compact::{Compact, Outbound};
+
+/// Maximum concurrent requests for summaries. More than one, so that a dead member does not delay the start.
+const MAX_QUESTIONS: usize = 3;
+
+/// Maximum concurrent passes. Each holds one page in memory.
+const MAX_PASSES: usize = 4;
+
+/// Interval at which retries and timeouts are checked while there is work.
+const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Interval at which a node that lacks expected keys checks whether they have arrived.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A request to send on a new stream. Pass its outcome to [`Transfers::completed`].
+#[derive(Clone, Debug)]
+pub struct Outgoing {
+    /// Identifies the request.
+    pub id: u64,
+    /// The member to connect to.
+    pub to: NodeName,
+    /// The message, or `None` for a push/pull with an older member.
+    pub message: Option<Envelope<Request>>,
+}
+
+/// A request for summaries that awaits its response.
+#[derive(Debug)]
+struct Question {
+    peer: NodeName,
+    scopes: Vec<Scope>,
+}
+
+/// The requests that wait to be sent.
+#[derive(Debug, Default)]
+struct Requests {
+    last_id: u64,
+    queue: VecDeque<Outgoing>,
+}
+
+impl Requests {
+    fn push(&mut self, to: &NodeName, message: Option<Envelope<Request>>) -> u64 {
+        self.last_id += 1;
+        self.queue.push_back(Outgoing { id: self.last_id, to: to.clone(), message });
+        self.last_id
+    }
+}
+
+/// The state machine of transfers. See the [module documentation](self).
+#[derive(Debug)]
+pub struct Transfers {
+    name: NodeName,
+    joined: bool,
+    leaving: bool,
+    /// The store's count of registrations, and its peers, at the last step.
+    registered: u64,
+    peers: Arc<[Peer]>,
+    replicas: BTreeMap<Scope, Replica>,
+    questions: BTreeMap<u64, Question>,
+    older: Option<OlderFetch>,
+    failures: Failures,
+    requests: Requests,
+    has_input: bool,
+    next_retry: Option<Instant>,
+    next_recheck: Option<Instant>,
+    /// The next repair of a node that makes no comparisons, because it does not use the compact encoding.
+    next_periodic: Option<Instant>,
+}
+
+impl Transfers {
+    /// Creates the state machine of the member `name`. Only a node with seeds starts out not ready.
+    #[must_use]
+    pub fn new(now: Now, name: NodeName, store: &GossipStore, has_seeds: bool) -> Self {
+        let mut transfers = Self {
+            name,
+            joined: false,
+            leaving: false,
+            registered: 0,
+            peers: Arc::default(),
+            replicas: BTreeMap::new(),
+            questions: BTreeMap::new(),
+            older: None,
+            failures: Failures::default(),
+            requests: Requests::default(),
+            has_input: true,
+            next_retry: None,
+            next_recheck: None,
+            next_periodic: None,
+        };
+        transfers.follow_registrations(now.mono, store, has_seeds);
+        transfers
+    }
+
+    /// Starts catching up. Call this once the first attempt to join has ended and its state has been merged.
+    pub fn joined(&mut self, now: Now) {
+        self.has_input = true;
+        if !std::mem::replace(&mut self.joined, true) {
+            self.replicas.values_mut().for_each(|replica| replica.progress_at = now.mono);
+        }
+    }
+
+    /// Forgets the requests in flight, whose responses were lost in a crash of the caller.
+    pub fn restart(&mut self) {
+        self.has_input = true;
+        self.questions.clear();
+        self.older.take_if(|fetch| fetch.request.is_some());
+        self.replicas.values_mut().for_each(Replica::interrupt_pass);
+    }
+
+    /// Starts handing over this node's keys. [`ScopeStatus::delays_leave`] shows when that has ended.
+    pub fn leave(&mut self, now: Now, store: &GossipStore) {
+        self.has_input = true;
+        self.leaving = true;
+        self.questions.clear();
+        self.replicas.values_mut().for_each(|replica| replica.leave(now.mono, store));
+    }
+
+    /// Ends catching up, and accepts the local keys as complete.
+    pub fn skip(&mut self, store: &GossipStore) {
+        self.has_input = true;
+        self.replicas.values_mut().for_each(|replica| replica.skip(store));
+    }
+
+    /// Requests these keys by name from the older member that this node is catching up from, if there is one.
+    pub fn fetch_by_name(&mut self, now: Now, store: &GossipStore, keys: Vec<String>) {
+        self.has_input = true;
+        if let Some(fetch) = &mut self.older {
+            fetch.add_names(now.mono, store, keys);
+        }
+    }
+
+    /// Handles a user message if it is an older member's reply. Otherwise returns `false`, and the store must handle it.
+    pub fn intercept(&mut self, now: Now, store: &mut GossipStore, message: &Bytes) -> bool {
+        let Some(fetch) = &mut self.older else { return false };
+        let Ok(Compact { from, body }) = Compact::decode(message.clone()) else { return false };
+        let is_reply = from == fetch.peer && fetch.handle(now, store, body);
+        self.has_input |= is_reply;
+        is_reply
+    }
+
+    /// Answers a peer's request, whose pairs have been merged.
+    pub fn respond(&self, store: &mut GossipStore, request: &Request) -> Envelope<Response> {
+        store.update_digests();
+        let standing = |scope: &Scope| match scope.local(&store.codecs) {
+            Some(local) => self.replicas.get(&local).map_or(Standing::CatchingUp, |replica| replica.standing),
+            None => Standing::Unregistered,
+        };
+        let summary =
+            |scope| Summary { standing: standing(scope).into(), leaving: self.leaving, ..store.summary(scope) };
+
+        let summaries = request.scopes.iter().take(MAX_SCOPES).map(summary).collect();
+        let mut response = Envelope { header: Response { summaries, ..Response::default() }, pairs: Bytes::new() };
+        if let Some(request) = &request.page {
+            let page = store.page(request);
+            response.header.page = Some(Page { standing: standing(&request.scope).into(), ..page.header });
+            response.pairs = page.pairs;
+        }
+        response
+    }
+
+    /// Handles the outcome of a request, after its pairs have been merged. The response to a push/pull has a default
+    /// header.
+    pub fn completed(
+        &mut self,
+        now: Now,
+        store: &mut GossipStore,
+        id: u64,
+        result: Result<Envelope<Response>, String>,
+    ) {
+        let now = now.mono;
+        self.has_input = true;
+
+        if let Some(question) = self.questions.remove(&id) {
+            let result = result.and_then(|response| self.summaries_received(now, store, &question, response.header));
+            return self.record(now, &question.peer, result);
+        }
+
+        if let Some(mut fetch) = self.older.take_if(|fetch| fetch.request == Some(id)) {
+            let peer = fetch.peer.clone();
+            let result = result.map(|response| fetch.state_merged(now, store, response.pairs));
+            self.older = result.is_ok().then_some(fetch);
+            return self.record(now, &peer, result);
+        }
+
+        for replica in self.replicas.values_mut() {
+            let Some(pass) = replica.pass.as_ref().filter(|pass| pass.request == Some(id)) else { continue };
+            let peer = pass.peer.clone();
+            let result = result.and_then(|response| replica.page_merged(now, store, response.header.page));
+            if result.is_err() {
+                replica.interrupt_pass();
+            }
+            return self.record(now, &peer, result);
+        }
+    }
+
+    /// Does the work that is due. Returns `false` if there was none, so that the [status](Self::status) is unchanged.
+    pub fn step(&mut self, now: Now, store: &mut GossipStore) -> bool {
+        let is_due = std::mem::take(&mut self.has_input)
+            || self.registered != store.codecs.registered()
+            || !Arc::ptr_eq(&self.peers, &store.peers)
+            || store.fallback.transfer_with.is_some()
+            || self.next_deadline().is_some_and(|deadline| deadline <= now.mono);
+        if !is_due {
+            return false;
+        }
+
+        self.follow_registrations(now.mono, store, false);
+        self.follow_peers(store);
+        self.begin_repairs(now.mono, store);
+        if self.joined {
+            self.continue_older(now, store);
+            self.decide(now, store);
+            self.continue_passes(now.mono, store);
+            self.recheck(now.mono, store);
+        } else {
+            // The join has its own limits and problems, so the wait for it is no stall.
+            self.replicas.values_mut().for_each(|replica| replica.progress_at = now.mono);
+        }
+        true
+    }
+
+    /// Returns the next request to send.
+    pub fn poll_request(&mut self) -> Option<Outgoing> {
+        self.requests.queue.pop_front()
+    }
+
+    /// Returns when to call [`Transfers::step`] without an input.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        [self.next_retry, self.next_recheck, self.next_periodic].into_iter().flatten().min()
+    }
+
+    /// Returns the state of every scope.
+    #[must_use]
+    pub fn status(&self, now: Now, store: &GossipStore) -> BTreeMap<Scope, ScopeStatus> {
+        let view = View { now, store, failures: &self.failures };
+        let status = |replica: &Replica| (replica.scope.clone(), replica.status(view, self.older.as_ref()));
+        self.replicas.values().map(status).collect()
+    }
+
+    /// Returns the value of [`Codecs::registered`](crate::kv::Codecs::registered) that the status covers.
+    #[must_use]
+    pub const fn registered(&self) -> u64 {
+        self.registered
+    }
+
+    fn summaries_received(
+        &mut self,
+        now: Instant,
+        store: &mut GossipStore,
+        question: &Question,
+        response: Response,
+    ) -> Result<(), String> {
+        if response.summaries.len() != question.scopes.len() {
+            return Err("the response does not match the request".to_owned());
+        }
+        store.update_digests();
+        for (scope, summary) in question.scopes.iter().zip(response.summaries) {
+            if let Some(replica) = self.replicas.get_mut(scope) {
+                replica.summary_received(now, store, &question.peer, summary);
+            }
+        }
+        Ok(())
+    }
+
+    fn record(&mut self, now: Instant, peer: &NodeName, result: Result<(), String>) {
+        self.failures.record(now, peer, result);
+        if let Some(failure) = self.failures.of(peer) {
+            self.replicas.values_mut().for_each(|replica| replica.request_failed(peer, failure.count));
+        }
+    }
+
+    fn follow_registrations(&mut self, now: Instant, store: &GossipStore, is_initial: bool) {
+        let registered = store.codecs.registered();
+        if std::mem::replace(&mut self.registered, registered) == registered {
+            return;
+        }
+        let mut earlier = std::mem::take(&mut self.replicas);
+        for scope in Scope::all(&store.codecs) {
+            let replica = earlier.remove(&scope).unwrap_or_else(|| Replica::new(now, scope.clone(), is_initial));
+            self.replicas.insert(scope, replica);
+        }
+    }
+
+    fn follow_peers(&mut self, store: &GossipStore) {
+        if Arc::ptr_eq(&self.peers, &store.peers) {
+            return;
+        }
+        self.peers = store.peers.clone();
+        self.failures.retain(&self.peers);
+        self.questions.retain(|_, question| store.peer(&question.peer).is_some_and(|peer| peer.pages));
+        self.older.take_if(|fetch| store.peer(&fetch.peer).is_none_or(|peer| peer.pages));
+        self.replicas.values_mut().for_each(|replica| replica.peers_changed(&self.peers));
+    }
+
+    fn begin_repairs(&mut self, now: Instant, store: &mut GossipStore) {
+        if self.next_periodic.take_if(|due| *due <= now).is_some() {
+            store.request_transfer(None);
+        }
+        if store.config.node.is_none() && !store.config.push_pull_interval.is_zero() {
+            self.next_periodic.get_or_insert(now + store.config.push_pull_interval);
+        }
+        if let Some(peer) = store.fallback.transfer_with.take().filter(|peer| store.peer(peer).is_some()) {
+            self.replicas.values_mut().for_each(|replica| replica.request_repair(&peer));
+        }
+    }
+
+    fn continue_older(&mut self, now: Now, store: &mut GossipStore) {
+        let Some(fetch) = &mut self.older else { return };
+        self.replicas.values_mut().for_each(|replica| replica.follow_older(now, store, fetch));
+
+        let needs_keys = |replica: &Replica| replica.standing != Standing::Source && replica.too_large.is_none();
+        if fetch.is_done() || !fetch.scopes.iter().filter_map(|scope| self.replicas.get(scope)).any(needs_keys) {
+            self.older = None;
+        } else if let Some(body) = fetch.next_message(now.mono, store) {
+            let bytes = Compact { from: self.name.clone(), body }.encode();
+            store.contents.lock().outputs.push_back(Output::Send(Outbound::ToMember { to: fetch.peer.clone(), bytes }));
+        }
+    }
+
+    /// Starts the transfers that the replicas need, within the limits on concurrency and retries.
+    fn decide(&mut self, now: Now, store: &GossipStore) {
+        let view = View { now, store, failures: &self.failures };
+        let is_allowed = |peer: &NodeName| view.failures.allows(now.mono, peer);
+        let is_asked = |peer: &NodeName| self.questions.values().any(|question| question.peer == *peer);
+        let mut passes = self.replicas.values().filter(|replica| replica.pass.is_some()).count();
+        let mut questions = BTreeMap::<NodeName, Vec<Scope>>::new();
+        let mut is_busy = false;
+
+        for replica in self.replicas.values_mut() {
+            let needs = replica.decide(view);
+            is_busy |=
+                replica.is_busy() || !needs.summaries.is_empty() || needs.pass.is_some() || needs.older.is_some();
+
+            for peer in needs.summaries.into_iter().filter(|peer| is_allowed(peer) && !is_asked(peer)) {
+                if questions.contains_key(&peer) || self.questions.len() + questions.len() < MAX_QUESTIONS {
+                    questions.entry(peer).or_default().push(replica.scope.clone());
+                }
+            }
+            match needs.pass.filter(|pass| is_allowed(&pass.peer)) {
+                Some(pass) if passes < MAX_PASSES => {
+                    passes += 1;
+                    replica.begin_pass(now, store, pass);
+                }
+                // Waiting for other scopes is no stall.
+                Some(_) => replica.progress_at = now.mono,
+                None => {}
+            }
+            if let Some(peer) = needs.older.filter(|peer| self.older.is_none() && is_allowed(peer)) {
+                let id = self.requests.push(&peer, None);
+                self.older = Some(OlderFetch::new(now.mono, store, peer, id));
+            }
+        }
+
+        for (peer, mut scopes) in questions {
+            scopes.truncate(MAX_SCOPES);
+            let header = Request { to: peer.to_string(), scopes: scopes.clone(), page: None };
+            let id = self.requests.push(&peer, Some(Envelope { header, pairs: Bytes::new() }));
+            self.questions.insert(id, Question { peer, scopes });
+        }
+        self.next_retry = is_busy.then(|| now.mono + BUSY_INTERVAL);
+    }
+
+    fn continue_passes(&mut self, now: Instant, store: &mut GossipStore) {
+        for replica in self.replicas.values_mut() {
+            if let Some(pass) = &mut replica.pass
+                && let Some(request) = pass.next_request(now, store, &replica.scope)
+            {
+                pass.request = Some(self.requests.push(&pass.peer, Some(request)));
+            }
+        }
+    }
+
+    fn recheck(&mut self, now: Instant, store: &GossipStore) {
+        if self.next_recheck.take_if(|due| *due <= now).is_some() {
+            self.replicas.values_mut().for_each(|replica| replica.check_expected(store));
+        }
+        if self.replicas.values().any(|replica| replica.expected.is_some()) {
+            self.next_recheck.get_or_insert(now + RECHECK_INTERVAL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

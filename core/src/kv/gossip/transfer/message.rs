@@ -1,0 +1,180 @@
+//! The wire format of transfers. A stream carries one request and one response, each as a user message.
+//!
+//! A message consists of the bytes `07 09`, the length of its header as a little-endian `u32`, the header in protobuf,
+//! and key-value pairs as in the state of a push/pull. Unknown header fields are skipped.
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use prost::Message;
+
+use crate::kv::codec::Scope;
+use crate::wire::compact::MAGIC;
+
+/// The first bytes of every message: a kind of the compact encoding that packets never use.
+const START: [u8; 2] = [MAGIC, 9];
+
+/// Maximum size of a header, in bytes.
+const MAX_HEADER: usize = 128 << 10;
+
+/// Maximum number of scopes in one request.
+pub(super) const MAX_SCOPES: usize = 64;
+
+/// Maximum number of keys that one page compares or carries.
+pub(super) const MAX_PAGE_KEYS: usize = 4096;
+
+/// Why a transfer message could not be decoded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransferError {
+    /// The message has another kind, or ends inside its header.
+    #[error("the transfer message is truncated or has another kind")]
+    Framing,
+    /// The header exceeds its size limit.
+    #[error("the transfer header has {0} bytes; the limit is {MAX_HEADER}")]
+    TooLong(usize),
+    /// The header is not valid protobuf.
+    #[error("the transfer header is damaged: {0}")]
+    Header(#[from] prost::DecodeError),
+}
+
+/// Returns whether a user message on a stream belongs to a transfer.
+#[must_use]
+pub fn is_transfer(message: &[u8]) -> bool {
+    message.starts_with(&START)
+}
+
+/// A header and the pairs that follow it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Envelope<H> {
+    /// The [`Request`] or [`Response`].
+    pub header: H,
+    /// The pairs. The receiver merges them before it handles the header.
+    pub pairs: Bytes,
+}
+
+impl<H: Message + Default> Envelope<H> {
+    /// Encodes the message.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let header = self.header.encode_to_vec();
+        let mut out = BytesMut::with_capacity(START.len() + size_of::<u32>() + header.len() + self.pairs.len());
+        out.put_slice(&START);
+        out.put_u32_le(u32::try_from(header.len()).unwrap_or(u32::MAX));
+        out.put_slice(&header);
+        out.put_slice(&self.pairs);
+        out.freeze()
+    }
+
+    /// Decodes a message. The pairs share the memory of `bytes`, and are checked when they are merged.
+    ///
+    /// # Errors
+    /// Returns a [`TransferError`] if the framing or the header is invalid.
+    pub fn decode(mut bytes: Bytes) -> Result<Self, TransferError> {
+        if !is_transfer(&bytes) {
+            return Err(TransferError::Framing);
+        }
+        bytes.advance(START.len());
+
+        let len = bytes.try_get_u32_le().map_err(|_| TransferError::Framing)? as usize;
+        if len > MAX_HEADER {
+            return Err(TransferError::TooLong(len));
+        }
+        let header = H::decode(bytes.get(..len).ok_or(TransferError::Framing)?)?;
+        Ok(Self { header, pairs: bytes.slice(len..) })
+    }
+}
+
+/// The header of a request. A request without questions only delivers its pairs.
+#[derive(Clone, PartialEq, Message)]
+pub struct Request {
+    /// The member that the sender expects at this address. Any other member ignores the request.
+    #[prost(string, tag = "1")]
+    pub to: String,
+    /// The scopes to summarize.
+    #[prost(message, repeated, tag = "2")]
+    pub(super) scopes: Vec<Scope>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) page: Option<PageRequest>,
+}
+
+/// Requests the keys in a range that the sender lacks or has in another version.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct PageRequest {
+    #[prost(message, required, tag = "1")]
+    pub(super) scope: Scope,
+    /// The range starts after this key. No key is empty, so the empty string is the start of the scope.
+    #[prost(string, tag = "2")]
+    pub(super) after: String,
+    /// The last key of the range, or `None` for the end of the scope.
+    #[prost(string, optional, tag = "3")]
+    pub(super) until: Option<String>,
+    /// The digests of the sender's keys in the range.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub(super) digests: Vec<u64>,
+    /// The maximum size of the pairs in the response. A larger pair travels alone.
+    #[prost(uint64, tag = "5")]
+    pub(super) max_bytes: u64,
+}
+
+/// The header of a response.
+#[derive(Clone, PartialEq, Message)]
+pub struct Response {
+    /// The responder's cluster label. A response has no label on the wire, and the responder may accept any.
+    #[prost(bytes = "vec", tag = "1")]
+    pub label: Vec<u8>,
+    /// One summary for each requested scope, in order.
+    #[prost(message, repeated, tag = "2")]
+    pub(super) summaries: Vec<Summary>,
+    #[prost(message, optional, tag = "3")]
+    pub(super) page: Option<Page>,
+}
+
+/// How complete a node's copy of a scope is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(super) enum Standing {
+    /// The node has not registered the scope's type.
+    Unregistered = 0,
+    /// The node holds back operations on the scope.
+    CatchingUp = 1,
+    /// The node serves its copy, but could not check it because it was alone or a member was unreachable.
+    Unchecked = 2,
+    /// The node has caught up, so others can catch up from it.
+    Source = 3,
+}
+
+/// A node's copy of a scope.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Summary {
+    #[prost(enumeration = "Standing", tag = "1")]
+    pub(super) standing: i32,
+    /// The number of keys, including deleted ones.
+    #[prost(uint64, tag = "2")]
+    pub(super) keys: u64,
+    /// The sum of the keys' digests, or `None` while some are out of date.
+    #[prost(fixed64, optional, tag = "3")]
+    pub(super) sum: Option<u64>,
+    #[prost(bool, tag = "4")]
+    pub(super) leaving: bool,
+    /// The node's `max_keys`.
+    #[prost(uint64, tag = "5")]
+    pub(super) max_keys: u64,
+    /// The node's `max_bytes`.
+    #[prost(uint64, tag = "6")]
+    pub(super) max_bytes: u64,
+}
+
+/// Describes the pairs that answer a [`PageRequest`].
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Page {
+    /// Repeated on every page, because the responder may have restarted since its summary.
+    #[prost(enumeration = "Standing", tag = "1")]
+    pub(super) standing: i32,
+    /// The key after which the next page starts, or `None` at the end of the scope.
+    #[prost(string, optional, tag = "2")]
+    pub(super) last: Option<String>,
+    /// The number of the responder's keys that this page covers, whether or not they were sent.
+    #[prost(uint64, tag = "3")]
+    pub(super) keys: u64,
+    /// The digests in the request that the responder does not have.
+    #[prost(fixed64, repeated, tag = "4")]
+    pub(super) wanted: Vec<u64>,
+}

@@ -1,0 +1,96 @@
+//! Reads summaries and pages from the store.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::message::{Envelope, MAX_PAGE_KEYS, Page, PageRequest, Summary};
+use crate::kv::codec::{Codec as _, Scope};
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::state::{State, Stored};
+use crate::kv::pair::{STATE_FRAME, append_state};
+
+impl State {
+    /// Iterates in order over the keys of `scope` that follow `after`.
+    fn in_scope<'a>(&'a self, scope: &'a Scope, after: &'a str) -> impl Iterator<Item = (&'a Arc<str>, &'a Stored)> {
+        let name = scope.name.as_str();
+        let start = if after < name { Bound::Included(name) } else { Bound::Excluded(after) };
+        self.entries
+            .range::<str, _>((start, Bound::Unbounded))
+            .take_while(move |(key, _)| key.starts_with(name))
+            .filter(|(key, stored)| scope.contains(key, stored.codec.id()))
+    }
+}
+
+impl GossipStore {
+    /// Summarizes the local copy of a scope. The caller fills in the node's standing.
+    pub(super) fn summary(&self, scope: &Scope) -> Summary {
+        let state = self.contents.lock();
+        let keys = || state.in_scope(scope, "").map(|(key, _)| key);
+        Summary {
+            keys: keys().count() as u64,
+            sum: self.digests.sum_of(keys()),
+            max_keys: self.config.max_keys as u64,
+            max_bytes: self.config.max_bytes as u64,
+            ..Summary::default()
+        }
+    }
+
+    /// Counts the keys of a scope, including deleted ones, but not those created after `unix_millis`.
+    pub(super) fn keys_as_of(&self, scope: &Scope, unix_millis: i64) -> u64 {
+        let existed = |stored: &Stored| stored.liveness.deleted || stored.liveness.millis <= unix_millis;
+        self.contents.lock().in_scope(scope, "").filter(|(_, stored)| existed(stored)).count() as u64
+    }
+
+    /// Builds the request for the page that follows the key `after`.
+    pub(super) fn page_request(&self, scope: &Scope, after: &str, max_bytes: usize) -> PageRequest {
+        let keys = self.next_keys(scope, after);
+        PageRequest {
+            scope: scope.clone(),
+            after: after.to_owned(),
+            until: keys.get(MAX_PAGE_KEYS - 1).map(ToString::to_string),
+            digests: keys.iter().filter_map(|key| self.digests.current(key)).collect(),
+            max_bytes: max_bytes as u64,
+        }
+    }
+
+    /// Builds the page for a peer's request. The caller fills in the node's standing.
+    pub(super) fn page(&self, request: &PageRequest) -> Envelope<Page> {
+        let known: BTreeSet<u64> = request.digests.iter().copied().take(MAX_PAGE_KEYS).collect();
+        let wanted = known.iter().copied().filter(|digest| self.digests.source(*digest).is_none()).collect();
+
+        let mut keys = self.next_keys(&request.scope, &request.after);
+        keys.retain(|key| request.until.as_deref().is_none_or(|until| **key <= *until));
+        let differs = |key: &&Arc<str>| self.digests.current(key).is_none_or(|digest| !known.contains(&digest));
+        let mut unsent: VecDeque<Arc<str>> = keys.iter().filter(differs).cloned().collect();
+
+        let max_bytes = usize::try_from(request.max_bytes).unwrap_or(usize::MAX).min(self.config.page_bytes);
+        let pairs = self.take_pairs(&mut unsent, max_bytes);
+
+        let is_partial = !unsent.is_empty() || keys.len() == MAX_PAGE_KEYS;
+        keys.retain(|key| unsent.front().is_none_or(|first| key < first));
+        let last = if is_partial { keys.last().map(ToString::to_string) } else { request.until.clone() };
+        Envelope { header: Page { last, keys: keys.len() as u64, wanted, ..Page::default() }, pairs }
+    }
+
+    /// Removes keys from the front of `keys` and returns their pairs: as many as fit in `max_bytes`, but at least one.
+    pub(super) fn take_pairs(&self, keys: &mut VecDeque<Arc<str>>, max_bytes: usize) -> Bytes {
+        let mut pairs = BytesMut::new();
+        while let Some(key) = keys.front() {
+            if let Some(pair) = self.lookup(key).and_then(|stored| self.encoded(key, &stored)) {
+                if !pairs.is_empty() && pairs.len() + STATE_FRAME + pair.len() > max_bytes {
+                    break;
+                }
+                append_state(&mut pairs, &pair);
+            }
+            keys.pop_front();
+        }
+        pairs.freeze()
+    }
+
+    fn next_keys(&self, scope: &Scope, after: &str) -> Vec<Arc<str>> {
+        self.contents.lock().in_scope(scope, after).take(MAX_PAGE_KEYS).map(|(key, _)| key.clone()).collect()
+    }
+}

@@ -1,0 +1,444 @@
+//! The state of this node's copy of one scope, and the choice of its next transfer.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use super::failures::Failures;
+use super::message::{Page, Standing, Summary};
+use super::older::OlderFetch;
+use super::pass::{Direction, Pass, Position};
+use crate::clock::Now;
+use crate::kv::codec::Scope;
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::peers::{Peer, Repeats, retain_peers};
+use crate::wire::NodeName;
+
+/// How long requests to a live member must fail before a node without a source goes on without it.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
+
+/// Age at which a node that is catching up requests a peer's summary again. The peer may have become a source.
+const SUMMARY_LIFETIME: Duration = Duration::from_secs(5);
+
+/// The same for a node that waits to leave.
+const LEAVING_SUMMARY_LIFETIME: Duration = Duration::from_millis(200);
+
+/// How long a leaving node waits for the first summaries.
+const LEAVING_SUMMARY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Number of failures after which a repair or a leaving node stops trying a peer.
+const MAX_ATTEMPTS: u32 = 3;
+
+/// Maximum number of older members that are searched for a scope's keys. Each costs a push/pull.
+const MAX_OLDER_MEMBERS: usize = 8;
+
+/// Minimum pause between repairs. The duration of the last one is added.
+const REPAIR_PAUSE: Duration = Duration::from_secs(1);
+
+/// The transfers that a replica needs next. The default needs none.
+#[derive(Debug, Default)]
+pub(super) struct Needs {
+    /// The peers whose summaries to request, preferred ones first.
+    pub(super) summaries: Vec<NodeName>,
+    pub(super) pass: Option<Pass>,
+    /// An older member to fetch from.
+    pub(super) older: Option<NodeName>,
+}
+
+/// The inputs of a decision.
+#[derive(Clone, Copy)]
+pub(super) struct View<'a> {
+    pub(super) now: Now,
+    pub(super) store: &'a GossipStore,
+    pub(super) failures: &'a Failures,
+}
+
+impl<'a> View<'a> {
+    /// Iterates over the peers that transfer pages, preferred ones first.
+    fn peers(self) -> impl Iterator<Item = &'a NodeName> {
+        self.store.peers.iter().filter(|peer| peer.pages).map(|peer| &peer.name)
+    }
+
+    fn failed_attempts(self, peer: &NodeName) -> u32 {
+        self.failures.of(peer).map_or(0, |failure| failure.count)
+    }
+
+    fn since(self, earlier: Instant) -> Duration {
+        self.now.mono.saturating_duration_since(earlier)
+    }
+}
+
+/// What this node knows about a peer's copy.
+#[derive(Debug)]
+struct PeerCopy {
+    summary: Summary,
+    at: Instant,
+    /// Whether the copies were equal, or a pass has ended since.
+    merged: bool,
+}
+
+impl PeerCopy {
+    const fn is_pulled(&self) -> bool {
+        self.merged || self.summary.keys == 0
+    }
+
+    fn is_source(&self) -> bool {
+        self.summary.standing() == Standing::Source
+    }
+
+    fn is_served(&self) -> bool {
+        matches!(self.summary.standing(), Standing::Source | Standing::Unchecked)
+    }
+}
+
+/// The keys that a member had, and that this node has not received in full.
+#[derive(Debug)]
+pub(super) struct Expected {
+    pub(super) peer: NodeName,
+    /// Unknown for an older member.
+    pub(super) keys: Option<u64>,
+    /// When the member had them, in milliseconds since the Unix epoch.
+    unix_millis: i64,
+    /// The store's count of invalid values at that time.
+    invalid_values: u64,
+}
+
+/// See the [module](self).
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) scope: Scope,
+    pub(super) standing: Standing,
+    /// Whether readiness waits even before a member is known to have keys.
+    pub(super) is_initial: bool,
+    pub(super) progress_at: Instant,
+    pub(super) pass: Option<Pass>,
+    /// Where an interrupted pass with a source stopped.
+    pub(super) resume: Position,
+    pub(super) expected: Option<Expected>,
+    /// A member whose keys do not fit in this node's limits.
+    pub(super) too_large: Option<NodeName>,
+    /// A live member that this node went on without.
+    pub(super) unreachable: Option<NodeName>,
+    /// Whether this node is leaving, and no remaining member is known to have its keys yet.
+    pub(super) hands_over: bool,
+    copies: BTreeMap<NodeName, PeerCopy>,
+    /// The older members that had no key of the scope.
+    searched: BTreeSet<NodeName>,
+    repair_with: Option<NodeName>,
+    next_repair: Instant,
+    repairs: Repeats,
+}
+
+impl Replica {
+    pub(super) fn new(now: Instant, scope: Scope, is_initial: bool) -> Self {
+        Self {
+            scope,
+            standing: Standing::CatchingUp,
+            is_initial,
+            progress_at: now,
+            pass: None,
+            resume: Position::default(),
+            expected: None,
+            too_large: None,
+            unreachable: None,
+            hands_over: false,
+            copies: BTreeMap::new(),
+            searched: BTreeSet::new(),
+            repair_with: None,
+            next_repair: now,
+            repairs: Repeats::default(),
+        }
+    }
+
+    /// Returns `true` if the replica has work that depends on time.
+    pub(super) fn is_busy(&self) -> bool {
+        self.standing == Standing::CatchingUp || self.hands_over || self.pass.is_some() || self.repair_with.is_some()
+    }
+
+    /// Updates the standing, and returns the next transfers.
+    pub(super) fn decide(&mut self, view: View<'_>) -> Needs {
+        if self.pass.is_some() || self.too_large.is_some() {
+            Needs::default()
+        } else if self.hands_over {
+            self.hand_over(view)
+        } else if let Some(peer) = self.repair_with.clone() {
+            self.repair(view, peer)
+        } else if self.standing == Standing::Source {
+            Needs::default()
+        } else {
+            self.catch_up(view)
+        }
+    }
+
+    fn catch_up(&mut self, view: View<'_>) -> Needs {
+        if self.copies.values().any(|copy| copy.is_source() && copy.is_pulled()) {
+            self.finish_from_source(view.store);
+            return Needs::default();
+        }
+
+        let lifetime = if self.standing == Standing::CatchingUp { SUMMARY_LIFETIME } else { Duration::MAX };
+        let mut needs = Needs { summaries: self.outdated(view, lifetime), ..Needs::default() };
+        if self.copies.values().any(PeerCopy::is_source) {
+            needs.pass = self.pass_with(view, Direction::Pull, PeerCopy::is_source);
+            // Look for other sources only after a failure.
+            if view.failures.oldest().is_none() {
+                needs.summaries.clear();
+            }
+            return needs;
+        }
+
+        let silent: Vec<&NodeName> = view.peers().filter(|peer| !self.copies.contains_key(*peer)).collect();
+        if silent.iter().any(|peer| view.failed_attempts(peer) == 0) {
+            return needs;
+        }
+
+        // No member is a source, so merge the copies that there are.
+        if !self.copies.values().all(PeerCopy::is_pulled) {
+            needs.pass = self.pass_with(view, Direction::Pull, |copy| !copy.is_pulled());
+            return needs;
+        }
+        needs.older = self.next_older(view);
+        let mut failing = silent.iter().filter_map(|peer| view.failures.of(peer));
+        if needs.older.is_some() || failing.any(|failure| view.since(failure.since) < UNREACHABLE_AFTER) {
+            return needs;
+        }
+
+        let has_type = |copy: &PeerCopy| copy.summary.standing() != Standing::Unregistered;
+        let is_checked = silent.is_empty() && (self.copies.values().any(has_type) || !self.searched.is_empty());
+        self.finish(view.store, if is_checked { Standing::Source } else { Standing::Unchecked });
+        self.unreachable = silent.first().copied().cloned();
+        needs
+    }
+
+    fn repair(&mut self, view: View<'_>, peer: NodeName) -> Needs {
+        if view.now.mono < self.next_repair {
+            return Needs::default();
+        }
+        let Some(copy) = self.copies.get(&peer) else { return Needs { summaries: vec![peer], ..Needs::default() } };
+        // A peer that is catching up fetches its keys itself.
+        if copy.merged || !copy.is_served() {
+            self.repair_with = None;
+            return self.decide(view);
+        }
+        let pass = Pass::new(view.now.mono, view.store, peer, copy.summary, Direction::Both);
+        Needs { pass: Some(pass), ..Needs::default() }
+    }
+
+    fn hand_over(&mut self, view: View<'_>) -> Needs {
+        let is_successor = |copy: &PeerCopy| copy.is_served() && !copy.summary.leaving;
+        let may_respond =
+            |peer: &NodeName| !self.copies.contains_key(peer) && view.failed_attempts(peer) < MAX_ATTEMPTS;
+        let awaits_summary = view.peers().any(may_respond) && view.since(self.progress_at) < LEAVING_SUMMARY_TIMEOUT;
+        let is_safe = self.copies.values().any(|copy| is_successor(copy) && copy.merged);
+        if is_safe || (self.awaited().is_none() && !awaits_summary) {
+            self.hands_over = false;
+            return Needs::default();
+        }
+        Needs {
+            summaries: self.outdated(view, LEAVING_SUMMARY_LIFETIME),
+            pass: self.pass_with(view, Direction::Both, is_successor),
+            older: None,
+        }
+    }
+
+    /// Returns a member that has the scope's type and stays in the cluster.
+    pub(super) fn awaited(&self) -> Option<&NodeName> {
+        let stays = |copy: &PeerCopy| !copy.summary.leaving && copy.summary.standing() != Standing::Unregistered;
+        self.copies.iter().find(|(_, copy)| stays(copy)).map(|(peer, _)| peer)
+    }
+
+    /// Returns the peers without a recent summary, starting with those that have sent none.
+    fn outdated(&self, view: View<'_>, lifetime: Duration) -> Vec<NodeName> {
+        let received_at = |peer: &NodeName| self.copies.get(peer).map(|copy| copy.at);
+        let is_outdated = |peer: &&NodeName| received_at(peer).is_none_or(|at| view.since(at) >= lifetime);
+        let mut peers: Vec<NodeName> = view.peers().filter(is_outdated).cloned().collect();
+        peers.sort_by_key(|peer| (view.failed_attempts(peer), received_at(peer)));
+        peers
+    }
+
+    /// Returns a pass with the most reliable peer whose copy is `suitable`.
+    fn pass_with(&self, view: View<'_>, direction: Direction, suitable: impl Fn(&PeerCopy) -> bool) -> Option<Pass> {
+        let candidates = view.peers().filter_map(|peer| self.copies.get_key_value(peer));
+        let candidates = candidates.filter(|(_, copy)| suitable(copy));
+        let (peer, copy) = candidates.min_by_key(|(peer, _)| view.failed_attempts(peer))?;
+        Some(Pass::new(view.now.mono, view.store, peer.clone(), copy.summary, direction))
+    }
+
+    fn next_older(&self, view: View<'_>) -> Option<NodeName> {
+        let unsearched = view.store.peers.iter().filter(|peer| !peer.pages && !self.searched.contains(&peer.name));
+        let next = unsearched.min_by_key(|peer| view.failed_attempts(&peer.name))?;
+        (self.searched.len() < MAX_OLDER_MEMBERS).then(|| next.name.clone())
+    }
+
+    fn finish_from_source(&mut self, store: &GossipStore) {
+        self.expected.take_if(|expected| expected.keys.is_none());
+        self.finish(store, Standing::Source);
+    }
+
+    fn finish(&mut self, store: &GossipStore, standing: Standing) {
+        if std::mem::replace(&mut self.standing, standing) != standing {
+            self.check_expected(store);
+        }
+        self.unreachable = None;
+        self.resume = Position::default();
+    }
+
+    /// Forgets the expected keys if as many have arrived by now.
+    pub(super) fn check_expected(&mut self, store: &GossipStore) {
+        let has_arrived = |expected: &mut Expected| {
+            expected.keys.is_some_and(|keys| store.keys_as_of(&self.scope, expected.unix_millis) >= keys)
+        };
+        if self.standing != Standing::CatchingUp {
+            self.expected.take_if(has_arrived);
+        }
+    }
+
+    /// Records that `peer` has keys that this node lacks, unless another member had more.
+    fn expect(&mut self, now: Now, store: &GossipStore, peer: &NodeName, keys: Option<u64>) {
+        if self.expected.as_ref().is_none_or(|expected| expected.keys < keys) {
+            let invalid_values = store.stats.invalid_value;
+            self.expected = Some(Expected { peer: peer.clone(), keys, unix_millis: now.unix_millis(), invalid_values });
+        }
+    }
+
+    /// Holds back operations again, because a node that started alone has found a member with more keys.
+    fn resume_catching_up(&mut self, now: Instant) {
+        if self.standing == Standing::Unchecked {
+            self.standing = Standing::CatchingUp;
+            self.progress_at = now;
+            self.repair_with = None;
+        }
+    }
+
+    pub(super) fn summary_received(&mut self, now: Instant, store: &GossipStore, peer: &NodeName, summary: Summary) {
+        let local = store.summary(&self.scope);
+        if summary.standing() == Standing::Source && summary.keys > local.keys && !self.hands_over {
+            self.resume_catching_up(now);
+        }
+
+        let difference = local.sum.zip(summary.sum).map(|(local, remote)| local.wrapping_sub(remote));
+        let earlier = self.copies.get(peer).filter(|earlier| earlier.summary.standing == summary.standing);
+        let merged = match difference {
+            // Deleted keys may have no digest, but a node that is catching up needs them too.
+            Some(0) if self.standing != Standing::CatchingUp || local.keys >= summary.keys => {
+                self.repairs.forget(peer);
+                true
+            }
+            Some(difference) if self.repair_with.as_ref() == Some(peer) => {
+                !self.repairs.record(peer, difference).is_power_of_two()
+            }
+            _ => earlier.is_some_and(|earlier| earlier.merged),
+        };
+        if !self.copies.contains_key(peer) {
+            self.progress_at = now;
+        }
+        self.copies.insert(peer.clone(), PeerCopy { summary, at: now, merged });
+    }
+
+    /// Gives up a repair with a peer that keeps failing. The next comparison requests another.
+    pub(super) fn request_failed(&mut self, peer: &NodeName, attempts: u32) {
+        self.repairs.forget(peer);
+        self.repair_with.take_if(|with| with == peer && attempts >= MAX_ATTEMPTS);
+    }
+
+    pub(super) fn begin_pass(&mut self, now: Now, store: &GossipStore, mut pass: Pass) {
+        if self.standing == Standing::CatchingUp {
+            self.expect(now, store, &pass.peer, Some(pass.summary.keys));
+        }
+        if pass.is_resumable() {
+            pass.position = std::mem::take(&mut self.resume);
+        }
+        self.pass = Some(pass);
+    }
+
+    /// Handles a response to the pass. Returns the reason if the response is unusable.
+    pub(super) fn page_merged(&mut self, now: Instant, store: &GossipStore, page: Option<Page>) -> Result<(), String> {
+        let Some(pass) = &mut self.pass else { return Ok(()) };
+        if self.standing == Standing::CatchingUp && pass.exceeds_limits(store) {
+            self.too_large = self.pass.take().map(|pass| pass.peer);
+            return Ok(());
+        }
+        if let Err(error) = pass.advance(now, store, page) {
+            self.copies.remove(&pass.peer);
+            return Err(error);
+        }
+        self.progress_at = now;
+
+        let Some(pass) = self.pass.take_if(|pass| pass.is_done()) else { return Ok(()) };
+        self.next_repair = now + REPAIR_PAUSE + now.saturating_duration_since(pass.begun);
+        if let Some(copy) =
+            self.copies.get_mut(&pass.peer).filter(|copy| copy.summary.standing == pass.summary.standing)
+        {
+            copy.merged = true;
+        }
+        self.expected.take_if(|expected| {
+            expected.keys.is_some_and(|keys| keys <= pass.position.keys.max(pass.summary.keys))
+                && pass.direction == Direction::Pull
+                && expected.invalid_values == store.stats.invalid_value
+        });
+        Ok(())
+    }
+
+    /// Ends the pass early, and keeps its position for the next source.
+    pub(super) fn interrupt_pass(&mut self) {
+        if let Some(pass) = self.pass.take().filter(Pass::is_resumable) {
+            self.resume = pass.position;
+        }
+    }
+
+    /// Follows the progress of a fetch from an older member.
+    pub(super) fn follow_older(&mut self, now: Now, store: &GossipStore, fetch: &OlderFetch) {
+        if self.standing == Standing::Source || fetch.request.is_some() || !fetch.scopes.contains(&self.scope) {
+            return;
+        }
+        self.progress_at = self.progress_at.max(fetch.progress_at);
+        if store.stats.dropped > fetch.dropped {
+            self.resume_catching_up(now.mono);
+            self.too_large = Some(fetch.peer.clone());
+        } else if !fetch.is_done() {
+            self.resume_catching_up(now.mono);
+            self.expect(now, store, &fetch.peer, None);
+        } else if fetch.held.contains(&self.scope) {
+            self.finish_from_source(store);
+        } else {
+            self.expected.take_if(|expected| expected.peer == fetch.peer);
+            self.searched.insert(fetch.peer.clone());
+        }
+    }
+
+    pub(super) fn request_repair(&mut self, peer: &NodeName) {
+        if !self.is_busy() {
+            self.copies.remove(peer);
+            self.repair_with = Some(peer.clone());
+        }
+    }
+
+    pub(super) fn peers_changed(&mut self, peers: &[Peer]) {
+        let paged: Vec<Peer> = peers.iter().filter(|peer| peer.pages).cloned().collect();
+        let is_gone = |name: &NodeName| paged.iter().all(|peer| peer.name != *name);
+        retain_peers(&mut self.copies, &paged);
+        self.repairs.retain(&paged);
+        self.repair_with.take_if(|peer| is_gone(peer));
+        if self.pass.as_ref().is_some_and(|pass| is_gone(&pass.peer)) {
+            self.interrupt_pass();
+        }
+    }
+
+    /// Accepts the local copy as complete.
+    pub(super) fn skip(&mut self, store: &GossipStore) {
+        if self.standing == Standing::CatchingUp || self.unreachable.is_some() {
+            self.finish(store, Standing::Source);
+        }
+        self.too_large = None;
+        self.expected = None;
+    }
+
+    pub(super) fn leave(&mut self, now: Instant, store: &GossipStore) {
+        self.hands_over = self.standing != Standing::CatchingUp && store.keys_as_of(&self.scope, i64::MAX) > 0;
+        if self.hands_over {
+            self.progress_at = now;
+            self.pass = None;
+            self.repair_with = None;
+            self.copies.clear();
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Describes the state of a scope for readiness, problems and errors.
+
+use std::time::Duration;
+
+use super::message::Standing;
+use super::older::OlderFetch;
+use super::replica::{Replica, View};
+use crate::plural::count;
+
+/// How long catching up may make no progress before operations fail instead of waiting.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The state of this node's copy of a scope. The default is a copy that has caught up.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ScopeStatus {
+    /// The progress, while operations on the scope are held back.
+    pub progress: Option<String>,
+    /// Whether the node is not ready because of this scope.
+    pub blocks_readiness: bool,
+    /// The cause and the remedy, if catching up makes no progress.
+    pub stalled: Option<String>,
+    /// The reason why a copy that is being served may lack keys.
+    pub incomplete: Option<String>,
+    /// What is at risk if the node leaves now.
+    pub delays_leave: Option<String>,
+}
+
+impl Replica {
+    pub(super) fn status(&self, view: View<'_>, older: Option<&OlderFetch>) -> ScopeStatus {
+        if self.standing != Standing::CatchingUp {
+            let delays_leave = self.hands_over.then(|| self.leave_risk());
+            return ScopeStatus { incomplete: self.doubt(view), delays_leave, ..ScopeStatus::default() };
+        }
+        let is_stalled = self.too_large.is_some() || view.now.mono >= self.progress_at + STALL_TIMEOUT;
+        ScopeStatus {
+            progress: Some(format!("{:?}: {}", self.scope.name, self.progress(older))),
+            blocks_readiness: self.is_initial || is_stalled || self.expected.is_some(),
+            stalled: is_stalled.then(|| self.stall(view, older)),
+            ..ScopeStatus::default()
+        }
+    }
+
+    fn progress(&self, older: Option<&OlderFetch>) -> String {
+        if let Some(pass) = &self.pass {
+            let total = pass.summary.keys.max(pass.position.keys);
+            return format!("{} of {} from {}", pass.position.keys, count(total, "key"), pass.peer);
+        }
+        if let Some(fetch) = older {
+            let left = fetch.missing.as_ref().map(|missing| format!(", {} left", count(missing.len(), "key")));
+            return format!("fetching from {}, which runs an older release{}", fetch.peer, left.unwrap_or_default());
+        }
+        match self.expected.as_ref().and_then(|expected| expected.keys) {
+            Some(keys) => format!("interrupted at {} of {}", self.resume.keys, count(keys, "key")),
+            None => "looking for a member that has the keys".to_owned(),
+        }
+    }
+
+    fn stall(&self, view: View<'_>, older: Option<&OlderFetch>) -> String {
+        let config = &view.store.config;
+        let cause = if let Some(peer) = &self.too_large {
+            format!(
+                "the keys of {peer} exceed this node's memberlist.max_keys ({}) or memberlist.max_bytes ({} bytes). \
+                 Raise the limits and restart this node",
+                config.max_keys, config.max_bytes
+            )
+        } else if let Some(OlderFetch { peer, request: None, .. }) = older {
+            match view.store.peer(peer).is_some_and(|peer| peer.compact) {
+                true => format!(
+                    "{peer} runs an older release, whose repair has not delivered all keys. Restart no other node. \
+                     Run `annulus kv catch-up --from URL` against this node, with the URL of the HTTP API of {peer}"
+                ),
+                false => format!(
+                    "{peer} runs an older release without memberlist.compact_gossip, so this node cannot check that \
+                     it has all keys. Compare `annulus kv list` on both nodes"
+                ),
+            }
+        } else if let Some((peer, failure)) = view.failures.oldest() {
+            format!("requests to {peer} fail: {}. Allow TCP connections to its gossip port", failure.error)
+        } else {
+            "no member has responded. Allow TCP connections to the members' gossip ports".to_owned()
+        };
+        format!(
+            "this node cannot catch up on the keys under {:?}, because {cause}. To go on without the missing keys, \
+             run `annulus kv catch-up --skip`",
+            self.scope.name
+        )
+    }
+
+    fn doubt(&self, view: View<'_>) -> Option<String> {
+        let cause = match &self.expected {
+            Some(expected) => {
+                let keys = expected.keys.map_or_else(|| "keys".to_owned(), |keys| count(keys, "key"));
+                format!(
+                    "{} had {keys}, but it stopped before all had arrived, or this node cannot decode some",
+                    expected.peer
+                )
+            }
+            None => {
+                let peer = self.unreachable.as_ref()?;
+                format!(
+                    "no reachable member had caught up, and requests to {peer} fail: {}",
+                    view.failures.of(peer)?.error
+                )
+            }
+        };
+        Some(format!(
+            "keys under {:?} may be missing on this node: {cause}. To accept the keys as they are, run \
+             `annulus kv catch-up --skip`",
+            self.scope.name
+        ))
+    }
+
+    fn leave_risk(&self) -> String {
+        let cause = match self.awaited() {
+            Some(peer) => format!("{peer} had not received all of them"),
+            None => "no member responded".to_owned(),
+        };
+        format!("keys under {:?} may be lost, because {cause}", self.scope.name)
+    }
+}

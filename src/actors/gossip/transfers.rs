@@ -1,0 +1,106 @@
+//! The part of the gossip actor that drives the core's value transfers.
+
+use std::sync::Arc;
+
+use actix::{ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
+use annulus_core::kv::gossip::transfer::{Envelope, Response};
+use annulus_core::kv::gossip::{GossipStore, Peer};
+use annulus_core::swim::{Member, Trailer};
+use annulus_core::wire::{MemberState, NodeName};
+
+use super::Gossip;
+use super::backlog::Job;
+use crate::actors::membership::shared::JoinState;
+use crate::actors::protocol::{TransferOrder, TransferRequest};
+use crate::actors::supervision::ask::{Deferred, deferred};
+use crate::actors::transport::transfer;
+
+impl Gossip {
+    /// Starts catching up after the first join attempt. The order goes through the mailbox, behind the join's state.
+    pub(super) fn await_join(&self, ctx: &mut Context<Self>) {
+        let mut joined = self.membership.joined.subscribe();
+        let address = ctx.address();
+        let wait = async move {
+            if joined.wait_for(|joined| *joined == JoinState::Done).await.is_ok() {
+                address.do_send(TransferOrder::Begin);
+            }
+        };
+        ctx.spawn(wait.into_actor(self));
+    }
+
+    /// Passes the member list to the store, if it has changed.
+    pub(super) fn update_peers(&mut self) {
+        let members = self.membership.members.load();
+        if Arc::ptr_eq(&self.members, &members.list) {
+            return;
+        }
+        self.members = members.list.clone();
+
+        let peers = peers(&self.members, &self.membership.local.name);
+        if peers.iter().all(|peer| peer.pages) {
+            self.shared.left_out.clear(&self.shared.events);
+        }
+        self.shared.store().set_peers(self.shared.now().mono, peers);
+    }
+
+    pub(super) fn send_requests(&mut self, ctx: &mut Context<Self>) {
+        while let Some(request) = self.transfers.poll_request() {
+            let id = request.id;
+            let membership = self.membership.clone();
+            let response = async move { transfer::send(&membership, request).await };
+            ctx.spawn(response.into_actor(self).map(move |result, this, ctx| {
+                let pairs = result.as_ref().map(|response| response.pairs.clone()).unwrap_or_default();
+                let state = GossipStore::begin_page(pairs);
+                this.backlog.extend([Job::State { state, _permit: None }, Job::Response { id, result }]);
+                this.work(ctx);
+            }));
+        }
+    }
+}
+
+/// Returns the members that hold values. Unsuspected members of the local zone come first. Otherwise the order starts
+/// after the local name, so that nodes prefer different sources.
+fn peers(members: &[Arc<Member>], local: &NodeName) -> Arc<[Peer]> {
+    let zone = members.iter().find(|member| member.name == *local).and_then(|member| Some(member.place()?.zone));
+    let mut live: Vec<_> = members.iter().filter(|member| member.is_live() && member.name != *local).collect();
+    live.sort_by_cached_key(|member| {
+        let is_remote = member.place().map(|place| place.zone) != zone;
+        (member.state != MemberState::Alive, is_remote, member.name < *local)
+    });
+
+    let peer = |member: &Arc<Member>| {
+        let trailer = Trailer::of(&member.announced).filter(|trailer| trailer.own_types && !trailer.observer)?;
+        Some(Peer { name: member.name.clone(), pages: trailer.pages, compact: trailer.compact })
+    };
+    live.into_iter().filter_map(peer).collect()
+}
+
+impl Handler<TransferRequest> for Gossip {
+    type Result = Deferred<Option<Envelope<Response>>>;
+
+    fn handle(&mut self, TransferRequest(request): TransferRequest, ctx: &mut Self::Context) -> Self::Result {
+        if request.header.to != self.membership.local.name.as_str() {
+            return Deferred::ready(None);
+        }
+        let (answer, deferred) = deferred();
+        let state = GossipStore::begin_page(request.pairs);
+        self.backlog.extend([Job::State { state, _permit: None }, Job::Request { request: request.header, answer }]);
+        self.work(ctx);
+        deferred
+    }
+}
+
+impl Handler<TransferOrder> for Gossip {
+    type Result = ();
+
+    fn handle(&mut self, order: TransferOrder, ctx: &mut Self::Context) {
+        let now = self.shared.now();
+        match order {
+            TransferOrder::Begin => self.transfers.joined(now),
+            TransferOrder::Leave => self.transfers.leave(now, &self.shared.store()),
+            TransferOrder::Skip => self.transfers.skip(&self.shared.store()),
+            TransferOrder::FetchByName(keys) => self.transfers.fetch_by_name(now, &self.shared.store(), keys),
+        }
+        self.work(ctx);
+    }
+}

@@ -1,0 +1,35 @@
+//! Handlers that show or end a node's wait for the values in gossip.
+
+use crate::http::call::Call;
+use crate::http::error::ApiError;
+use crate::http::response::{Response, json};
+use crate::http::types::{CatchUp, StoreKeys};
+use crate::node::Node;
+
+pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    Ok(status(call.node()))
+}
+
+pub(crate) async fn fetch(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    let body: StoreKeys = serde_json::from_slice(&call.body)
+        .map_err(|error| ApiError::bad_request(format!(r#"the body must be {{"keys": ["…"]}}: {error}"#)))?;
+    call.node().catch_up_on(body.keys).await;
+    Ok(status(call.node()))
+}
+
+pub(crate) async fn skip(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    call.node().skip_catch_up().await;
+    Ok(status(call.node()))
+}
+
+fn status(node: &Node) -> Response {
+    let mut status = CatchUp { waiting: Vec::new(), problems: Vec::new() };
+    for scope in node.catch_up_status() {
+        status.waiting.extend(scope.progress);
+        status.problems.extend(scope.stalled.or(scope.incomplete));
+    }
+    json(&status)
+}
