@@ -415,6 +415,11 @@ impl Cluster {
         self.network.set_loss(part, self.setup.seed);
     }
 
+    /// Sets whether all gossip packets to a node are dropped, as by a firewall that allows TCP but not UDP.
+    pub fn block_packets(&self, number: usize, blocked: bool) {
+        self.network.block_packets(gossip(number), blocked);
+    }
+
     /// Sets a node's wall-clock offset in milliseconds. A positive offset puts the clock ahead.
     pub fn skew(&self, number: usize, milliseconds: i64) {
         self.slots[number].skew.store(milliseconds, Ordering::Relaxed);

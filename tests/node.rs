@@ -1,6 +1,7 @@
 //! Tests of a whole node: its lifecycle, and its resilience to crashes, load and application code.
 
 mod application_code;
+mod catch_up;
 mod chaos;
 mod large_workloads;
 mod lifecycle;

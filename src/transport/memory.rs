@@ -56,6 +56,8 @@ pub struct MemoryNetwork {
 struct Hub {
     endpoints: HashMap<SocketAddr, Arc<Endpoint>>,
     down: HashSet<SocketAddr>,
+    /// Addresses that accept streams but receive no packets.
+    packets_blocked: HashSet<SocketAddr>,
     /// Address pairs that cannot reach each other. Each pair is stored as both `(a, b)` and `(b, a)`.
     cut: HashSet<(SocketAddr, SocketAddr)>,
     /// One-way delays by address pair. Each pair is stored as both `(a, b)` and `(b, a)`.
@@ -128,6 +130,17 @@ impl MemoryNetwork {
                 hub.down.remove(&canonical(addr));
             }
         });
+    }
+
+    /// Drops or delivers again all packets to an address.
+    #[cfg(feature = "testing")]
+    pub(crate) fn block_packets(&self, addr: SocketAddr, blocked: bool) {
+        let mut hub = self.hub.lock();
+        if blocked {
+            hub.packets_blocked.insert(canonical(addr));
+        } else {
+            hub.packets_blocked.remove(&canonical(addr));
+        }
     }
 
     /// Blocks traffic in both directions between the addresses in `one` and those in `other`. Existing partitions
@@ -269,7 +282,7 @@ impl MemoryTransport {
         let (receiver, delay) = {
             let mut hub = self.network.hub.lock();
             let lost = hub.loss.as_mut().is_some_and(Loss::next);
-            let arrives = !lost && hub.reaches(*from, to);
+            let arrives = !lost && hub.reaches(*from, to) && !hub.packets_blocked.contains(&to);
             (hub.endpoints.get(&to).filter(|_| arrives).cloned(), hub.delay(*from, to))
         };
         // As with UDP, the sender gets no error if there is no receiver.

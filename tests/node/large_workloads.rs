@@ -14,8 +14,9 @@ use annulus::{JSON_PREFIX, Node, NodeEvent};
 use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::kv::types::lww_map::LWW_MAP_CODEC;
+use annulus_core::swim::Trailer;
 use annulus_core::test_support::growth::assert_near_linear;
-use annulus_core::wire::message::StreamMessage;
+use annulus_core::wire::message::{PushNode, PushPull, StreamMessage};
 use annulus_core::wire::{PacketOptions, encode_request};
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{self, Fleet, is_complete, until, until_with_state};
@@ -261,9 +262,13 @@ async fn blob(node: &Node, key: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn push_pull_over_the_size_limit_omits_and_reports_only_the_largest_value() {
+async fn values_beyond_a_push_pull_arrive_in_pages_and_are_reported_only_beside_an_older_member() {
     const MIB: usize = 1 << 20;
-    let mut fleet = Fleet::empty(|_, config| config.memberlist.pull_push_interval = Some(Duration::from_millis(500)));
+    let mut fleet = Fleet::empty(|_, config| {
+        config.memberlist.probe_interval = Some(MINUTE);
+        config.memberlist.pull_push_interval = Some(MINUTE);
+        config.memberlist.stream_timeout = Some(MINUTE);
+    });
     let start = async |fleet: &mut Fleet, number| {
         let node = fleet.builder(number).codec("big/", Arc::new(Map::codec())).start().await.unwrap();
         fleet.nodes.push(node);
@@ -283,25 +288,23 @@ async fn push_pull_over_the_size_limit_omits_and_reports_only_the_largest_value(
     start(&mut fleet, 2).await;
     fleet.complete().await;
     let two = fleet.nodes[1].clone();
-    for key in ["big/a", "big/b"] {
-        until(&format!("{key} came by push/pull"), async || blob(&two, key).await == 9 * MIB).await;
-    }
+    assert_eq!(blob(&two, "big/a").await + blob(&two, "big/b").await + blob(&two, "big/c").await, 27 * MIB + 100);
+    assert!(left_out(&one).is_empty());
+
+    // An older member joins. It stays alive, because probes are too rare to notice that it never responds.
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let older = PushNode {
+        name: "older".into(),
+        port: listener.local_addr().unwrap().port(),
+        meta: Trailer { own_types: true, ..Trailer::default() }.around(&Bytes::new()),
+        ..one.members().list[0].to_push_node()
+    };
+    let join = StreamMessage::PushPull(PushPull { join: true, nodes: vec![older], ..PushPull::default() });
+    let mut stream = tokio::net::TcpStream::connect(one.gossip_addr().unwrap()).await.unwrap();
+    stream.write_all(&encode_request(&join, &PacketOptions::default(), &mut rand::rng())).await.unwrap();
     until_with_state("the largest is named", || one.problems(), async || left_out(&one) == ["big/c"]).await;
     let problem = one.problems().into_iter().find(|problem| problem.subject == "big/c").unwrap();
     assert!(problem.text.contains("push/pull") && problem.text.contains("9437"), "{problem}");
-
-    // Changes to the omitted value are still broadcast.
-    let change = |current: Option<&Value>| {
-        let mut map = current.unwrap().downcast_ref::<Map>().unwrap().clone();
-        map.insert(Now::read(), "note", "small".to_owned());
-        CasAction::Write(Value::new(map))
-    };
-    one.store().cas("big/c", Box::new(change)).await.unwrap();
-    let note = async || {
-        let entry = two.store().get("big/c").await.unwrap();
-        entry.and_then(|entry| entry.value.downcast_ref::<Map>().unwrap().get("note").cloned())
-    };
-    until("its change comes as a broadcast", async || note().await.as_deref() == Some("small")).await;
 
     // Shrinking another value makes room for it.
     let smaller = |current: Option<&Value>| {
@@ -310,10 +313,7 @@ async fn push_pull_over_the_size_limit_omits_and_reports_only_the_largest_value(
         CasAction::Write(Value::new(map))
     };
     one.store().cas("big/a", Box::new(smaller)).await.unwrap();
-    until("it came by push/pull", async || blob(&two, "big/c").await == 9 * MIB + 100).await;
-    for node in &fleet.nodes {
-        until_with_state("nothing is left out", || node.problems(), async || left_out(node).is_empty()).await;
-    }
+    until_with_state("nothing is left out", || one.problems(), async || left_out(&one).is_empty()).await;
     fleet.stop().await;
 }
 

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus::config::{Config, ReadyWithoutSeeds, StoreKind, StoreName};
+use annulus::config::{ByteSize, Config, ReadyWithoutSeeds, StoreKind, StoreName};
 use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Node, Operation};
 use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
@@ -177,6 +177,8 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
     gossip.gossip_interval = Some(SECOND);
     gossip.probe_interval = Some(5 * SECOND);
     gossip.pull_push_interval = Some(15 * SECOND);
+    // A page holds one or two keys, and push/pull carries no values.
+    gossip.page_size = ByteSize(256);
     gossip.ready_without_seeds = ReadyWithoutSeeds::Always;
     config.kv.lease_stores = LEASE_STORES.map(str::to_owned).into();
     if setup.data_dir {

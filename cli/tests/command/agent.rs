@@ -1,5 +1,6 @@
 //! Tests of `annulus agent`: its settings, and faults in its environment.
 
+mod catch_up;
 pub(crate) mod clock_skew;
 pub(crate) mod config_validation;
 pub(crate) mod consul_environment;

@@ -203,9 +203,13 @@ async fn values_and_keys(client: &mut Client) {
             "GET /api/v1/keys",
             "annulus kv get annulus/kv/a",
             "annulus kv list",
+            "annulus kv catch-up",
+            "GET /api/v1/catch-up",
             "annulus keys list",
         ])
         .await;
+    client.call("POST /api/v1/catch-up", "", Some(json!({ "keys": [] }))).await;
+    client.once(&["DELETE /api/v1/catch-up", "annulus kv catch-up --skip"]).await;
     client.once(&["DELETE /api/v1/kv/annulus/kv/b", "annulus kv delete annulus/kv/c", "DELETE /api/v1/messages"]).await;
     let [first, second] = KEYS.map(|key| annulus::wire::Key::from_base64(key).unwrap().id());
     client.call("POST /api/v1/keys", "", Some(json!({ "key": KEYS[1] }))).await;

@@ -3,7 +3,6 @@
 mod fleet;
 
 use proptest::prelude::*;
-use rand::RngExt as _;
 
 use self::fleet::{Fleet, PREFIX, TICK};
 use super::message::{MAX_PAGE_KEYS, PageRequest};
