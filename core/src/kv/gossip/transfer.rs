@@ -151,6 +151,7 @@ impl Transfers {
     pub fn leave(&mut self, now: Now, store: &GossipStore) {
         self.has_input = true;
         self.leaving = true;
+        self.failures = Failures::default();
         self.questions.clear();
         self.replicas.values_mut().for_each(|replica| replica.leave(now.mono, store));
     }

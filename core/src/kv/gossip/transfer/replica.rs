@@ -197,8 +197,10 @@ impl Replica {
             return needs;
         }
         needs.older = self.next_older(view);
-        let mut failing = silent.iter().filter_map(|peer| view.failures.of(peer));
-        if needs.older.is_some() || failing.any(|failure| view.since(failure.since) < UNREACHABLE_AFTER) {
+        // Failures from before this catch-up do not count.
+        let failures = silent.iter().filter_map(|peer| view.failures.of(peer));
+        let mut failing_for = failures.map(|failure| view.since(failure.since.max(self.progress_at)));
+        if needs.older.is_some() || failing_for.any(|time| time < UNREACHABLE_AFTER) {
             return needs;
         }
 

@@ -149,9 +149,13 @@ fn a_node_that_started_alone_waits_again_when_it_meets_a_source() {
 #[test]
 fn a_type_that_is_registered_later_catches_up_with_its_deletes() {
     let mut fleet = sources(1, 2);
+    fleet.set_live(1, false);
     let member = fleet.add_with(&["other/"], |_| ());
     fleet.members[0].store.delete(fleet.now, "app/00007").unwrap();
-    fleet.pass(SECOND);
+    // An earlier outage must not make the source count as unreachable.
+    fleet.members[0].firewalled = true;
+    fleet.pass(60 * SECOND);
+    fleet.members[0].firewalled = false;
 
     fleet.members[member].codecs.register(PREFIX, Arc::new(LwwMap::<String>::codec()));
     fleet.pass(TICK);
