@@ -4,7 +4,9 @@
 //! every node.
 
 pub(crate) mod deploys;
+mod no_packets;
 
+use annulus::kv::StoreKind;
 use anyhow::{Result, anyhow};
 use rand::seq::SliceRandom as _;
 
@@ -21,6 +23,7 @@ struct Episode {
 const EPISODES: &[Episode] = &[
     // Half of the fleets that end in gossip, and a quarter of the others.
     Episode { name: "deploys", applies: |setup| setup.seed % 3 == 1, run: deploys::run },
+    Episode { name: "no packets", applies: |setup| setup.new == StoreKind::Memberlist, run: no_packets::run },
 ];
 
 /// Runs the seed's episodes in a random order.

@@ -130,9 +130,14 @@ impl World {
         self.check_owners()
     }
 
-    /// Fails if a node reports a misconfiguration, or suspects the store in a run without faults.
+    /// Fails if a node reports a misconfiguration or a stall, or suspects the store in a run without faults.
     pub(crate) fn check_false_alarms(&self) -> Result<()> {
-        let codes = [ProblemCode::AddressLost, ProblemCode::PlacementDiffers, ProblemCode::SharedAddress];
+        let codes = [
+            ProblemCode::AddressLost,
+            ProblemCode::PlacementDiffers,
+            ProblemCode::SharedAddress,
+            ProblemCode::CatchUpStalled,
+        ];
         for node in self.fleet.cluster.nodes() {
             for problem in self.fleet.cluster.run(async { node.problems() }) {
                 let is_false = codes.iter().any(|code| problem.code == code.as_str())

@@ -160,8 +160,8 @@ fn only_values_that_no_other_program_receives_have_a_window() {
     let now = start();
     for own_types_to_all in [false, true] {
         let mut here = node(GossipConfig { own_types_to_all, ..keeping() });
-        here.codecs.register_key("claims", Arc::new(Map::codec()));
-        here.codecs.register_prefix_apart("records/", Arc::new(Map::codec()));
+        here.codecs.register_key("claims", Arc::new(CborCodec::<Map>::new("annulus.shards")));
+        here.codecs.register_prefix_apart("records/", Arc::new(CborCodec::<Map>::new("annulus.migration.answer")));
         here.set_fleet(now, Fleet { has_foreign: true, ..Fleet::default() });
         let keys = [KEY, "claims", "records/one"];
         keys.iter().for_each(|key| here.delete(now, key).unwrap());
