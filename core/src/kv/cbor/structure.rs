@@ -8,13 +8,18 @@ use serde::de::{Deserialize as _, IgnoredAny};
 /// CBOR's major types.
 pub(in crate::kv) const UNSIGNED: u8 = 0;
 pub(in crate::kv) const NEGATIVE: u8 = 1;
+const BYTES: u8 = 2;
 pub(in crate::kv) const TEXT: u8 = 3;
 pub(in crate::kv) const ARRAY: u8 = 4;
 pub(in crate::kv) const MAP: u8 = 5;
+const TAG: u8 = 6;
 
-/// The heads of collections of indefinite length.
+/// The heads of items of indefinite length, and the byte that ends such an item.
+const OPEN_BYTES: u8 = 0x5f;
+const OPEN_TEXT: u8 = 0x7f;
 const OPEN_ARRAY: u8 = 0x9f;
 const OPEN_MAP: u8 = 0xbf;
+const BREAK: u8 = 0xff;
 
 /// Splits off the head of an item. Returns the major type, the head's argument and the remaining bytes.
 pub(in crate::kv) fn split_head(bytes: &[u8]) -> Option<(u8, u64, &[u8])> {
@@ -72,16 +77,52 @@ pub(super) fn path_to(mut item: &[u8], mut offset: usize) -> String {
 /// Orders two items by their bytes, except that a map of indefinite length is first ordered by its number of fields, as
 /// other maps are by their head. A copy that has lost fields is therefore always less than its original.
 pub(in crate::kv) fn compare(one: &[u8], other: &[u8]) -> Ordering {
-    if one == other || one.first() != other.first() {
-        return one.cmp(other);
+    if one == other {
+        return Ordering::Equal;
     }
-    let lengths = match one.first() {
-        Some(&OPEN_ARRAY) => Ordering::Equal,
-        _ => children(one).count().cmp(&children(other).count()),
+    let sort_key = |item| {
+        let mut key = Vec::new();
+        append_sort_key(item, &mut key).map(|_| key)
     };
-    let first_difference = || {
-        let mut pairs = children(one).zip(children(other));
-        pairs.find_map(|(left, right)| Some(compare(&one[left], &other[right])).filter(|order| order.is_ne()))
+    sort_key(one).cmp(&sort_key(other))
+}
+
+/// Copies the first item to `key`, with a count after the head of each map of indefinite length. Returns the remaining
+/// bytes. The item has been through the decoder or the encoder, which bounds the recursion.
+fn append_sort_key<'a>(bytes: &'a [u8], key: &mut Vec<u8>) -> Option<&'a [u8]> {
+    if let [head @ (OPEN_BYTES | OPEN_TEXT | OPEN_ARRAY | OPEN_MAP), content @ ..] = bytes {
+        return append_indefinite(*head, content, key);
+    }
+
+    let (major, argument, mut rest) = split_head(bytes)?;
+    if matches!(major, BYTES | TEXT) {
+        rest = rest.get(usize::try_from(argument).ok()?..)?;
+    }
+    key.extend_from_slice(&bytes[..bytes.len() - rest.len()]);
+
+    let children = match major {
+        ARRAY => argument,
+        MAP => argument.checked_mul(2)?,
+        TAG => 1,
+        _ => 0,
     };
-    lengths.then_with(|| first_difference().unwrap_or_else(|| one.cmp(other)))
+    (0..children).try_fold(rest, |rest, _| append_sort_key(rest, key))
+}
+
+fn append_indefinite<'a>(head: u8, mut content: &'a [u8], key: &mut Vec<u8>) -> Option<&'a [u8]> {
+    let mut count = 0_u32;
+    key.push(head);
+    let count_range = key.len()..key.len() + size_of_val(&count);
+    key.resize(count_range.end, 0);
+
+    while *content.first()? != BREAK {
+        content = append_sort_key(content, key)?;
+        count += 1;
+    }
+    key.push(BREAK);
+
+    if head == OPEN_MAP {
+        key[count_range].copy_from_slice(&count.to_be_bytes());
+    }
+    content.get(1..)
 }
