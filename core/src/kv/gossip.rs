@@ -40,6 +40,7 @@ mod merge;
 mod message;
 mod peers;
 mod push_pull;
+mod readable_copy;
 mod receive;
 mod recreation;
 mod removals;

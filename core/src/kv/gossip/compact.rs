@@ -321,8 +321,9 @@ impl GossipStore {
             let Some(source) = self.digests.source(*digest).or_else(|| self.digests.former(*digest)) else { continue };
             keys.entry(source.key.clone()).or_default().extend(source.entry.clone());
         }
-        let parts = keys.into_iter().filter_map(|(key, names)| self.part(&key, &names)).collect();
-        self.send_pairs(now, to, parts, is_answer);
+        let parts =
+            keys.into_iter().filter_map(|(key, names)| Some(self.with_readable_copy(&key, self.part(&key, &names)?)));
+        self.send_pairs(now, to, parts.flatten().collect(), is_answer);
     }
 
     /// Encodes the named entries of a value, or the whole value if it has no per-entry digests.

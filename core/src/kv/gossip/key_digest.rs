@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::state::Stored;
 use super::{GossipStore, MergingPeers};
+use crate::kv::cbor::earlier_releases::beside_earlier_releases;
 use crate::kv::codec::Codec as _;
 use crate::kv::pair::KeyValuePair;
 use crate::kv::types::digest_map::digest_of;
@@ -54,9 +55,10 @@ impl GossipStore {
             true => stored.whole().without_tombstones(Some(stored.retained.horizon)),
             false => stored.value.without_tombstones(None),
         };
-        if left_out == 0 && stored.retained.is_empty() {
+        let has_earlier = self.is_beside_earlier_version();
+        if left_out == 0 && stored.retained.is_empty() && !has_earlier {
             return Some(KeyValuePair::from_bytes(self.encoded(key, stored)?).ok()?.value);
         }
-        stored.codec.encode(&compared).ok().map(Bytes::from)
+        beside_earlier_releases(has_earlier, || stored.codec.encode(&compared)).ok().map(Bytes::from)
     }
 }

@@ -88,6 +88,7 @@ impl GossipStore {
         let mut entries: Vec<_> = self
             .encoded_entries(is_wanted)
             .into_iter()
+            .flat_map(|(key, pair)| self.with_readable_copy(&key, pair).map(move |bytes| (key.clone(), bytes)))
             .map(|(key, bytes)| (!self.codecs.goes_first(&key), bytes.len(), key, bytes))
             .collect();
         entries.sort_by(|a, b| (a.0, a.1, &a.2).cmp(&(b.0, b.1, &b.2)));

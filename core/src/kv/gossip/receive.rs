@@ -15,6 +15,7 @@ use super::write::{CommitError, Origin, new_key};
 use super::{GossipStore, MessageWay, Output};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
+use crate::kv::cbor::earlier_releases::beside_earlier_releases;
 use crate::kv::codec::{Codec, KeyCodec};
 use crate::kv::pair::{ExtendedPair, MAX_VALUE_LEN, PairError};
 use crate::kv::value::{Value, ValueError};
@@ -258,7 +259,12 @@ impl GossipStore {
         let (next, merged, origin) = match stored {
             Some(mut stored) if stored.survives(latest) => {
                 stored.codec = codec;
-                let merged = if latest.ignores(liveness) { None } else { stored.merged(incoming, now)? };
+                let merged = match latest.ignores(liveness) {
+                    true => None,
+                    false => {
+                        beside_earlier_releases(self.is_beside_earlier_version(), || stored.merged(incoming, now))?
+                    }
+                };
                 let expired = self.expired_before(now, &stored);
                 let merged = merged.and_then(|merged| merged.without_expired(Some(&stored.value), expired));
                 let turned = latest != stored.liveness;

@@ -1,5 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
+mod changing_types;
 #[cfg(test)]
 pub(super) mod compact_protocol;
 #[cfg(test)]

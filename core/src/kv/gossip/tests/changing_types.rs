@@ -1,0 +1,140 @@
+//! Stores with different versions of an entry's type, beside each other and beside release 0.1.2.
+
+use std::cell::RefCell;
+
+use serde::{Deserialize, Serialize};
+
+use super::compact_protocol::Cluster;
+use super::*;
+use crate::kv::{CborCodec, LwwValue};
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Old {
+    rate: u8,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct New {
+    burst: Option<u8>,
+    rate: u16,
+}
+
+const WIDER: New = New { burst: Some(2), rate: 1 };
+const UNDECODABLE: New = New { burst: None, rate: 300 };
+
+fn upgraded<V: LwwValue>() -> Arc<dyn Codec> {
+    Arc::new(CborCodec::<LwwMap<V>>::new("map"))
+}
+
+/// Release 0.1.2 treats all values as records are treated now.
+fn earlier<V: LwwValue>() -> Arc<dyn Codec> {
+    Arc::new(CborCodec::<LwwMap<V>>::for_records("map"))
+}
+
+fn pair_of_nodes(codecs: [Arc<dyn Codec>; 2], has_earlier_version: bool) -> Cluster {
+    let codecs = RefCell::new(codecs.into_iter());
+    let mut cluster = Cluster::new(2, |all| all.register(KEY, codecs.borrow_mut().next().unwrap()), 0);
+    announce(&mut cluster, has_earlier_version);
+    cluster
+}
+
+fn announce(cluster: &mut Cluster, has_earlier_version: bool) {
+    for store in &mut cluster.stores {
+        store.set_fleet(
+            cluster.now,
+            Fleet { has_earlier_version, lacks_window: has_earlier_version, ..Fleet::default() },
+        );
+    }
+}
+
+/// Delivers the entries `0`, `1` and so on to one node, from a writer that has left.
+fn deliver<V: LwwValue>(cluster: &mut Cluster, number: usize, values: &[V]) {
+    let mut map = LwwMap::new();
+    for (index, value) in values.iter().enumerate() {
+        map.insert(cluster.now, index.to_string(), value.clone());
+    }
+    let value = serde_cbor::to_vec(&map).unwrap().into();
+    let pair = KeyValuePair { key: KEY.into(), value, codec: "map".into(), deleted: false, update_time_millis: 0 };
+    cluster.stores[number].handle(cluster.now, Input::UserMessage(pair.to_bytes()));
+}
+
+/// Returns the entries that a node holds, as a reader of type `V` would decode them.
+fn held<V: LwwValue>(cluster: &Cluster, number: usize) -> Vec<V> {
+    let stored = cluster.stores[number].lookup(KEY).unwrap();
+    let map: LwwMap<V> = serde_cbor::from_slice(&stored.codec.encode(&stored.value).unwrap()).unwrap();
+    map.iter().map(|(_, value)| value.clone()).collect()
+}
+
+#[track_caller]
+fn assert_repair_ends(cluster: &mut Cluster) {
+    cluster.pass(MINUTE);
+    let before = *cluster.stores[0].stats();
+    cluster.pass(MINUTE);
+    assert_eq!(cluster.stores[0].stats().compared_different, before.compared_different);
+    assert!(cluster.stores[0].stats().compared_equal > before.compared_equal);
+}
+
+#[test]
+fn nodes_with_different_types_agree_on_a_tie() {
+    let mut cluster = pair_of_nodes([upgraded::<Old>(), upgraded::<New>()], false);
+    deliver(&mut cluster, 0, &[Old { rate: 9 }, Old { rate: 9 }]);
+    deliver(&mut cluster, 1, &[WIDER, UNDECODABLE]);
+    assert_repair_ends(&mut cluster);
+    assert_eq!(held::<New>(&cluster, 0), [WIDER, UNDECODABLE]);
+}
+
+#[test]
+fn repair_ends_beside_a_member_that_strips_fields_and_rejects_entries() {
+    let mut cluster = pair_of_nodes([upgraded::<Old>(), earlier::<Old>()], true);
+    deliver(&mut cluster, 0, &[WIDER, UNDECODABLE]);
+    assert_repair_ends(&mut cluster);
+    assert_eq!(held::<New>(&cluster, 0), [WIDER, UNDECODABLE]);
+    assert_eq!(held::<Old>(&cluster, 1), [Old { rate: 1 }]);
+}
+
+#[test]
+fn repair_ends_beside_a_member_that_does_or_does_not_fill_in_defaults() {
+    for peer in [earlier::<Old>(), earlier::<New>()] {
+        let mut cluster = pair_of_nodes([upgraded::<New>(), peer], true);
+        deliver(&mut cluster, 0, &[Old { rate: 1 }]);
+        assert_repair_ends(&mut cluster);
+    }
+}
+
+#[test]
+fn an_earlier_member_gets_the_readable_entries_when_it_joins() {
+    let mut cluster = pair_of_nodes([upgraded::<Old>(), earlier::<Old>()], true);
+    deliver(&mut cluster, 0, &[WIDER, UNDECODABLE]);
+    let bytes = cluster.stores[0].local_state();
+    cluster.stores[1].handle(cluster.now, Input::RemoteState { bytes, join: true });
+    assert_eq!(held::<Old>(&cluster, 1), [Old { rate: 1 }]);
+}
+
+#[test]
+fn an_earlier_member_with_another_field_does_not_erase_a_write() {
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Other {
+        #[serde(default)]
+        cap: u8,
+        rate: u8,
+    }
+    let mut cluster = pair_of_nodes([upgraded::<Other>(), earlier::<New>()], true);
+    deliver(&mut cluster, 0, &[Other { cap: 9, rate: 1 }]);
+    cluster.pass(MINUTE);
+    assert_eq!(held::<Other>(&cluster, 0), [Other { cap: 9, rate: 1 }]);
+}
+
+#[test]
+fn a_stripped_copy_is_repaired_after_the_last_earlier_member_has_left() {
+    let mut cluster = pair_of_nodes([upgraded::<Old>(), upgraded::<Old>()], true);
+    deliver(&mut cluster, 0, &[WIDER]);
+    deliver(&mut cluster, 1, &[Old { rate: 1 }]);
+    cluster.loss = 100;
+    cluster.settle();
+    cluster.loss = 0;
+    assert_repair_ends(&mut cluster);
+
+    announce(&mut cluster, false);
+    assert_repair_ends(&mut cluster);
+    assert_eq!(held::<New>(&cluster, 1), [WIDER]);
+}
