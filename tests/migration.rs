@@ -10,6 +10,7 @@ mod hazards;
 mod keys;
 mod network_faults;
 mod observer;
+mod own_writes;
 mod parity;
 mod problems;
 mod retirement;

@@ -96,20 +96,23 @@ async fn count_up(node: Node, stop: Stop) -> u64 {
 async fn watch_counters(node: Node, stop: Stop) -> u64 {
     let mut watch = values(&node).watch_key(COUNTERS);
     let (mut watched, mut got, mut steps) = (Counts::new(), Counts::new(), 0);
-    let mut flips = 0;
+    let flips = || node.migration().unwrap().generation;
+    let mut flips_before_last_read = flips();
     while let Some(map) = next(&mut watch, &stop).await {
         let next = counts(map);
         assert_not_back(&watched, &next, &format!("the watch of {}", node.id()));
         watched = next;
         // The watch may lag behind the current value, but never lead it.
+        let flips_before_read = flips();
         let now = counts(values(&node).get(COUNTERS).await.unwrap());
-        let generation = node.migration().unwrap().generation;
-        // Just after a flip, writes in flight may not have reached the new primary.
-        if std::mem::replace(&mut flips, generation) == generation {
+        assert!(now.get(node.id()) >= got.get(node.id()), "{} lost its own count: {got:?}, then {now:?}", node.id());
+        // Just after a flip, other nodes' writes may not have reached the new primary.
+        if flips_before_last_read == flips() {
             assert_not_back(&watched, &now, &format!("after the watch, the read of {}", node.id()));
             assert_not_back(&got, &now, &format!("the read of {}", node.id()));
         }
         got = now;
+        flips_before_last_read = flips_before_read;
         steps += 1;
     }
     steps

@@ -154,6 +154,13 @@ impl MultiCore {
         self.shared.view()
     }
 
+    /// Returns the keys whose reads must wait, because this node's write is still running on the old primary. A reader
+    /// may have seen that write there, and it reaches the outbox only with the store's response.
+    #[must_use]
+    pub fn held_reads(&self) -> Vec<Arc<str>> {
+        self.ops.left_behind(&self.shared).map(|(_, key)| key.clone()).collect()
+    }
+
     /// Sets whether a [guided migration](crate::guide) controls this node. If so, a flip does not wait for local gates:
     /// the whole fleet's gates were already checked, and a node that joins late must follow too.
     pub const fn set_guided(&mut self, guided: bool) {

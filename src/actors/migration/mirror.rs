@@ -120,6 +120,8 @@ impl Mirror {
                 Output::Reply { id, verdict } => self.reply(id, verdict),
                 Output::Task { id, side, task } => self.task(id, side, task, ctx),
                 Output::View(view) => {
+                    // Readers on other threads follow the view at once, and need the writes that its primary lacks.
+                    self.share_state();
                     self.shared.views.send_replace(view);
                     self.announce(view.mirror_enabled && !self.shared.config.observer);
                     self.announce_primary(view);
@@ -147,7 +149,7 @@ impl Mirror {
         }
         // Save the core's state for a restart before any of its outputs takes effect. The code above has only queued
         // work.
-        *self.shared.durable.lock() = Some(self.core.durable());
+        self.share_state();
         // Throttle status updates: computing the status is expensive, and watches can deliver thousands of values in a
         // burst. The periodic publication covers any skipped update.
         let now = self.shared.env.instant();
@@ -155,6 +157,16 @@ impl Mirror {
             self.publish_status();
         }
         self.set_timer(ctx);
+    }
+
+    /// Publishes the core's state for readers and for a restart. A released read must find its write in the outbox, so
+    /// the order matters.
+    fn share_state(&self) {
+        *self.shared.durable.lock() = Some(self.core.durable());
+        let held = self.core.held_reads();
+        if *self.shared.held_reads.borrow() != held {
+            self.shared.held_reads.send_replace(held);
+        }
     }
 
     /// Passes the key prefixes of the registered codecs to the core, if a codec was registered since the last call.

@@ -237,6 +237,7 @@ impl Store for MultiStore {
         Box::pin(async move {
             loop {
                 let (side, generation) = self.current().await?;
+                self.wait_while_held(&key).await;
                 let queued =
                     self.shared.durable.lock().as_ref().map(|durable| durable.queued(side, &key)).unwrap_or_default();
                 let result = self.shared.side(side).get(&key).await;
@@ -330,6 +331,15 @@ impl Store for MultiStore {
 }
 
 impl MultiStore {
+    /// Waits until the old primary has responded to this node's writes of `key`, for at most one request timeout.
+    async fn wait_while_held(&self, key: &Arc<str>) {
+        let mut held = self.shared.held_reads.subscribe();
+        if held.borrow().contains(key) {
+            let released = held.wait_for(|keys| !keys.contains(key));
+            _ = tokio::time::timeout(self.shared.config.request_timeout(), released).await;
+        }
+    }
+
     /// Waits until the primary is known and returns it with its generation.
     async fn current(&self) -> Result<(Side, u64), StoreError> {
         let mut views = self.shared.views.subscribe();

@@ -111,11 +111,18 @@ impl Ops {
     fn is_behind(&self, shared: &Shared, id: OpId) -> bool {
         let primary = shared.durable.primary;
         let Some(Op { key, .. }) = self.0.get(&id).filter(|op| !shared.is_membership(&op.key)) else { return false };
-        let is_left_behind =
-            |op: &Op| matches!(op.state, State::Running { side, .. } if side != primary) && op.key == *key;
         shared.flip_unrecorded
             || !shared.durable.queued(primary, key).0.is_empty()
-            || self.0.iter().any(|(other, op)| *other != id && is_left_behind(op))
+            || self.left_behind(shared).any(|(other, other_key)| other != id && other_key == key)
+    }
+
+    /// Returns the operations on application values that still run on the old primary after a flip, with their keys.
+    pub(crate) fn left_behind(&self, shared: &Shared) -> impl Iterator<Item = (OpId, &Arc<str>)> {
+        self.0
+            .iter()
+            .filter(|(_, op)| matches!(op.state, State::Running { side, .. } if side != shared.durable.primary))
+            .filter(|(_, op)| !shared.is_membership(&op.key))
+            .map(|(id, op)| (*id, &op.key))
     }
 
     /// Runs the operations that were held for the first runtime configuration or for a restore.

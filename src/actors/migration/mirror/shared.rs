@@ -38,6 +38,8 @@ pub(crate) struct MirrorShared {
     pub(crate) history: HistoryRecorder,
     pub(crate) events: EventHub,
     pub(crate) durable: Mutex<Option<Durable>>,
+    /// See [`MultiCore::held_reads`].
+    pub(crate) held_reads: watch::Sender<Vec<Arc<str>>>,
     /// The id of the next operation. Ids are never reused, even across restarts: a callback queued in a store can
     /// outlive this actor, and then sends its `WriteIntent` to the restarted actor.
     pub(crate) next_op: AtomicU64,
@@ -79,6 +81,7 @@ impl MirrorShared {
             members,
             events,
             durable: Mutex::new(None),
+            held_reads: watch::Sender::default(),
             next_op: AtomicU64::new(0),
             drained: watch::Sender::new(false),
         })
