@@ -28,6 +28,12 @@ pub fn seeds(default: Range<u64>) -> impl Iterator<Item = u64> {
     replayed().unwrap_or(default).inspect(move |seed| current.set(*seed))
 }
 
+/// Selects a number of seeds or repetitions: `soak` under `scripts/soak`, and otherwise `short`.
+#[must_use]
+pub fn repetitions(short: u64, soak: u64) -> u64 {
+    if std::env::var_os("ANNULUS_SOAK").is_some() { soak } else { short }
+}
+
 struct Current(Option<u64>);
 
 impl Current {

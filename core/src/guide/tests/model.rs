@@ -329,10 +329,6 @@ impl Model for ModelConfig {
     }
 }
 
-fn check(model: ModelConfig) -> impl Checker<ModelConfig> {
-    model.checker().threads(2).spawn_bfs().join()
-}
-
 /// Explores all states of a fleet of `nodes` nodes and reports the number of states.
 fn holds(from: Stage, nodes: usize, server: bool, numbers: u64, crashes: u8) {
     let model = ModelConfig {
@@ -345,7 +341,7 @@ fn holds(from: Stage, nodes: usize, server: bool, numbers: u64, crashes: u8) {
         come_to_rest: Mutex::default(),
     };
     let begun = std::time::Instant::now();
-    let checked = check(model);
+    let checked = model.checker().threads(2).spawn_bfs().join();
     let states = checked.unique_state_count();
     println!(
         "SOAK model: from {from}, {nodes} nodes, {crashes} crashes, with a server: {server}; {states} states in {} s",
@@ -387,5 +383,7 @@ fn model_checker_catches_a_node_following_the_greater_of_two_decisions() {
         follows_the_greater: true,
         come_to_rest: Mutex::default(),
     };
-    assert!(check(model).discovery("live nodes are one stage apart at most").is_some());
+    let property = "live nodes are one stage apart at most";
+    let checker = model.checker().finish_when(stateright::HasDiscoveries::AllOf([property].into()));
+    assert!(checker.spawn_bfs().join().discovery(property).is_some());
 }

@@ -17,7 +17,7 @@ use super::*;
 use crate::migration::tests::scenarios::{STATIC, config, fleet, run_seeds};
 use crate::migration::tests::world::{Fault, RING, Stats, UserOp, World, millis, secs};
 use crate::migration::{MultiConfig, Side};
-use crate::test_support::seeds::assert_total;
+use crate::test_support::seeds::{assert_total, repetitions};
 
 const NODES: usize = 4;
 
@@ -51,7 +51,7 @@ fn run_guided(seed: u64, goal: Stage, fault: Fault, harm: impl FnOnce(&mut World
 }
 
 fn seeds(scenario: &str, run: impl Fn(u64) -> World) -> Stats {
-    run_seeds(scenario, if std::env::var_os("ANNULUS_SOAK").is_some() { 200 } else { 40 }, run)
+    run_seeds(scenario, repetitions(20, 200), run)
 }
 
 /// Injects the same fault into many fleets that are migrating to gossip.

@@ -38,7 +38,7 @@ use crate::clock::Now;
 use crate::kv::StoreKind;
 use crate::migration::{RuntimeMulti, Side};
 use crate::ring::{Desc, InstanceState};
-use crate::test_support::seeds::{replayed, seeds};
+use crate::test_support::seeds::{repetitions, replayed, seeds};
 
 const HEARTBEAT_PERIOD: Duration = Duration::from_secs(4);
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(20);
@@ -79,7 +79,7 @@ struct Fleet {
 
 /// Checks a property on `short` seeds, or on 5,000 in a soak, and returns the totals. Fails on any violation.
 fn check(name: &str, short: u64, property: impl Fn(u64, &mut Stats) -> Result<(), String>) -> Stats {
-    let seeds: Vec<_> = seeds(0..if std::env::var_os("ANNULUS_SOAK").is_some() { 5000 } else { short }).collect();
+    let seeds: Vec<_> = seeds(0..repetitions(short, 5000)).collect();
     let (mut tally, count) = (Stats::default(), seeds.len());
     let failed: Vec<_> = seeds
         .into_iter()

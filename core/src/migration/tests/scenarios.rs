@@ -1,4 +1,4 @@
-//! Migration fault scenarios. Each has a named test that runs at least 200 seeds.
+//! Migration fault scenarios. Each has a named test that runs 50 seeds, or 200 in a soak.
 //!
 //! Each run migrates a fleet of real cores between stores in virtual time and injects one kind of fault. After a final
 //! quiet period, both stores must hold every acknowledged write. Throughout, a checker looks for lost acknowledged
@@ -51,7 +51,7 @@ use std::time::Duration;
 use super::super::{MultiConfig, RuntimeMulti, Side};
 use super::world::{Fault, RING, Stats, World, millis, mirror, secs, to};
 use crate::kv::StoreKind::{Consul, Memberlist};
-use crate::test_support::seeds::{self, assert_total};
+use crate::test_support::seeds::{self, assert_total, repetitions};
 
 /// A key that is written once.
 pub(crate) const STATIC: &str = "collectors/partitions";
@@ -59,9 +59,6 @@ pub(crate) const STATIC: &str = "collectors/partitions";
 /// The default times at which mirroring is enabled and the flip begins.
 const MIRROR: u64 = 8;
 const FLIP: u64 = 16;
-
-/// The number of seeds with which each scenario runs.
-const SEEDS: u64 = 200;
 
 /// The static configuration of the scenarios' nodes.
 pub(crate) fn config() -> MultiConfig {
@@ -132,7 +129,9 @@ static FIGURES: Mutex<BTreeMap<&'static str, Stats>> = Mutex::new(BTreeMap::new(
 
 /// Runs a scenario, and records its statistics for `totals`.
 fn seeds(scenario: &'static str, run: impl Fn(u64) -> World) -> Stats {
-    let all = run_seeds(scenario, SEEDS, run);
+    // Few seeds reveal some of the reintroduced bugs, and such a run ends at the first one that does.
+    let count = if FAULT.get() == Fault::None { repetitions(50, 200) } else { 200 };
+    let all = run_seeds(scenario, count, run);
     FIGURES.lock().unwrap_or_else(PoisonError::into_inner).insert(scenario, all.clone());
     all
 }
@@ -206,7 +205,7 @@ const ALL: &[(&str, fn())] = named![
 ];
 
 /// Runs all scenarios in sequence and sums their statistics:
-/// `cargo test -p annulus-core --lib totals -- --ignored --nocapture`.
+/// `ANNULUS_SOAK=whole cargo test -p annulus-core --lib totals -- --ignored --nocapture`.
 #[test]
 #[ignore = "runs every scenario once more, to add up what happened"]
 fn totals() {

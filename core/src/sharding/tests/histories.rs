@@ -5,7 +5,7 @@ use rand::RngExt as _;
 use super::world::{LEASE, World, ms};
 use crate::sharding::Input;
 use crate::sharding::rules::Rule;
-use crate::test_support::seeds::{assert_total, seeds};
+use crate::test_support::seeds::{assert_total, repetitions, seeds};
 
 pub(super) const NODES: usize = 4;
 
@@ -96,7 +96,7 @@ pub(super) fn inject(world: &mut World, faults: Faults) {
 
 /// Returns the number of seeds to check: `short`, or 10,000 under `scripts/soak`.
 pub(super) fn seed_count(short: u64) -> u64 {
-    if std::env::var_os("ANNULUS_SOAK").is_some_and(|value| value == "whole") { 10_000 } else { short }
+    repetitions(short, 10_000)
 }
 
 fn holds(short: u64, leases: bool, faults: Faults) {
@@ -109,7 +109,7 @@ fn holds(short: u64, leases: bool, faults: Faults) {
 
 #[test]
 fn leases_prevent_overlaps_and_lost_writes_under_all_faults() {
-    holds(80, true, Faults::All);
+    holds(30, true, Faults::All);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use rand::RngExt as _;
 
 use super::world::{DEATH_TIMEOUT, LEASE, SHARDS, World, ms};
 use crate::sharding::Input;
-use crate::test_support::seeds::seeds;
+use crate::test_support::seeds::{repetitions, seeds};
 
 /// Returns a running fleet whose ring is too slow to help with a failover.
 fn leased(seed: u64, nodes: usize, shards: u32, lease: Duration) -> World {
@@ -109,9 +109,9 @@ fn a_fleet_that_crashes_as_a_whole_starts_each_shard_once_and_removes_its_sessio
 }
 
 #[test]
-fn a_thousand_restarts_leave_no_session_behind() {
+fn many_restarts_leave_no_session_behind() {
     let mut world = World::settled(0, 3, true);
-    for restart in 0..1000 {
+    for restart in 0..repetitions(150, 1000) {
         let (node, uptime) = (world.rng.random_range(0..3), world.random(1000));
         if restart % 50 == 0 {
             world.nodes[node].id = format!("r{restart}").into();

@@ -28,7 +28,7 @@ pub(super) fn late_consul_responses_never_mark_an_instance_as_left() {
         }
         world
     });
-    assert_total!(all.count("late answer") > 1000, "{all:?}");
+    assert_total!(all.count("late answer") > 5 * all.runs, "{all:?}");
     assert_eq!(all.false_left, 0, "{all:?}");
 }
 
@@ -88,7 +88,7 @@ fn heartbeats_stay_fresh_in_gossip(world: &mut World, from: u64, until: u64) {
 pub(super) fn the_primary_is_down_at_each_phase_boundary() {
     let all = down_at_each_boundary("Consul down at each boundary", [true, false]);
     assert_total!(
-        all.count("Consul down") == all.runs && all.count("refused by a store that is down") > 1000,
+        all.count("Consul down") == all.runs && all.count("refused by a store that is down") > 5 * all.runs,
         "{all:?}"
     );
     assert_total!(all.count("write of unknown outcome") > all.runs / 4, "{all:?}");
@@ -98,7 +98,7 @@ pub(super) fn the_primary_is_down_at_each_phase_boundary() {
 pub(super) fn the_secondary_is_down_at_each_phase_boundary() {
     let all = down_at_each_boundary("gossip store down at each boundary", [false, true]);
     assert!(all.count("gossip store of a node down") == 3 * all.runs, "{all:?}");
-    assert_total!(all.count("refused by a store that is down") > 1000, "{all:?}");
+    assert_total!(all.count("refused by a store that is down") > 5 * all.runs, "{all:?}");
 }
 
 #[test]
@@ -177,13 +177,13 @@ pub(super) fn etcd_compacts_while_it_is_watched() {
         ends(world, Side::A)
     });
     assert_total!(all.count("watches that lost their place") == 3 * all.runs, "{all:?}");
-    assert_total!(all.count("change missed by a watch that lost its place") > 1000, "{all:?}");
+    assert_total!(all.count("change missed by a watch that lost its place") > 5 * all.runs, "{all:?}");
 }
 
 #[test]
 pub(super) fn idle_unwatched_keys_are_backfilled() {
     let copied = Cell::new(0);
-    seeds("a key that nobody writes", |seed| {
+    let all = seeds("a key that nobody writes", |seed| {
         let mut world = moving(seed, 3, 3000);
         for key in 0..5 {
             world.put(key % 3, &format!("collectors/elected/{key}"), "replica");
@@ -199,5 +199,5 @@ pub(super) fn idle_unwatched_keys_are_backfilled() {
         }
         ends(world, Side::B)
     });
-    assert_total!(copied.get() as u64 > 5 * SEEDS, "{}", copied.get());
+    assert_total!(copied.get() as u64 > 5 * all.runs, "{}", copied.get());
 }

@@ -30,7 +30,7 @@ fn skewed(scenario: &'static str, skew: u64) {
     });
     assert_eq!(all.flips, 3 * all.runs);
     assert_total!(spread.get() >= secs(skew * 8 / 10), "{:?}", spread.get());
-    assert_total!(all.acked > 4_000 && all.count("late answer") > 100, "{all:?}");
+    assert_total!(all.acked > 20 * all.runs && all.count("late answer") > all.runs / 2, "{all:?}");
 }
 
 #[test]
@@ -72,7 +72,10 @@ pub(super) fn a_rollback_at_half_way() {
         world.run_until(secs(FLIP + 32));
         ends(world, Side::A)
     });
-    assert_total!(all.count("rollback with some nodes flipped") > 150 && all.flips > 600, "{all:?}");
+    assert_total!(
+        all.count("rollback with some nodes flipped") > all.runs * 3 / 4 && all.flips > 3 * all.runs,
+        "{all:?}"
+    );
 }
 
 #[test]
@@ -98,7 +101,10 @@ pub(super) fn fleet_converges_despite_conflicting_settings_from_two_coordinators
         world.run_until(secs(FLIP + 30));
         ends(world, Side::B)
     });
-    assert_total!(all.flips > 3000 && all.count("order of one of two coordinators") == 36 * all.runs, "{all:?}");
+    assert_total!(
+        all.flips > 15 * all.runs && all.count("order of one of two coordinators") == 36 * all.runs,
+        "{all:?}"
+    );
 }
 
 #[test]

@@ -67,9 +67,9 @@ pub(super) fn a_go_node_in_the_fleet() {
     });
     println!("an instance was gone for at most {:?}", longest.get());
     assert_total!(all.count("mirrored by overwriting") > 5 * all.runs, "{all:?}");
-    assert_total!(all.count("Consul overwritten with an older value") > 100, "{all:?}");
-    assert_total!(all.count("instance marked as left by an overwrite") > 20, "{all:?}");
-    assert_total!(all.count("instance back after an overwrite") > 20, "{all:?}");
+    assert_total!(all.count("Consul overwritten with an older value") > all.runs / 2, "{all:?}");
+    assert_total!(all.count("instance marked as left by an overwrite") > all.runs / 10, "{all:?}");
+    assert_total!(all.count("instance back after an overwrite") > all.runs / 10, "{all:?}");
 }
 
 /// Checks that both stores end up with live copies of the pre-existing entries and of those that Annulus rewrites.

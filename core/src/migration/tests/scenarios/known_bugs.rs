@@ -16,11 +16,7 @@ fn detected_by(fault: Fault, scenarios: &[(&'static str, fn())]) -> Vec<&'static
 
 /// Returns how many of the first 20 seeds detect `fault`.
 fn detections(fault: Fault, run: impl Fn(u64, Fault) -> World) -> usize {
-    detections_in(20, fault, run)
-}
-
-fn detections_in(seeds: u64, fault: Fault, run: impl Fn(u64, Fault) -> World) -> usize {
-    (0..seeds).filter(|seed| !run(*seed, fault).violations.is_empty()).count()
+    (0..20).filter(|seed| !run(*seed, fault).violations.is_empty()).count()
 }
 
 /// To list the scenarios that detect each bug, run
@@ -51,7 +47,7 @@ fn a_blind_overwrite_is_noticed() {
 #[test]
 fn a_backfill_that_removes_by_absence_is_noticed() {
     // This is rare: other instances must join, through gossip or their mirror, between this node's two reads.
-    assert!(detections_in(240, Fault::RemovalByAbsence, migration) >= 1);
+    assert!((0..240).any(|seed| !migration(seed, Fault::RemovalByAbsence).violations.is_empty()));
     assert_eq!(detected_by(Fault::RemovalByAbsence, &[("skew", flips::nodes_flip_within_10_seconds)]).len(), 1);
 }
 
