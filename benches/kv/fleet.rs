@@ -16,8 +16,8 @@ use anyhow::{Context, Result, ensure};
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 
-use crate::FleetOptions;
 use crate::heartbeats::{self, KEY, Writes};
+use crate::{FleetOptions, tombstones};
 
 /// The number of tokens per instance.
 const TOKENS: usize = 128;
@@ -96,6 +96,9 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
     for index in 0..options.nodes {
         let seed = options.join.clone().or_else(|| seed(&nodes));
         let node = Node::builder(config(index, seed, options)).codec(KEY, Arc::new(RingCodec)).start().await?;
+        if index == 0 && options.tombstones {
+            tombstones::fill(&node).await?;
+        }
         if index == 0 && options.join.is_none() {
             let ring = Stored::new(large_ring::desc(instances, TOKENS));
             node.store().cas(KEY, Box::new(move |_| CasAction::Write(ring.clone()))).await?;
@@ -105,6 +108,11 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
             tokio::spawn(async move { while changes.next().await.is_some() {} });
         }
         nodes.push(node);
+    }
+    if options.tombstones {
+        for node in &nodes {
+            tombstones::wait_until_settled(node).await?;
+        }
     }
     let complete = wait_until(WAIT_TIMEOUT, async || {
         for node in &nodes {
@@ -141,6 +149,10 @@ fn config(index: usize, seed: Option<String>, options: &FleetOptions) -> Config 
     config.memberlist.profile = Profile::Grafana;
     config.memberlist.compression = Compression::Lzw;
     config.memberlist.compact_gossip = !options.whole;
+    if options.tombstones {
+        config.memberlist.left_ingesters_timeout = tombstones::OLD_AFTER;
+        config.memberlist.obsolete_entries_timeout = tombstones::OLD_AFTER;
+    }
     if options.rings {
         // The node only reads the ring. The benchmark writes the heartbeats so that it can time them.
         config.rings = vec![RingConfig::named(RING).with(|ring| {

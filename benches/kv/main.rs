@@ -3,6 +3,7 @@
 //! ```sh
 //! cargo bench --bench kv -- --rings                  # nodes that keep a ring ready for lookups: 90 seconds
 //! cargo bench --bench kv -- --instances 300,1000     # nodes that only watch the key: three minutes
+//! cargo bench --bench kv -- --side annulus,tombstones --nodes 3      # the cost of a full budget of tombstones
 //! ```
 //!
 //! The sides run one after the other, each in its own process and network namespace (needs root). The instances are
@@ -15,10 +16,12 @@
 //! | `fleet` | the process with N Annulus nodes; `interop/dskit-kv-bench` is the other side |
 //! | `heartbeats` | writes heartbeats and measures their age at other nodes |
 //! | `report` | the table |
+//! | `tombstones` | fills the budgets for removed entries and deleted keys |
 
 mod fleet;
 mod heartbeats;
 mod report;
+mod tombstones;
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -63,6 +66,8 @@ enum Side {
     Annulus,
     /// Annulus sending whole entries, as dskit does (`compact_gossip: false`).
     Whole,
+    /// Annulus with as many old tombstones as its default limits allow.
+    Tombstones,
     Dskit,
 }
 
@@ -71,6 +76,7 @@ impl Side {
         match self {
             Self::Annulus => "Annulus",
             Self::Whole => "Annulus, full entries",
+            Self::Tombstones => "Annulus, full of tombstones",
             Self::Dskit => "dskit",
         }
     }
@@ -97,6 +103,9 @@ struct FleetOptions {
     /// Internal: the child process sends whole entries.
     #[arg(long, hide = true)]
     whole: bool,
+    /// Internal: the child process fills its store with tombstones.
+    #[arg(long, hide = true)]
+    tombstones: bool,
     /// Join the other side at this address, and write every other instance: with `--mixed`.
     #[arg(long, hide = true)]
     join: Option<String>,
@@ -153,7 +162,7 @@ fn mixed(instances: usize, options: &FleetOptions) -> Result<[Run; 2]> {
 fn run(side: Side, instances: usize, mixed_port: Option<u16>, options: &FleetOptions) -> Result<Run> {
     let (program, size_flag) = match side {
         Side::Dskit => (dskit_program()?, "--instances"),
-        Side::Annulus | Side::Whole => (std::env::current_exe()?, "--be-fleet"),
+        Side::Annulus | Side::Whole | Side::Tombstones => (std::env::current_exe()?, "--be-fleet"),
     };
     eprintln!("{}: {instances} instances", side.title());
     let mut command = if mixed_port.is_some() { Command::new(program) } else { process_stats::in_namespace(&program) };
@@ -161,10 +170,11 @@ fn run(side: Side, instances: usize, mixed_port: Option<u16>, options: &FleetOpt
     command.args(["--windows", &options.windows.to_string(), "--seconds", &options.seconds.to_string()]);
     command.args(["--beat", &format!("{}ms", options.beat.as_millis())]);
     command.args(options.rings.then_some("--rings")).args((side == Side::Whole).then_some("--whole"));
+    command.args((side == Side::Tombstones).then_some("--tombstones"));
     if let Some(port) = mixed_port {
         match side {
             Side::Dskit => command.args(["--mixed", "--port", &port.to_string()]),
-            Side::Annulus | Side::Whole => command.args(["--join", &format!("127.0.0.1:{port}")]),
+            Side::Annulus | Side::Whole | Side::Tombstones => command.args(["--join", &format!("127.0.0.1:{port}")]),
         };
     }
     let done = command.stderr(Stdio::inherit()).output()?;

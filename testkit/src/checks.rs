@@ -1,5 +1,6 @@
 //! Workloads, monitors and assertions that several tests share.
 
+pub mod data_set;
 pub mod json_map;
 pub mod log;
 pub mod notes;

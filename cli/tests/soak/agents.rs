@@ -10,6 +10,9 @@ use annulus_testkit::cluster::agent::{Agent, AgentBuilder};
 use annulus_testkit::cluster::fleet::{RING, WAIT_TIMEOUT};
 use annulus_testkit::wait_until;
 
+/// The longest wait for a large store to reach an agent.
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
+
 /// The processes of one cluster.
 pub(crate) struct Agents {
     directory: TempDir,
@@ -24,6 +27,8 @@ pub(crate) struct Agents {
     /// Whether each agent has a data directory, so that its tokens and state survive a restart.
     pub(crate) have_disks: bool,
     heartbeat: Duration,
+    /// The logs of the processes that [`Agents::restart_first`] has stopped.
+    earlier_logs: Vec<String>,
 }
 
 impl Agents {
@@ -39,7 +44,14 @@ impl Agents {
             more: String::new(),
             have_disks: false,
             heartbeat,
+            earlier_logs: Vec::new(),
         }
+    }
+
+    /// Returns an empty fleet with the default heartbeat period, and a client that waits for long listings.
+    pub(crate) fn for_large_stores() -> Self {
+        let client = annulus_testkit::http_client().timeout(WAIT_TIMEOUT).build().unwrap();
+        Self { client, ..Self::new(Duration::from_secs(5)) }
     }
 
     /// Starts an agent that joins through the first three. `shell` is a command prefix such as `ulimit -n 64;`.
@@ -99,9 +111,26 @@ impl Agents {
         first.child.signal("TERM");
         let left = wait_until(WAIT_TIMEOUT, async || !first.child.is_running()).await;
         assert!(left, "{} does not leave: {}", first.id, first.log());
+        self.earlier_logs.push(first.log());
         let id = first.id.clone();
         self.spawn(&id, self.shell);
         self.listening().await;
+    }
+
+    /// Waits until the newest agent is ready, and returns it.
+    pub(crate) async fn newest_ready(&self) -> &Agent {
+        let agent = self.list.last().expect("an agent");
+        let is_ready = wait_until(CATCH_UP_TIMEOUT, async || agent.is_ready().await).await;
+        assert!(is_ready, "{} is not ready: {}\n{}", agent.id, agent.get("/ready").await.1, agent.log());
+        agent
+    }
+
+    /// Asserts that no process, running or restarted, has suspected a member of having failed.
+    pub(crate) fn assert_none_was_suspected(&self) {
+        for log in self.list.iter().map(Agent::log).chain(self.earlier_logs.clone()) {
+            assert!(log.contains("member_joined"), "the log lacks the membership events:\n{log}");
+            assert!(!log.contains("member_suspected"), "a member was suspected:\n{log}");
+        }
     }
 
     pub(crate) fn ids(&self) -> Vec<String> {

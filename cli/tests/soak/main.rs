@@ -18,6 +18,7 @@ mod guided;
 mod image;
 mod kills;
 mod leader;
+mod limits;
 mod migrate;
 mod mixed;
 mod neighbours;

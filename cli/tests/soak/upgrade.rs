@@ -2,6 +2,8 @@
 //! `scripts/soak upgrade` builds that version and passes it in `ANNULUS_VERSION_BEFORE`. The short version restarts
 //! into the same build.
 
+mod large_store;
+
 use std::path::PathBuf;
 use std::time::Duration;
 

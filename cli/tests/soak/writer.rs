@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use annulus_testkit::cluster::agent::Agent;
+use annulus_testkit::cluster::fleet::WAIT_TIMEOUT;
 use annulus_testkit::wait_until;
 use serde_json::{Value, json};
 
@@ -51,6 +52,12 @@ impl Writer {
         agent.http().clone_into(&mut self.target.lock());
     }
 
+    /// Waits for ten more acknowledged writes. No write to an earlier agent is in flight afterwards.
+    pub(crate) async fn wait_for_progress(&self) {
+        let goal = self.written.load(Ordering::Relaxed) + 10;
+        assert!(wait_until(WAIT_TIMEOUT, async || self.written.load(Ordering::Relaxed) >= goal).await, "writes stall");
+    }
+
     /// Stops writing and waits until every agent has all acknowledged writes. Returns the numbers of acknowledged and
     /// refused writes.
     pub(crate) async fn all_arrived(self, agents: &Agents) -> (usize, usize) {
@@ -60,7 +67,7 @@ impl Writer {
         assert!(written > 20, "{written} written, {refused} refused");
         for agent in &agents.list {
             let mut found = 0;
-            let complete = wait_until(Duration::from_secs(30), async || {
+            let complete = wait_until(WAIT_TIMEOUT, async || {
                 found = entries(agent).await;
                 found >= written
             });

@@ -29,6 +29,17 @@ impl Process {
         Ok(nanos as f64 / 1e9)
     }
 
+    /// Returns the resident memory.
+    pub fn memory(&self) -> Result<Memory> {
+        let status = fs::read_to_string(self.0.join("status"))?;
+        let field = |name: &str| {
+            let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+            let line = line.with_context(|| format!("no {name} in the process's status"))?;
+            anyhow::Ok(line.trim().trim_end_matches("kB").trim().parse()?)
+        };
+        Ok(Memory { resident: field("VmRSS")?, peak: field("VmHWM")?, anonymous: field("RssAnon")? })
+    }
+
     /// Returns the bytes and packets that the loopback interface of the process's network namespace has carried.
     pub fn loopback(&self) -> Result<(f64, f64)> {
         let devices = fs::read_to_string(self.0.join("net/dev"))?;
@@ -44,24 +55,20 @@ pub fn cpu_seconds() -> Result<f64> {
     Process("/proc/self".into()).cpu_seconds()
 }
 
-/// Memory of this process that is resident, in KiB.
+/// The resident memory of a process, in KiB.
 #[derive(Clone, Copy)]
 pub struct Memory {
     /// The total, including mapped pages of the executable.
     pub resident: f64,
+    /// The highest total so far.
+    pub peak: f64,
     /// Anonymous memory: heap and stacks.
     pub anonymous: f64,
 }
 
 impl Memory {
     pub fn now() -> Result<Self> {
-        let status = fs::read_to_string("/proc/self/status")?;
-        let field = |name: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-            let line = line.with_context(|| format!("no {name} in /proc/self/status"))?;
-            anyhow::Ok(line.trim().trim_end_matches("kB").trim().parse()?)
-        };
-        Ok(Self { resident: field("VmRSS")?, anonymous: field("RssAnon")? })
+        Process("/proc/self".into()).memory()
     }
 }
 
