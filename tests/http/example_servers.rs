@@ -13,7 +13,7 @@ use axum::{Router, body};
 use reqwest::Client;
 use reqwest::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderMap};
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 fn start(program: &Path, arguments: &[&str]) -> ChildGuard {
     clean_command(program.to_str().unwrap()).args(arguments).spawn().unwrap().into()

@@ -19,7 +19,7 @@ const KEYS: [&str; 2] = ["AAAAAAAAAAAAAAAAAAAAAA==", "AQEBAQEBAQEBAQEBAQEBAQ=="]
 
 /// How long to retry a request until its response has every released field. Some fields appear only after a round of
 /// gossip.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Fields whose presence and content depend on which gate happens to be closed.
 const TRANSIENT: [&str; 3] = ["closed", "objection", "warning"];

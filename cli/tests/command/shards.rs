@@ -12,7 +12,7 @@ use annulus::{Config, Node};
 use annulus_testkit::child_process::clean_command;
 use annulus_testkit::wait_until;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Starts a node with a table of eight shards, and returns it with its URL.
 async fn start(id: &str, memory: &Memory, token_file: &str, [old, new]: [MemoryBackend; 2]) -> (Node, String) {

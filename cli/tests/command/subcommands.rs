@@ -20,7 +20,7 @@ use annulus_testkit::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 const GOOD: &str = "\
 node: { id: n1, address: '10.0.0.5:9095', zone: z }

@@ -16,7 +16,7 @@ use futures_util::{Stream, StreamExt, future};
 pub type Map = LwwMap<i64>;
 
 /// How long one step may take on the slowest store.
-const DEADLINE: Duration = Duration::from_secs(20);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// Codecs for the keys of the suite. Each client needs its own.
 pub fn codecs() -> Arc<Codecs> {

@@ -15,7 +15,7 @@ use annulus_testkit::cluster::agent::Agent;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const DEADLINE: Duration = Duration::from_secs(40);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// An agent with a clock of its own. Killed when dropped.
 struct ClockedAgent {

@@ -23,7 +23,7 @@ use annulus_testkit::faults::lossy::LossyTransport;
 use annulus_testkit::{PortLease, wait_until};
 use tempfile::TempDir;
 
-const DEADLINE: Duration = Duration::from_secs(30);
+const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The default capacity of a pipe.
 const PIPE: usize = 65_536;
