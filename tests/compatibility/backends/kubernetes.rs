@@ -48,7 +48,7 @@ async fn released_lease_objects_are_listed_read_and_renewed() {
         let mut found = BTreeMap::new();
         for (key, _) in backend.list("", Linearizable).await.unwrap() {
             let stored = backend.get(&key, Linearizable).await.unwrap().unwrap();
-            let renewed = backend.write(&key, stored.value.clone(), Some(stored.version)).await.unwrap();
+            let renewed = backend.write(&key, b"renewed".to_vec(), Some(stored.version)).await.unwrap();
             assert!(renewed > Some(stored.version), "{key}");
             found.insert(key, stored.value);
         }
