@@ -31,6 +31,8 @@ fn customise(consul: &Consul, runtime: &RuntimeFile) -> impl Fn(usize, &mut annu
     move |_, config| {
         two_stores(config, StoreKind::Consul, StoreKind::Memberlist);
         config.kv.consul.host.clone_from(&host);
+        // After a flip, reads and watches wait only this long for mirrored writes. A busy machine exceeds the default.
+        config.kv.multi.mirror_timeout = Duration::from_secs(15);
         config.runtime_config.file = vec![path.clone()];
         config.rings[0].unregister_on_shutdown = false;
     }

@@ -11,6 +11,7 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 
 use crate::cluster::agent::Agent;
+use crate::measure::samples::digits;
 
 /// The number of requests in flight.
 const CONCURRENCY: usize = 32;
@@ -83,7 +84,7 @@ impl DataSet {
 
 impl fmt::Display for DataSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.0} MB in {} keys", (self.keys * self.value_size) as f64 / 1e6, self.keys)
+        write!(f, "{} MB in {} keys", digits((self.keys * self.value_size) as f64 / 1e6), self.keys)
     }
 }
 
