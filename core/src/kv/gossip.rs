@@ -35,6 +35,7 @@ mod duplicates;
 mod fallback;
 mod history;
 mod key_digest;
+mod key_table;
 mod liveness;
 mod merge;
 mod message;

@@ -34,8 +34,8 @@ pub(super) struct Digests {
     sources: BTreeMap<u64, Source>,
     former: BTreeMap<u64, Source>,
     former_in_order: VecDeque<u64>,
-    /// Each key's tracker of per-entry digests, or `None` if its value has only one digest.
-    rolls: BTreeMap<Arc<str>, Option<Box<dyn HeartbeatTracker>>>,
+    /// The trackers of the keys that have a digest for each entry.
+    rolls: BTreeMap<Arc<str>, Box<dyn HeartbeatTracker>>,
     wholes: BTreeMap<Arc<str>, u64>,
     /// Keys whose digest is out of date.
     changed: BTreeSet<Arc<str>>,
@@ -64,15 +64,15 @@ impl Digests {
     }
 
     pub(super) fn roll(&self, key: &str) -> Option<&dyn HeartbeatTracker> {
-        self.rolls.get(key)?.as_deref()
+        self.rolls.get(key).map(Box::as_ref)
     }
 
     /// Records that a key was written or deleted. Returns the digests that became obsolete.
     pub(super) fn record_write(&mut self, key: &str, codec: &KeyCodec, value: &Value, deleted: bool) -> Vec<u64> {
         if !self.rolls.contains_key(key) {
-            self.rolls.insert(key.into(), codec.roll(key));
+            self.rolls.extend(codec.roll(key).map(|roll| (key.into(), roll)));
         }
-        let Some(Some(roll)) = self.rolls.get_mut(key) else {
+        let Some(roll) = self.rolls.get_mut(key) else {
             if deleted {
                 self.whole(key, None);
             }
@@ -207,9 +207,8 @@ impl Digests {
         now_unix_secs: i64,
         count: usize,
     ) -> Vec<Beat> {
-        let of = |(key, roll): (&Arc<str>, &Option<Box<dyn HeartbeatTracker>>)| {
-            Some(roll.as_deref()?.stalest(&values(key)?.value, now_unix_secs, count))
-        };
-        self.rolls.iter().filter_map(of).flatten().take(count).collect()
+        let of_keys =
+            self.rolls.iter().filter_map(|(key, roll)| Some(roll.stalest(&values(key)?.value, now_unix_secs, count)));
+        of_keys.flatten().take(count).collect()
     }
 }

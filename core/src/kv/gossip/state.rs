@@ -1,6 +1,6 @@
 //! The gossip store's data, kept where it outlives the owning actor.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::history::{History, RecordedMessage, RecordedMessages};
+use super::key_table::KeyTable;
 use super::liveness::Liveness;
 use super::removals::{FleetView, Ledger, NoContent, Retained};
 use super::tombstone_counts::{TombstoneCount, TombstoneCounts};
@@ -106,7 +107,7 @@ impl fmt::Debug for Contents {
 /// The data behind [`Contents`].
 #[derive(Default)]
 pub(super) struct State {
-    pub(super) entries: BTreeMap<Arc<str>, Stored>,
+    pub(super) entries: KeyTable,
     /// The sum of `size_bound` over all entries.
     pub(super) bytes: usize,
     /// One counter for all keys, so that versions keep increasing when a key is purged and recreated.
@@ -157,7 +158,7 @@ impl State {
         } else if was_settled {
             self.unsettled.insert(key.clone());
         }
-        self.entries.insert(key, stored)
+        self.entries.insert(&key, stored)
     }
 
     /// Removes a key and returns its entry. Drop it after releasing the lock.
