@@ -3,6 +3,7 @@
 //! An episode starts and ends with a complete fleet, no faults and resting clients. Every key is then read through
 //! every node.
 
+mod absences;
 pub(crate) mod deploys;
 mod no_packets;
 
@@ -24,6 +25,7 @@ const EPISODES: &[Episode] = &[
     // Half of the fleets that end in gossip, and a quarter of the others.
     Episode { name: "deploys", applies: |setup| setup.seed % 3 == 1, run: deploys::run },
     Episode { name: "no packets", applies: |setup| setup.new == StoreKind::Memberlist, run: no_packets::run },
+    Episode { name: "absence", applies: |setup| setup.new == StoreKind::Memberlist, run: absences::run },
 ];
 
 /// Runs the seed's episodes in a random order.
