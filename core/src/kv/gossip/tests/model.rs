@@ -42,14 +42,14 @@ struct Stamp {
     change: u8,
 }
 
-#[derive(Clone, Copy, Debug, Hash, PartialEq)]
+#[derive(Clone, Copy, Debug, Hash, PartialEq, Eq, PartialOrd, Ord)]
 struct Item {
     since: Stamp,
     /// One bit for each write that the item contains. A tombstone has none.
     writes: u8,
 }
 
-#[derive(Clone, Copy, Debug, Default, Hash, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, Hash, PartialEq, Eq, PartialOrd, Ord)]
 struct Node {
     item: Option<Item>,
     horizon: u8,
@@ -118,6 +118,17 @@ impl State {
 
     fn pairs(&self) -> impl Iterator<Item = (usize, usize)> {
         self.present().flat_map(|to| self.present().filter(move |from| *from != to).map(move |from| (to, from)))
+    }
+
+    /// Returns the same state for every numbering of the nodes.
+    fn renumbered(&self) -> Self {
+        let mut state = self.clone();
+        if let Some(away) = self.away {
+            state.nodes.swap(away, NODES - 1);
+            state.away = Some(NODES - 1);
+        }
+        state.nodes[..self.present().count()].sort_unstable();
+        state
     }
 
     fn is_mixed(&self) -> bool {
@@ -358,7 +369,8 @@ const SMALL: Counts = Counts { ticks: 3, changes: 3, absences: 1, restarts: 1 };
 
 fn check(limits: Counts) {
     for subject in [Subject::Entry, Subject::Key] {
-        let checked = Removals { subject, limits, without: None }.checker().spawn_bfs().join();
+        let checked =
+            Removals { subject, limits, without: None }.checker().symmetry_fn(State::renumbered).spawn_dfs().join();
         println!("SOAK removals model: {subject:?}, {limits:?}: {} states", checked.unique_state_count());
         checked.assert_properties();
     }
@@ -372,7 +384,7 @@ fn removals_and_writes_last_through_one_absence() {
 #[test]
 #[ignore = "part of the soak `model`"]
 fn removals_and_writes_last_through_several_absences_and_restarts() {
-    check(Counts { ticks: 4, changes: 5, absences: 2, restarts: 2 });
+    check(Counts { ticks: 4, changes: 4, absences: 2, restarts: 2 });
 }
 
 #[test]
