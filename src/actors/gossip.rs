@@ -25,7 +25,9 @@ use bytes::Bytes;
 use self::backlog::{Backlog, Job};
 use self::shared::GossipShared;
 use super::membership::shared::MembershipShared;
-use super::protocol::{Barrier, EncodeState, RearmTimer, RebroadcastOwn, RemoteState, UserMessages, drillable};
+use super::protocol::{
+    Barrier, EncodeState, MembersChanged, RearmTimer, RebroadcastOwn, RemoteState, UserMessages, drillable,
+};
 use super::supervision::ask::{Deferred, deferred};
 use super::supervision::timer::CoreTimer;
 
@@ -62,7 +64,7 @@ impl Gossip {
 
     /// Publishes and sends the core's pending outputs, and arms the timer.
     fn pump(&mut self, ctx: &mut Context<Self>) {
-        self.update_peers();
+        self.update_members();
         let now = self.shared.now();
         let mut store = self.shared.store();
         let status = self.transfers.step(now, &mut store).then(|| self.transfers.status(now, &store));
@@ -89,6 +91,26 @@ impl Gossip {
             }
             this.work(ctx);
         });
+    }
+
+    /// Passes the member list to the store, if it has changed.
+    fn update_members(&mut self) {
+        let members = self.membership.members.load();
+        if members.list.is_empty() || Arc::ptr_eq(&self.members, &members.list) {
+            return;
+        }
+        self.members = members.list.clone();
+
+        let local = &self.membership.local.name;
+        let peers = transfers::peers(&self.members, local);
+        if peers.iter().all(|peer| peer.pages) {
+            self.shared.left_out.clear(&self.shared.events);
+        }
+
+        let now = self.shared.now();
+        let mut store = self.shared.store();
+        store.set_fleet(now, removals::fleet(&self.members, local));
+        store.set_peers(now.mono, peers);
     }
 
     /// Processes the backlog for one time slice, then yields to other tasks before continuing.
@@ -169,6 +191,14 @@ impl Handler<RebroadcastOwn> for Gossip {
 
     fn handle(&mut self, _: RebroadcastOwn, ctx: &mut Self::Context) {
         self.shared.store().rebroadcast_own(self.shared.now());
+        self.pump(ctx);
+    }
+}
+
+impl Handler<MembersChanged> for Gossip {
+    type Result = ();
+
+    fn handle(&mut self, _: MembersChanged, ctx: &mut Self::Context) {
         self.pump(ctx);
     }
 }

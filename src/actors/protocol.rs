@@ -202,11 +202,8 @@ pub(crate) struct EncodeState {
 }
 message!(EncodeState => Bytes);
 
-/// Reports the member list after a change.
-pub(crate) struct MembersChanged {
-    pub(crate) own: annulus_core::wire::NodeName,
-    pub(crate) members: Arc<[Arc<annulus_core::swim::Member>]>,
-}
+/// Reports that a new member list is published.
+pub(crate) struct MembersChanged;
 message!(MembersChanged => ());
 
 /// A peer's request in a transfer of values. There is no response if it was meant for another member.

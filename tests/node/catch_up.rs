@@ -124,6 +124,24 @@ fn a_node_whose_primary_is_central_is_ready_while_gossip_catches_up() {
 }
 
 #[test]
+fn mirrored_heartbeats_do_not_queue_behind_values_while_gossip_is_stalled() {
+    let builder = mirrored(small_pages(2), ["memberlist", "central"]).configure(|number, config| {
+        if number == 2 {
+            config.kv.set_multi("central".parse::<StoreName>().unwrap(), "memberlist".parse::<StoreName>().unwrap());
+            config.memberlist.max_bytes = ByteSize(2000);
+        }
+    });
+    let mut cluster = filled(builder);
+    let number = cluster.add();
+    cluster.until("the catch-up stalls", || problem(&cluster, number, "catch_up_stalled").is_some());
+    cluster.complete();
+
+    fill(&cluster, number);
+    cluster.advance(120 * SECOND);
+    assert_eq!(healthy(cluster.node(0)), 3);
+}
+
+#[test]
 fn an_encrypted_cluster_with_a_label_keeps_its_values_through_a_rolling_restart() {
     let mut cluster = filled(small_pages(3).configure(|_, config| {
         config.memberlist.cluster_label = "blue".to_owned();

@@ -283,6 +283,11 @@ impl Restore {
         let Some(run) = self.0.as_mut() else { return };
         match (job, result) {
             (job @ RestoreJob::Instance(_), Err(_)) => shared.requests.cancel(&Job::Restore(job)),
+            // Gossip has joined, but its catch-up on values has stalled. Rings must not wait for that without a limit.
+            (RestoreJob::PrimaryKeys(_), Err(error @ StoreError::Unavailable { .. })) => {
+                run.last_error = Some(error.to_string());
+                run.until.get_or_insert(now.mono + shared.config.restore_timeout);
+            }
             // `requests` retries this automatically.
             (_, Err(error)) if is_outage(&error) => run.last_error = Some(error.to_string()),
             (RestoreJob::PrimaryKeys(_), Ok(TaskResult::Keys(keys))) => {

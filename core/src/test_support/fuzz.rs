@@ -357,7 +357,7 @@ pub fn compact(data: &[u8]) {
     let ring = Desc { instances: [("a".into(), instance)].into(), ..Desc::default() };
     let _ = store.join(now, "ring", &Value::new(ring));
     if let Ok(request) = Envelope::decode(bytes.clone()) {
-        Transfers::new(now, "me".into(), &store, false).respond(&mut store, &request.header);
+        Transfers::new(now, "me".into(), &store, false).respond(now, &mut store, &request.header);
     }
     store.handle(now, Input::UserMessage(bytes));
     let mut said = 0;

@@ -102,7 +102,7 @@ impl Backlog {
                 None
             }
             Job::Request { request, answer } => {
-                let _ = answer.send(Some(transfers.respond(store, &request)));
+                let _ = answer.send(Some(transfers.respond(now, store, &request)));
                 None
             }
             Job::Response { id, result } => {

@@ -79,6 +79,13 @@ impl CatchUp {
             || matches!(self.outcome(&self.published.borrow(), keys), Some(Ok(())))
     }
 
+    /// Returns `true` if the key's scope has been catching up for more than a moment.
+    pub(crate) fn is_far_behind(&self, key: &str) -> bool {
+        let published = self.published.borrow();
+        let scope = Scope::of_key(&self.codecs, key);
+        scope.and_then(|scope| published.scopes.get(&scope)).is_some_and(|status| status.is_far_behind)
+    }
+
     /// Returns `true` if a type was registered that the gossip actor has not seen yet.
     pub(crate) fn is_outdated(&self) -> bool {
         self.published.borrow().registered != self.codecs.registered()

@@ -1,35 +1,24 @@
 //! Connects the store's removal window to the member list, and reports where the window falls short.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use actix::Handler;
 use annulus_core::kv::gossip::{Fleet, ShortWindow};
-use annulus_core::swim::Trailer;
-use annulus_core::wire::message::MemberState;
+use annulus_core::swim::{Member, Trailer};
+use annulus_core::wire::message::{MemberState, NodeName};
 use annulus_core::wording::rounded_duration;
 
-use super::Gossip;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
-use crate::actors::protocol::MembersChanged;
 
 /// Lifetime of the `returned_too_late` problem.
 const RETURNED_LATE_TTL: Duration = Duration::from_secs(3600);
 
-impl Handler<MembersChanged> for Gossip {
-    type Result = ();
-
-    fn handle(&mut self, members: MembersChanged, ctx: &mut Self::Context) {
-        let fleet = fleet(&members);
-        self.shared.store().set_fleet(self.shared.now(), fleet);
-        self.pump(ctx);
-    }
-}
-
-fn fleet(MembersChanged { own, members }: &MembersChanged) -> Fleet {
+/// Summarizes the announcements of the members, one of which is this node, `own`.
+pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
     let mut fleet = Fleet::default();
-    for member in members.iter() {
+    for member in members {
         let is_own = member.name == *own;
         if member.state == MemberState::Left {
             fleet.left.insert(member.name.clone());

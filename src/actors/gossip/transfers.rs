@@ -28,21 +28,6 @@ impl Gossip {
         ctx.spawn(wait.into_actor(self));
     }
 
-    /// Passes the member list to the store, if it has changed.
-    pub(super) fn update_peers(&mut self) {
-        let members = self.membership.members.load();
-        if Arc::ptr_eq(&self.members, &members.list) {
-            return;
-        }
-        self.members = members.list.clone();
-
-        let peers = peers(&self.members, &self.membership.local.name);
-        if peers.iter().all(|peer| peer.pages) {
-            self.shared.left_out.clear(&self.shared.events);
-        }
-        self.shared.store().set_peers(self.shared.now().mono, peers);
-    }
-
     pub(super) fn send_requests(&mut self, ctx: &mut Context<Self>) {
         while let Some(request) = self.transfers.poll_request() {
             let id = request.id;
@@ -60,7 +45,7 @@ impl Gossip {
 
 /// Returns the members that hold values. Unsuspected members of the local zone come first. Otherwise the order starts
 /// after the local name, so that nodes prefer different sources.
-fn peers(members: &[Arc<Member>], local: &NodeName) -> Arc<[Peer]> {
+pub(super) fn peers(members: &[Arc<Member>], local: &NodeName) -> Arc<[Peer]> {
     let zone = members.iter().find(|member| member.name == *local).and_then(|member| Some(member.place()?.zone));
     let mut live: Vec<_> = members.iter().filter(|member| member.is_live() && member.name != *local).collect();
     live.sort_by_cached_key(|member| {

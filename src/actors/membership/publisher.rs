@@ -109,7 +109,7 @@ impl Publisher {
             list.sort_unstable_by(|a, b| a.name.cmp(&b.name));
             self.list = list.into();
             let own = &self.shared.local.name;
-            self.shared.store.members.do_send(MembersChanged { own: own.clone(), members: self.list.clone() });
+            self.shared.store.members.do_send(MembersChanged);
             let mut others = self.list.iter().filter(|member| member.is_live() && member.name != *own);
             let peers_read_own_types = others.clone().any(|member| member.reads_own_types());
             let merging = others.clone().map(|member| match Trailer::of(&member.announced) {

@@ -161,6 +161,7 @@ impl System {
                     members: known.clone(),
                     announce: gossip.as_ref().map(|gossip| gossip.membership.clone().recipient()),
                     propagation: propagation.clone(),
+                    gossip: gossip.as_ref().map(|gossip| gossip.store.clone()),
                 };
                 let two_stores = start_mirror(&spawner, &config, &codecs, &events, links, sides)?;
                 // Both stores already reject an observer's writes. Reject them here too, before the mirror queues them.

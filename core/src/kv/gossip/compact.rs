@@ -194,7 +194,7 @@ impl GossipStore {
         if sum == self.digests.sum {
             self.stats.compared_equal += 1;
             self.comparison.forget_requests();
-            self.fallback.agreed(from);
+            self.fallback.end_backoff(from);
             return;
         }
         self.stats.compared_different += 1;

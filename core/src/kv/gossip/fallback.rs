@@ -46,8 +46,8 @@ impl Fallback {
         self.unanswered = 0;
     }
 
-    /// Records that a peer has the same state.
-    pub(super) fn agreed(&mut self, peer: &NodeName) {
+    /// Forgets the differences with a peer, because none is left or because a failed stream explains them.
+    pub(super) fn end_backoff(&mut self, peer: &NodeName) {
         self.checksums.forget(peer);
         self.sketches.forget(peer);
     }

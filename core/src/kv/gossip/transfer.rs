@@ -180,7 +180,7 @@ impl Transfers {
     }
 
     /// Answers a peer's request, whose pairs have been merged.
-    pub fn respond(&self, store: &mut GossipStore, request: &Request) -> Envelope<Response> {
+    pub fn respond(&mut self, now: Now, store: &mut GossipStore, request: &Request) -> Envelope<Response> {
         store.update_digests();
         let standing = |scope: &Scope| match scope.local(&store.codecs) {
             Some(local) => self.replicas.get(&local).map_or(Standing::CatchingUp, |replica| replica.standing),
@@ -193,8 +193,13 @@ impl Transfers {
         let mut response = Envelope { header: Response { summaries, ..Response::default() }, pairs: Bytes::new() };
         if let Some(request) = &request.page {
             let page = store.page(request);
+            let has_more = page.header.last.is_some();
             response.header.page = Some(Page { standing: standing(&request.scope).into(), ..page.header });
             response.pairs = page.pairs;
+
+            if let Some(replica) = request.scope.local(&store.codecs).and_then(|scope| self.replicas.get_mut(&scope)) {
+                replica.served_at = has_more.then_some(now.mono);
+            }
         }
         response
     }
@@ -213,14 +218,14 @@ impl Transfers {
 
         if let Some(question) = self.questions.remove(&id) {
             let result = result.and_then(|response| self.summaries_received(now, store, &question, response.header));
-            return self.record(now, &question.peer, result);
+            return self.record(now, store, &question.peer, result);
         }
 
         if let Some(mut fetch) = self.older.take_if(|fetch| fetch.request == Some(id)) {
             let peer = fetch.peer.clone();
             let result = result.map(|response| fetch.state_merged(now, store, response.pairs));
             self.older = result.is_ok().then_some(fetch);
-            return self.record(now, &peer, result);
+            return self.record(now, store, &peer, result);
         }
 
         for replica in self.replicas.values_mut() {
@@ -230,7 +235,7 @@ impl Transfers {
             if result.is_err() {
                 replica.interrupt_pass();
             }
-            return self.record(now, &peer, result);
+            return self.record(now, store, &peer, result);
         }
     }
 
@@ -274,7 +279,7 @@ impl Transfers {
     /// Returns the state of every scope.
     #[must_use]
     pub fn status(&self, now: Now, store: &GossipStore) -> BTreeMap<Scope, ScopeStatus> {
-        let view = View { now, store, failures: &self.failures };
+        let view = View { now, store, failures: &self.failures, awaits_summaries: !self.questions.is_empty() };
         let status = |replica: &Replica| (replica.scope.clone(), replica.status(view, self.older.as_ref()));
         self.replicas.values().map(status).collect()
     }
@@ -304,9 +309,10 @@ impl Transfers {
         Ok(())
     }
 
-    fn record(&mut self, now: Instant, peer: &NodeName, result: Result<(), String>) {
+    fn record(&mut self, now: Instant, store: &mut GossipStore, peer: &NodeName, result: Result<(), String>) {
         self.failures.record(now, peer, result);
         if let Some(failure) = self.failures.of(peer) {
+            store.fallback.end_backoff(peer);
             self.replicas.values_mut().for_each(|replica| replica.request_failed(peer, failure.count));
         }
     }
@@ -361,7 +367,7 @@ impl Transfers {
 
     /// Starts the transfers that the replicas need, within the limits on concurrency and retries.
     fn decide(&mut self, now: Now, store: &GossipStore) {
-        let view = View { now, store, failures: &self.failures };
+        let view = View { now, store, failures: &self.failures, awaits_summaries: !self.questions.is_empty() };
         let is_allowed = |peer: &NodeName| view.failures.allows(now.mono, peer);
         let is_asked = |peer: &NodeName| self.questions.values().any(|question| question.peer == *peer);
         let mut passes = self.replicas.values().filter(|replica| replica.pass.is_some()).count();

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::history::HistoryRecorder;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::gossip::propagation::Propagation;
+use crate::actors::gossip::shared::GossipShared;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::SetMeta;
 use crate::env::Env;
@@ -30,6 +31,8 @@ pub(crate) struct MirrorShared {
     pub(crate) announce: Option<Recipient<SetMeta>>,
     /// Measures the gossip propagation delay, if enabled.
     pub(crate) propagation: Option<Arc<Propagation>>,
+    /// The gossip store, if it is one of the sides.
+    pub(crate) gossip: Option<Arc<GossipShared>>,
     pub(crate) views: watch::Sender<View>,
     pub(crate) corrections: watch::Sender<Corrections>,
     pub(crate) status: ArcSwap<MigrationStatus>,
@@ -52,6 +55,7 @@ pub(crate) struct MirrorLinks {
     pub(crate) members: Option<Arc<ArcSwap<Members>>>,
     pub(crate) announce: Option<Recipient<SetMeta>>,
     pub(crate) propagation: Option<Arc<Propagation>>,
+    pub(crate) gossip: Option<Arc<GossipShared>>,
 }
 
 impl MirrorShared {
@@ -60,7 +64,7 @@ impl MirrorShared {
         config: MultiConfig,
         codecs: Arc<Codecs>,
         sides: [SharedStore; 2],
-        MirrorLinks { members, announce, propagation }: MirrorLinks,
+        MirrorLinks { members, announce, propagation, gossip }: MirrorLinks,
         events: EventHub,
     ) -> Arc<Self> {
         let env = events.env().clone();
@@ -70,6 +74,7 @@ impl MirrorShared {
             env,
             announce,
             propagation,
+            gossip,
             views: watch::Sender::new(core.view()),
             corrections: watch::Sender::default(),
             status: ArcSwap::from_pointee(core.status(now)),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulus_core::kv::{CasAction, Store, StoreError, Value};
+use annulus_core::kv::{CasAction, Store, StoreError, StoreKind, Value};
 use annulus_core::migration::{Record, RecordUpdate, Side, Task, TaskResult};
 use parking_lot::Mutex;
 
@@ -18,7 +18,13 @@ pub(super) async fn run(task: Task, shared: &MirrorShared, side: Side) -> Result
 
 async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskResult, StoreError> {
     let store = &*shared.side(side);
+    let gossip = shared.gossip.as_ref().filter(|_| store.name() == StoreKind::Memberlist);
+    let is_behind = |key: &str| gossip.is_some_and(|gossip| gossip.catch_up.is_far_behind(key));
     Ok(match task {
+        // A timeout would count as an outage of the whole store, and hold back the mirrored heartbeats.
+        Task::Merge { key, .. } | Task::Resend { key, .. } | Task::Delete { key } if is_behind(&key) => {
+            return Err(StoreError::Aborted(format!("gossip is still catching up on {key:?}")));
+        }
         Task::Merge { key, delta } => merge::send(shared, side, &key, delta, true).await?,
         Task::Resend { key, delta, is_old, must_check } => {
             merge::resend(shared, side, &key, delta, is_old, must_check).await?
@@ -28,10 +34,14 @@ async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskRe
             TaskResult::Done
         }
         Task::Record { key, update } => TaskResult::Value(update_record(store, &key, update).await?),
-        Task::Restore { key, .. } if store.remembers_deletion(&key) => {
-            return Err(StoreError::Absent { key: key.to_string() });
-        }
         Task::Restore { key, value } => {
+            if gossip.is_some() {
+                // The read waits for the catch-up, which may bring the key's tombstone.
+                store.get(&key).await?;
+            }
+            if store.remembers_deletion(&key) {
+                return Err(StoreError::Absent { key: key.to_string() });
+            }
             store.join(&key, value).await?;
             TaskResult::Done
         }

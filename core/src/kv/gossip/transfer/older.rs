@@ -170,7 +170,16 @@ impl OlderFetch {
         for digest in self.delivered.iter().filter(|digest| store.digests.source(**digest).is_none()) {
             sketch.toggle(*digest, true);
         }
-        if let Some((_, missing)) = sketch.differences(symbols) {
+        let differences = sketch.differences(symbols).or_else(|| {
+            // The member may lack the types of the scopes that it has not sent.
+            let state = store.contents.lock();
+            let unsent = self.scopes.iter().filter(|scope| !self.held.contains(scope));
+            let keys = unsent.flat_map(|scope| state.in_scope(scope, ""));
+            let digests: BTreeSet<u64> = keys.filter_map(|(key, _)| store.digests.current(key)).collect();
+            digests.into_iter().for_each(|digest| sketch.toggle(digest, false));
+            sketch.differences(symbols)
+        });
+        if let Some((_, missing)) = differences {
             self.missing = Some(missing.into_iter().collect());
             self.reply_due = None;
         }

@@ -14,7 +14,11 @@ use crate::kv::pair::{STATE_FRAME, append_state};
 
 impl State {
     /// Iterates in order over the keys of `scope` that follow `after`.
-    fn in_scope<'a>(&'a self, scope: &'a Scope, after: &'a str) -> impl Iterator<Item = (&'a Arc<str>, &'a Stored)> {
+    pub(super) fn in_scope<'a>(
+        &'a self,
+        scope: &'a Scope,
+        after: &'a str,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Stored)> {
         let name = scope.name.as_str();
         let start = if after < name { Bound::Included(name) } else { Bound::Excluded(after) };
         self.entries

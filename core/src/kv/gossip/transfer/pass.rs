@@ -38,6 +38,8 @@ pub(super) struct Pass {
     pub(super) direction: Direction,
     pub(super) position: Position,
     pub(super) begun: Instant,
+    /// Whether an earlier attempt to catch up was interrupted.
+    pub(super) is_retry: bool,
     /// The id of the request that awaits its response.
     pub(super) request: Option<u64>,
     /// The store's count of pairs dropped for lack of space, when the pass began.
@@ -63,6 +65,7 @@ impl Pass {
             direction,
             position: Position::default(),
             begun: now,
+            is_retry: false,
             request: None,
             dropped: store.stats.dropped,
             sent_at: now,
@@ -111,10 +114,9 @@ impl Pass {
         }
 
         if self.direction == Direction::Both {
-            // A key that this page has changed has no current digest. It usually equals the peer's version now.
-            let sources = page.wanted.iter().take(MAX_PAGE_KEYS).filter_map(|digest| store.digests.source(*digest));
-            let unchanged = sources.map(|source| &source.key).filter(|key| store.digests.current(key).is_some());
-            let in_page = unchanged.filter(|key| page.last.as_deref().is_none_or(|last| ***key <= *last));
+            let source = |digest: &u64| store.digests.source(*digest).or_else(|| store.digests.former(*digest));
+            let keys = page.wanted.iter().take(MAX_PAGE_KEYS).filter_map(source).map(|source| &source.key);
+            let in_page = keys.filter(|key| page.last.as_deref().is_none_or(|last| ***key <= *last));
             self.to_push = in_page.cloned().collect();
         }
         self.position.keys = self.position.keys.saturating_add(page.keys);

@@ -28,8 +28,11 @@ const LEAVING_SUMMARY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Number of failures after which a repair or a leaving node stops trying a peer.
 const MAX_ATTEMPTS: u32 = 3;
 
-/// Maximum number of older members that are searched for a scope's keys. Each costs a push/pull.
-const MAX_OLDER_MEMBERS: usize = 8;
+/// How long a node that has found only empty sources waits for other summaries.
+const EMPTY_SOURCE_WAIT: Duration = Duration::from_millis(250);
+
+/// How long after a page a leaving node expects the request for the next one.
+const NEXT_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum pause between repairs. The duration of the last one is added.
 const REPAIR_PAUSE: Duration = Duration::from_secs(1);
@@ -50,6 +53,8 @@ pub(super) struct View<'a> {
     pub(super) now: Now,
     pub(super) store: &'a GossipStore,
     pub(super) failures: &'a Failures,
+    /// Whether a request for summaries is in flight.
+    pub(super) awaits_summaries: bool,
 }
 
 impl<'a> View<'a> {
@@ -109,6 +114,7 @@ pub(super) struct Replica {
     pub(super) standing: Standing,
     /// Whether readiness waits even before a member is known to have keys.
     pub(super) is_initial: bool,
+    pub(super) created: Instant,
     pub(super) progress_at: Instant,
     pub(super) pass: Option<Pass>,
     /// Where an interrupted pass with a source stopped.
@@ -120,6 +126,8 @@ pub(super) struct Replica {
     pub(super) unreachable: Option<NodeName>,
     /// Whether this node is leaving, and no remaining member is known to have its keys yet.
     pub(super) hands_over: bool,
+    /// When a peer last got a page that was not the final one. This node may be unable to connect to that peer.
+    pub(super) served_at: Option<Instant>,
     copies: BTreeMap<NodeName, PeerCopy>,
     /// The older members that had no key of the scope.
     searched: BTreeSet<NodeName>,
@@ -134,6 +142,7 @@ impl Replica {
             scope,
             standing: Standing::CatchingUp,
             is_initial,
+            created: now,
             progress_at: now,
             pass: None,
             resume: Position::default(),
@@ -141,6 +150,7 @@ impl Replica {
             too_large: None,
             unreachable: None,
             hands_over: false,
+            served_at: None,
             copies: BTreeMap::new(),
             searched: BTreeSet::new(),
             repair_with: None,
@@ -171,8 +181,7 @@ impl Replica {
 
     fn catch_up(&mut self, view: View<'_>) -> Needs {
         if self.copies.values().any(|copy| copy.is_source() && copy.is_pulled()) {
-            self.finish_from_source(view.store);
-            return Needs::default();
+            return self.check_other_sources(view);
         }
 
         let lifetime = if self.standing == Standing::CatchingUp { SUMMARY_LIFETIME } else { Duration::MAX };
@@ -211,6 +220,20 @@ impl Replica {
         needs
     }
 
+    /// Finishes unless another source has more keys. Members that started in a partition are sources without any.
+    fn check_other_sources(&mut self, view: View<'_>) -> Needs {
+        let keys = view.store.keys_as_of(&self.scope, i64::MAX);
+        let has_more = |copy: &PeerCopy| copy.is_source() && !copy.merged && copy.summary.keys > keys;
+        let pass = self.pass_with(view, Direction::Pull, has_more);
+        if pass.as_ref().is_some_and(|pass| view.failed_attempts(&pass.peer) < MAX_ATTEMPTS) {
+            return Needs { pass, ..Needs::default() };
+        }
+        if keys > 0 || !view.awaits_summaries || view.since(self.progress_at) >= EMPTY_SOURCE_WAIT {
+            self.finish_from_source(view.store);
+        }
+        Needs::default()
+    }
+
     fn repair(&mut self, view: View<'_>, peer: NodeName) -> Needs {
         if view.now.mono < self.next_repair {
             return Needs::default();
@@ -231,7 +254,8 @@ impl Replica {
             |peer: &NodeName| !self.copies.contains_key(peer) && view.failed_attempts(peer) < MAX_ATTEMPTS;
         let awaits_summary = view.peers().any(may_respond) && view.since(self.progress_at) < LEAVING_SUMMARY_TIMEOUT;
         let is_safe = self.copies.values().any(|copy| is_successor(copy) && copy.merged);
-        if is_safe || (self.awaited().is_none() && !awaits_summary) {
+        let is_serving = self.served_at.is_some_and(|at| view.since(at) < NEXT_PAGE_TIMEOUT);
+        if is_safe || (self.awaited().is_none() && !awaits_summary && !is_serving) {
             self.hands_over = false;
             return Needs::default();
         }
@@ -267,8 +291,7 @@ impl Replica {
 
     fn next_older(&self, view: View<'_>) -> Option<NodeName> {
         let unsearched = view.store.peers.iter().filter(|peer| !peer.pages && !self.searched.contains(&peer.name));
-        let next = unsearched.min_by_key(|peer| view.failed_attempts(&peer.name))?;
-        (self.searched.len() < MAX_OLDER_MEMBERS).then(|| next.name.clone())
+        unsearched.min_by_key(|peer| view.failed_attempts(&peer.name)).map(|peer| peer.name.clone())
     }
 
     fn finish_from_source(&mut self, store: &GossipStore) {
@@ -343,6 +366,7 @@ impl Replica {
     }
 
     pub(super) fn begin_pass(&mut self, now: Now, store: &GossipStore, mut pass: Pass) {
+        pass.is_retry = self.expected.is_some();
         if self.standing == Standing::CatchingUp {
             self.expect(now, store, &pass.peer, Some(pass.summary.keys));
         }
@@ -372,8 +396,10 @@ impl Replica {
         {
             copy.merged = true;
         }
+        // A first pass covers its summary even if deleted keys expire meanwhile. Before a retry, the peer may have
+        // restarted with fewer keys.
         self.expected.take_if(|expected| {
-            expected.keys.is_some_and(|keys| keys <= pass.position.keys.max(pass.summary.keys))
+            expected.keys.is_some_and(|keys| !pass.is_retry || keys <= pass.position.keys)
                 && pass.direction == Direction::Pull
                 && expected.invalid_values == store.stats.invalid_value
         });

@@ -10,6 +10,9 @@ use crate::plural::count;
 /// How long catching up may make no progress before operations fail instead of waiting.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The time in which a small store catches up.
+const BRIEF_WAIT: Duration = Duration::from_secs(1);
+
 /// The state of this node's copy of a scope. The default is a copy that has caught up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -18,6 +21,8 @@ pub struct ScopeStatus {
     pub progress: Option<String>,
     /// Whether the node is not ready because of this scope.
     pub blocks_readiness: bool,
+    /// Whether catching up has already taken so long that background work should not wait for it.
+    pub is_far_behind: bool,
     /// The cause and the remedy, if catching up makes no progress.
     pub stalled: Option<String>,
     /// The reason why a copy that is being served may lack keys.
@@ -36,6 +41,7 @@ impl Replica {
         ScopeStatus {
             progress: Some(format!("{:?}: {}", self.scope.name, self.progress(older))),
             blocks_readiness: self.is_initial || is_stalled || self.expected.is_some(),
+            is_far_behind: is_stalled || view.now.mono >= self.created + BRIEF_WAIT,
             stalled: is_stalled.then(|| self.stall(view, older)),
             ..ScopeStatus::default()
         }
@@ -114,7 +120,7 @@ impl Replica {
     fn leave_risk(&self) -> String {
         let cause = match self.awaited() {
             Some(peer) => format!("{peer} had not received all of them"),
-            None => "no member responded".to_owned(),
+            None => "no member confirmed that it has all of them".to_owned(),
         };
         format!("keys under {:?} may be lost, because {cause}", self.scope.name)
     }

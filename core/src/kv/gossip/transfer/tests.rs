@@ -34,6 +34,13 @@ fn add_half(fleet: &mut Fleet) -> usize {
     member
 }
 
+/// Runs until a member that leaves has handed over its keys.
+fn leave(fleet: &mut Fleet, at: usize) {
+    let member = &mut fleet.members[at];
+    member.transfers.leave(fleet.now, &member.store);
+    fleet.until(|fleet| fleet.status(at).delays_leave.is_none());
+}
+
 #[test]
 fn rolling_restarts_with_failing_streams_lose_no_key() {
     for seed in seeds(0..20) {
@@ -192,6 +199,73 @@ fn a_leave_waits_until_a_remaining_member_has_every_key() {
 }
 
 #[test]
+fn a_leave_waits_for_a_member_that_it_cannot_connect_to() {
+    let mut fleet = sources(1, 1);
+    let member = add_half(&mut fleet);
+    fleet.members[member].firewalled = true;
+    fleet.fill(0, "app/more", KEYS, 20);
+    leave(&mut fleet, 0);
+    assert_eq!(fleet.keys(member).len(), 2 * KEYS);
+}
+
+#[test]
+fn a_leave_hands_over_keys_that_both_sides_have_changed() {
+    let mut fleet = sources(1, 2);
+    (0..2).for_each(|member| fleet.fill(member, "app/both", 3, 20));
+    leave(&mut fleet, 0);
+    assert!(fleet.members[0].store.local_state() == fleet.members[1].store.local_state());
+}
+
+#[test]
+fn sources_that_started_in_a_partition_do_not_hide_one_with_more_keys() {
+    let mut fleet = sources(1, 2);
+    (0..2).for_each(|source| fleet.set_live(source, false));
+    for _ in 0..2 {
+        fleet.add();
+    }
+    fleet.pass(SECOND);
+
+    fleet.set_live(0, true);
+    let member = fleet.add();
+    fleet.catch_up(member);
+    assert_eq!(fleet.keys(member).len(), KEYS);
+}
+
+#[test]
+fn a_quick_restart_of_the_only_source_does_not_hide_the_loss() {
+    let mut fleet = sources(1, 2);
+    fleet.set_live(1, false);
+    let member = add_half(&mut fleet);
+    fleet.members[0].firewalled = true;
+
+    // The new process catches up from the half copy, and takes the place of the old one.
+    fleet.pass(SECOND);
+    let restarted = fleet.add();
+    fleet.members[restarted].firewalled = true;
+    fleet.catch_up(restarted);
+    let process = &mut fleet.members[restarted];
+    process.transfers.skip(&process.store);
+    fleet.members.swap(0, restarted);
+    fleet.set_live(restarted, false);
+    fleet.members[0].firewalled = false;
+
+    fleet.catch_up(member);
+    assert!(fleet.status(member).incomplete.unwrap().contains("n0 had 100 keys"));
+}
+
+#[test]
+fn keys_that_an_older_member_has_no_type_for_do_not_stall_the_fetch() {
+    let mut fleet = Fleet::new(1);
+    fleet.add_older(&["other/"]);
+    fleet.fill(0, "other/", 100, 40_000);
+    fleet.pass(2 * SECOND);
+    let member = fleet.add();
+    fleet.fill(member, PREFIX, 4000, 1);
+    fleet.catch_up(member);
+    assert_eq!(fleet.status(member), ScopeStatus::default());
+}
+
+#[test]
 fn a_member_behind_a_firewall_repairs_in_both_directions() {
     let mut fleet = Fleet::new(1);
     for _ in 0..2 {
@@ -227,9 +301,11 @@ fn idle_traffic_beside_a_member_with_other_types_does_not_depend_on_the_keys() {
 #[test]
 fn an_older_member_without_the_type_does_not_end_the_wait() {
     let mut fleet = Fleet::new(1);
-    fleet.add_older(&["other/"]);
-    fleet.add_older(&[PREFIX]);
-    fleet.fill(1, PREFIX, KEYS, 20);
+    for _ in 0..20 {
+        fleet.add_older(&["other/"]);
+    }
+    let source = fleet.add_older(&[PREFIX]);
+    fleet.fill(source, PREFIX, KEYS, 20);
     let member = fleet.add();
     fleet.catch_up(member);
     assert_eq!(fleet.keys(member).len(), KEYS);
@@ -300,7 +376,7 @@ proptest! {
             bytes.get_mut(at).into_iter().for_each(|place| *place = byte);
         }
         if let Ok(request) = Envelope::<Request>::decode(bytes.into()) {
-            prop_assert!(member.transfers.respond(&mut member.store, &request.header).pairs.len() <= 500);
+            prop_assert!(member.transfers.respond(fleet.now, &mut member.store, &request.header).pairs.len() <= 500);
         }
     }
 }

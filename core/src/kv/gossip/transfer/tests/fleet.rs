@@ -200,7 +200,7 @@ impl Fleet {
         let request = Envelope::<Request>::decode(message.clone()).unwrap();
         self.merge(to, request.pairs);
         let member = &mut self.members[to];
-        let response = member.transfers.respond(&mut member.store, &request.header).encode();
+        let response = member.transfers.respond(self.now, &mut member.store, &request.header).encode();
         self.traffic += message.len() + response.len();
         Ok(Envelope::decode(response).unwrap())
     }
