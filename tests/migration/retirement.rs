@@ -126,7 +126,7 @@ fn a_use_that_cannot_be_ruled_out_is_unknown() {
         cluster.run(redis.delete(&key)).unwrap();
     }
 
-    // Like release 9815a49, a node that passes a backend directly reports no store.
+    // Like release 0.1.1, a node that passes a backend directly reports no store.
     let table = singleton(&cluster, 1, postgres.into());
     assert_uses(&cluster, &["unknown: leases of job (collectors/ring): participants that report no lease store"]);
     cluster.run(table.stop()).unwrap();

@@ -375,7 +375,7 @@ fn participants_that_cannot_follow_block_the_move_by_name() {
 
 #[test]
 fn the_records_of_a_move_have_a_pinned_format_and_release_9815a49_refuses_the_closed_ones() {
-    /// The stored table of 9815a49. That release refuses a table whose number of epochs differs from its number of
+    /// The stored table of 0.1.1. That release refuses a table whose number of epochs differs from its number of
     /// shards, which is at least 1.
     #[derive(serde::Deserialize)]
     struct Released {

@@ -75,7 +75,7 @@ pub(super) struct Node {
     pub(super) seedless: bool,
     /// The node's lease stores, as indices into `World::stores`.
     pub(super) stores: Vec<usize>,
-    /// Whether the node publishes no notes, like release 9815a49.
+    /// Whether the node publishes no notes, like release 0.1.1.
     pub(super) legacy: bool,
     /// Like `store_cut_until`, for each store alone.
     pub(super) cut_from_until: [Duration; 3],

@@ -1,4 +1,4 @@
-//! Upgrades five processes with leased shards from release 9815a49 and rolls them back, under load.
+//! Upgrades five processes with leased shards from release 0.1.1 and rolls them back, under load.
 //! `scripts/soak upgrade` builds that release's service and passes it in `ANNULUS_COUNTER_BEFORE`.
 
 use std::net::Ipv4Addr;
