@@ -31,9 +31,14 @@ async fn metric(agent: &Agent, name: &str) -> f64 {
 /// Runs three nodes, and prints the bytes per node and second of each window.
 pub(crate) async fn run_fleet(contents: &Contents, options: &Options) -> Result<()> {
     let keys = contents.live + contents.deleted;
-    let first = node::start("first", None).await?;
-    DataSet::new(keys, VALUE_SIZE).write(&first).await;
-    DataSet::new(contents.deleted, VALUE_SIZE).delete(&first).await;
+    let mut writer = node::start("writer", None).await?;
+    DataSet::new(keys, VALUE_SIZE).write(&writer).await;
+    DataSet::new(contents.deleted, VALUE_SIZE).delete(&writer).await;
+
+    // The writer leaves, because it would repeat its broadcasts for many minutes.
+    let first = node::start("first", Some(&writer)).await?;
+    writer.child.signal("TERM");
+    ensure!(writer.ends_with() == Some(0), "the writer did not leave");
 
     let fleet = [node::start("second", Some(&first)).await?, node::start("third", Some(&first)).await?, first];
     for agent in &fleet {

@@ -8,13 +8,17 @@ use annulus_testkit::PortLease;
 use annulus_testkit::cluster::agent::{Agent, AgentBuilder};
 use anyhow::Result;
 use serde_json::json;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::until;
 
-/// Runs the node until its process is killed.
+/// Runs the node until SIGTERM, and then leaves the cluster.
 pub(crate) async fn serve(config: &Path) -> Result<()> {
-    let _node = Node::builder(Config::loader().file(config).load()?.config).serve().await?;
-    std::future::pending().await
+    let mut terminate = signal(SignalKind::terminate())?;
+    let node = Node::builder(Config::loader().file(config).load()?.config).serve().await?;
+    terminate.recv().await;
+    _ = node.leave().await;
+    Ok(())
 }
 
 /// Starts a process, and waits until its node is ready.

@@ -23,14 +23,22 @@ async fn upgrade(data: DataSet) -> Vec<String> {
     let mut agents = Agents::for_large_stores();
     let before = std::env::var_os("ANNULUS_VERSION_BEFORE").expect("ANNULUS_VERSION_BEFORE names the older program");
     let current = std::mem::replace(&mut agents.program, before.into());
-    agents.fill(3).await;
+    for id in ["n001", "n002", "n003"] {
+        agents.spawn(id, "export ANNULUS__HTTP__DRILLS_ENABLED=true;");
+        agents.listening().await;
+    }
+    agents.see(&agents.ids()).await;
+
     data.write(&agents.list[0]).await;
     for agent in &agents.list {
         let has_all = wait_until(CATCH_UP_TIMEOUT, async || data.missing(agent).await == 0);
         assert!(has_all.await, "{} lacks keys before the upgrade", agent.id);
     }
-    // Queued broadcasts would deliver keys that a settled fleet leaves to catch-up.
-    for agent in &agents.list {
+    // Queued broadcasts would deliver keys that a settled fleet leaves to catch-up, and take many minutes to end. A
+    // restart of the actor drops those that a node relays. The writer's queue ends with its process.
+    for agent in &agents.list[1..] {
+        let (status, body) = agent.request("POST", "/api/v1/drills/membership?fault=panic", "").await;
+        assert!((200..300).contains(&status), "{body}");
         let is_quiet = wait_until(CATCH_UP_TIMEOUT, async || {
             metric_value(&agent.get("/metrics").await.1, "memberlist_client_messages_in_broadcast_queue_bytes") < 1e4
         });
