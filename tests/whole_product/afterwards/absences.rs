@@ -27,7 +27,8 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     }
     world.pass(RECOVERY)?;
 
-    let is_paused: bool = world.rng.random();
+    // A paused shard records its end only when it resumes, which the history of its table would count as an overlap.
+    let is_paused = world.rng.random::<bool>() && world.leased.is_none();
     world.note(format!("FAULT node-{absent} is cut off{}", if is_paused { " and paused" } else { "" }));
     world.tell(|oracle| oracle.history.faults.push(oracle.now()..NEVER));
     // Without the cut, the removals would wait in the socket of a paused node.

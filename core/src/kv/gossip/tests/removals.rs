@@ -346,7 +346,7 @@ fn the_oldest_deletes_give_way_to_new_keys_but_recent_ones_do_not() {
 
     insert(&mut here, now, "app/1", "a", 1);
     assert!(here.contents().remembers_deletion("app/old"));
-    assert!(pairs(&here).iter().map(|pair| &pair.key).eq(["app/1", "app/old", "app/recent"]));
+    assert!(here.describe().iter().map(|info| &info.key).eq(["app/1", "app/old", "app/recent"]));
     insert(&mut here, now, "app/2", "a", 1);
 
     assert!(here.join(now, "app/3", &Value::new(map(now, &["a"]))).is_err());
