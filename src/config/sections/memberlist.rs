@@ -236,14 +236,12 @@ section! {
         /// lagging node restore the instance. 0s keeps tombstones forever.
         #[serde(with = "units::duration")]
         pub left_ingesters_timeout: Duration = Duration::from_secs(300),
-        /// How long a deleted key is remembered where removal_window does not apply. Higher values use more memory.
-        /// Below two push/pull intervals, as with dskit's 30s, a lagging node can restore the key. 0s remembers it
-        /// forever.
+        /// How long a deleted key is remembered where removal_window does not apply. Below two push/pull intervals, as
+        /// with dskit's 30s, a lagging node can restore the key. 0s remembers it forever.
         #[serde(with = "units::duration")]
         pub obsolete_entries_timeout: Duration = Duration::from_secs(300),
-        /// How long removals of the application's keys and entries are remembered while gossip is the primary store. A
-        /// member that is away for longer can bring them back. Higher values use more memory. The lowest value of any
-        /// member applies. With 0s, only left_ingesters_timeout and obsolete_entries_timeout apply.
+        /// How long removed keys and entries are remembered while gossip is the primary store. A member that is away
+        /// for longer can bring them back. The lowest value of any member applies. 0s turns it off.
         #[serde(with = "units::duration")]
         pub removal_window: Duration = Duration::from_secs(7 * 24 * 3600),
         /// Maximum keys in the gossip store, including remembered deletions. Further keys are rejected and reported as
