@@ -21,6 +21,8 @@
 
 pub(crate) mod config_watcher;
 pub(crate) mod diagnostics;
+#[cfg(feature = "durable")]
+pub(crate) mod disk;
 pub(crate) mod gossip;
 pub(crate) mod membership;
 pub(crate) mod migration;

@@ -100,6 +100,9 @@ pub use units::{ByteSize, DurationError, SECRET_MASK, Secret, format_duration, p
 /// without writing a codec.
 pub const JSON_PREFIX: &str = "annulus/kv/";
 
+/// The file in `node.data_dir` that holds the values of a durable node.
+pub(crate) const VALUES_FILE: &str = "values.redb";
+
 section! {
     /// The static configuration of a node. All fields are public, so it can be built in code as well as loaded.
     ///

@@ -111,6 +111,11 @@ impl Env {
         Instant::now()
     }
 
+    #[cfg(feature = "durable")]
+    pub(crate) const fn is_simulated(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Returns the time since boot, including the time in which the machine was suspended. Returns `None` in a
     /// simulation, and on platforms without such a clock.
     pub(crate) fn boot_time(&self) -> Option<Duration> {

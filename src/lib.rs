@@ -89,6 +89,7 @@
 //! | `routing-tls` | no | TLS for forwarded requests |
 //! | `testing` | no | the `testing` module: clusters in virtual time for your own tests |
 //! | `tls` | no | TLS for gossip between nodes |
+//! | `durable` | no | `memberlist.durable`, which keeps values on disk |
 //! | `dns-srv` | no | `dnssrv+name` and `dnssrvnoa+name` seeds in `join_members` |
 //! | `interfaces` | no | network interface names in place of addresses |
 //!
@@ -135,6 +136,9 @@ mod text_file;
 mod tls;
 pub mod transport;
 
+#[cfg(feature = "durable")]
+#[doc(hidden)]
+pub use crate::actors::disk::file::read_disk;
 pub use config::{Config, JSON_PREFIX};
 pub use node::{
     Exit, Exposition, Fault, LeaveReport, MetricsFormat, Node, NodeBuilder, NodeCollector, NodeEvent, NotReady,

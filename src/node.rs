@@ -56,6 +56,7 @@ use serde::de::DeserializeOwned;
 pub use self::builder::NodeBuilder;
 pub use self::error::{CompareError, JoinError, LabelError, NotReady, ReadOnlyError, UnknownActor, WaitError};
 pub use self::gossip::confirm::{Concern, Unconfirmed, Witness};
+pub use self::gossip::disks::NotOnDisks;
 pub use self::gossip::keys::KeyStatus;
 pub use self::gossip::labels::{LabelPlan, LabelStatus, LabelStep};
 pub use self::guide::{GuideError, GuideLog, GuideOrder, GuideStatus, GuidedMove};

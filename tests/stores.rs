@@ -8,6 +8,7 @@ mod consul_malformed_responses;
 mod consul_outage;
 mod consul_tls;
 mod contract;
+mod durable;
 mod etcd;
 mod failover;
 mod json_values;

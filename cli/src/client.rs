@@ -113,6 +113,11 @@ impl<T> ApiResponse<T> {
         self.json["observers"].as_array().is_some_and(|names| names.iter().any(|listed| listed == name))
     }
 
+    /// Returns the members whose disks confirmed a change.
+    pub(crate) fn on_disks(&self) -> Vec<&str> {
+        self.json["on_disks"].as_array().into_iter().flatten().filter_map(Value::as_str).collect()
+    }
+
     /// Like [`Self::store_names`], for the object at a JSON pointer.
     pub(crate) fn store_names_in(&self, pointer: &str) -> StoreNames {
         let names = self.json.pointer(&format!("{pointer}/store_names"));

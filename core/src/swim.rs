@@ -110,6 +110,7 @@ pub use gossip::broadcasts::{MAX_USER_QUEUE, MAX_USER_QUEUE_BYTES, retransmit_li
 pub use labels::by_address::HeardLabels;
 pub use labels::{ForeignLabels, MAX_FOREIGN_LABELS};
 pub use lifecycle::join::JOIN_GRACE;
+pub use members::durable::Durable;
 pub use members::member::Member;
 pub use members::place::{MAX_ZONE, NodeRole, Place};
 pub use members::removal_window::RemovalWindow;

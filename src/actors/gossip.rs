@@ -4,6 +4,7 @@ mod backlog;
 pub(crate) mod catch_up;
 pub(crate) mod client;
 pub(crate) mod confirmations;
+pub(crate) mod disk;
 mod omitted_keys;
 pub(crate) mod propagation;
 pub(crate) mod removals;
@@ -41,6 +42,7 @@ pub(crate) struct Gossip {
     backlog: Backlog,
     /// Survives restarts, so that a node that has caught up stays ready.
     transfers: Transfers,
+    disk_outcome: Option<disk::PendingOutcome>,
     membership: Arc<MembershipShared>,
     /// The member list that the store was last given.
     members: Arc<[Arc<Member>]>,
@@ -50,13 +52,17 @@ impl Gossip {
     pub(crate) fn new(shared: Arc<GossipShared>, membership: Arc<MembershipShared>) -> Self {
         let now = shared.now();
         let has_seeds = !membership.join_members.is_empty();
-        let transfers = Transfers::new(now, membership.local.name.clone(), &shared.store(), has_seeds);
+        let mut transfers = Transfers::new(now, membership.local.name.clone(), &shared.store(), has_seeds);
+        if let Some(link) = shared.disk.get() {
+            transfers.attach_disk(now, &shared.store(), link.new_disk(&shared));
+        }
         shared.catch_up.publish(&shared.events, transfers.registered(), transfers.status(now, &shared.store()));
         Self {
             shared,
             timer: CoreTimer::default(),
             backlog: Backlog::default(),
             transfers,
+            disk_outcome: None,
             membership,
             members: Arc::default(),
         }
@@ -65,14 +71,20 @@ impl Gossip {
     /// Publishes and sends the core's pending outputs, and arms the timer.
     fn pump(&mut self, ctx: &mut Context<Self>) {
         self.update_members();
+        self.update_disk();
         let now = self.shared.now();
         let mut store = self.shared.store();
         let status = self.transfers.step(now, &mut store).then(|| self.transfers.status(now, &store));
         let broadcasts = self.shared.publish(&mut store);
+        let disk_task = self.transfers.poll_disk(now, &store);
         let deadline = [store.next_deadline(), self.transfers.next_deadline()].into_iter().flatten().min();
         drop(store);
 
+        if let Some(task) = disk_task {
+            self.run_disk_task(task, ctx);
+        }
         if let Some(status) = status {
+            self.shared.report_disks(&self.transfers.disk_status(now));
             self.shared.catch_up.publish(&self.shared.events, self.transfers.registered(), status);
             self.send_requests(ctx);
         }
@@ -134,6 +146,7 @@ impl Actor for Gossip {
             ctx.run_interval(interval, |this, _| this.shared.hub.flush());
         }
         self.await_join(ctx);
+        self.await_disk(ctx);
         self.pump(ctx);
     }
 }

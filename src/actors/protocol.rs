@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::kv::gossip::transfer::{Envelope, Request, Response};
+use annulus_core::kv::gossip::transfer::{Envelope, Request, Response, disk};
 use annulus_core::kv::{CasFn, CasOutcome, Decide, StoreError, Value};
 use annulus_core::migration::{OpId, ParityReport, RuntimeMulti, Side};
 use annulus_core::ring::Desc;
@@ -172,6 +172,8 @@ pub(crate) enum SetMeta {
     CentralPrimary(bool),
     /// The Unix time in seconds before which this node has dropped deleted keys.
     DeleteHorizon(u32),
+    /// The state of this node's disk.
+    Durable(annulus_core::swim::Durable),
 }
 message!(SetMeta => Result<(), MetaError>);
 
@@ -221,8 +223,18 @@ pub(crate) enum TransferOrder {
     Skip,
     /// Request these keys from an older member.
     FetchByName(Vec<String>),
+    /// Confirm the write `id` once this key, or every key, is on the disk.
+    Save { key: Option<String>, id: u64 },
 }
 message!(TransferOrder => ());
+
+/// Reads or writes the file of values.
+#[cfg_attr(not(feature = "durable"), expect(dead_code, reason = "there is no disk actor"))]
+pub(crate) struct DiskTask {
+    pub(crate) task: disk::Task,
+    pub(crate) outcome: tokio::sync::oneshot::Sender<disk::Outcome>,
+}
+message!(DiskTask => ());
 
 /// Requeues the local changes of the last minute, for example because the membership actor lost its queue.
 pub(crate) struct RebroadcastOwn;

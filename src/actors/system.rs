@@ -4,6 +4,8 @@ mod address_check;
 pub(crate) mod advertised_address;
 pub(crate) mod backends;
 pub(crate) mod check;
+#[cfg(feature = "durable")]
+mod disk_setup;
 pub(crate) mod error;
 pub(crate) mod file_locks;
 mod gossip_stack;

@@ -47,6 +47,7 @@ pub(super) fn problems(config: &Config) -> Vec<ConfigProblem> {
     let mut found = Problems(Vec::new());
     node(config, &mut found);
     memberlist::problems(&config.memberlist, &mut found);
+    memberlist::durability(config, &mut found);
     memberlist::zone(config, &mut found);
     stores::problems(config, &mut found);
     root::problems(config, &mut found);

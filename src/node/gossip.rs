@@ -2,6 +2,8 @@
 
 mod catch_up;
 pub(super) mod confirm;
+pub(super) mod disks;
 pub(super) mod keys;
 pub(super) mod labels;
 pub(super) mod metadata;
+mod tally;

@@ -168,5 +168,7 @@ fn notices(system: &System) -> Vec<Notice> {
     let windows = system.contents.iter().flat_map(|contents| contents.short_windows(system.env.now()));
     let windows =
         windows.map(|window| Notice { code: "removal_window_short".to_owned(), text: short_window_text(&window) });
-    observer.into_iter().chain(merges).chain(windows).chain(is_unlabelled.then(notice)).collect()
+    let disks = system.gossip.iter().flat_map(|gossip| gossip.disk_notices());
+    let disks = disks.map(|(code, text)| Notice { code: code.to_owned(), text });
+    observer.into_iter().chain(merges).chain(windows).chain(disks).chain(is_unlabelled.then(notice)).collect()
 }

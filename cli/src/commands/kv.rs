@@ -42,12 +42,16 @@ pub(crate) enum KvCommand {
         /// and `zones` also succeed on an isolated node. Exits with 1 on a timeout, but the write is not undone.
         #[arg(long, value_name = "WHO")]
         confirm: Option<String>,
+        #[command(flatten)]
+        disks: Disks,
     },
     /// Delete a key.
     #[command(after_help = "Example:\n  annulus kv delete annulus/kv/settings")]
     Delete {
         /// The key.
         key: String,
+        #[command(flatten)]
+        disks: Disks,
     },
     /// List the keys that start with a prefix.
     #[command(after_help = "Example:\n  annulus kv list annulus/kv/")]
@@ -69,6 +73,27 @@ pub(crate) enum KvCommand {
     CatchUp(catch_up::CatchUpArgs),
 }
 
+/// The flag that makes a change wait for disks.
+#[derive(clap::Args, Debug)]
+pub(crate) struct Disks {
+    /// Wait until the change is on the disks of nodes with memberlist.durable: a number of nodes, `majority-of-N`,
+    /// `majority` or `zones`. Exits with 1 on a timeout, but the change is not undone.
+    #[arg(long, value_name = "WHO")]
+    disks: Option<String>,
+}
+
+impl Disks {
+    fn parameter(&self) -> Option<String> {
+        self.disks.as_ref().map(|who| format!("disks={}", encode(who)))
+    }
+}
+
+/// Names the disks that confirmed a change.
+fn on_disks<T>(answer: &ApiResponse<T>) -> String {
+    let names = answer.on_disks();
+    if names.is_empty() { String::new() } else { format!(", on the disk of {}", escape(&names.join(", "))) }
+}
+
 impl KvCommand {
     pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<()> {
         let client = target.client()?;
@@ -78,10 +103,10 @@ impl KvCommand {
                 let entry: ApiResponse<StoreEntry> = client.get(&path(&key)?).await?;
                 output.print(&entry, || pretty(&entry.value))
             }
-            Self::Put { key, value, if_version, confirm } => {
+            Self::Put { key, value, if_version, confirm, disks } => {
                 let version = if_version.map(|version| format!("version={version}"));
                 let confirm = confirm.map(|who| format!("confirm={}", encode(&who)));
-                let query: Vec<String> = version.into_iter().chain(confirm).collect();
+                let query: Vec<String> = version.into_iter().chain(confirm).chain(disks.parameter()).collect();
                 let value = json_argument(value)?;
                 let path = format!("{}?{}", path(&key)?, query.join("&"));
                 let answer: ApiResponse<Written> = client.request(Method::PUT, &path, Some(value)).await?;
@@ -91,12 +116,13 @@ impl KvCommand {
                         true => String::new(),
                         false => format!(", confirmed by {}", escape(&answer.confirmed_by.join(", "))),
                     };
-                    format!("{done}, version {}{by}", optional(answer.version))
+                    format!("{done}, version {}{by}{}", optional(answer.version), on_disks(&answer))
                 })
             }
-            Self::Delete { key } => {
-                let answer: ApiResponse<Deleted> = client.request(Method::DELETE, &path(&key)?, None).await?;
-                output.print(&answer, || format!("deleted {}", escape(&key)))
+            Self::Delete { key, disks } => {
+                let path = format!("{}?{}", path(&key)?, disks.parameter().unwrap_or_default());
+                let answer: ApiResponse<Deleted> = client.request(Method::DELETE, &path, None).await?;
+                output.print(&answer, || format!("deleted {}{}", escape(&key), on_disks(&answer)))
             }
             Self::List { prefix } => {
                 let answer: ApiResponse<StoreKeys> =

@@ -34,6 +34,7 @@ mod digests;
 mod duplicates;
 mod fallback;
 mod history;
+mod journal;
 mod key_digest;
 mod key_table;
 mod liveness;

@@ -1,5 +1,6 @@
 //! The member table, its entries and their metadata.
 
+pub(super) mod durable;
 pub(super) mod local_node;
 pub(super) mod member;
 pub(super) mod place;

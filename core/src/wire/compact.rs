@@ -20,6 +20,7 @@
 //! | 6 request sketch | the number of symbols requested (4 bytes) |
 //! | 7 store | a request ID (8 bytes); then key-value pairs as in the state of a push/pull |
 //! | 8 stored | the request ID; the sender's time in milliseconds since the Unix epoch (8 bytes) |
+//! | 10 save | the same as store, with one pair |
 //!
 //! Kind 9 is a [transfer](crate::kv::gossip::transfer), which has its own layout and travels only on streams.
 
@@ -30,6 +31,9 @@ use super::message::NodeName;
 
 /// The first byte of every compact message. It is an invalid protobuf tag (field 0, wire type 7).
 pub const MAGIC: u8 = 0x07;
+
+/// The kind of [`CompactMessage::Save`].
+pub(crate) const SAVE: u8 = 10;
 
 /// Maximum encoded size of a beat, in bytes, if its timestamp is within a minute of the first beat's in the same
 /// message.
@@ -87,7 +91,14 @@ pub enum CompactMessage {
         /// Key-value pairs, encoded as in the state of a push/pull.
         pairs: Bytes,
     },
-    /// Acknowledges a `Store` request.
+    /// Like `Store`, but acknowledged only once the key is on the receiver's disk.
+    Save {
+        /// The request ID, repeated in the acknowledgement.
+        id: u64,
+        /// One key-value pair, encoded as in the state of a push/pull.
+        pairs: Bytes,
+    },
+    /// Acknowledges a `Store` or `Save` request.
     Stored {
         /// The ID of the request.
         id: u64,
@@ -172,7 +183,7 @@ impl Compact {
                 }
             }
             CompactMessage::RequestSketch(symbols) => out.put_u32_le(*symbols),
-            CompactMessage::Store { id, pairs } => {
+            CompactMessage::Store { id, pairs } | CompactMessage::Save { id, pairs } => {
                 out.put_u64_le(*id);
                 out.put_slice(pairs);
             }
@@ -232,6 +243,9 @@ impl Compact {
                 id: bytes.try_get_u64_le().map_err(short)?,
                 unix_millis: bytes.try_get_i64_le().map_err(short)?,
             },
+            SAVE => {
+                CompactMessage::Save { id: bytes.try_get_u64_le().map_err(short)?, pairs: std::mem::take(&mut bytes) }
+            }
             kind => return Err(CompactError::Unknown(kind)),
         };
         if bytes.has_remaining() { Err(CompactError::Damaged) } else { Ok(Self { from, body }) }
@@ -249,6 +263,7 @@ impl CompactMessage {
             Self::RequestSketch(_) => 6,
             Self::Store { .. } => 7,
             Self::Stored { .. } => 8,
+            Self::Save { .. } => SAVE,
         }
     }
 }
@@ -343,6 +358,7 @@ mod tests {
             proptest::collection::vec(symbol, 0..20).prop_map(CompactMessage::Sketch),
             any::<u32>().prop_map(CompactMessage::RequestSketch),
             (any::<u64>(), bytes()).prop_map(|(id, pairs)| CompactMessage::Store { id, pairs }),
+            (any::<u64>(), bytes()).prop_map(|(id, pairs)| CompactMessage::Save { id, pairs }),
             (any::<u64>(), any::<i64>()).prop_map(|(id, unix_millis)| CompactMessage::Stored { id, unix_millis }),
         ]
     }

@@ -215,6 +215,24 @@ problem_codes! {
         remedy: "Check routes, firewalls and network policies between the hosts.",
         alert: "AnnulusUdpBlocked",
     }
+    DiskFailed = "disk_failed" {
+        explanation: "The node cannot read or write the [file of values](durability.md) in the subject, or the disk \
+            has not responded for 20 seconds. Rings and values keep working, but this disk confirms nothing.",
+        remedy: "Free space in `node.data_dir`, or correct its permissions. The node retries every two seconds. Do not \
+            stop all nodes meanwhile.",
+    }
+    DiskOutdated = "disk_outdated" {
+        explanation: "The node in the subject merged an [outdated disk](durability.md#what-a-starting-node-does), \
+            because it may have held the only copy of a change. Removed keys and entries may have returned.",
+        remedy: "Check the values and remove them again. Then run `annulus kv catch-up --skip` on each node that \
+            reports the problem.",
+    }
+    DiskSetAside = "disk_set_aside" {
+        explanation: "The file in the subject was damaged or came from another cluster. The node kept it under the \
+            name in the message, and started a new one. Values that no other member has are missing.",
+        remedy: "Check the values, and [restore](durability.md#files-that-were-set-aside) missing ones. Then run \
+            `annulus kv catch-up --skip`.",
+    }
     EntryOverwritten = "entry_overwritten" {
         explanation: "Another process with the same `node.id` overwrites this node's ring entry. Lookups alternate \
             between the two addresses.",

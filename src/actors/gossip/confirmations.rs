@@ -1,10 +1,15 @@
 //! Routes peers' confirmations of a write to the task that waits for them.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use annulus_core::clock::Now;
 use annulus_core::wire::NodeName;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+
+/// Interval between rounds of confirmation requests.
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A peer's confirmation that it has stored a write.
 #[derive(Clone, Debug)]
@@ -15,16 +20,21 @@ pub(crate) struct Confirmation {
 }
 
 /// Tasks waiting for confirmations, keyed by write id.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Confirmations(Mutex<Waiting>);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Waiting {
     next: u64,
     by_id: BTreeMap<u64, mpsc::UnboundedSender<Confirmation>>,
 }
 
 impl Confirmations {
+    /// Ids start at the time, so that a late response to an earlier process confirms nothing.
+    pub(super) fn new(now: Now) -> Self {
+        Self(Mutex::new(Waiting { next: now.unix.as_nanos() as u64, by_id: BTreeMap::new() }))
+    }
+
     /// Returns a new write id and a receiver for its confirmations.
     pub(crate) fn register(&self) -> (u64, mpsc::UnboundedReceiver<Confirmation>) {
         let (sender, kept) = mpsc::unbounded_channel();

@@ -35,7 +35,9 @@ pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
         // An observer neither writes nor compares digests, so its version and its stores do not matter.
         fleet.lacks_window |= !trailer.observer && trailer.removals.is_none_or(|window| window.central_primary);
         fleet.has_earlier_version |= !trailer.observer && trailer.removals.is_none();
+        fleet.holds_expiry |= trailer.durable.is_some_and(|disk| disk.holds_expiry);
         if let Some(window) = trailer.removals {
+            fleet.has_central_primary |= window.central_primary && !trailer.observer;
             fleet.delete_horizons.insert(window.delete_horizon.into());
             fleet.peers.extend((!is_own).then(|| (member.name.clone(), window.started.into())));
         }

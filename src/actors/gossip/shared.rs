@@ -6,15 +6,18 @@ use std::sync::{Arc, OnceLock};
 
 use actix::Recipient;
 use annulus_core::clock::Now;
+use annulus_core::kv::gossip::transfer::disk::DiskStatus;
 use annulus_core::kv::gossip::{Contents, GossipConfig, GossipStore, MergingPeers, Output};
 use annulus_core::kv::{CasOutcome, Codecs, StoreError, Value};
 use annulus_core::swim::UserBroadcast;
+use annulus_core::wire::NodeName;
 use annulus_core::wire::compact::Outbound;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::catch_up::CatchUp;
 use super::confirmations::{Confirmation, Confirmations};
+use super::disk::DiskLink;
 use super::omitted_keys::LeftOutKeys;
 use super::undecodable_keys::UndecodableKeys;
 use super::{removals, report};
@@ -44,6 +47,9 @@ pub(crate) struct GossipShared {
     pub(crate) compact_sender: Recipient<SendCompact>,
     /// Changes this node's announcement. Set at startup.
     pub(crate) announce: OnceLock<Recipient<SetMeta>>,
+    /// Set at startup if the node is durable.
+    pub(crate) disk: OnceLock<DiskLink>,
+    pub(super) disk_status: Mutex<DiskStatus>,
     /// Tasks waiting for peers to confirm a write.
     pub(crate) confirmations: Confirmations,
     /// Whether some members do not support the compact encoding.
@@ -80,11 +86,13 @@ impl GossipShared {
             contents: store.contents(),
             store: Mutex::new(store),
             hub: Arc::new(WatchHub::new(notifying)),
+            confirmations: Confirmations::new(events.env().now()),
             events,
             broadcasts,
             compact_sender,
             announce: OnceLock::new(),
-            confirmations: Confirmations::default(),
+            disk: OnceLock::new(),
+            disk_status: Mutex::default(),
             needs_full_encoding: Arc::new(AtomicBool::new(true)),
             merging_peers: Arc::new(Mutex::new(MergingPeers::Annulus)),
             left_out: LeftOutKeys::default(),
@@ -171,6 +179,11 @@ impl GossipShared {
     /// Builds a message that requests a peer to merge `change` and confirm it. Returns `None` if that is not possible.
     pub(crate) fn store_request(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
         self.store().store_request(key, change, id)
+    }
+
+    /// Builds a message that requests a peer to save `key` on its disk. Returns `None` if the key holds no value.
+    pub(crate) fn save_request(&self, from: NodeName, key: &str, id: u64) -> Option<Bytes> {
+        self.store().save_request(from, key, id)
     }
 
     /// Sends a compact message without waiting for delivery. If it is lost, either it is sent again or the next state

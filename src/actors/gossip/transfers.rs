@@ -55,7 +55,8 @@ pub(super) fn peers(members: &[Arc<Member>], local: &NodeName) -> Arc<[Peer]> {
 
     let peer = |member: &Arc<Member>| {
         let trailer = Trailer::of(&member.announced).filter(|trailer| trailer.own_types && !trailer.observer)?;
-        Some(Peer { name: member.name.clone(), pages: trailer.pages, compact: trailer.compact })
+        let durable = trailer.durable.map(|durable| durable.node);
+        Some(Peer { name: member.name.clone(), pages: trailer.pages, compact: trailer.compact, durable })
     };
     live.into_iter().filter_map(peer).collect()
 }
@@ -85,6 +86,7 @@ impl Handler<TransferOrder> for Gossip {
             TransferOrder::Leave => self.transfers.leave(now, &self.shared.store()),
             TransferOrder::Skip => self.transfers.skip(&self.shared.store()),
             TransferOrder::FetchByName(keys) => self.transfers.fetch_by_name(now, &self.shared.store(), keys),
+            TransferOrder::Save { key, id } => self.transfers.save(now, &self.shared.store(), key, id),
         }
         self.work(ctx);
     }

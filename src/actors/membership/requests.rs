@@ -175,6 +175,7 @@ impl Handler<SetMeta> for Membership {
             let mut local_meta = self.shared.local_meta.lock();
             match change {
                 SetMeta::Application(meta) => local_meta.application = meta,
+                SetMeta::Durable(durable) => local_meta.trailer.durable = Some(durable),
                 SetMeta::Api(api) => local_meta.trailer.api = api,
                 SetMeta::Mirroring(mirroring) => local_meta.trailer.mirroring = Some(mirroring),
                 SetMeta::CentralPrimary(is_central) => {

@@ -7,7 +7,7 @@ use actix::{Addr, AsyncContext as _, Context};
 use annulus_core::backoff::Backoff;
 use annulus_core::kv::gossip::{Contents, GossipConfig};
 use annulus_core::kv::{Codecs, SharedStore};
-use annulus_core::swim::{LocalNode, Mirroring, Place, RemovalWindow, SwimConfig, Trailer};
+use annulus_core::swim::{Durable, LocalNode, Mirroring, Place, RemovalWindow, SwimConfig, Trailer};
 use annulus_core::wire::grafana;
 use annulus_core::wire::message::NodeName;
 use annulus_core::wire::{EncryptionVersion, Key, KeyError, Keyring, Label, PacketOptions};
@@ -155,6 +155,7 @@ pub(super) fn start_gossip(
         observer,
         mirroring,
         removals,
+        durable: config.memberlist.durable.then(|| Durable::new(&config.node.id)),
         ring_settings,
         api: None,
         front: front.unwrap_or_default(),
@@ -183,6 +184,10 @@ pub(super) fn start_gossip(
     let gossip_shared =
         GossipShared::new(&config.node.id, store_config, notifying, codecs.clone(), events.clone(), senders);
     gossip_shared.announce.get_or_init(|| membership.clone().recipient());
+    #[cfg(feature = "durable")]
+    if config.memberlist.durable {
+        gossip_shared.disk.get_or_init(|| super::disk_setup::start_disk(spawner, config, &env, &gossip));
+    }
     let gossip_shared = Arc::new(gossip_shared);
     let wire = WireOptions::new(swim.packet.clone());
     let network = transport.clone();

@@ -30,7 +30,16 @@ impl System {
         if let Some(membership) = &self.membership {
             unfinished.extend(self.leave_members(membership).await);
         }
+        unfinished.extend(self.sync_disk().await);
         LeaveReport { unfinished }
+    }
+
+    /// Writes the last changes to the disk. Returns a description of the failure, if any.
+    async fn sync_disk(&self) -> Option<String> {
+        let synced =
+            tokio::time::timeout(self.config.memberlist.leave_timeout, self.gossip.as_ref()?.sync_disk()).await;
+        let reason = synced.unwrap_or_else(|_| Err("it did not respond in time".to_owned())).err()?;
+        Some(format!("disk: the last changes were not saved: {reason}"))
     }
 
     /// Leaves all rings concurrently. Returns a description of each failure.

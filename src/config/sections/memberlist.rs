@@ -244,6 +244,9 @@ section! {
         /// for longer can bring them back. The lowest value of any member applies. 0s turns it off.
         #[serde(with = "units::duration")]
         pub removal_window: Duration = Duration::from_secs(7 * 24 * 3600),
+        /// Keeps the application's values in node.data_dir, so that they survive a stop of all nodes. Needs the Cargo
+        /// feature durable.
+        pub durable: bool,
         /// Maximum keys in the gossip store, including remembered deletions. Further keys are rejected and reported as
         /// a problem. Higher values allow more memory use.
         #[at_least(1)]

@@ -116,32 +116,59 @@ fn show(codecs: &Codecs, change: &KeyChange) -> Option<StoreChange> {
 
 pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
     // No store supports conditional deletes, so reject `version` instead of ignoring it.
-    call.allow_only(&[])?;
+    call.allow_only(&["disks", "within_ms"])?;
     let key = call.name("key");
+    let disks = concern(&call, "disks")?;
+    let within = within(&call)?;
     codec(call.node(), key)?;
+
     call.node().store().delete(key).await?;
-    Ok(json(&Deleted { deleted: true }))
+    let on_disks = await_disks(&call, disks, within).await?;
+    Ok(json(&WithDisks { response: Deleted { deleted: true }, on_disks }))
 }
 
 pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["version", "confirm", "within_ms"])?;
+    call.allow_only(&["version", "confirm", "disks", "within_ms"])?;
     let (key, condition) = (call.name("key"), call.number::<u64>("version")?);
-    let (concern, within) = (concern(&call)?, call.number("within_ms")?.unwrap_or(2000).min(MAX_CONFIRM_WAIT_MS));
+    let disks = concern(&call, "disks")?;
+    let concern = concern(&call, "confirm")?;
+    let within = within(&call)?;
     codec(call.node(), key)?;
     let body = annulus_core::text::decode(&call.body)
         .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))?;
     let outcome = write(call.node(), key, &body, condition).await?;
     let mut written = written(call.node(), key, &outcome).await?;
+    let on_disks = await_disks(&call, disks, within).await?;
     if let Some(concern) = concern {
-        let confirmed = call.node().confirm(key, &outcome, concern, Duration::from_millis(within)).await;
+        let confirmed = call.node().confirm(key, &outcome, concern, within).await;
         let by = confirmed.map_err(|unconfirmed| ApiError::unavailable(unconfirmed.to_string()))?;
         written.confirmed_by = by.into_iter().map(|witness| witness.node).collect();
     }
-    Ok(json(&written))
+    Ok(json(&WithDisks { response: written, on_disks }))
 }
 
-/// Parses the `confirm` parameter: `majority`, `majority-of-N`, `zones`, or a number of nodes.
-fn concern(call: &Call) -> Result<Option<Concern>, ApiError> {
+/// The response to a write or a delete, with the members whose disks confirmed it.
+#[derive(Serialize)]
+struct WithDisks<T> {
+    #[serde(flatten)]
+    response: T,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    on_disks: Vec<String>,
+}
+
+async fn await_disks(call: &Call, disks: Option<Concern>, within: Duration) -> Result<Vec<String>, ApiError> {
+    let Some(disks) = disks else { return Ok(Vec::new()) };
+    let confirmed = call.node().confirm_on_disks(call.name("key"), disks, within).await;
+    confirmed.map_err(|error| ApiError::unavailable(error.to_string()))
+}
+
+/// Returns how long to wait for confirmations.
+fn within(call: &Call) -> Result<Duration, ApiError> {
+    Ok(Duration::from_millis(call.number("within_ms")?.unwrap_or(2000).min(MAX_CONFIRM_WAIT_MS)))
+}
+
+/// Parses the parameter `name`: `majority`, `majority-of-N`, `zones`, or a number of nodes.
+fn concern(call: &Call, name: &str) -> Result<Option<Concern>, ApiError> {
     let named = |text: &str| match text {
         "majority" => Ok(Concern::Majority),
         "zones" => Ok(Concern::MajorityOfZones),
@@ -151,12 +178,12 @@ fn concern(call: &Call) -> Result<Option<Concern>, ApiError> {
         }
         .map_err(|_| {
             ApiError::bad_request(format!(
-                "confirm={text:?} is invalid; use majority, zones or a number of nodes, or majority-of-N for a fleet \
+                "{name}={text:?} is invalid; use majority, zones or a number of nodes, or majority-of-N for a fleet \
                  of N nodes"
             ))
         }),
     };
-    call.parameter("confirm").map(named).transpose()
+    call.parameter(name).map(named).transpose()
 }
 
 /// Builds the response to a write.

@@ -5,7 +5,8 @@ use crate::node::Node;
 
 impl Node {
     /// Stops waiting for values from other members, and accepts this node's keys as complete. This clears the problems
-    /// `catch_up_stalled` and `catch_up_incomplete`.
+    /// `catch_up_stalled`, `catch_up_incomplete`, `disk_outdated` and `disk_set_aside`. A durable node that waits for
+    /// other disks loads its own.
     ///
     /// **Keys that have not arrived then read as absent**, and are lost once the members that have them stop.
     pub async fn skip_catch_up(&self) {

@@ -1,25 +1,14 @@
 //! Confirms that a gossip write has reached other nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::{CasOutcome, StoreKind};
 use annulus_core::wire::NodeName;
 use annulus_core::wire::compact::Outbound;
-use bytes::Bytes;
-use rand::seq::SliceRandom as _;
-use tokio::sync::mpsc;
 
-use crate::actors::gossip::confirmations::Confirmation;
-use crate::actors::gossip::shared::GossipShared;
 use crate::node::Node;
-use crate::task;
 
-/// Interval between rounds of confirmation requests.
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The write concern for [`Node::confirm`]: which nodes must have a write for it to count as confirmed.
+/// The write concern for [`Node::confirm`] and [`Node::confirm_on_disks`]: which nodes must have a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Concern {
     /// At least this many nodes, including this one. See also [`Concern::majority_of`].
@@ -85,31 +74,6 @@ fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
     if names.is_empty() { "no other node".to_owned() } else { names }
 }
 
-/// The confirmations received so far for one write.
-struct Tally {
-    concern: Concern,
-    /// The zone of every live member.
-    zones: BTreeMap<String, String>,
-    own: String,
-    by: BTreeMap<String, Witness>,
-}
-
-impl Tally {
-    fn is_enough(&self) -> bool {
-        let has = |node: &String| *node == self.own || self.by.contains_key(node);
-        match self.concern {
-            Concern::Nodes(nodes) => self.by.len() + 1 >= nodes,
-            Concern::Majority => 2 * (self.by.len() + 1) > self.zones.len(),
-            Concern::MajorityOfZones => {
-                let all: BTreeSet<&String> = self.zones.values().collect();
-                let reached: BTreeSet<&String> =
-                    self.zones.iter().filter(|(node, _)| has(node)).map(|(_, zone)| zone).collect();
-                2 * reached.len() > all.len()
-            }
-        }
-    }
-}
-
 impl Node {
     /// Waits until enough nodes have confirmed a gossip write, and returns those nodes.
     ///
@@ -153,99 +117,23 @@ impl Node {
         if in_gossip != StoreKind::Memberlist {
             return Ok(Vec::new());
         }
-        let (count, witnesses) = self.witnesses(concern);
-        let (id, kept) = gossip.confirmations.register();
-        let sending =
-            PendingWrite { gossip: gossip.clone(), message: gossip.store_request(key, delta, id), witnesses, kept };
-        let silent: Vec<String> = count.zones.keys().filter(|node| **node != count.own).cloned().collect();
-        // Timers run on the node's runtime, because the caller's executor may not be tokio.
-        let waiting = task::spawn_on(&self.system.handle, sending.await_confirmations(count, within));
-        waiting.await.unwrap_or(Err(Unconfirmed { concern, by: Vec::new(), silent }))
-    }
 
-    /// Returns a tally with no confirmations yet, and the members to request confirmations from. Those members are
-    /// shuffled and then interleaved by zone.
-    fn witnesses(&self, concern: Concern) -> (Tally, Vec<NodeName>) {
-        let rings = self.rings();
-        let zone_of = |name: &str| {
-            let instance = rings.iter().find_map(|ring| ring.snapshot().instance(name).map(|one| one.zone.to_string()));
-            instance.unwrap_or_default()
-        };
-        let members = self.members();
-        let live = || members.list.iter().filter(|member| member.is_live() && !member.is_observer());
-        let zones: BTreeMap<String, String> =
-            live().map(|member| (member.name.to_string(), zone_of(member.name.as_str()))).collect();
-        let own = self.gossip_name().to_owned();
-        let mut able: Vec<NodeName> = live()
-            .filter(|member| member.reads_compact() && member.name.as_str() != own)
-            .map(|member| member.name.clone())
-            .collect();
-        able.shuffle(&mut self.system.env.rng());
-        let mut turns = BTreeMap::<&String, usize>::new();
-        let mut in_turn: Vec<(usize, NodeName)> = Vec::with_capacity(able.len());
-        for node in able {
-            let turn = zones.get(node.as_str()).map_or(0, |zone| {
-                let turn = turns.entry(zone).or_default();
-                *turn += 1;
-                *turn
-            });
-            in_turn.push((turn, node));
-        }
-        in_turn.sort_by_key(|(turn, _)| *turn);
-        let able = in_turn.into_iter().map(|(_, node)| node).collect();
-        (Tally { concern, zones, own, by: BTreeMap::new() }, able)
-    }
-}
+        let own = self.gossip_name();
+        let mut tally = self.tally(concern, |member| member.reads_compact() && member.name.as_str() != own);
+        tally.by.insert(own.to_owned(), 0);
 
-/// A write that is being sent to other nodes for confirmation.
-struct PendingWrite {
-    gossip: Arc<GossipShared>,
-    message: Option<Bytes>,
-    witnesses: Vec<NodeName>,
-    kept: mpsc::UnboundedReceiver<Confirmation>,
-}
-
-impl PendingWrite {
-    async fn await_confirmations(self, mut count: Tally, within: Duration) -> Result<Vec<Witness>, Unconfirmed> {
-        let Self { gossip, message, mut witnesses, mut kept } = self;
-        let deadline = tokio::time::Instant::now() + within;
-        let (mut again, mut next) = (tokio::time::interval(RETRY_INTERVAL), 0);
-        while !count.is_enough() {
-            tokio::select! {
-                _ = again.tick() => {
-                    witnesses.retain(|node| !count.by.contains_key(node.as_str()));
-                    // Send one request per missing confirmation, continuing in the list where the previous round
-                    // stopped. Wrap around to retry earlier nodes, because packets can be lost.
-                    for _ in 0..witnesses.len().min(count.missing()) {
-                        let Some((message, to)) = message.clone().zip(witnesses.get(next % witnesses.len())) else { break };
-                        gossip.send_compact(Outbound::ToMember { to: to.clone(), bytes: message });
-                        next += 1;
-                    }
-                }
-                Some(witness) = kept.recv() => {
-                    let clock_ahead_ms = witness.unix_millis - gossip.now().unix_millis();
-                    let node = witness.by.to_string();
-                    count.by.insert(node.clone(), Witness { node, clock_ahead_ms });
-                }
-                () = tokio::time::sleep_until(deadline) => {
-                    let silent = count.zones.keys().filter(|node| **node != count.own && !count.by.contains_key(*node));
-                    let silent = silent.cloned().collect();
-                    return Err(Unconfirmed { concern: count.concern, by: count.by.into_values().collect(), silent });
-                }
+        let (id, confirmations) = gossip.confirmations.register();
+        let message = gossip.store_request(key, delta, id);
+        let gossip = gossip.clone();
+        let request = move |to: &NodeName| {
+            if let Some(bytes) = message.clone() {
+                gossip.send_compact(Outbound::ToMember { to: to.clone(), bytes });
             }
-        }
-        Ok(count.by.into_values().collect())
-    }
-}
-
-impl Tally {
-    /// Returns an estimate of how many more confirmations are needed, at least 1.
-    fn missing(&self) -> usize {
-        let wanted = match self.concern {
-            Concern::Nodes(nodes) => nodes,
-            Concern::Majority => self.zones.len() / 2 + 1,
-            Concern::MajorityOfZones => self.zones.values().collect::<BTreeSet<_>>().len() / 2 + 1,
         };
-        wanted.saturating_sub(self.by.len() + 1).max(1)
+        let tally = self.collect(tally, confirmations, request, within).await;
+
+        let others = tally.by.iter().filter(|(node, _)| *node != own);
+        let by = others.map(|(node, ahead)| Witness { node: node.clone(), clock_ahead_ms: *ahead }).collect();
+        if tally.is_enough() { Ok(by) } else { Err(Unconfirmed { concern, by, silent: tally.silent().collect() }) }
     }
 }

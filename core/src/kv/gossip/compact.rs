@@ -155,6 +155,8 @@ impl GossipStore {
                     self.send_compact(&from, CompactMessage::Stored { id, unix_millis: now.unix_millis() });
                 }
             }
+            // The transfers handle these if the node has a disk.
+            CompactMessage::Save { .. } => {}
             CompactMessage::Stored { id, unix_millis } => {
                 self.contents.lock().outputs.push_back(Output::Kept { id, by: from, unix_millis });
             }

@@ -14,6 +14,8 @@ pub struct Peer {
     pub pages: bool,
     /// Whether the member supports the compact encoding.
     pub compact: bool,
+    /// The checksum of its node id, if the member has a disk.
+    pub durable: Option<u32>,
 }
 
 /// Counts how often in a row the same difference was found with each peer.

@@ -109,11 +109,12 @@ impl GossipStore {
     fn covers(&self, now: Now, pair: &ExtendedPair) -> bool {
         let Some(stored) = self.lookup(&pair.key) else { return false };
         let Ok(sent) = Liveness::of(pair, &*stored.codec) else { return false };
-        let adds_nothing = |sent: Value| matches!(merge::merged(&*stored.codec, &stored.value, &sent, now), Ok(None));
+        let adds_nothing = |sent: Value| matches!(merge::merged(&*stored.codec, stored.whole(), &sent, now), Ok(None));
         stored.codec.id() == pair.codec
             && !self.codecs.faults().in_quarantine(&pair.key, now.mono)
             && stored.liveness.merge(sent, &*stored.codec) == stored.liveness
             && (stored.liveness.ignores(sent)
+                || (sent.deleted && stored.liveness.deleted)
                 || decode(&*stored.codec, &pair.value, Some(&stored.value)).is_ok_and(adds_nothing))
     }
 

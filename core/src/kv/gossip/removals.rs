@@ -46,12 +46,12 @@ impl GossipConfig {
         u32::try_from(self.removal_window.as_secs()).unwrap_or(u32::MAX).into()
     }
 
-    fn batch_secs(&self) -> i64 {
+    pub(super) fn batch_secs(&self) -> i64 {
         (self.window_secs() / BATCHES).max(1)
     }
 
     /// Returns the Unix time in seconds before which removals have left the window.
-    fn window_start(&self, now: Now) -> i64 {
+    pub(super) fn window_start(&self, now: Now) -> i64 {
         let start = now.unix_secs() - self.window_secs();
         start - start.rem_euclid(self.batch_secs())
     }
@@ -74,6 +74,11 @@ impl GossipStore {
         self.has_horizon(codec) && self.contents.lock().fleet.allows_window(self.is_annulus_only(codec))
     }
 
+    /// Returns the Unix time in seconds before which removals expire.
+    fn expires_before(&self, now: Now) -> i64 {
+        if self.contents.lock().fleet.holds_expiry() { 0 } else { self.config.window_start(now) }
+    }
+
     /// Drops the oldest removals of one key if they have left the window or exceed the budget. Returns the bytes
     /// visited, or `None` if nothing is due.
     pub(super) fn expire_oldest(&mut self, now: Now) -> Option<usize> {
@@ -82,7 +87,7 @@ impl GossipStore {
         }
 
         let (oldest, key) = self.contents.lock().ledger.tombstones.first().cloned()?;
-        let has_expired = oldest < self.config.window_start(now);
+        let has_expired = oldest < self.expires_before(now);
         if !has_expired && !self.is_over_budget() {
             return None;
         }

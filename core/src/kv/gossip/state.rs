@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::history::{History, RecordedMessage, RecordedMessages};
+use super::journal::Journal;
 use super::key_table::KeyTable;
 use super::liveness::Liveness;
 use super::removals::{FleetView, Ledger, NoContent, Retained};
@@ -121,6 +122,8 @@ pub(super) struct State {
     /// The removals that are kept for the removal window.
     pub(super) ledger: Ledger,
     pub(super) fleet: FleetView,
+    /// Set if the node has a disk.
+    pub(super) journal: Option<Journal>,
     pub(super) stats: GossipStats,
     /// Refused entries not yet reported, and the time of the last report.
     pub(super) refused: Refused,
@@ -146,6 +149,11 @@ impl State {
     pub(super) fn put(&mut self, key: Arc<str>, stored: Stored) -> Option<Stored> {
         let old = self.entries.get(&key);
         let was_settled = old.is_none_or(|old| old.settled);
+        if let Some(journal) = &mut self.journal
+            && old.is_none_or(|old| old.version != stored.version || old.retained.horizon != stored.retained.horizon)
+        {
+            journal.add(&key, &stored.codec);
+        }
         if let Some(old) = old {
             self.bytes = self.bytes.saturating_sub(old.size_bound);
             self.ledger.remove(&key, old);
@@ -168,6 +176,9 @@ impl State {
         self.tombstones.purged(&key, old.tombstones);
         self.ledger.remove(&key, &old);
         self.unsettled.remove(&key);
+        if let Some(journal) = &mut self.journal {
+            journal.add(&key, &old.codec);
+        }
         Some(old)
     }
 

@@ -14,7 +14,10 @@
 //! [`Transfers`] is a state machine without I/O. After any of its inputs, and at its deadline, call
 //! [`Transfers::step`] and send the requests from [`Transfers::poll_request`].
 
+pub mod disk;
+mod exchange;
 mod failures;
+mod lineage;
 mod message;
 mod older;
 mod pages;
@@ -28,6 +31,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use self::disk::Disk;
 use self::failures::Failures;
 pub use self::message::{Envelope, Request, Response, TransferError, is_transfer};
 use self::message::{MAX_SCOPES, Page, Standing, Summary};
@@ -39,7 +43,7 @@ use super::{GossipStore, Output};
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::wire::NodeName;
-use crate::wire::compact::{Compact, Outbound};
+use crate::wire::compact::{Compact, CompactMessage, MAGIC, Outbound, SAVE};
 
 /// Maximum concurrent requests for summaries. More than one, so that a dead member does not delay the start.
 const MAX_QUESTIONS: usize = 3;
@@ -98,6 +102,7 @@ pub struct Transfers {
     replicas: BTreeMap<Scope, Replica>,
     questions: BTreeMap<u64, Question>,
     older: Option<OlderFetch>,
+    disk: Option<Disk>,
     failures: Failures,
     requests: Requests,
     has_input: bool,
@@ -120,6 +125,7 @@ impl Transfers {
             replicas: BTreeMap::new(),
             questions: BTreeMap::new(),
             older: None,
+            disk: None,
             failures: Failures::default(),
             requests: Requests::default(),
             has_input: true,
@@ -144,13 +150,19 @@ impl Transfers {
         self.has_input = true;
         self.questions.clear();
         self.older.take_if(|fetch| fetch.request.is_some());
-        self.replicas.values_mut().for_each(Replica::interrupt_pass);
+        for replica in self.replicas.values_mut() {
+            replica.interrupt_pass();
+            replica.exchange.delivery = None;
+        }
     }
 
     /// Starts handing over this node's keys. [`ScopeStatus::delays_leave`] shows when that has ended.
     pub fn leave(&mut self, now: Now, store: &GossipStore) {
         self.has_input = true;
         self.leaving = true;
+        if let Some(journal) = &mut store.contents.lock().journal {
+            journal.is_leaving = true;
+        }
         self.failures = Failures::default();
         self.questions.clear();
         self.replicas.values_mut().for_each(|replica| replica.leave(now.mono, store));
@@ -160,6 +172,7 @@ impl Transfers {
     pub fn skip(&mut self, store: &GossipStore) {
         self.has_input = true;
         self.replicas.values_mut().for_each(|replica| replica.skip(store));
+        self.disk.iter_mut().for_each(Disk::acknowledge);
     }
 
     /// Requests these keys by name from the older member that this node is catching up from, if there is one.
@@ -170,8 +183,16 @@ impl Transfers {
         }
     }
 
-    /// Handles a user message if it is an older member's reply. Otherwise returns `false`, and the store must handle it.
+    /// Handles a user message if it is a request for the disk or an older member's reply. Otherwise returns `false`, and
+    /// the store must handle it.
     pub fn intercept(&mut self, now: Now, store: &mut GossipStore, message: &Bytes) -> bool {
+        if message.starts_with(&[MAGIC, SAVE])
+            && let Ok(Compact { from, body: CompactMessage::Save { id, pairs } }) = Compact::decode(message.clone())
+        {
+            self.save_for_peer(now, store, from, id, pairs);
+            return true;
+        }
+
         let Some(fetch) = &mut self.older else { return false };
         let Ok(Compact { from, body }) = Compact::decode(message.clone()) else { return false };
         let is_reply = from == fetch.peer && fetch.handle(now, store, body);
@@ -182,6 +203,11 @@ impl Transfers {
     /// Answers a peer's request, whose pairs have been merged.
     pub fn respond(&mut self, now: Now, store: &mut GossipStore, request: &Request) -> Envelope<Response> {
         store.update_digests();
+        let reports = request.scopes.iter().take(MAX_SCOPES).map(|scope| self.report(now, store, scope)).collect();
+        if let Some(delivered) = &request.delivered {
+            self.delivered(delivered);
+        }
+
         let standing = |scope: &Scope| match scope.local(&store.codecs) {
             Some(local) => self.replicas.get(&local).map_or(Standing::CatchingUp, |replica| replica.standing),
             None => Standing::Unregistered,
@@ -190,7 +216,8 @@ impl Transfers {
             |scope| Summary { standing: standing(scope).into(), leaving: self.leaving, ..store.summary(scope) };
 
         let summaries = request.scopes.iter().take(MAX_SCOPES).map(summary).collect();
-        let mut response = Envelope { header: Response { summaries, ..Response::default() }, pairs: Bytes::new() };
+        let mut response =
+            Envelope { header: Response { summaries, reports, ..Response::default() }, pairs: Bytes::new() };
         if let Some(request) = &request.page {
             let page = store.page(request);
             let has_more = page.header.last.is_some();
@@ -213,14 +240,13 @@ impl Transfers {
         id: u64,
         result: Result<Envelope<Response>, String>,
     ) {
-        let now = now.mono;
         self.has_input = true;
-
         if let Some(question) = self.questions.remove(&id) {
             let result = result.and_then(|response| self.summaries_received(now, store, &question, response.header));
-            return self.record(now, store, &question.peer, result);
+            return self.record(now.mono, store, &question.peer, result);
         }
 
+        let now = now.mono;
         if let Some(mut fetch) = self.older.take_if(|fetch| fetch.request == Some(id)) {
             let peer = fetch.peer.clone();
             let result = result.map(|response| fetch.state_merged(now, store, response.pairs));
@@ -229,6 +255,7 @@ impl Transfers {
         }
 
         for replica in self.replicas.values_mut() {
+            replica.exchange.delivery.take_if(|delivery| delivery.request == Some(id));
             let Some(pass) = replica.pass.as_ref().filter(|pass| pass.request == Some(id)) else { continue };
             let peer = pass.peer.clone();
             let result = result.and_then(|response| replica.page_merged(now, store, response.header.page));
@@ -257,6 +284,7 @@ impl Transfers {
             self.continue_older(now, store);
             self.decide(now, store);
             self.continue_passes(now.mono, store);
+            self.send_deliveries();
             self.recheck(now.mono, store);
         } else {
             // The join has its own limits and problems, so the wait for it is no stall.
@@ -273,7 +301,9 @@ impl Transfers {
     /// Returns when to call [`Transfers::step`] without an input.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        [self.next_retry, self.next_recheck, self.next_periodic].into_iter().flatten().min()
+        let disk = self.disk.as_ref().map(|disk| disk.next_check);
+        let exchanges = self.replicas.values().map(|replica| replica.exchange.due);
+        [self.next_retry, self.next_recheck, self.next_periodic, disk].into_iter().chain(exchanges).flatten().min()
     }
 
     /// Returns the state of every scope.
@@ -292,7 +322,7 @@ impl Transfers {
 
     fn summaries_received(
         &mut self,
-        now: Instant,
+        now: Now,
         store: &mut GossipStore,
         question: &Question,
         response: Response,
@@ -301,9 +331,11 @@ impl Transfers {
             return Err("the response does not match the request".to_owned());
         }
         store.update_digests();
+        let mut reports = response.reports.into_iter();
         for (scope, summary) in question.scopes.iter().zip(response.summaries) {
+            let report = reports.next().unwrap_or_default();
             if let Some(replica) = self.replicas.get_mut(scope) {
-                replica.summary_received(now, store, &question.peer, summary);
+                replica.summary_received(now, store, &question.peer, summary, report);
             }
         }
         Ok(())
@@ -324,7 +356,11 @@ impl Transfers {
         }
         let mut earlier = std::mem::take(&mut self.replicas);
         for scope in Scope::all(&store.codecs) {
-            let replica = earlier.remove(&scope).unwrap_or_else(|| Replica::new(now, scope.clone(), is_initial));
+            let replica = earlier.remove(&scope).unwrap_or_else(|| {
+                let mut replica = Replica::new(now, scope.clone(), is_initial);
+                self.disk.iter().for_each(|disk| disk.attach(&mut replica));
+                replica
+            });
             self.replicas.insert(scope, replica);
         }
     }
@@ -375,7 +411,12 @@ impl Transfers {
         let mut is_busy = false;
 
         for replica in self.replicas.values_mut() {
-            let needs = replica.decide(view);
+            if let Some(disk) = &mut self.disk {
+                replica.judge_disk(view, disk);
+            }
+            let mut needs = replica.decide(view);
+            let partner = replica.exchange.next_peer(view);
+            needs.summaries.extend(partner.filter(|peer| !needs.summaries.contains(peer)));
             is_busy |=
                 replica.is_busy() || !needs.summaries.is_empty() || needs.pass.is_some() || needs.older.is_some();
 
@@ -401,7 +442,7 @@ impl Transfers {
 
         for (peer, mut scopes) in questions {
             scopes.truncate(MAX_SCOPES);
-            let header = Request { to: peer.to_string(), scopes: scopes.clone(), page: None };
+            let header = Request { to: peer.to_string(), scopes: scopes.clone(), ..Request::default() };
             let id = self.requests.push(&peer, Some(Envelope { header, pairs: Bytes::new() }));
             self.questions.insert(id, Question { peer, scopes });
         }

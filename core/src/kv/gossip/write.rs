@@ -191,6 +191,9 @@ impl GossipStore {
         if next.codec.goes_first() && !self.config.left_timeout.is_zero() {
             state.tombstones.name(&name, next.tombstones);
         }
+        if let Some(journal) = &mut state.journal {
+            journal.committed(now, &next.codec, origin);
+        }
         replaced = state.put(name.clone(), next);
         if origin != Origin::RemoteQuiet {
             let local = origin == Origin::Local;

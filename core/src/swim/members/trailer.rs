@@ -10,6 +10,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::durable::Durable;
 use super::place::{MAX_PLACE, Place};
 use super::removal_window::RemovalWindow;
 use crate::wire::MAX_META;
@@ -53,6 +54,9 @@ const PAGES: u8 = 9;
 
 /// The entry type for [`RemovalWindow`].
 const REMOVALS: u8 = 10;
+
+/// The entry type for [`Durable`].
+const DURABLE: u8 = 11;
 
 /// A node's report of the stores that it writes to.
 ///
@@ -98,6 +102,8 @@ pub struct Trailer {
     pub mirroring: Option<Mirroring>,
     /// Set if the node keeps removals for a window. `None` for earlier versions.
     pub removals: Option<RemovalWindow>,
+    /// Set if the node keeps values on a disk.
+    pub durable: Option<Durable>,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
     /// The encoded settings that decide owners in the node's rings. `None` for earlier versions.
@@ -119,6 +125,7 @@ impl Trailer {
                 OBSERVER => (trailer.observer, trailer.own_types) = (true, true),
                 MIRRORING => trailer.mirroring = Mirroring::read(value),
                 REMOVALS => trailer.removals = RemovalWindow::read(value),
+                DURABLE => trailer.durable = Durable::read(value),
                 PREFIX_LEN => trailer.front = Bytes::copy_from_slice(&meta[..front(meta, begin)]),
                 RING_SETTINGS => trailer.ring_settings = Some(Bytes::copy_from_slice(value)),
                 _ => {}
@@ -138,7 +145,8 @@ impl Trailer {
         let (front_len, api) = ([front.len() as u8], self.api.as_deref().unwrap_or_default().as_bytes());
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
         let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
-        let all: [(u8, &[u8], bool); 9] = [
+        let durable = self.durable.map(Durable::encode).unwrap_or_default();
+        let all: [(u8, &[u8], bool); 10] = [
             (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types && !self.observer),
             (OBSERVER, &[], self.observer),
@@ -148,6 +156,7 @@ impl Trailer {
             (RING_SETTINGS, self.ring_settings.as_deref().unwrap_or_default(), self.ring_settings.is_some()),
             (PAGES, &[], self.pages),
             (REMOVALS, &removals, self.removals.is_some()),
+            (DURABLE, &durable, self.durable.is_some()),
         ];
         let mut entries = Vec::new();
         for (number, value, is_said) in all {

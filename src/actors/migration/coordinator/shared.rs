@@ -176,8 +176,17 @@ impl GuideShared {
 
     /// Writes this node's current acknowledgement.
     pub(super) async fn write_ack(&self) {
-        let (key, now) = (self.own_ack_key(), self.env.now());
         let Some(answer) = self.state.lock().ack().cloned() else { return };
+        // After the seal, the disks may hold the only lasting copy of the values.
+        if answer.stage == Stage::Sealed && self.gossip.sync_disk().await.is_err() {
+            return self.state.lock().ack_lost();
+        }
+        if self.state.lock().ack() != Some(&answer) {
+            return;
+        }
+
+        let key = self.own_ack_key();
+        let now = self.env.now();
         let written = answer.clone();
         let write = move |current: Option<&Value>| {
             let known = current.and_then(|value| value.downcast_ref::<LwwRegister<Ack>>()).cloned();

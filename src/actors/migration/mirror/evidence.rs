@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use annulus_core::kv::beacons::BEACONS_KEY;
+use annulus_core::kv::gossip::transfer::disk::Primary;
 use annulus_core::kv::{StoreError, StoreKind};
 use annulus_core::migration::{Input, Peer, Side, TableKey, View};
 use annulus_core::swim::Mirroring;
@@ -47,6 +48,9 @@ impl Mirror {
             && self.announced_central.replace(is_central) != Some(is_central)
         {
             membership.do_send(SetMeta::CentralPrimary(is_central));
+            if let Some(disk) = self.shared.gossip.as_ref().and_then(|gossip| gossip.disk.get()) {
+                *disk.primary.lock() = Some(if is_central { Primary::Central } else { Primary::Gossip });
+            }
         }
     }
 

@@ -235,7 +235,7 @@ impl GossipStore {
 
     /// Drops the old tombstones that are before `cut`, outside the window or over the key's budget. Measures the rest.
     pub(in crate::kv::gossip) fn fit_tombstones(&self, now: Now, key: &str, stored: &mut Stored, cut: i64) {
-        let mut cut = cut.max(stored.retained.horizon).max(self.config.window_start(now));
+        let mut cut = cut.max(stored.retained.horizon).max(self.expires_before(now));
         loop {
             self.give_way(now, key, stored, cut);
             let Some(old) = stored.old_tombstones() else { return stored.retained.clear() };
@@ -281,7 +281,7 @@ impl GossipStore {
     /// Returns a range around the earliest time for which `holds`, among the times of a key's old tombstones. The range
     /// is at most a sixteenth of its age.
     fn search(&self, now: Now, stored: &Stored, holds: impl Fn(i64) -> bool) -> Range<i64> {
-        let mut range = stored.retained.horizon.max(self.config.window_start(now))..self.config.old_before(now);
+        let mut range = stored.retained.horizon.max(self.expires_before(now))..self.config.old_before(now);
         while range.end - range.start > ((now.unix_secs() - range.end) / 16).max(1) {
             let middle = range.start + (range.end - range.start) / 2;
             if holds(middle) {

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::clock::Now;
-use crate::kv::gossip::{GossipStore, Output};
+use crate::kv::gossip::state::State;
+use crate::kv::gossip::{GossipConfig, GossipStore, Output};
 use crate::wire::NodeName;
 
 /// Maximum number of absent members remembered.
@@ -26,6 +27,10 @@ pub struct Fleet {
     pub lacks_window: bool,
     /// Whether one of them announces no window at all, as 0.1.2 and earlier versions do.
     pub has_earlier_version: bool,
+    /// Whether one of them has a central store as its primary.
+    pub has_central_primary: bool,
+    /// Whether a member that loads its disk asks all to keep the removals that have left the window.
+    pub holds_expiry: bool,
     /// Whether a live member runs another program.
     pub has_foreign: bool,
     /// The start time of each live peer that announces one. It tells a return from a restart.
@@ -44,6 +49,8 @@ pub(in crate::kv::gossip) struct FleetView {
     pub(super) started: i64,
     /// The latest horizon of deleted keys that a live member announces.
     pub(super) announced_horizon: i64,
+    /// The result of [`GossipStore::kept_since`] when the fleet last changed.
+    kept_since: i64,
     absent: BTreeMap<NodeName, Absence>,
     /// When the last peer failed.
     alone_since: Option<i64>,
@@ -58,6 +65,10 @@ struct Absence {
 impl FleetView {
     pub(super) const fn allows_window(&self, annulus_only: bool) -> bool {
         !self.current.lacks_window && (annulus_only || !self.current.has_foreign)
+    }
+
+    pub(super) const fn holds_expiry(&self) -> bool {
+        self.current.holds_expiry
     }
 
     /// Replaces the fleet. Returns the peers that are back, each with the start of its absence.
@@ -89,7 +100,32 @@ impl FleetView {
     }
 }
 
+impl GossipConfig {
+    fn kept_since(&self, now: Now, state: &State) -> i64 {
+        let fleet = &state.fleet;
+        // Removals in a central store need not reach gossip at all.
+        if fleet.current.has_central_primary {
+            return now.unix_secs();
+        }
+
+        let timeouts = [self.left_timeout, self.obsolete_timeout].into_iter().filter(|timeout| !timeout.is_zero());
+        let Some(timeout) = timeouts.min() else { return fleet.kept_since };
+        // Recent removals are always kept. Half of their lifetime is left for them to spread.
+        let recent = now.unix_secs().saturating_sub_unsigned(timeout.as_secs() / 2);
+        let dropped = match fleet.allows_window(!self.own_types_to_all) {
+            true => state.ledger.entry_horizon.max(state.ledger.delete_horizon) + DETECTION_SECS,
+            false => recent,
+        };
+        dropped.min(recent).max(fleet.kept_since).min(now.unix_secs())
+    }
+}
+
 impl GossipStore {
+    /// Returns a Unix time in seconds such that a copy from before it may hold values whose removal is forgotten.
+    pub(in crate::kv::gossip) fn kept_since(&self, now: Now) -> i64 {
+        self.config.kept_since(now, &self.contents.lock())
+    }
+
     /// Reports the members. Call it at the start, and after every change.
     pub fn set_fleet(&mut self, now: Now, fleet: Fleet) {
         let announced = fleet.delete_horizons.iter().map(|horizon| self.horizon_of(now, *horizon)).max().unwrap_or(0);
@@ -102,6 +138,11 @@ impl GossipStore {
             state.ledger.delete_horizon = announced;
             state.sweep_by(Some(now.mono));
         }
+
+        if state.fleet.holds_expiry() && !fleet.holds_expiry {
+            state.sweep_by(Some(now.mono));
+        }
+        state.fleet.kept_since = self.config.kept_since(now, &state);
 
         let rules = |view: &FleetView| [true, false].map(|annulus_only| view.allows_window(annulus_only));
         let before = rules(&state.fleet);

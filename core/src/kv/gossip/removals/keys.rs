@@ -104,7 +104,7 @@ impl GossipStore {
             self.purge(&key);
             return true;
         }
-        self.drop_oldest_delete(now, horizon.max(self.config.window_start(now)))
+        self.drop_oldest_delete(now, horizon.max(self.expires_before(now)))
     }
 
     /// Drops the oldest delete if it is from before `before`. Returns whether it did.

@@ -25,6 +25,8 @@ pub(in crate::kv::gossip) struct Ledger {
     pub(super) deletes: BTreeSet<(i64, Arc<str>)>,
     /// Deletes before this time may have been dropped.
     pub(super) delete_horizon: i64,
+    /// The latest horizon of any key.
+    pub(super) entry_horizon: i64,
     /// The latest early drops, oldest first.
     pub(super) early_drops: VecDeque<EarlyDrop>,
 }
@@ -53,6 +55,7 @@ pub struct ShortWindow {
 
 impl Ledger {
     pub(in crate::kv::gossip) fn add(&mut self, key: &Arc<str>, stored: &Stored) {
+        self.entry_horizon = self.entry_horizon.max(stored.retained.horizon);
         if let Some(cost) = stored.retained.cost {
             self.tombstones.insert((cost.oldest, key.clone()));
             self.bytes += cost.bytes;

@@ -6,6 +6,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
+use super::disk::DurableMember;
+use super::lineage::Lineage;
 use crate::kv::codec::Scope;
 use crate::wire::compact::MAGIC;
 
@@ -13,10 +15,10 @@ use crate::wire::compact::MAGIC;
 const START: [u8; 2] = [MAGIC, 9];
 
 /// Maximum size of a header, in bytes.
-const MAX_HEADER: usize = 128 << 10;
+const MAX_HEADER: usize = 256 << 10;
 
 /// Maximum number of scopes in one request.
-pub(super) const MAX_SCOPES: usize = 64;
+pub(super) const MAX_SCOPES: usize = 8;
 
 /// Maximum number of keys that one page compares or carries.
 pub(super) const MAX_PAGE_KEYS: usize = 4096;
@@ -94,6 +96,17 @@ pub struct Request {
     pub(super) scopes: Vec<Scope>,
     #[prost(message, optional, tag = "3")]
     pub(super) page: Option<PageRequest>,
+    #[prost(message, optional, tag = "4")]
+    pub(super) delivered: Option<Delivered>,
+}
+
+/// States that the receiver has everything in the copy with this lineage.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Delivered {
+    #[prost(message, required, tag = "1")]
+    pub(super) scope: Scope,
+    #[prost(message, required, tag = "2")]
+    pub(super) lineage: Lineage,
 }
 
 /// Requests the keys in a range that the sender lacks or has in another version.
@@ -126,6 +139,34 @@ pub struct Response {
     pub(super) summaries: Vec<Summary>,
     #[prost(message, optional, tag = "3")]
     pub(super) page: Option<Page>,
+    /// One report for each summary.
+    #[prost(message, repeated, tag = "4")]
+    pub(super) reports: Vec<Report>,
+}
+
+/// What a node knows about the disks of a scope.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Report {
+    #[prost(message, required, tag = "1")]
+    pub(super) lineage: Lineage,
+    /// The node's disk, while it may have keys that the summary lacks.
+    #[prost(message, optional, tag = "2")]
+    pub(super) unloaded: Option<Unloaded>,
+    /// Whether the node has decided to merge its disk.
+    #[prost(bool, tag = "3")]
+    pub(super) has_loaded: bool,
+}
+
+/// Fields of the record on a disk that is not loaded yet.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Unloaded {
+    /// Unknown until the disk is open.
+    #[prost(int64, optional, tag = "1")]
+    pub(super) time: Option<i64>,
+    #[prost(int64, tag = "2")]
+    pub(super) kept_since: i64,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) members: Vec<DurableMember>,
 }
 
 /// How complete a node's copy of a scope is.

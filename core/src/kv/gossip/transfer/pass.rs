@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::lineage::Lineage;
 use super::message::{Envelope, MAX_PAGE_KEYS, Page, Request, Standing, Summary};
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
@@ -29,6 +30,15 @@ pub(super) struct Position {
     pub(super) keys: u64,
 }
 
+/// The two copies at the start of a pass that covers the whole scope.
+#[derive(Debug)]
+pub(super) struct Lineages {
+    pub(super) ours: Lineage,
+    pub(super) theirs: Lineage,
+    /// The store's count of rejected pairs.
+    pub(super) rejected: u64,
+}
+
 /// See the [module](self).
 #[derive(Debug)]
 pub(super) struct Pass {
@@ -38,6 +48,7 @@ pub(super) struct Pass {
     pub(super) direction: Direction,
     pub(super) position: Position,
     pub(super) begun: Instant,
+    pub(super) lineages: Option<Lineages>,
     /// Whether an earlier attempt to catch up was interrupted.
     pub(super) is_retry: bool,
     /// The id of the request that awaits its response.
@@ -65,6 +76,7 @@ impl Pass {
             direction,
             position: Position::default(),
             begun: now,
+            lineages: None,
             is_retry: false,
             request: None,
             dropped: store.stats.dropped,
@@ -92,7 +104,7 @@ impl Pass {
 
         let page = self.awaits_page.then(|| store.page_request(scope, &self.position.after, self.page_bytes));
         let pairs = store.take_pairs(&mut self.to_push, self.page_bytes);
-        Some(Envelope { header: Request { to: self.peer.to_string(), page, scopes: Vec::new() }, pairs })
+        Some(Envelope { header: Request { to: self.peer.to_string(), page, ..Request::default() }, pairs })
     }
 
     /// Handles a response whose pairs have been merged. Returns the reason if the pass cannot continue.

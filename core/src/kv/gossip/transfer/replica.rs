@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use super::disk::{DISK_SUMMARY_LIFETIME, Saved};
+use super::exchange::Exchange;
 use super::failures::Failures;
-use super::message::{Page, Standing, Summary};
+use super::message::{Page, Report, Standing, Summary};
 use super::older::OlderFetch;
-use super::pass::{Direction, Pass, Position};
+use super::pass::{Direction, Lineages, Pass, Position};
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
@@ -26,7 +28,7 @@ const LEAVING_SUMMARY_LIFETIME: Duration = Duration::from_millis(200);
 const LEAVING_SUMMARY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Number of failures after which a repair or a leaving node stops trying a peer.
-const MAX_ATTEMPTS: u32 = 3;
+pub(super) const MAX_ATTEMPTS: u32 = 3;
 
 /// How long a node that has found only empty sources waits for other summaries.
 const EMPTY_SOURCE_WAIT: Duration = Duration::from_millis(250);
@@ -59,11 +61,15 @@ pub(super) struct View<'a> {
 
 impl<'a> View<'a> {
     /// Iterates over the peers that transfer pages, preferred ones first.
-    fn peers(self) -> impl Iterator<Item = &'a NodeName> {
+    pub(super) fn peers(self) -> impl Iterator<Item = &'a NodeName> {
         self.store.peers.iter().filter(|peer| peer.pages).map(|peer| &peer.name)
     }
 
-    fn failed_attempts(self, peer: &NodeName) -> u32 {
+    pub(super) fn has_older(self) -> bool {
+        self.store.peers.iter().any(|peer| !peer.pages)
+    }
+
+    pub(super) fn failed_attempts(self, peer: &NodeName) -> u32 {
         self.failures.of(peer).map_or(0, |failure| failure.count)
     }
 
@@ -74,11 +80,12 @@ impl<'a> View<'a> {
 
 /// What this node knows about a peer's copy.
 #[derive(Debug)]
-struct PeerCopy {
-    summary: Summary,
+pub(super) struct PeerCopy {
+    pub(super) summary: Summary,
+    pub(super) report: Report,
     at: Instant,
     /// Whether the copies were equal, or a pass has ended since.
-    merged: bool,
+    pub(super) merged: bool,
 }
 
 impl PeerCopy {
@@ -86,11 +93,11 @@ impl PeerCopy {
         self.merged || self.summary.keys == 0
     }
 
-    fn is_source(&self) -> bool {
+    pub(super) fn is_source(&self) -> bool {
         self.summary.standing() == Standing::Source
     }
 
-    fn is_served(&self) -> bool {
+    pub(super) fn is_served(&self) -> bool {
         matches!(self.summary.standing(), Standing::Source | Standing::Unchecked)
     }
 }
@@ -128,7 +135,9 @@ pub(super) struct Replica {
     pub(super) hands_over: bool,
     /// When a peer last got a page that was not the final one. This node may be unable to connect to that peer.
     pub(super) served_at: Option<Instant>,
-    copies: BTreeMap<NodeName, PeerCopy>,
+    pub(super) saved: Saved,
+    pub(super) exchange: Exchange,
+    pub(super) copies: BTreeMap<NodeName, PeerCopy>,
     /// The older members that had no key of the scope.
     searched: BTreeSet<NodeName>,
     repair_with: Option<NodeName>,
@@ -151,6 +160,8 @@ impl Replica {
             unreachable: None,
             hands_over: false,
             served_at: None,
+            saved: Saved::default(),
+            exchange: Exchange::default(),
             copies: BTreeMap::new(),
             searched: BTreeSet::new(),
             repair_with: None,
@@ -170,6 +181,8 @@ impl Replica {
             Needs::default()
         } else if self.hands_over {
             self.hand_over(view)
+        } else if let Some(needs) = self.await_disk(view) {
+            needs
         } else if let Some(peer) = self.repair_with.clone() {
             self.repair(view, peer)
         } else if self.standing == Standing::Source {
@@ -200,6 +213,10 @@ impl Replica {
             return needs;
         }
 
+        if self.saved.is_pending() || self.unloaded_peer().is_some() {
+            return Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..needs };
+        }
+
         // No member is a source, so merge the copies that there are.
         if !self.copies.values().all(PeerCopy::is_pulled) {
             needs.pass = self.pass_with(view, Direction::Pull, |copy| !copy.is_pulled());
@@ -223,6 +240,10 @@ impl Replica {
     /// Finishes unless another source has more keys. Members that started in a partition are sources without any.
     fn check_other_sources(&mut self, view: View<'_>) -> Needs {
         let keys = view.store.keys_as_of(&self.scope, i64::MAX);
+        if keys == 0 && self.unloaded_peer().is_some() {
+            return Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..Needs::default() };
+        }
+
         let has_more = |copy: &PeerCopy| copy.is_source() && !copy.merged && copy.summary.keys > keys;
         let pass = self.pass_with(view, Direction::Pull, has_more);
         if pass.as_ref().is_some_and(|pass| view.failed_attempts(&pass.peer) < MAX_ATTEMPTS) {
@@ -256,7 +277,7 @@ impl Replica {
         let is_safe = self.copies.values().any(|copy| is_successor(copy) && copy.merged);
         let is_serving = self.served_at.is_some_and(|at| view.since(at) < NEXT_PAGE_TIMEOUT);
         if is_safe || (self.awaited().is_none() && !awaits_summary && !is_serving) {
-            self.hands_over = false;
+            self.hands_over = self.exchange.delivery.is_some();
             return Needs::default();
         }
         Needs {
@@ -272,8 +293,13 @@ impl Replica {
         self.copies.iter().find(|(_, copy)| stays(copy)).map(|(peer, _)| peer)
     }
 
+    /// Returns a member whose disk may have keys that it has not loaded yet.
+    pub(super) fn unloaded_peer(&self) -> Option<&NodeName> {
+        self.copies.iter().find(|(_, copy)| copy.report.unloaded.is_some()).map(|(peer, _)| peer)
+    }
+
     /// Returns the peers without a recent summary, starting with those that have sent none.
-    fn outdated(&self, view: View<'_>, lifetime: Duration) -> Vec<NodeName> {
+    pub(super) fn outdated(&self, view: View<'_>, lifetime: Duration) -> Vec<NodeName> {
         let received_at = |peer: &NodeName| self.copies.get(peer).map(|copy| copy.at);
         let is_outdated = |peer: &&NodeName| received_at(peer).is_none_or(|at| view.since(at) >= lifetime);
         let mut peers: Vec<NodeName> = view.peers().filter(is_outdated).cloned().collect();
@@ -334,14 +360,26 @@ impl Replica {
         }
     }
 
-    pub(super) fn summary_received(&mut self, now: Instant, store: &GossipStore, peer: &NodeName, summary: Summary) {
+    pub(super) fn summary_received(
+        &mut self,
+        now: Now,
+        store: &GossipStore,
+        peer: &NodeName,
+        summary: Summary,
+        report: Report,
+    ) {
         let local = store.summary(&self.scope);
-        if summary.standing() == Standing::Source && summary.keys > local.keys && !self.hands_over {
-            self.resume_catching_up(now);
+        let has_more = (summary.standing() == Standing::Source || report.has_loaded) && summary.keys > local.keys;
+        let will_have_more = local.keys == 0 && report.unloaded.as_ref().is_some_and(|disk| disk.time.is_some());
+        if (has_more || will_have_more) && !self.hands_over {
+            self.resume_catching_up(now.mono);
         }
 
         let difference = local.sum.zip(summary.sum).map(|(local, remote)| local.wrapping_sub(remote));
         let earlier = self.copies.get(peer).filter(|earlier| earlier.summary.standing == summary.standing);
+        let is_loading =
+            report.unloaded.is_some() && earlier.is_some_and(|earlier| earlier.summary.keys < summary.keys);
+        let earlier = earlier.filter(|earlier| earlier.report.unloaded.is_none());
         let merged = match difference {
             // Deleted keys may have no digest, but a node that is catching up needs them too.
             Some(0) if self.standing != Standing::CatchingUp || local.keys >= summary.keys => {
@@ -353,10 +391,13 @@ impl Replica {
             }
             _ => earlier.is_some_and(|earlier| earlier.merged),
         };
-        if !self.copies.contains_key(peer) {
-            self.progress_at = now;
+        if is_loading || !self.copies.contains_key(peer) {
+            self.progress_at = now.mono;
         }
-        self.copies.insert(peer.clone(), PeerCopy { summary, at: now, merged });
+
+        let copy = PeerCopy { summary, report, at: now.mono, merged };
+        self.compare_lineages(now, store, peer, &copy, difference == Some(0));
+        self.copies.insert(peer.clone(), copy);
     }
 
     /// Gives up a repair with a peer that keeps failing. The next comparison requests another.
@@ -372,6 +413,11 @@ impl Replica {
         }
         if pass.is_resumable() {
             pass.position = std::mem::take(&mut self.resume);
+        }
+        if pass.position.keys == 0 {
+            let ours = self.lineage(now, store);
+            let theirs = self.copies.get(&pass.peer).map(|copy| copy.report.lineage.clone()).unwrap_or_default();
+            pass.lineages = Some(Lineages { ours, theirs, rejected: store.rejected() });
         }
         self.pass = Some(pass);
     }
@@ -390,6 +436,7 @@ impl Replica {
         self.progress_at = now;
 
         let Some(pass) = self.pass.take_if(|pass| pass.is_done()) else { return Ok(()) };
+        self.exchange.pass_ended(store, &pass);
         self.next_repair = now + REPAIR_PAUSE + now.saturating_duration_since(pass.begun);
         if let Some(copy) =
             self.copies.get_mut(&pass.peer).filter(|copy| copy.summary.standing == pass.summary.standing)
@@ -415,7 +462,11 @@ impl Replica {
 
     /// Follows the progress of a fetch from an older member.
     pub(super) fn follow_older(&mut self, now: Now, store: &GossipStore, fetch: &OlderFetch) {
-        if self.standing == Standing::Source || fetch.request.is_some() || !fetch.scopes.contains(&self.scope) {
+        if self.standing == Standing::Source
+            || self.saved.unloaded().is_some()
+            || fetch.request.is_some()
+            || !fetch.scopes.contains(&self.scope)
+        {
             return;
         }
         self.progress_at = self.progress_at.max(fetch.progress_at);
@@ -453,7 +504,9 @@ impl Replica {
 
     /// Accepts the local copy as complete.
     pub(super) fn skip(&mut self, store: &GossipStore) {
-        if self.standing == Standing::CatchingUp || self.unreachable.is_some() {
+        self.exchange.outdated.clear();
+        let loads_first = self.saved.force();
+        if !loads_first && (self.standing == Standing::CatchingUp || self.unreachable.is_some()) {
             self.finish(store, Standing::Source);
         }
         self.too_large = None;

@@ -37,10 +37,16 @@ impl Replica {
             let delays_leave = self.hands_over.then(|| self.leave_risk());
             return ScopeStatus { incomplete: self.doubt(view), delays_leave, ..ScopeStatus::default() };
         }
-        let is_stalled = self.too_large.is_some() || view.now.mono >= self.progress_at + STALL_TIMEOUT;
+        let is_stalled =
+            self.too_large.is_some() || self.saved.is_stuck() || view.now.mono >= self.progress_at + STALL_TIMEOUT;
         ScopeStatus {
             progress: Some(format!("{:?}: {}", self.scope.name, self.progress(older))),
-            blocks_readiness: self.is_initial || is_stalled || self.expected.is_some(),
+            blocks_readiness: self.is_initial
+                || self.saved.is_pending()
+                || self.saved.has_loaded
+                || self.unloaded_peer().is_some()
+                || is_stalled
+                || self.expected.is_some(),
             is_far_behind: is_stalled || view.now.mono >= self.created + BRIEF_WAIT,
             stalled: is_stalled.then(|| self.stall(view, older)),
             ..ScopeStatus::default()
@@ -51,6 +57,12 @@ impl Replica {
         if let Some(pass) = &self.pass {
             let total = pass.summary.keys.max(pass.position.keys);
             return format!("{} of {} from {}", pass.position.keys, count(total, "key"), pass.peer);
+        }
+        if let Some(progress) = self.saved.progress() {
+            return progress;
+        }
+        if let Some(peer) = self.unloaded_peer() {
+            return format!("waiting for {peer} to load its disk");
         }
         if let Some(fetch) = older {
             let left = fetch.missing.as_ref().map(|missing| format!(", {} left", count(missing.len(), "key")));
@@ -70,6 +82,10 @@ impl Replica {
                  Raise the limits and restart this node",
                 config.max_keys, config.max_bytes
             )
+        } else if let Some(cause) = self.saved.stall() {
+            cause
+        } else if let Some(peer) = self.unloaded_peer() {
+            format!("{peer} has not loaded its disk. See the problems of that member")
         } else if let Some(OlderFetch { peer, request: None, .. }) = older {
             match view.store.peer(peer).is_some_and(|peer| peer.compact) {
                 true => format!(

@@ -98,7 +98,12 @@ impl Fleet {
     fn announce(&mut self) {
         for local in self.live() {
             let others = self.live().into_iter().filter(|other| *other != local && !self.members[local].is_older);
-            let peer = |other: usize| Peer { name: name(other), pages: !self.members[other].is_older, compact: true };
+            let peer = |other: usize| Peer {
+                name: name(other),
+                pages: !self.members[other].is_older,
+                compact: true,
+                durable: None,
+            };
             let peers = others.map(peer).collect();
             self.members[local].store.set_peers(self.now.mono, peers);
         }

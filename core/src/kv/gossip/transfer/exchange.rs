@@ -1,0 +1,156 @@
+//! Keeps a replica's [`Lineage`] current, and passes it on. Nodes without a disk take part too.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::Transfers;
+use super::lineage::Lineage;
+use super::message::{Delivered, Envelope, Report, Request, Standing, Unloaded};
+use super::pass::{Direction, Pass};
+use super::replica::{PeerCopy, Replica, View};
+use crate::clock::Now;
+use crate::kv::codec::Scope;
+use crate::kv::gossip::GossipStore;
+use crate::wire::NodeName;
+
+/// Interval at which a node compares its lineage with the next peer, if any member has a disk.
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(15);
+
+/// Maximum number of outdated disks reported for a scope.
+const MAX_OUTDATED: usize = 16;
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(super) struct Exchange {
+    pub(super) lineage: Lineage,
+    /// The nodes whose outdated disks were merged.
+    pub(super) outdated: BTreeSet<String>,
+    pub(super) delivery: Option<Delivery>,
+    pub(super) due: Option<Instant>,
+    turn: usize,
+}
+
+/// The news for a peer that it has everything that this node had.
+#[derive(Debug)]
+pub(super) struct Delivery {
+    pub(super) peer: NodeName,
+    pub(super) lineage: Lineage,
+    /// The id of the request that awaits its response.
+    pub(super) request: Option<u64>,
+}
+
+impl Exchange {
+    pub(super) fn meet(&mut self, other: &Lineage) {
+        for load in self.lineage.meet(other) {
+            if self.outdated.len() < MAX_OUTDATED {
+                self.outdated.insert(load.node);
+            }
+        }
+    }
+
+    /// Adds the removals that the local store has forgotten.
+    pub(super) fn observe(&mut self, now: Now, store: &GossipStore) {
+        // A time in the future would make every disk outdated.
+        self.lineage.kept_since = self.lineage.kept_since.max(store.kept_since(now)).min(now.unix_secs());
+    }
+
+    pub(super) fn pass_ended(&mut self, store: &GossipStore, pass: &Pass) {
+        let Some(start) = pass.lineages.as_ref().filter(|start| start.rejected == store.rejected()) else { return };
+        self.lineage.absorb(&start.theirs);
+        if pass.direction == Direction::Both {
+            self.deliver(&pass.peer, start.ours.clone(), &start.theirs);
+        }
+    }
+
+    /// Records that `peer`, whose lineage is `theirs`, has everything in the copy that `ours` describes.
+    fn deliver(&mut self, peer: &NodeName, ours: Lineage, theirs: &Lineage) {
+        if !ours.marks.iter().all(|(id, mark)| theirs.covers(*id, *mark)) {
+            self.delivery = Some(Delivery { peer: peer.clone(), lineage: ours, request: None });
+        }
+    }
+
+    /// Returns the peer to compare with, if that is due.
+    pub(super) fn next_peer(&mut self, view: View<'_>) -> Option<NodeName> {
+        let was_due = self.due.take_if(|due| *due <= view.now.mono).is_some();
+        if !self.lineage.marks.is_empty() || view.store.peers.iter().any(|peer| peer.durable.is_some()) {
+            self.due.get_or_insert(view.now.mono + EXCHANGE_INTERVAL);
+        }
+        if !was_due {
+            return None;
+        }
+        self.turn = (self.turn + 1).checked_rem(view.peers().count())?;
+        view.peers().nth(self.turn).cloned()
+    }
+}
+
+impl Replica {
+    /// Returns the lineage of the copy as it is now.
+    pub(super) fn lineage(&mut self, now: Now, store: &GossipStore) -> Lineage {
+        // A new node first learns of the earlier loads, which would otherwise look outdated to it.
+        if self.standing != Standing::CatchingUp {
+            self.exchange.observe(now, store);
+        }
+        self.exchange.lineage.add_marks(self.saved.id().map(|id| (id, store.mark())));
+        self.exchange.lineage.clone()
+    }
+
+    /// Handles the lineage in a peer's summary. `is_equal` is whether the two copies have the same digests.
+    pub(super) fn compare_lineages(
+        &mut self,
+        now: Now,
+        store: &GossipStore,
+        peer: &NodeName,
+        copy: &PeerCopy,
+        is_equal: bool,
+    ) {
+        let ours = self.lineage(now, store);
+        let theirs = &copy.report.lineage;
+        self.exchange.meet(theirs);
+        if is_equal {
+            self.exchange.lineage.absorb(theirs);
+        }
+        if is_equal && copy.is_served() {
+            self.exchange.deliver(peer, ours, theirs);
+        }
+    }
+}
+
+impl Transfers {
+    /// Returns the report on a peer's scope.
+    pub(super) fn report(&mut self, now: Now, store: &GossipStore, scope: &Scope) -> Report {
+        let Some(local) = scope.local(&store.codecs) else { return Report::default() };
+        let Some(replica) = self.replicas.get_mut(&local) else {
+            return Report { unloaded: self.disk.as_ref().map(|_| Unloaded::default()), ..Report::default() };
+        };
+
+        let mut lineage = replica.lineage(now, store);
+        // The peer gets only a part of a wider scope.
+        if local != *scope {
+            lineage.marks.clear();
+        }
+        Report { lineage, unloaded: replica.saved.unloaded(), has_loaded: replica.saved.has_loaded }
+    }
+
+    pub(super) fn delivered(&mut self, delivered: &Delivered) {
+        let replica = self.replicas.get_mut(&delivered.scope);
+        // A node that is catching up has restarted since it had the keys.
+        if let Some(replica) = replica.filter(|replica| replica.standing != Standing::CatchingUp) {
+            replica.exchange.meet(&delivered.lineage);
+            replica.exchange.lineage.absorb(&delivered.lineage);
+            self.has_input = true;
+        }
+    }
+
+    pub(super) fn send_deliveries(&mut self) {
+        for replica in self.replicas.values_mut() {
+            if let Some(delivery) = replica.exchange.delivery.as_mut().filter(|delivery| delivery.request.is_none()) {
+                let delivered = Some(Delivered { scope: replica.scope.clone(), lineage: delivery.lineage.clone() });
+                let header = Request { to: delivery.peer.to_string(), delivered, ..Request::default() };
+                let request = Envelope { header, pairs: Bytes::new() };
+                delivery.request = Some(self.requests.push(&delivery.peer, Some(request)));
+            }
+        }
+    }
+}

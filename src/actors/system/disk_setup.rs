@@ -1,0 +1,28 @@
+//! Starts the disk actor of a node with `memberlist.durable`.
+
+use std::path::Path;
+
+use actix::Addr;
+use annulus_core::kv::gossip::transfer::disk::{Owner, Primary};
+use parking_lot::Mutex;
+
+use super::spawner::Spawner;
+use crate::actors::disk::DiskActor;
+use crate::actors::disk::file::ValueFile;
+use crate::actors::gossip::Gossip;
+use crate::actors::gossip::disk::DiskLink;
+use crate::config::{Config, StoreKind, VALUES_FILE};
+use crate::env::Env;
+
+pub(super) fn start_disk(spawner: &Spawner, config: &Config, env: &Env, gossip: &Addr<Gossip>) -> DiskLink {
+    let path = Path::new(&config.node.data_dir).join(VALUES_FILE);
+    let file = ValueFile::new(path.clone(), !env.is_simulated());
+    let primary = if config.kv.store_name() == StoreKind::Memberlist { Primary::Gossip } else { Primary::Central };
+    DiskLink {
+        path,
+        tasks: spawner.spawn("disk", DiskActor::new(env.clone(), file)).recipient(),
+        orders: gossip.clone().recipient(),
+        owner: Owner { node: config.node.id.clone(), root: config.kv.root.clone(), ..Owner::default() },
+        primary: Mutex::new((!config.kv.is_multi()).then_some(primary)),
+    }
+}

@@ -1,0 +1,102 @@
+//! Confirms that a gossip write is on disks.
+
+use std::time::Duration;
+
+use annulus_core::kv::StoreKind;
+use annulus_core::swim::{Member, Trailer};
+use annulus_core::wire::NodeName;
+use annulus_core::wire::compact::Outbound;
+use annulus_core::wording;
+
+use super::confirm::Concern;
+use super::tally::Tally;
+use crate::actors::protocol::TransferOrder;
+use crate::node::Node;
+
+/// The error returned by [`Node::confirm_on_disks`]. The change is not undone, and continues to spread by gossip.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotOnDisks {
+    /// This node has neither an application's value under the key, nor its delete.
+    #[error("{0} cannot be confirmed on disks, because it is not the full key of an application's value")]
+    NoValue(String),
+    /// Too few disks confirmed the change in time.
+    #[error(
+        "changed in memory, but not on enough disks ({concern:?}): on the disk of {}; no response from {}; no working \
+         disk (memberlist.durable) on {}",
+        list(.on_disks),
+        list(.silent),
+        list(.without_disk)
+    )]
+    #[non_exhaustive]
+    TooFew {
+        /// The requested write concern.
+        concern: Concern,
+        /// The members whose disks have the change.
+        on_disks: Vec<String>,
+        /// The durable members that did not confirm in time.
+        silent: Vec<String>,
+        /// The live members that are not durable, or whose disks have failed.
+        without_disk: Vec<String>,
+    },
+}
+
+fn list(names: &[String]) -> String {
+    if names.is_empty() { "no node".to_owned() } else { wording::list(names, 10) }
+}
+
+fn has_disk(member: &Member) -> bool {
+    Trailer::of(&member.announced).and_then(|trailer| trailer.durable).is_some_and(|disk| !disk.has_failed)
+}
+
+impl Node {
+    /// Waits until the current state of `key` is on enough disks, and returns the names of those members. The state
+    /// then survives a power cut of all nodes, provided that one of these disks does.
+    ///
+    /// Call it after a write or a removal, also after a retry that changed nothing. `key` is the full key including its
+    /// prefix. Only nodes with `memberlist.durable` confirm, and this node counts only if its own disk does. Like
+    /// [`Node::confirm`], this is not consensus.
+    ///
+    /// Returns an empty list immediately if the primary store is not gossip.
+    ///
+    /// ```
+    /// # async fn example(node: annulus::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::time::Duration;
+    /// use annulus::node::Concern;
+    ///
+    /// node.store().delete("limits/tenant-7").await?;
+    /// node.confirm_on_disks("limits/tenant-7", Concern::Nodes(2), Duration::from_secs(2)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// Returns [`NotOnDisks`] if the key holds no value, or `concern` is not met `within` the timeout.
+    pub async fn confirm_on_disks(
+        &self,
+        key: &str,
+        concern: Concern,
+        within: Duration,
+    ) -> Result<Vec<String>, NotOnDisks> {
+        let gossip = self.system.gossip.clone().filter(|_| self.primary_store() == StoreKind::Memberlist);
+        let Some(gossip) = gossip else { return Ok(Vec::new()) };
+
+        let own = NodeName::from(self.gossip_name());
+        let (id, confirmations) = gossip.confirmations.register();
+        let message = gossip.save_request(own.clone(), key, id).ok_or_else(|| NotOnDisks::NoValue(key.to_owned()))?;
+
+        let key = key.to_owned();
+        let request = move |to: &NodeName| match gossip.disk.get().filter(|_| *to == own) {
+            Some(link) => link.orders.do_send(TransferOrder::Save { key: Some(key.clone()), id }),
+            None => gossip.send_compact(Outbound::ToMember { to: to.clone(), bytes: message.clone() }),
+        };
+        let tally = self.collect(self.tally(concern, has_disk), confirmations, request, within).await;
+        if tally.is_enough() { Ok(tally.by.into_keys().collect()) } else { Err(too_few(tally)) }
+    }
+}
+
+fn too_few(tally: Tally) -> NotOnDisks {
+    let is_able = |name: &String| tally.able.iter().any(|able| able.as_str() == name);
+    let (silent, without_disk) = tally.silent().partition(is_able);
+    NotOnDisks::TooFew { concern: tally.concern, on_disks: tally.by.into_keys().collect(), silent, without_disk }
+}

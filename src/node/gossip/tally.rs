@@ -1,0 +1,118 @@
+//! Requests confirmations of a write until its concern is met.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use annulus_core::swim::Member;
+use annulus_core::wire::NodeName;
+use rand::seq::SliceRandom as _;
+use tokio::sync::mpsc;
+
+use super::confirm::Concern;
+use crate::actors::gossip::confirmations::{Confirmation, RETRY_INTERVAL};
+use crate::node::Node;
+use crate::task;
+
+/// The confirmations received so far for one write.
+#[derive(Clone)]
+pub(super) struct Tally {
+    pub(super) concern: Concern,
+    /// The zone of every live member.
+    zones: BTreeMap<String, String>,
+    /// The members that can confirm, in the order in which to ask them.
+    pub(super) able: Vec<NodeName>,
+    /// The members that have confirmed, each with how far its clock is ahead, in milliseconds.
+    pub(super) by: BTreeMap<String, i64>,
+}
+
+impl Tally {
+    pub(super) fn is_enough(&self) -> bool {
+        self.missing() == 0
+    }
+
+    /// Returns the live members that have not confirmed.
+    pub(super) fn silent(&self) -> impl Iterator<Item = String> {
+        self.zones.keys().filter(|node| !self.by.contains_key(*node)).cloned()
+    }
+
+    /// Returns the least number of further confirmations that can meet the concern.
+    fn missing(&self) -> usize {
+        match self.concern {
+            Concern::Nodes(nodes) => nodes.saturating_sub(self.by.len()),
+            Concern::Majority => (self.zones.len() / 2 + 1).saturating_sub(self.by.len()),
+            Concern::MajorityOfZones => {
+                let all: BTreeSet<_> = self.zones.values().collect();
+                let reached: BTreeSet<_> = self.by.keys().filter_map(|node| self.zones.get(node)).collect();
+                (all.len() / 2 + 1).saturating_sub(reached.len())
+            }
+        }
+    }
+
+    /// Returns one member per missing confirmation, and moves them to the end of the list. They are asked again later,
+    /// because packets can be lost.
+    fn next_round(&mut self) -> Vec<NodeName> {
+        self.able.retain(|node| !self.by.contains_key(node.as_str()));
+        let round: Vec<_> = self.able.iter().take(self.missing()).cloned().collect();
+        self.able.rotate_left(round.len());
+        round
+    }
+}
+
+impl Node {
+    /// Returns a tally without confirmations. The members that can confirm are shuffled and then interleaved by zone,
+    /// with this node first.
+    pub(super) fn tally(&self, concern: Concern, can_confirm: impl Fn(&Member) -> bool) -> Tally {
+        let rings = self.rings();
+        let zone_of = |name: &str| {
+            let instance = rings.iter().find_map(|ring| ring.snapshot().instance(name).map(|one| one.zone.to_string()));
+            instance.unwrap_or_default()
+        };
+        let members = self.members();
+        let live = members.list.iter().filter(|member| member.is_live() && !member.is_observer());
+        let zones: BTreeMap<String, String> =
+            live.clone().map(|member| (member.name.to_string(), zone_of(member.name.as_str()))).collect();
+
+        let mut able: Vec<_> = live.filter(|member| can_confirm(member)).map(|member| member.name.clone()).collect();
+        able.shuffle(&mut self.system.env.rng());
+        able.sort_by_key(|node| node.as_str() != self.gossip_name());
+
+        let mut turns = BTreeMap::<Option<&String>, usize>::new();
+        let mut next_turn =
+            |node: &NodeName| *turns.entry(zones.get(node.as_str())).and_modify(|n| *n += 1).or_default();
+        let turn_of: BTreeMap<NodeName, usize> = able.iter().map(|node| (node.clone(), next_turn(node))).collect();
+        able.sort_by_key(|node| turn_of.get(node));
+        Tally { concern, zones, able, by: BTreeMap::new() }
+    }
+
+    /// Sends requests and counts the confirmations, until there are enough or the time is up.
+    pub(super) async fn collect(
+        &self,
+        start: Tally,
+        mut confirmations: mpsc::UnboundedReceiver<Confirmation>,
+        request: impl Fn(&NodeName) + Send + 'static,
+        within: Duration,
+    ) -> Tally {
+        let env = self.system.env.clone();
+        let mut tally = start.clone();
+        let collect = async move {
+            let mut timeout = std::pin::pin!(tokio::time::sleep(within));
+            // The first round does not wait for the timer, whose resolution is a millisecond.
+            let mut rounds = tokio::time::interval_at(tokio::time::Instant::now() + RETRY_INTERVAL, RETRY_INTERVAL);
+            tally.next_round().iter().for_each(&request);
+            while !tally.is_enough() {
+                tokio::select! {
+                    biased;
+                    Some(witness) = confirmations.recv() => {
+                        let ahead = witness.unix_millis.saturating_sub(env.now().unix_millis());
+                        tally.by.insert(witness.by.to_string(), ahead);
+                    }
+                    () = &mut timeout => break,
+                    _ = rounds.tick() => tally.next_round().iter().for_each(&request),
+                }
+            }
+            tally
+        };
+        // Timers run on the node's runtime, because the caller's executor may not be tokio.
+        task::spawn_on(&self.system.handle, collect).await.unwrap_or(start)
+    }
+}

@@ -1,0 +1,105 @@
+//! Files that are damaged, unusable or from another cluster.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use super::*;
+
+/// Returns the live keys in a file.
+pub(super) fn keys_in(file: &Path) -> Vec<String> {
+    let mut keys = Vec::new();
+    let mut visit = |pair: annulus_core::kv::pair::KeyValuePair| {
+        keys.push(pair.key);
+        Ok(())
+    };
+    annulus::read_disk(file, &mut visit).unwrap();
+    keys
+}
+
+#[test]
+fn a_damaged_file_is_set_aside_and_the_node_catches_up() {
+    let change_a_value = |bytes: &mut Vec<u8>| {
+        while let Some(at) = bytes.windows(4).position(|window| window == b"kept") {
+            bytes[at] = b'w';
+        }
+    };
+    let damages: [fn(&mut Vec<u8>); 4] =
+        [Vec::clear, |bytes| bytes.truncate(bytes.len() / 2), |bytes| bytes.fill(7), change_a_value];
+
+    let mut fleet = Fleet::new(2);
+    fleet.fill();
+    for (earlier, damage) in damages.into_iter().enumerate() {
+        fleet.kill(&[1]);
+        let mut bytes = fs::read(fleet.file(1)).unwrap();
+        damage(&mut bytes);
+        fs::write(fleet.file(1), bytes).unwrap();
+
+        fleet.start(&[1]);
+        fleet.assert_entries(FILLED);
+        fleet.assert_finding("disk_set_aside", fleet.file(1).to_str().unwrap());
+        assert_eq!(fleet.files_set_aside(1).len(), earlier + 1);
+    }
+    fleet.run(fleet.node(1).skip_catch_up());
+    assert_eq!(fleet.findings("disk_"), "");
+}
+
+#[test]
+fn an_unusable_disk_confirms_nothing_and_is_written_again_once_it_works() {
+    let mut fleet = Fleet::new(2);
+    fleet.fill();
+    let directory = fleet.file(0).parent().unwrap().to_owned();
+    fs::remove_dir_all(&directory).unwrap();
+    fs::write(&directory, "not a directory").unwrap();
+
+    fleet.remove();
+    assert!(fleet.confirm(0, "one", 2).is_err());
+    fleet.assert_finding("disk_failed", fleet.file(0).to_str().unwrap());
+    assert_eq!(fleet.confirm(0, "one", 1).unwrap(), ["node-1"]);
+
+    fs::remove_file(&directory).unwrap();
+    fleet.until("the disk works", || fleet.findings("disk_failed").is_empty());
+    fleet.kill(&[0, 1]);
+    fleet.start(&[0]);
+    fleet.assert_entries(&["kept"]);
+}
+
+#[test]
+fn the_disk_of_another_cluster_is_set_aside_in_a_private_file() {
+    let mut other = Fleet::with(1, |_, config| config.memberlist.cluster_label = "staging".to_owned());
+    other.add(0, "foreign", "entry");
+    other.cluster.leave(0);
+
+    let mut fleet = Fleet::with(2, |_, config| config.memberlist.cluster_label = "production".to_owned());
+    fleet.fill();
+    fleet.kill(&[1]);
+    fs::copy(other.file(0), fleet.file(1)).unwrap();
+    fleet.start(&[1]);
+    fleet.assert_finding("disk_set_aside", "staging");
+
+    fleet.kill(&[0, 1]);
+    fleet.start(&[1]);
+    fleet.assert_entries(FILLED);
+    let aside = fleet.files_set_aside(1).remove(0);
+    assert_eq!(keys_in(&aside), ["app/foreign"]);
+    for file in [aside, fleet.file(0)] {
+        assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+}
+
+#[test]
+fn a_label_rollout_makes_no_disk_foreign_even_if_its_node_missed_it() {
+    let mut fleet = Fleet::with(2, |_, config| config.memberlist.cluster_label = "old".to_owned());
+    fleet.fill();
+    fleet.kill(&[0, 1]);
+    fleet.configure.replace(|_, config| {
+        config.memberlist.cluster_label = "new".to_owned();
+        config.memberlist.accepted_labels = vec!["old".to_owned()];
+    });
+    fleet.start(&[0]);
+    fleet.configure.replace(|_, config| config.memberlist.cluster_label = "new".to_owned());
+    fleet.start(&[1]);
+
+    fleet.assert_entries(FILLED);
+    assert_eq!(fleet.findings("disk_"), "");
+}
