@@ -51,7 +51,8 @@ impl Fleet {
         let configure = Rc::new(RefCell::new(configure));
         let root = directory.path().to_owned();
         let current = configure.clone();
-        let builder = Cluster::builder(nodes).configure(move |number, config| {
+        // Fleets of different sizes get different disk ids.
+        let builder = Cluster::builder(nodes).seed(nodes as u64).configure(move |number, config| {
             config.rings[0].num_tokens = 4;
             config.node.data_dir = root.join(number.to_string()).display().to_string();
             config.memberlist.durable = true;

@@ -163,8 +163,8 @@ fn guarded<T>(work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
 fn is_damage(error: &Error) -> bool {
     match error {
         Error::Io(error) => matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
-        Error::DatabaseAlreadyOpen | Error::PreviousIo => false,
-        _ => true,
+        Error::Corrupted(_) | Error::TableDoesNotExist(_) | Error::TableTypeMismatch { .. } => true,
+        _ => false,
     }
 }
 

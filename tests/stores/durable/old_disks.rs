@@ -143,3 +143,36 @@ fn a_member_without_the_window_makes_an_offline_disk_outdated() {
     fleet.assert_entries(&["kept"]);
     assert_eq!(fleet.files_set_aside(2).len(), 1);
 }
+
+#[test]
+fn an_earlier_power_cut_makes_no_later_restart_look_outdated() {
+    let mut fleet = Fleet::with(3, |number, config| config.memberlist.durable = number < 2);
+    fleet.fill();
+    fleet.kill(ALL);
+    fleet.start(ALL);
+    fleet.remove();
+    fleet.advance(4 * WINDOW);
+
+    fleet.kill(ALL);
+    for node in [2, 1, 0] {
+        fleet.start(&[node]);
+    }
+    fleet.kill(&[1, 2]);
+    fleet.start(&[2, 1]);
+    fleet.assert_entries(&["kept"]);
+    assert_eq!(fleet.findings("disk_"), "");
+}
+
+#[test]
+fn a_clock_that_is_behind_at_the_start_erases_no_delete() {
+    let mut fleet = after_missed_removals(2 * SECOND);
+    fleet.kill(&[0, 1]);
+    fleet.skew(0, -24 * 3_600_000);
+    fleet.start(&[0]);
+    fleet.assert_finding("catch_up_stalled", "clock");
+
+    fleet.kill(&[0]);
+    fleet.skew(0, 0);
+    fleet.start(&[0, 2]);
+    fleet.assert_entries(&["kept"]);
+}

@@ -205,7 +205,7 @@ impl Transfers {
         store.update_digests();
         let reports = request.scopes.iter().take(MAX_SCOPES).map(|scope| self.report(now, store, scope)).collect();
         if let Some(delivered) = &request.delivered {
-            self.delivered(delivered);
+            self.delivered(store, delivered);
         }
 
         let standing = |scope: &Scope| match scope.local(&store.codecs) {
@@ -440,11 +440,12 @@ impl Transfers {
             }
         }
 
-        for (peer, mut scopes) in questions {
-            scopes.truncate(MAX_SCOPES);
-            let header = Request { to: peer.to_string(), scopes: scopes.clone(), ..Request::default() };
-            let id = self.requests.push(&peer, Some(Envelope { header, pairs: Bytes::new() }));
-            self.questions.insert(id, Question { peer, scopes });
+        for (peer, scopes) in questions {
+            for scopes in scopes.chunks(MAX_SCOPES) {
+                let header = Request { to: peer.to_string(), scopes: scopes.to_vec(), ..Request::default() };
+                let id = self.requests.push(&peer, Some(Envelope { header, pairs: Bytes::new() }));
+                self.questions.insert(id, Question { peer: peer.clone(), scopes: scopes.to_vec() });
+            }
         }
         self.next_retry = is_busy.then(|| now.mono + BUSY_INTERVAL);
     }

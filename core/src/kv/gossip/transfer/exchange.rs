@@ -37,6 +37,7 @@ pub(super) struct Exchange {
 pub(super) struct Delivery {
     pub(super) peer: NodeName,
     pub(super) lineage: Lineage,
+    rejected: u64,
     /// The id of the request that awaits its response.
     pub(super) request: Option<u64>,
 }
@@ -51,23 +52,29 @@ impl Exchange {
     }
 
     /// Adds the removals that the local store has forgotten.
-    pub(super) fn observe(&mut self, now: Now, store: &GossipStore) {
-        // A time in the future would make every disk outdated.
+    fn observe(&mut self, now: Now, store: &GossipStore) {
+        // Times in the future would make every disk outdated, and displace the real loads.
         self.lineage.kept_since = self.lineage.kept_since.max(store.kept_since(now)).min(now.unix_secs());
+        let latest = now.unix_secs().saturating_add_unsigned(store.config.max_clock_skew.as_secs());
+        self.lineage.loads.retain(|load| load.at <= latest);
     }
 
     pub(super) fn pass_ended(&mut self, store: &GossipStore, pass: &Pass) {
         let Some(start) = pass.lineages.as_ref().filter(|start| start.rejected == store.rejected()) else { return };
-        self.lineage.absorb(&start.theirs);
+        // With fewer keys, the peer may have restarted since its summary.
+        if pass.position.keys >= pass.summary.keys {
+            self.lineage.absorb(&start.theirs.lineage);
+        }
         if pass.direction == Direction::Both {
             self.deliver(&pass.peer, start.ours.clone(), &start.theirs);
         }
     }
 
-    /// Records that `peer`, whose lineage is `theirs`, has everything in the copy that `ours` describes.
-    fn deliver(&mut self, peer: &NodeName, ours: Lineage, theirs: &Lineage) {
-        if !ours.marks.iter().all(|(id, mark)| theirs.covers(*id, *mark)) {
-            self.delivery = Some(Delivery { peer: peer.clone(), lineage: ours, request: None });
+    /// Records that `peer`, whose report was `theirs`, has everything in the copy that `ours` describes.
+    fn deliver(&mut self, peer: &NodeName, ours: Lineage, theirs: &Report) {
+        if !ours.marks.iter().all(|(id, mark)| theirs.lineage.covers(*id, *mark)) {
+            self.delivery =
+                Some(Delivery { peer: peer.clone(), lineage: ours, rejected: theirs.rejected, request: None });
         }
     }
 
@@ -89,7 +96,7 @@ impl Replica {
     /// Returns the lineage of the copy as it is now.
     pub(super) fn lineage(&mut self, now: Now, store: &GossipStore) -> Lineage {
         // A new node first learns of the earlier loads, which would otherwise look outdated to it.
-        if self.standing != Standing::CatchingUp {
+        if self.standing == Standing::Source || (self.standing == Standing::Unchecked && self.saved.has_loaded) {
             self.exchange.observe(now, store);
         }
         self.exchange.lineage.add_marks(self.saved.id().map(|id| (id, store.mark())));
@@ -112,7 +119,7 @@ impl Replica {
             self.exchange.lineage.absorb(theirs);
         }
         if is_equal && copy.is_served() {
-            self.exchange.deliver(peer, ours, theirs);
+            self.exchange.deliver(peer, ours, &copy.report);
         }
     }
 }
@@ -130,11 +137,16 @@ impl Transfers {
         if local != *scope {
             lineage.marks.clear();
         }
-        Report { lineage, unloaded: replica.saved.unloaded(), has_loaded: replica.saved.has_loaded }
+        Report {
+            lineage,
+            unloaded: replica.saved.unloaded(),
+            has_loaded: replica.saved.has_loaded,
+            rejected: store.rejected(),
+        }
     }
 
-    pub(super) fn delivered(&mut self, delivered: &Delivered) {
-        let replica = self.replicas.get_mut(&delivered.scope);
+    pub(super) fn delivered(&mut self, store: &GossipStore, delivered: &Delivered) {
+        let replica = self.replicas.get_mut(&delivered.scope).filter(|_| delivered.rejected == store.rejected());
         // A node that is catching up has restarted since it had the keys.
         if let Some(replica) = replica.filter(|replica| replica.standing != Standing::CatchingUp) {
             replica.exchange.meet(&delivered.lineage);
@@ -146,7 +158,11 @@ impl Transfers {
     pub(super) fn send_deliveries(&mut self) {
         for replica in self.replicas.values_mut() {
             if let Some(delivery) = replica.exchange.delivery.as_mut().filter(|delivery| delivery.request.is_none()) {
-                let delivered = Some(Delivered { scope: replica.scope.clone(), lineage: delivery.lineage.clone() });
+                let delivered = Some(Delivered {
+                    scope: replica.scope.clone(),
+                    lineage: delivery.lineage.clone(),
+                    rejected: delivery.rejected,
+                });
                 let header = Request { to: delivery.peer.to_string(), delivered, ..Request::default() };
                 let request = Envelope { header, pairs: Bytes::new() };
                 delivery.request = Some(self.requests.push(&delivery.peer, Some(request)));

@@ -15,10 +15,10 @@ use crate::wire::compact::MAGIC;
 const START: [u8; 2] = [MAGIC, 9];
 
 /// Maximum size of a header, in bytes.
-const MAX_HEADER: usize = 256 << 10;
+const MAX_HEADER: usize = 512 << 10;
 
 /// Maximum number of scopes in one request.
-pub(super) const MAX_SCOPES: usize = 8;
+pub(super) const MAX_SCOPES: usize = 16;
 
 /// Maximum number of keys that one page compares or carries.
 pub(super) const MAX_PAGE_KEYS: usize = 4096;
@@ -107,6 +107,9 @@ pub(super) struct Delivered {
     pub(super) scope: Scope,
     #[prost(message, required, tag = "2")]
     pub(super) lineage: Lineage,
+    /// [`Report::rejected`] before the keys were sent. The statement is void if the count has changed.
+    #[prost(uint64, tag = "3")]
+    pub(super) rejected: u64,
 }
 
 /// Requests the keys in a range that the sender lacks or has in another version.
@@ -155,6 +158,9 @@ pub(super) struct Report {
     /// Whether the node has decided to merge its disk.
     #[prost(bool, tag = "3")]
     pub(super) has_loaded: bool,
+    /// The number of pairs that the node has rejected since it started.
+    #[prost(uint64, tag = "4")]
+    pub(super) rejected: u64,
 }
 
 /// Fields of the record on a disk that is not loaded yet.

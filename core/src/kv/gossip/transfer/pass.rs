@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::lineage::Lineage;
-use super::message::{Envelope, MAX_PAGE_KEYS, Page, Request, Standing, Summary};
+use super::message::{Envelope, MAX_PAGE_KEYS, Page, Report, Request, Standing, Summary};
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
 use crate::wire::NodeName;
@@ -34,7 +34,7 @@ pub(super) struct Position {
 #[derive(Debug)]
 pub(super) struct Lineages {
     pub(super) ours: Lineage,
-    pub(super) theirs: Lineage,
+    pub(super) theirs: Report,
     /// The store's count of rejected pairs.
     pub(super) rejected: u64,
 }

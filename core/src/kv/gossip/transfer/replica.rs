@@ -416,7 +416,7 @@ impl Replica {
         }
         if pass.position.keys == 0 {
             let ours = self.lineage(now, store);
-            let theirs = self.copies.get(&pass.peer).map(|copy| copy.report.lineage.clone()).unwrap_or_default();
+            let theirs = self.copies.get(&pass.peer).map(|copy| copy.report.clone()).unwrap_or_default();
             pass.lineages = Some(Lineages { ours, theirs, rejected: store.rejected() });
         }
         self.pass = Some(pass);

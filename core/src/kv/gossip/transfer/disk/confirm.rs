@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::clock::Now;
+use crate::kv::codec::Scope;
 use crate::kv::gossip::transfer::Transfers;
 use crate::kv::gossip::{GossipStore, Output};
 use crate::kv::pair::read_state;
@@ -38,7 +39,8 @@ impl Waiter {
 }
 
 impl Transfers {
-    /// Requests an [`Output::Kept`] with this id once `key`, or else every loaded scope, is on the disk.
+    /// Requests an [`Output::Kept`] with this id once `key`, or else every key, is on the disk. A leaving node does
+    /// not wait for the scopes that it has not loaded.
     pub fn save(&mut self, now: Now, store: &GossipStore, key: Option<String>, id: u64) {
         self.add_waiter(now, store, Waiter { key, peer: None, id });
     }
@@ -61,9 +63,16 @@ impl Transfers {
 
     fn add_waiter(&mut self, now: Now, store: &GossipStore, waiter: Waiter) {
         let Some(disk) = self.disk.as_mut().filter(|disk| disk.waiters.len() < MAX_WAITERS) else { return };
-        // A change that this disk confirms counts even while the node leaves.
-        if waiter.key.is_some() {
-            store.journal(|journal| journal.advance(now));
+        match &waiter.key {
+            Some(key) => {
+                let replica = Scope::of_key(&store.codecs, key).and_then(|scope| self.replicas.get_mut(&scope));
+                let Some(replica) = replica.filter(|replica| !replica.saved.is_pending()) else { return };
+                // The disk now answers for this change, even if the node is leaving or has not flipped yet.
+                replica.saved.record.was_primary = true;
+                store.journal(|journal| journal.advance(now));
+            }
+            None if !self.leaving && self.replicas.values().any(|replica| replica.saved.is_pending()) => return,
+            None => {}
         }
         disk.waiters.push(waiter);
     }

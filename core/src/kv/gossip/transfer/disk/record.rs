@@ -30,7 +30,7 @@ pub struct Record {
     /// Whether any key was ever written.
     #[prost(bool, tag = "8")]
     pub(super) has_keys: bool,
-    /// Whether gossip was ever the primary store of this copy.
+    /// Whether gossip was ever the primary store of this node, or of a writer that it confirmed a change to.
     #[prost(bool, tag = "9")]
     pub(super) was_primary: bool,
 }

@@ -39,12 +39,15 @@ impl GossipStore {
     pub(super) fn load(&mut self, now: Now, key: &str, pair: Bytes) -> bool {
         let was_known = self.contents.current_version(key) > 0;
         let rejected = self.rejected();
+        let before = self.stats;
         self.merge_pair(now, ExtendedPair::from_bytes(pair), Origin::RemoteQuiet, MessageWay::PushPull);
-        if self.rejected() != rejected {
+
+        let is_known = self.contents.current_version(key) > 0;
+        let is_future_delete = !is_known && self.stats.dated_ahead != before.dated_ahead;
+        if self.rejected() != rejected || self.stats.entries_refused != before.entries_refused || is_future_delete {
             return false;
         }
 
-        let is_known = self.contents.current_version(key) > 0;
         if is_known && !was_known {
             self.journal(|journal| journal.changed.remove(key));
         } else if let Some(codec) = self.codecs.of_key(key) {

@@ -10,7 +10,7 @@ use super::verdict::{Evidence, Reason, Verdict, Wait, Witness};
 use super::{Disk, Primary};
 use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::transfer::lineage::Load;
+use crate::kv::gossip::transfer::lineage::{Lineage, Load};
 use crate::kv::gossip::transfer::message::{Standing, Unloaded};
 use crate::kv::gossip::transfer::pass::{Direction, Pass, Position};
 use crate::kv::gossip::transfer::replica::{MAX_ATTEMPTS, Needs, Replica, View};
@@ -31,7 +31,7 @@ pub(in crate::kv::gossip::transfer) struct Saved {
     pub(super) record: Record,
     /// The keys that the next write removes from the disk.
     pub(super) replaced: Option<Replaced>,
-    /// Whether the last read failed. The node may then catch up from a source, and load later.
+    /// Whether the last read failed or hangs. The node may then catch up from a source, and load later.
     pub(super) is_unreadable: bool,
     /// Whether the node has decided to merge keys from its disk.
     pub(in crate::kv::gossip::transfer) has_loaded: bool,
@@ -123,6 +123,7 @@ impl Replica {
             (Phase::Waiting(_), Some(Primary::Gossip)) if self.pass.is_none() => self.apply_verdict(view, disk),
             _ => {}
         }
+        self.saved.is_unreadable |= disk.is_slow(view.now);
         self.saved.is_unchecked &= view.store.peers.is_empty();
     }
 
@@ -136,24 +137,25 @@ impl Replica {
             return self.end_loading(view.now, view.store, disk);
         }
 
-        // The store's own losses count only once the peers have reported their loads.
-        if !self.copies.is_empty() || view.has_older() {
-            self.exchange.observe(view.now, view.store);
+        let mut lineage = self.exchange.lineage.clone();
+        if !view.store.peers.is_empty() {
+            lineage.kept_since = lineage.kept_since.max(view.store.kept_since(view.now));
         }
-        let evidence = self.evidence(view, disk);
+        let evidence = self.evidence(view, disk, &lineage);
         let has_source = evidence.has_source();
         match evidence.judge(&self.saved.record) {
             Verdict::Wait(wait) => self.saved.phase = Phase::Waiting(wait),
             Verdict::Replace(reason) => self.replace(view, disk, reason),
-            Verdict::Merge => self.begin_loading(view.now, disk, has_source),
+            Verdict::Merge => self.begin_loading(view.now, disk, has_source, &lineage),
         }
     }
 
-    fn evidence<'a>(&'a self, view: View<'_>, disk: &'a Disk) -> Evidence<'a> {
+    fn evidence<'a>(&'a self, view: View<'_>, disk: &'a Disk, lineage: &'a Lineage) -> Evidence<'a> {
         let peers = self.copies.iter().map(|(name, copy)| Witness {
             name,
             report: &copy.report,
-            is_source: copy.is_source(),
+            // Nodes that started empty are sources only for each other.
+            is_source: copy.is_source() && (copy.summary.keys > 0 || lineage.marks.contains_key(&self.saved.record.id)),
             has_keys: copy.summary.keys > 0,
             is_pulled: copy.merged || view.failed_attempts(name) >= MAX_ATTEMPTS,
         });
@@ -162,7 +164,7 @@ impl Replica {
         Evidence {
             window_start: if config.removal_window.is_zero() { 0 } else { config.window_start(view.now) },
             owner: &disk.owner,
-            lineage: &self.exchange.lineage,
+            lineage,
             peers: peers.collect(),
             present: view.store.peers.iter().filter_map(|peer| peer.durable).chain([disk.node]).collect(),
             has_silent: view.peers().any(is_silent),
@@ -171,10 +173,13 @@ impl Replica {
         }
     }
 
-    fn begin_loading(&mut self, now: Now, disk: &Disk, has_source: bool) {
+    fn begin_loading(&mut self, now: Now, disk: &Disk, has_source: bool, cluster: &Lineage) {
         let record = &mut self.saved.record;
-        let is_current = record.contact >= self.exchange.lineage.kept_since.max(now.unix_secs() - BRIEF_STOP_SECS);
-        if !(has_source && is_current) {
+        let is_outdated = record.contact < cluster.kept_since;
+        if is_outdated {
+            self.exchange.outdated.insert(disk.owner.node.clone());
+        }
+        if is_outdated || !has_source || record.contact < now.unix_secs() - BRIEF_STOP_SECS {
             let load = Load { at: now.unix_secs(), node: disk.owner.node.clone(), contact: record.contact };
             record.lineage.add_loads([load]);
         }

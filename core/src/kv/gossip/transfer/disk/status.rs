@@ -60,9 +60,13 @@ fn outdated_text(node: &str, scope: &Scope) -> String {
 }
 
 impl Disk {
+    pub(super) fn is_slow(&self, now: Now) -> bool {
+        self.running.as_ref().is_some_and(|running| running.since + SLOW_TASK <= now.mono)
+    }
+
     fn status(&self, now: Now) -> DiskStatus {
-        let is_slow = self.running.as_ref().is_some_and(|running| running.since + SLOW_TASK <= now.mono);
-        let slow = is_slow.then(|| format!("it has not responded for {}", wording::rounded_duration(SLOW_TASK)));
+        let slow =
+            self.is_slow(now).then(|| format!("it has not responded for {}", wording::rounded_duration(SLOW_TASK)));
         DiskStatus {
             failure: self.failure.clone().or(slow),
             set_aside: self.set_aside.clone(),
@@ -115,13 +119,14 @@ impl Saved {
             }
             Phase::Waiting(Wait::Primary) => Some("it does not know its primary store yet".to_owned()),
             Phase::Waiting(Wait::Members(names)) => Some(format!(
-                "its disk is older than memberlist.removal_window, and other members may have newer ones. Start {}. On \
-                 Kubernetes, that needs `podManagementPolicy: Parallel` and `publishNotReadyAddresses: true`",
+                "its disk is older than memberlist.removal_window, and other members may have newer ones. Start {}, \
+                 with memberlist.durable and the same node.id. On Kubernetes, that needs `podManagementPolicy: \
+                 Parallel` and `publishNotReadyAddresses: true`",
                 wording::list(names, 10)
             )),
             Phase::Rejected(key) => Some(format!(
-                "key {key} on its disk does not decode, or exceeds memberlist.max_keys or memberlist.max_bytes. Restart \
-                 with the type and the limits that wrote it"
+                "key {key} on its disk does not decode, is dated in the future, or exceeds memberlist.max_keys or \
+                 memberlist.max_bytes. Check the clock, and restart with the type and the limits that wrote the key"
             )),
         }
     }
