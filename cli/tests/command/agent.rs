@@ -4,6 +4,7 @@ mod catch_up;
 pub(crate) mod clock_skew;
 pub(crate) mod config_validation;
 pub(crate) mod consul_environment;
+mod disks;
 mod log;
 pub(crate) mod process_environment;
 pub(crate) mod settings;
