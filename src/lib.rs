@@ -63,8 +63,8 @@
 //!   owner of a key: briefly after any change, and for as long as a network partition lasts.
 //! - **Compare-and-swap is not a lock in gossip.** [`Kv::cas`](kv::Kv::cas) compares against the local copy only.
 //!   Concurrent calls on different nodes can all succeed, and their changes are merged.
-//! - **Gossip is not durable storage.** Values live in memory. A write is lost if its node dies before passing it on,
-//!   unless you wait for [`Node::confirm`]. All values are lost if all nodes stop at once.
+//! - **Gossip is not durable by default.** A write is lost if its node dies before passing it on, unless you wait for
+//!   [`Node::confirm`]. All values are lost if all nodes stop at once, unless you set `memberlist.durable`.
 //! - **Annulus does not store or replicate your data.** It tells you which instances own a key and when that changes.
 //!   Your service moves the data.
 //! - **Failure detection takes time.** With default settings, lookups return a crashed instance for about six seconds
@@ -169,6 +169,7 @@ pub mod kv {
 /// The status, stages and decisions of a migration between two stores.
 pub mod migration {
     pub use annulus_core::guide::{Ack, Break, Countdown, Epoch, EpochId, Fleet, Patience, Stage, Step, UnknownStage};
+    pub use annulus_core::migration::data_loss::DataLoss;
     pub use annulus_core::migration::retirement::{Retirement, StoreUse};
     pub use annulus_core::migration::{
         BackfillStatus, Blocker, FlipVerdict, Gate, GateState, LargeValue, MigrationStatus, Objection, ParityReport,

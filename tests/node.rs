@@ -7,4 +7,5 @@ mod large_workloads;
 mod lifecycle;
 mod problem_codes;
 mod test_cluster;
+mod values_lost;
 mod virtual_time;

@@ -33,6 +33,7 @@
 //! - `removals`: applies removals that left no tombstone in the primary
 //! - `gates`: the table of gates, and whether a flip or rollback is safe, on this node and for the fleet
 //! - `retirement`, `table_key`: the remaining uses of the old store, including leases
+//! - `data_loss`: the warning that values in gossip are not durable
 //! - `status`: the migration's status, events and problems
 //! - `read`: [`MonotonicWatch`], which keeps watches monotonic
 //! - `config`, `message`: settings, inputs and outputs
@@ -53,6 +54,7 @@
 mod backfill;
 mod config;
 mod core;
+pub mod data_loss;
 mod flip;
 pub(crate) mod gates;
 mod message;

@@ -9,6 +9,7 @@ mod disk_setup;
 pub(crate) mod error;
 pub(crate) mod file_locks;
 mod gossip_stack;
+mod held_values;
 pub(super) mod host_name_check;
 mod migration_setup;
 pub(crate) mod partition_rings;
@@ -88,6 +89,8 @@ pub(crate) struct System {
     /// The gossip store itself.
     pub(crate) gossip: Option<Arc<GossipShared>>,
     pub(crate) gossip_actor: Option<Addr<Gossip>>,
+    /// Detects lost values, if the node has a data directory.
+    pub(crate) held_values: Option<Arc<held_values::HeldValues>>,
     /// Measures the gossip propagation delay, if enabled.
     pub(crate) propagation: Option<Arc<Propagation>>,
     /// Counts whether updates arrive by broadcast or by push/pull.

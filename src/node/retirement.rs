@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use annulus_core::guide::Stage;
+use annulus_core::kv::codec::Scope;
 use annulus_core::kv::{Store, StoreError, StoreKind};
+use annulus_core::migration::data_loss::VolatileNodes;
 use annulus_core::migration::retirement::{Retirement, Survey, TableSurvey};
 use annulus_core::migration::{Peer, Side, TableKey, TablePart};
 use annulus_core::ring::Desc;
@@ -24,17 +26,27 @@ impl Node {
     /// The old store is that of the guided migration, or else `kv.multi.primary`. The call reads both stores, for at
     /// most four seconds. Anything that it cannot check is listed as unknown. It does not detect other observers, or
     /// clients outside gossip that only read, or that write outside `kv.prefix`.
+    ///
+    /// If the new store is gossip, the result also warns of values that are not durable. It covers the prefixes that
+    /// this node has registered.
     pub async fn retirement(&self) -> Option<Retirement> {
         let mirror = self.system.mirror.as_ref()?;
         let is_reversed = self.guided_move().is_some_and(|guided| guided.from == mirror.config.kind(Side::B));
         let old = mirror.side(if is_reversed { Side::B } else { Side::A });
         let primary = mirror.side(mirror.views.borrow().primary);
         let mut survey = self.survey_nodes().await;
-        let error = failure(&*old, self.survey_old_store(mirror, &*old, &mut survey)).await;
-        survey.errors.extend(error);
+
+        let to_gossip = mirror.config.name(if is_reversed { Side::A } else { Side::B }) == StoreKind::Memberlist;
+        let volatile = VolatileNodes::among(&self.members().list, &survey.unreachable).filter(|_| to_gossip);
+        let data_loss = async { volatile?.evaluate(in_time(&*primary, self.prefixes_with_values(&*primary)).await) };
+        let surveyed = in_time(&*old, self.survey_old_store(mirror, &*old, &mut survey));
+        let (data_loss, surveyed) = tokio::join!(data_loss, surveyed);
+        survey.data_loss = data_loss;
+        survey.errors.extend(surveyed.err());
+
         // Gossip and a node's memory cannot hold leases.
         if !matches!(old.name().built_in(), Some(StoreKind::Memberlist | StoreKind::InMemory)) {
-            let error = failure(&*primary, self.survey_claims(&*primary, &mut survey)).await;
+            let error = in_time(&*primary, self.survey_claims(&*primary, &mut survey)).await.err();
             survey.errors.extend(error);
         }
         Some(survey.evaluate(old.name()))
@@ -87,6 +99,18 @@ impl Node {
         Ok(())
     }
 
+    async fn prefixes_with_values(&self, primary: &dyn Store) -> Result<Vec<String>, StoreError> {
+        let codecs = &self.system.codecs;
+        let mut prefixes = Vec::new();
+        for scope in Scope::all(codecs) {
+            let keys = primary.list_latest(&scope.name).await?;
+            if keys.iter().any(|key| Scope::of_key(codecs, key).as_ref() == Some(&scope)) {
+                prefixes.push(scope.name);
+            }
+        }
+        Ok(prefixes)
+    }
+
     /// Reads the claims of all shard tables, including those that this node does not run.
     async fn survey_claims(&self, primary: &dyn Store, survey: &mut Survey) -> Result<(), StoreError> {
         // A node relays the claims of only a limited number of tables that it does not run.
@@ -115,10 +139,10 @@ impl Node {
 }
 
 /// Runs reads from `store`, and returns the reason if they fail or time out.
-async fn failure(store: &dyn Store, reads: impl Future<Output = Result<(), StoreError>>) -> Option<String> {
+async fn in_time<T>(store: &dyn Store, reads: impl Future<Output = Result<T, StoreError>>) -> Result<T, String> {
     let result = tokio::time::timeout(TIMEOUT, reads).await;
-    let error = result.unwrap_or_else(|_| Err(StoreError::timeout(store.name(), TIMEOUT))).err()?;
-    Some(format!("the keys in {} could not be checked: {error}", store.name()))
+    let result = result.unwrap_or_else(|_| Err(StoreError::timeout(store.name(), TIMEOUT)));
+    result.map_err(|error| format!("the keys in {} could not be checked: {error}", store.name()))
 }
 
 fn table_keys(keys: &[String], part: TablePart) -> Vec<(&str, TableKey<'_>)> {

@@ -2,11 +2,15 @@
 //!
 //! Node 0 is queried and runs no shard table.
 
+use std::cell::Cell;
+use std::rc::Rc;
 use std::time::Duration;
 
+use annulus::JSON_PREFIX;
 use annulus::config::Config;
 use annulus::http::types::GuideOrder;
-use annulus::migration::Stage;
+use annulus::kv::LwwMap;
+use annulus::migration::{DataLoss, Retirement, Stage};
 use annulus::sharding::{LeaseStore, Sharding};
 use annulus::stores::backend::Backend as _;
 use annulus::testing::{Cluster, MemoryBackend, RING};
@@ -143,4 +147,71 @@ fn claims_reveal_leases_in_an_unreadable_store() {
     finish(&cluster);
     redis.set_available(false);
     assert_uses(&cluster, &["still have a session there: node-1", "unknown: the keys in redis could not be checked"]);
+}
+
+fn write_value(cluster: &Cluster) {
+    let node = cluster.node(0);
+    let mut map = LwwMap::new();
+    map.insert(node.now(), "rate", serde_json::Value::from(1));
+    let values = node.kv::<LwwMap<serde_json::Value>>(JSON_PREFIX);
+    cluster.run(values.cas("limits", |_| Ok(Some(map.clone())))).unwrap();
+}
+
+fn data_loss(cluster: &Cluster) -> Option<DataLoss> {
+    cluster.run(cluster.node(0).retirement()).unwrap().data_loss
+}
+
+#[track_caller]
+fn assert_warns(cluster: &Cluster, unknown: bool, text: &str) {
+    let loss = data_loss(cluster).unwrap();
+    assert!(loss.unknown == unknown && loss.reason.contains(text), "{loss:?}");
+    let page = get(cluster, "/migration", "text/html");
+    assert!(page.contains("memberlist.durable") && !page.contains("can be retired"), "{page}");
+}
+
+#[test]
+fn values_are_at_risk_until_every_node_is_durable() {
+    let directory = tempfile::tempdir().unwrap();
+    let durable = Rc::new(Cell::new(false));
+    let setting = durable.clone();
+    let (mut cluster, _) = start("memberlist", move |number, config| {
+        config.migration.enabled = true;
+        config.node.data_dir = directory.path().join(number.to_string()).display().to_string();
+        config.memberlist.durable = setting.get() || number == 0;
+    });
+    assert_eq!(data_loss(&cluster), None, "a fleet without values loses none");
+    write_value(&cluster);
+    assert_warns(&cluster, false, "under annulus/kv/, because gossip is not durable on node-1, node-2.");
+
+    finish(&cluster);
+    durable.set(true);
+    for number in [1, 2] {
+        assert_warns(&cluster, false, &format!("not durable on node-{number}"));
+        cluster.leave(number);
+        cluster.restart(number);
+        cluster.advance(EXPIRE);
+    }
+    assert_uses(&cluster, &[]);
+
+    cluster.kill(2);
+    cluster.advance(EXPIRE);
+    assert_warns(&cluster, true, "durability is unknown on node-2");
+}
+
+#[test]
+fn values_in_a_central_store_are_not_at_risk() {
+    let (cluster, _) = start("postgres", |_, config| config.migration.enabled = true);
+    write_value(&cluster);
+    assert_eq!(data_loss(&cluster), None);
+}
+
+#[test]
+fn a_risk_that_cannot_be_checked_is_unknown() {
+    let (cluster, [redis, _]) = start("memberlist", |_, _| {});
+    redis.set_available(false);
+    assert_warns(&cluster, true, "the keys in redis could not be checked");
+
+    let earlier_release: Retirement = serde_json::from_str(r#"{"store": "consul", "uses": []}"#).unwrap();
+    assert!(!earlier_release.to_string().contains("can be retired"));
+    assert!(earlier_release.data_loss.unwrap().unknown);
 }

@@ -206,6 +206,7 @@ fn status(answer: &ApiResponse<Migration>, retirement: Option<&Retirement>, leas
     if let Some(retirement) = retirement {
         rows.add("old store", retirement);
         retirement.uses.iter().for_each(|one| rows.add(one.state(), &one.reason));
+        retirement.data_loss.iter().for_each(|loss| rows.add("warning", &loss.reason));
     }
     if let Some(runtime) = &answer.runtime_config {
         rows.add(

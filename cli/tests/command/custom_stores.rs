@@ -51,11 +51,11 @@ async fn commands_name_both_custom_stores() {
     node.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_command_retires_a_store_that_holds_leases() {
+/// Starts a node that can migrate from `redis`. Also returns a function that runs a command, which must succeed.
+async fn migrating_to(store: &'static str) -> (Node, impl Fn(&str) -> String) {
     let mut config = fleet::config(1);
-    let [redis, postgres] = ["redis", "postgres"].map(|name| name.parse::<StoreName>().unwrap());
-    config.kv.set_multi(redis, postgres);
+    let [old, new] = ["redis", store].map(|name| name.parse::<StoreName>().unwrap());
+    config.kv.set_multi(old, new);
     (config.migration.enabled, config.migration.steady_for) = (true, std::time::Duration::from_secs(1));
     (config.http.listen, config.rings[0].replication_factor) = ("127.0.0.1:0".to_owned(), 1);
     let server = Server::from_config(&config.http).await.unwrap().unwrap();
@@ -63,11 +63,17 @@ async fn no_command_retires_a_store_that_holds_leases() {
     let node = builder.backend("postgres", MemoryBackend::default()).start().await.unwrap();
     let url = format!("http://{}", server.local_addr());
     tokio::spawn(server.run(node.clone(), std::future::pending()));
-    let run = |command: &str| {
+    let run = move |command: &str| {
         let (succeeded, text) = annulus(&Vec::from_iter(command.split(' ').chain(["--node", &url])));
         assert!(succeeded, "{command}: {text}");
         text
     };
+    (node, run)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_command_retires_a_store_that_holds_leases() {
+    let (node, run) = migrating_to("postgres").await;
     let ring = node.rings().remove(0);
     let _job = Sharding::singleton(&ring, "job", LeaseStore::node(), |_| std::future::pending()).await.unwrap();
 
@@ -78,5 +84,21 @@ async fn no_command_retires_a_store_that_holds_leases() {
     }
     run("shards move-leases --to postgres");
     until("redis is unused", async || run("migrate status").contains("redis is unused, and can be retired")).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_warn_of_values_that_are_not_durable() {
+    let (node, run) = migrating_to("memberlist").await;
+    let assert_warns = |command: &str| {
+        let text = run(&format!("migrate {command}"));
+        assert!(text.contains("memberlist.durable") && !text.contains("can be retired"), "{command}: {text}");
+    };
+    run(r#"kv put annulus/kv/limits {"rate":1}"#);
+    assert_warns("plan");
+
+    run("migrate flip");
+    let commands = ["seal --dry-run", "seal", "seal --no-wait", "finish", "status", "status --output json"];
+    commands.into_iter().for_each(assert_warns);
     node.stop().await;
 }

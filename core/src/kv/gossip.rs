@@ -34,6 +34,7 @@ mod digests;
 mod duplicates;
 mod fallback;
 mod history;
+pub mod inventory;
 mod journal;
 mod key_digest;
 mod key_table;

@@ -8,6 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::data_loss::{self, DataLoss};
 use super::{Peer, PeerKind};
 use crate::kv::{StoreKind, StoreName};
 use crate::sharding::LeaseParticipant;
@@ -25,6 +26,9 @@ pub struct Retirement {
     pub store: StoreName,
     /// The confirmed uses, and those that could not be ruled out. The store can be retired only if there are none.
     pub uses: Vec<StoreUse>,
+    /// The values that would not survive a stop of all nodes without the old store. Check this as well as `uses`.
+    #[serde(default = "data_loss::unreported")]
+    pub data_loss: Option<DataLoss>,
 }
 
 /// One use of the old store.
@@ -49,15 +53,19 @@ impl StoreUse {
 
 impl fmt::Display for Retirement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verdict = match self.uses.iter().map(|one| one.unknown).min() {
-            None => {
-                "is unused, and can be retired once it is removed from every node's configuration. Not checked: \
-                 observers, readers outside gossip, and keys outside kv.prefix"
-            }
-            Some(true) => "may still be in use: keep it running",
-            Some(false) => "is still in use: keep it running",
+        let store = self.store;
+        let advice = match self.data_loss {
+            Some(_) => "but retire it only once gossip is durable, or if you can afford to lose the values",
+            None => "and can be retired once it is removed from every node's configuration",
         };
-        write!(f, "{} {verdict}", self.store)
+        match self.uses.iter().map(|one| one.unknown).min() {
+            None => write!(
+                f,
+                "{store} is unused, {advice}. Not checked: observers, readers outside gossip, and keys outside kv.prefix"
+            ),
+            Some(true) => write!(f, "{store} may still be in use: keep it running"),
+            Some(false) => write!(f, "{store} is still in use: keep it running"),
+        }
     }
 }
 
@@ -65,8 +73,8 @@ impl fmt::Display for Retirement {
 #[must_use]
 pub fn final_step(old: StoreName, new: StoreName) -> String {
     format!(
-        "once `annulus migrate status` lists no use of {old}, set kv.store: {new} and remove the migration section on \
-         every node; with leases, keep only their new store in kv.lease_stores"
+        "once `annulus migrate status` lists no use of {old} and no warning, set kv.store: {new} and remove the \
+         migration section on every node; with leases, keep only their new store in kv.lease_stores"
     )
 }
 
@@ -87,6 +95,8 @@ pub struct Survey {
     pub tables: BTreeMap<(String, String), TableSurvey>,
     /// The keys under the old store's prefix that this node does not migrate.
     pub other_keys: Vec<String>,
+    /// The warning about values that are not durable.
+    pub data_loss: Option<DataLoss>,
     /// The checks that failed.
     pub errors: BTreeSet<String>,
 }
@@ -114,7 +124,7 @@ impl Survey {
         }
         uses.extend(naming(true, "keys that this node does not migrate; find their users", &self.other_keys));
         uses.extend(self.errors.iter().map(|error| StoreUse { table: None, unknown: true, reason: error.clone() }));
-        Retirement { store, uses }
+        Retirement { store, uses, data_loss: self.data_loss.clone() }
     }
 
     fn ring_uses(&self, store: StoreName) -> Vec<StoreUse> {

@@ -368,9 +368,9 @@ problem_codes! {
     }
     NotSaved = "not_saved" {
         explanation: "The node could not save a file that it needs for its next start: its tokens, its read-only flag, \
-            or its copy of the runtime file. It retries the tokens after 1 to 60 s, the flag every 5 s, and the copy \
-            on each reload. If the saved copy is out of date, it is renamed with the suffix `.outdated` and is not \
-            used.",
+            its list of prefixes with values, or its copy of the runtime file. It retries the tokens after 1 to 60 s, \
+            the flag every 5 s, the list every second, and the copy on each reload. If the saved copy is out of date, \
+            it is renamed with the suffix `.outdated` and is not used.",
         remedy: "Check disk space and write access to `node.data_dir` and the directory of `tokens_file_path`.",
     }
     OnlyInOtherStore = "only_in_other_store" {
@@ -638,6 +638,14 @@ problem_codes! {
         explanation: "Application values differ between the two stores of a migration, and the stores do not show \
             which is right. A node has flipped, a store was restored, or the data is of unknown origin.",
         remedy: "List the keys with `annulus migrate resolve --all`, then keep one version of each or discard it.",
+    }
+    ValuesLost = "values_lost" {
+        explanation: "The node held values in gossip under the prefix in the subject, and found none of them after a \
+            restart. Usually [all nodes were stopped](maintenance.md#stopping-all-nodes) without `memberlist.durable`. \
+            Only a node with a `node.data_dir` detects this.",
+        remedy: "Start or reconnect any node that still has the values; the problem clears when they arrive. Otherwise \
+            restore them with `annulus kv import`, and run `annulus kv catch-up --skip` on each node that reports the \
+            problem.",
     }
     ZoneWithoutBridge = "zone_without_bridge" {
         explanation: "The zone has had no live [bridge](maintenance.md#reducing-traffic-between-zones) for ten \

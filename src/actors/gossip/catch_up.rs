@@ -113,6 +113,13 @@ impl CatchUp {
         self.published.borrow().scopes.values().cloned().collect()
     }
 
+    /// Returns the scopes that are being served.
+    pub(crate) fn caught_up(&self) -> Vec<Scope> {
+        let published = self.published.borrow();
+        let served = published.scopes.iter().filter(|(_, status)| status.progress.is_none());
+        served.map(|(scope, _)| scope.clone()).collect()
+    }
+
     async fn until<T>(&self, check: impl Fn(&Published) -> Option<T>) -> T {
         let mut published = self.published.subscribe();
         loop {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actix::Addr;
+use futures_util::future::OptionFuture;
 
 use super::{LeaveReport, System};
 use crate::actors::membership::Membership;
@@ -119,7 +120,8 @@ impl System {
         let limit = self.config.memberlist.leave_timeout;
         let sent = self.packets_sent();
         let updates = tokio::time::timeout(limit, self.updates_sent(membership));
-        let (updates, mut unfinished) = tokio::join!(updates, self.hand_over_values(limit));
+        let held = tokio::time::timeout(limit, OptionFuture::from(self.held_values.as_ref().map(|held| held.check())));
+        let (updates, _, mut unfinished) = tokio::join!(updates, held, self.hand_over_values(limit));
         if updates.is_err() {
             unfinished.push("gossip: updates were still waiting to be sent".to_owned());
         }

@@ -43,6 +43,7 @@ use crate::actors::sharding::messages::sockets::Sockets;
 use crate::actors::sharding::registry::{Registry, board_codec};
 use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
+use crate::actors::system::held_values::HeldValues;
 use crate::actors::system::host_name_check;
 use crate::actors::transport::tls::certificates::Expiries;
 use crate::config::runtime::RuntimeLoader;
@@ -201,6 +202,7 @@ impl System {
                 events.clone(),
             ));
         }
+        let held_values = gossip.as_ref().and_then(|gossip| HeldValues::start(&spawner, &config, gossip, mirror));
         let runtime_recipient = match (&guide, &two_stores) {
             (Some((_, guide)), _) => Some(Recipient::<RuntimeReloaded>::from(guide.clone())),
             (None, Some(two_stores)) => Some(two_stores.mirror.clone().into()),
@@ -239,6 +241,7 @@ impl System {
             handshakes,
             certificate_expiries,
             contents: gossip.as_ref().map(|gossip| gossip.contents.clone()),
+            held_values,
             propagation,
             news: gossip.as_ref().map(|gossip| gossip.news.clone()),
             gossip: gossip.as_ref().map(|gossip| gossip.store.clone()),

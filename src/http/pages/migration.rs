@@ -123,6 +123,9 @@ fn sealed_notice(over: &GuidedMove, stores: StoreNames) -> Markup {
 fn remaining_uses(retirement: &Retirement) -> Markup {
     html! {
         p { (retirement) "." }
+        @if let Some(loss) = &retirement.data_loss {
+            p { (badge(Tone::Warn, "warning")) " " (message(&loss.reason)) "." }
+        }
         @if !retirement.uses.is_empty() {
             ul.rows {
                 @for one in &retirement.uses {
@@ -207,6 +210,9 @@ fn next(node: &Node, status: &MigrationStatus, blockers: &Blockers, retirement: 
         section.card aria-labelledby="next" {
             h2 id="next" { "Next step" }
             p { (about) }
+            @if step(status) > 1 && retirement.is_some_and(|found| found.data_loss.is_some()) {
+                p { "First make gossip durable, unless you can afford to lose the values. See the warning below." }
+            }
             @if step(status) == 1 && blockers.has_state("unknown") {
                 p { "If you have checked an unknown gate yourself, get the verdict without it:" }
                 (snippet("annulus migrate preflight --all --override GATE=REASON"))

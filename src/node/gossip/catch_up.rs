@@ -5,12 +5,15 @@ use crate::node::Node;
 
 impl Node {
     /// Stops waiting for values from other members, and accepts this node's keys as complete. This clears the problems
-    /// `catch_up_stalled`, `catch_up_incomplete`, `disk_outdated` and `disk_set_aside`. A durable node that waits for
-    /// other disks loads its own.
+    /// `catch_up_stalled`, `catch_up_incomplete`, `disk_outdated`, `disk_set_aside` and `values_lost`. A durable node
+    /// that waits for other disks loads its own.
     ///
     /// **Keys that have not arrived then read as absent**, and are lost once the members that have them stop.
     pub async fn skip_catch_up(&self) {
         self.system.order_transfer(TransferOrder::Skip).await;
+        if let Some(held) = &self.system.held_values {
+            held.accept_loss().await;
+        }
     }
 
     /// Requests these keys from the member of an older release that this node is catching up from. Such a member cannot

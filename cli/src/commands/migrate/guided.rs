@@ -156,7 +156,16 @@ impl LeadArgs {
             // earlier releases. Newer nodes repeat it when they make the decision.
             check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
             strict = status.accepts_strict;
-            if self.confirms && !self.dry_run && stage < Stage::Sealed {
+
+            let asks = self.confirms && !self.dry_run && stage < Stage::Sealed;
+            // The final report has the warning too, but it comes after the question, and never with `--no-wait`.
+            if let Some(epoch) = status.epoch.as_ref().filter(|_| asks || self.no_wait)
+                && let Some(warning) =
+                    retirement::warning(&retirement::fetch(&client, status.store_name(epoch.from)).await)
+            {
+                print_stderr(&warning);
+            }
+            if asks {
                 let warning = "Sealing stops all writes to the old store and cannot be undone.";
                 confirm("the seal", warning, io::stdin().lock())?;
             }

@@ -3,6 +3,7 @@
 use annulus::http::types::ShardTables;
 use annulus::kv::StoreName;
 use annulus::migration::Retirement;
+use annulus_core::migration::data_loss;
 use annulus_core::migration::retirement::Survey;
 use reqwest::StatusCode;
 use serde::Serialize;
@@ -28,12 +29,18 @@ pub(super) async fn fetch(client: &Client, old: StoreName) -> Retirement {
         }
         Err(error) => format!("the node did not list the uses: {error:#}"),
     };
-    Survey { errors: [reason].into(), ..Survey::default() }.evaluate(old)
+    Survey { errors: [reason].into(), data_loss: data_loss::unreported(), ..Survey::default() }.evaluate(old)
 }
 
 pub(super) fn text(retirement: &Retirement) -> String {
     let uses = retirement.uses.iter().map(|one| format!("  {}: {}\n", one.state(), escape(&one.reason)));
-    format!("{retirement}\n{}", uses.collect::<String>())
+    let warning = warning(retirement).map(|line| line + "\n");
+    format!("{retirement}\n{}", uses.chain(warning).collect::<String>())
+}
+
+/// Returns the line about values that are not durable, if there are any.
+pub(super) fn warning(retirement: &Retirement) -> Option<String> {
+    retirement.data_loss.as_ref().map(|loss| format!("warning: {}", escape(&loss.reason)))
 }
 
 /// Describes where the node's tables keep their leases. A node with one store can still have them in another.

@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
 use super::state::Stored;
@@ -46,6 +46,12 @@ impl KeyTable {
 
     pub(super) fn keys(&self) -> impl Iterator<Item = &Arc<str>> {
         self.iter().map(|(key, _)| key)
+    }
+
+    /// Iterates over the keys with this prefix that are not deleted.
+    pub(super) fn live_under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Arc<str>, &'a Stored)> {
+        let keys = self.current.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
+        keys.take_while(move |(key, _)| key.starts_with(prefix)).filter(|(_, stored)| !stored.liveness.deleted)
     }
 
     pub(super) fn iter(&self) -> Range<'_> {

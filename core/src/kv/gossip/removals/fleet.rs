@@ -63,12 +63,17 @@ struct Absence {
 }
 
 impl FleetView {
-    pub(super) const fn allows_window(&self, annulus_only: bool) -> bool {
+    pub(in crate::kv::gossip) const fn allows_window(&self, annulus_only: bool) -> bool {
         !self.current.lacks_window && (annulus_only || !self.current.has_foreign)
     }
 
     pub(super) const fn holds_expiry(&self) -> bool {
         self.current.holds_expiry
+    }
+
+    /// Returns `true` if a live peer's process started before this time.
+    pub(in crate::kv::gossip) fn has_peer_from_before(&self, unix_secs: i64) -> bool {
+        self.current.peers.values().any(|started| *started < unix_secs)
     }
 
     /// Replaces the fleet. Returns the peers that are back, each with the start of its absence.

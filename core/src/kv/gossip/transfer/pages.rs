@@ -14,7 +14,7 @@ use crate::kv::pair::{STATE_FRAME, append_state};
 
 impl State {
     /// Iterates in order over the keys of `scope` that follow `after`.
-    pub(super) fn in_scope<'a>(
+    pub(in crate::kv::gossip) fn in_scope<'a>(
         &'a self,
         scope: &'a Scope,
         after: &'a str,
