@@ -61,6 +61,7 @@ fn the_configuration_is_valid_and_has_what_a_guided_migration_needs() {
         // `deploy/manifests.rs` compares these settings in full with the Kubernetes manifests.
         let config = Config::loader().file(&path).load().unwrap().config;
         assert!(config.migration.enabled && config.migration.require_parity, "{store}");
+        assert!(config.memberlist.durable, "{store}");
         assert_eq!(config.node.data_dir, "/var/lib/annulus", "{store}");
         assert_eq!(config.http.admin_token_file, "/etc/annulus/admin.token", "{store}");
     }

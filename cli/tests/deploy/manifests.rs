@@ -377,6 +377,7 @@ fn label_rollout_manifests_match_the_guide() {
                 }
             }
             expected.insert("join_members".to_owned(), json!(["dns+annulus-gossip:7946"]));
+            expected.insert("durable".to_owned(), json!(true));
             let found = kit[*folder].settings("annulus", "store.yaml");
             assert_eq!(found["memberlist"], json!(expected), "{folder}");
             if let Some(last) = last.replace(folder) {

@@ -132,7 +132,7 @@ spec:
                   name: annulus-keys
                   items: [{ key: admin-token, path: admin.token, mode: 0400 }]
   volumeClaimTemplates:
-    # Holds the tokens, the last good runtime file and migration decisions, so that a pod restarts as the same instance.
+    # Holds the values, the tokens, the last good runtime file and migration decisions.
     - metadata:
         name: data
       spec:

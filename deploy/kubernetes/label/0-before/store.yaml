@@ -1,4 +1,5 @@
 kv: { store: memberlist }
 memberlist:
+  durable: true
   join_members: ["dns+annulus-gossip:7946"]
 runtime_config: { file: [/etc/annulus/runtime.yaml] }

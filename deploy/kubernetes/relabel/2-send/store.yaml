@@ -2,5 +2,6 @@ kv: { store: memberlist }
 memberlist:
   cluster_label: prod.new
   accepted_labels: [prod.example]
+  durable: true
   join_members: ["dns+annulus-gossip:7946"]
 runtime_config: { file: [/etc/annulus/runtime.yaml] }
