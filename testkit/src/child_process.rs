@@ -1,7 +1,7 @@
 //! Child processes that stop with their test.
 
 use std::ops::{Deref, DerefMut};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
@@ -33,6 +33,21 @@ pub fn clean_command(program: &str) -> Command {
         }
     }
     command
+}
+
+/// Returns a command that runs the shell script `mounts` in a new mount namespace, with `path` as `$0`, and then runs
+/// the command's arguments. Returns `None` if that is not possible here.
+pub fn with_mounts(mounts: &str, path: &Path) -> Option<Command> {
+    let command = |namespaces: &str| {
+        let mut command = clean_command("unshare");
+        command.args([namespaces, "sh", "-c", &format!(r#"{mounts} && exec "$@""#)]).arg(path);
+        command
+    };
+    let works =
+        |namespaces: &&str| command(namespaces).arg("true").output().is_ok_and(|output| output.status.success());
+    // Try with a user namespace (for ordinary users), then without one (for root). Containers often forbid one of the
+    // two.
+    ["-Urm", "-m"].into_iter().find(works).map(command)
 }
 
 /// Finds libfaketime, which shifts a process's clock: `$ANNULUS_LIBFAKETIME`, or the download of `scripts/fetch-peers`.

@@ -1,6 +1,7 @@
 //! Clusters of nodes: in this process, in virtual time, or as processes on simulated hosts.
 
 pub mod agent;
+pub mod disk_fleet;
 pub mod fleet;
 #[cfg(feature = "virtual-time")]
 pub mod guided;

@@ -2,6 +2,7 @@
 
 pub mod browser;
 pub mod consul;
+pub mod consul_cluster;
 pub mod dns;
 pub mod etcd;
 pub mod http;

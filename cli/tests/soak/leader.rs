@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use annulus::kv::StoreKind;
 
-use crate::consul_cluster::ConsulCluster;
 use crate::sized;
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{
     FLIPPED, Fleet, RuntimeFile, all_identities, assert_same_identities, two_stores,
 };
+use annulus_testkit::servers::consul_cluster::ConsulCluster;
 
 const MIRROR: &str = "multi_kv_config: { mirror_enabled: true, primary: consul }\n";
 

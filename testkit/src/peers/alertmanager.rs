@@ -13,6 +13,7 @@ use super::matrix::Peer;
 use super::process::Process;
 use super::release::Release;
 use super::until;
+use crate::child_process::with_mounts;
 use crate::skip_or_fail;
 
 /// Alertmanager 0.25: memberlist 0.2.2, no labels.
@@ -38,28 +39,17 @@ pub fn swim_config() -> SwimConfig {
 /// Debian's builds always read their templates from here, and exit if they are missing.
 const TEMPLATES: &str = "/usr/share/prometheus/alertmanager";
 
-/// A shell script that hides `/usr/share`, copies the package's templates there and runs the program. It runs in a
-/// mount namespace, so the host's files are not changed.
+/// A shell script that hides `/usr/share` and copies the package's templates there. It runs in a mount namespace,
+/// so the host's files are not changed.
 const WITH_TEMPLATES: &str = "mount -t tmpfs tmpfs /usr/share && mkdir -p /usr/share/prometheus && \
-     cp -r \"$0\" /usr/share/prometheus/alertmanager && exec \"$@\"";
+     cp -r \"$0\" /usr/share/prometheus/alertmanager";
 
 /// Returns a command that runs `program` with its templates in place, or `None` if that is not possible here.
 fn with_templates(program: &Path) -> Option<Command> {
     let templates = program.ancestors().nth(3)?.join(TEMPLATES.trim_start_matches('/'));
-    // Try with a user namespace (for ordinary users), then without one (for root). Containers often forbid one of the
-    // two.
-    for namespaces in ["-Urm", "-m"] {
-        let command = || {
-            let mut command = Command::new("unshare");
-            command.args([namespaces, "sh", "-c", WITH_TEMPLATES]).arg(&templates);
-            command
-        };
-        let tried = command().arg("true").output();
-        if templates.is_dir() && tried.is_ok_and(|output| output.status.success()) {
-            let mut command = command();
-            command.arg(program);
-            return Some(command);
-        }
+    if let Some(mut command) = with_mounts(WITH_TEMPLATES, &templates) {
+        command.arg(program);
+        return Some(command);
     }
     Path::new(TEMPLATES).join("default.tmpl").is_file().then(|| Command::new(program))
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use annulus_testkit::cluster::fleet::WAIT_TIMEOUT;
-use annulus_testkit::servers::consul;
-use annulus_testkit::{PortLease, skip_or_fail, wait_until};
+use crate::cluster::fleet::WAIT_TIMEOUT;
+use crate::servers::consul;
+use crate::{PortLease, skip_or_fail, wait_until};
 
 const SERVERS: usize = 3;
 
@@ -18,7 +18,7 @@ struct Server {
 }
 
 /// The servers. Killed when dropped.
-pub(crate) struct ConsulCluster {
+pub struct ConsulCluster {
     program: PathBuf,
     servers: Vec<Server>,
     client: reqwest::Client,
@@ -26,7 +26,7 @@ pub(crate) struct ConsulCluster {
 
 impl ConsulCluster {
     /// Starts the cluster. Reports a skip and returns `None` if Consul is not installed.
-    pub(crate) async fn start() -> Option<Self> {
+    pub async fn start() -> Option<Self> {
         let Some(program) = consul::program() else {
             skip_or_fail("consul is missing; run scripts/fetch-peers");
             return None;
@@ -36,7 +36,7 @@ impl ConsulCluster {
             .chunks(3)
             .map(|ports| Server { ports: ports.to_vec(), data: tempfile::tempdir().unwrap(), child: None })
             .collect();
-        let client = annulus_testkit::http_client().timeout(Duration::from_secs(2)).build().unwrap();
+        let client = crate::http_client().timeout(Duration::from_secs(2)).build().unwrap();
         let mut cluster = Self { program, servers, client };
         for number in 0..SERVERS {
             cluster.launch(number);
@@ -46,12 +46,12 @@ impl ConsulCluster {
     }
 
     /// `HOST:PORT` of the HTTP interface of a server.
-    pub(crate) fn host(&self, number: usize) -> String {
+    pub fn host(&self, number: usize) -> String {
         format!("127.0.0.1:{}", self.servers[number].ports[0])
     }
 
     /// Starts a server, or starts it again with its data.
-    pub(crate) fn launch(&mut self, number: usize) {
+    pub fn launch(&mut self, number: usize) {
         let joins: Vec<_> =
             self.servers.iter().map(|server| format!("-retry-join=127.0.0.1:{}", server.ports[2])).collect();
         let server = &mut self.servers[number];
@@ -73,7 +73,7 @@ impl ConsulCluster {
         server.child = Some(child);
     }
 
-    pub(crate) fn kill(&mut self, number: usize) {
+    pub fn kill(&mut self, number: usize) {
         if let Some(mut child) = self.servers[number].child.take() {
             let _ = child.kill();
             let _ = child.wait();
@@ -81,7 +81,7 @@ impl ConsulCluster {
     }
 
     /// Waits for a leader that accepts writes, and returns its number.
-    pub(crate) async fn leader(&self) -> usize {
+    pub async fn leader(&self) -> usize {
         let mut leader = None;
         let found = wait_until(WAIT_TIMEOUT, async || {
             leader = self.ask_leader().await;
@@ -90,6 +90,14 @@ impl ConsulCluster {
         .await;
         assert!(found, "no leader: {}", self.logs());
         leader.unwrap()
+    }
+
+    /// Makes every server write a Raft snapshot to its disk.
+    pub async fn take_snapshots(&self) {
+        for number in 0..SERVERS {
+            let request = self.client.get(format!("http://{}/v1/snapshot?stale", self.host(number)));
+            request.timeout(WAIT_TIMEOUT).send().await.unwrap().error_for_status().unwrap().bytes().await.unwrap();
+        }
     }
 
     async fn ask_leader(&self) -> Option<usize> {

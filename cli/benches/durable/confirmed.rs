@@ -1,0 +1,57 @@
+//! Measures writes that two of three disks confirm. Each round has a new cluster, and only one cluster runs at a time.
+
+use annulus_testkit::cluster::disk_fleet::DiskFleet;
+use annulus_testkit::measure::samples::Samples;
+use annulus_testkit::measure::table::Table;
+use annulus_testkit::servers::consul_cluster::ConsulCluster;
+use anyhow::{Context as _, Result};
+
+use crate::client::{Client, Writes, keys_for};
+use crate::{IN_FLIGHT, NODES, Options};
+
+struct Round {
+    single: Writes,
+    loaded: Writes,
+}
+
+async fn measure(client: Client, options: &Options) -> Result<Round> {
+    // Opens the connections.
+    client.write(0..IN_FLIGHT, IN_FLIGHT).await?;
+    Ok(Round {
+        single: client.write(keys_for(options.window), 1).await?,
+        loaded: client.write(keys_for(options.window), IN_FLIGHT).await?,
+    })
+}
+
+async fn annulus_round(options: &Options) -> Result<Round> {
+    let mut fleet = DiskFleet::new(NODES);
+    fleet.start().await;
+    measure(Client::annulus(fleet.agent(0)).disks(2), options).await
+}
+
+async fn consul_round(options: &Options) -> Result<Round> {
+    let cluster = ConsulCluster::start().await.context("Consul is missing")?;
+    measure(Client::consul(&cluster.host(cluster.leader().await))?, options).await
+}
+
+pub(crate) async fn report(options: &Options) -> Result<()> {
+    let mut annulus = Vec::new();
+    let mut consul = Vec::new();
+    for _ in 0..options.rounds {
+        annulus.push(annulus_round(options).await?);
+        consul.push(consul_round(options).await?);
+    }
+
+    let mut table = Table::new("durable", ["Writes on two of three disks", "Annulus", "Consul", "Annulus ÷ Consul"]);
+    let mut add_row = |label: &str, figure: fn(&Round) -> f64| {
+        let annulus: Samples = annulus.iter().map(figure).collect();
+        let consul: Samples = consul.iter().map(figure).collect();
+        table.row(label, [annulus.plain(), consul.plain(), annulus.ratio_to(&consul)]);
+    };
+    add_row(&format!("{IN_FLIGHT} in flight: writes/s"), |round| round.loaded.per_second);
+    add_row(&format!("{IN_FLIGHT} in flight: p99 latency, ms"), |round| round.loaded.p99_ms);
+    add_row("1 in flight: median latency, ms", |round| round.single.median_ms);
+    add_row("1 in flight: p99 latency, ms", |round| round.single.p99_ms);
+    table.print(&options.method());
+    Ok(())
+}
