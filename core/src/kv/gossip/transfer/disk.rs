@@ -10,6 +10,8 @@
 //! [`Transfers::disk_completed`].
 
 mod confirm;
+#[cfg(test)]
+mod model;
 mod record;
 mod rows;
 mod saved;
