@@ -18,6 +18,9 @@ use crate::wire::NodeName;
 /// Interval at which a node compares its lineage with the next peer, if any member has a disk.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(15);
 
+/// The time in which the removals on a loaded disk reach the other members, in seconds.
+const SPREAD_SECS: i64 = 60;
+
 /// Maximum number of outdated disks reported for a scope.
 const MAX_OUTDATED: usize = 16;
 
@@ -54,9 +57,10 @@ impl Exchange {
     /// Adds the removals that the local store has forgotten.
     fn observe(&mut self, now: Now, store: &GossipStore) {
         // Times in the future would make every disk outdated, and displace the real loads.
-        self.lineage.kept_since = self.lineage.kept_since.max(store.kept_since(now)).min(now.unix_secs());
         let latest = now.unix_secs().saturating_add_unsigned(store.config.max_clock_skew.as_secs());
         self.lineage.loads.retain(|load| load.at <= latest);
+        self.lineage.forget_before(store.kept_since(now), SPREAD_SECS);
+        self.lineage.kept_since = self.lineage.kept_since.min(now.unix_secs());
     }
 
     pub(super) fn pass_ended(&mut self, store: &GossipStore, pass: &Pass) {
@@ -96,7 +100,8 @@ impl Replica {
     /// Returns the lineage of the copy as it is now.
     pub(super) fn lineage(&mut self, now: Now, store: &GossipStore) -> Lineage {
         // A new node first learns of the earlier loads, which would otherwise look outdated to it.
-        if self.standing == Standing::Source || (self.standing == Standing::Unchecked && self.saved.has_loaded) {
+        let knows_loads = self.saved.has_loaded || store.peers.is_empty();
+        if self.standing == Standing::Source || (self.standing == Standing::Unchecked && knows_loads) {
             self.exchange.observe(now, store);
         }
         self.exchange.lineage.add_marks(self.saved.id().map(|id| (id, store.mark())));

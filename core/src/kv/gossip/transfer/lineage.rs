@@ -59,6 +59,19 @@ impl Lineage {
         outdated
     }
 
+    /// Records that the removals from before `time` may have been forgotten.
+    ///
+    /// A disk that was away at that time may have held the only copy of such a removal. The other disks can lack it
+    /// until `spread` seconds after that disk was loaded, although they were in contact with each other.
+    pub(super) fn forget_before(&mut self, mut time: i64, spread: i64) {
+        while time > self.kept_since {
+            let away = self.loads.iter().filter(|load| (self.kept_since..time).contains(&load.contact));
+            let returned = away.map(|load| load.at.saturating_add(spread)).max();
+            self.kept_since = time;
+            time = returned.unwrap_or(time);
+        }
+    }
+
     /// Records that this copy contains everything in `other`.
     pub(super) fn absorb(&mut self, other: &Self) {
         self.add_marks(other.marks.iter().map(|(id, mark)| (*id, *mark)));

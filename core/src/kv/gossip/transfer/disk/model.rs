@@ -5,9 +5,6 @@
 //!
 //! Each step reaches the disk at once, so every disk that has the change counts as having confirmed it. Partitions,
 //! failed transfers, unequal clocks, restored files and central stores are not modelled.
-//!
-//! The rules have one known gap, which the check of reports exempts. If all nodes that have a removal stop, the others
-//! keep recording contact with each other. A disk of theirs then looks current although it lacks the removal.
 
 mod fleet;
 
@@ -186,7 +183,9 @@ fn the_model_checker_finds_a_violation_without_each_rule() {
         (Rule::MergeUnlessCovered, Change::Write, CHANGE_SURVIVES),
         (Rule::PullBeforeReplacing, Change::Write, CHANGE_SURVIVES),
         (Rule::MarksFollowKeys, Change::Write, CHANGE_SURVIVES),
+        (Rule::RecordLoads, Change::Removal, RETURN_IS_REPORTED),
         (Rule::SaveKeptSince, Change::Removal, RETURN_IS_REPORTED),
+        (Rule::SkipAbsences, Change::Removal, RETURN_IS_REPORTED),
         (Rule::HoldExpiry, Change::Removal, NO_FALSE_ALARM),
         (Rule::WaitForMembers, Change::Write, NO_STALE_START),
         (Rule::WaitForLoads, Change::Write, NO_STALE_START),

@@ -27,8 +27,12 @@ pub(super) enum Rule {
     PullBeforeReplacing,
     /// A copy adopts a peer's marks only together with its keys.
     MarksFollowKeys,
+    /// The lineage lists the disks that were merged.
+    RecordLoads,
     /// A disk records which removals were forgotten.
     SaveKeptSince,
+    /// A removal that a stopped disk may have held counts from the return of that disk.
+    SkipAbsences,
     /// The removals on an old disk spread before they expire.
     HoldExpiry,
     /// A disk that is older than the window waits for its members.
@@ -152,9 +156,12 @@ impl Node {
     }
 
     /// Drops the tombstone if it is from before `before`. Returns whether it did.
-    fn expire(&mut self, before: i64) -> bool {
+    fn expire(&mut self, before: i64, without: Option<Rule>) -> bool {
         let Some(time) = self.keys.tombstone.take_if(|time| *time < before) else { return false };
-        self.lineage.kept_since = self.lineage.kept_since.max(time + 1);
+        match without {
+            Some(Rule::SkipAbsences) => self.lineage.kept_since = self.lineage.kept_since.max(time + 1),
+            _ => self.lineage.forget_before(time + 1, 1),
+        }
         true
     }
 }
@@ -167,8 +174,6 @@ pub(super) struct Fleet {
     pub(super) reported: NodeSet,
     /// Whether a removal has expired on a node that ran through a tick.
     pub(super) has_expired: bool,
-    /// The disks that counted as in contact at a later tick than the removal, without having it.
-    misdated: NodeSet,
     now: i64,
     without: Option<Rule>,
 }
@@ -183,15 +188,8 @@ impl Fleet {
             phase: Phase::Source,
             has_loaded: false,
         };
-        let mut fleet = Self {
-            nodes: std::array::from_fn(node),
-            change,
-            reported: 0,
-            has_expired: false,
-            misdated: 0,
-            now: 0,
-            without,
-        };
+        let mut fleet =
+            Self { nodes: std::array::from_fn(node), change, reported: 0, has_expired: false, now: 0, without };
         fleet.write_disks();
         fleet
     }
@@ -206,7 +204,7 @@ impl Fleet {
 
     pub(super) fn has_unreported_return(&self) -> bool {
         let removed = self.nodes.iter().filter(|node| node.is_serving() && node.keys.has_change);
-        removed.filter_map(|node| node.keys.value).any(|disks| disks & (self.reported | self.misdated) == 0)
+        removed.filter_map(|node| node.keys.value).any(|disks| disks & self.reported == 0)
     }
 
     pub(super) fn is_settled(&self) -> bool {
@@ -250,9 +248,9 @@ impl Fleet {
 
         let window_start = self.now - WINDOW;
         for node in self.nodes.iter_mut().filter(|node| node.is_serving()) {
-            self.has_expired |= node.expire(window_start);
+            self.has_expired |= node.expire(window_start, self.without);
             if self.change == Change::Write && window_start > 0 {
-                node.lineage.kept_since = node.lineage.kept_since.max(window_start);
+                node.lineage.forget_before(window_start, 1);
                 self.has_expired = true;
             }
         }
@@ -386,12 +384,9 @@ impl Fleet {
         if is_outdated {
             self.reported |= 1 << at;
         }
-        if contact > 0 && self.nodes[at].disk.keys.value.is_some() {
-            self.misdated |= 1 << at;
-        }
 
         let is_brief_stop = has_source && !is_outdated && contact == self.now;
-        if !is_brief_stop {
+        if !is_brief_stop && self.follows(Rule::RecordLoads) {
             self.nodes[at].disk.lineage.add_loads([Load { at: self.now, node: NAMES[at].to_string(), contact }]);
         }
         self.nodes[at].has_loaded = true;
@@ -406,7 +401,7 @@ impl Fleet {
         self.advance_mark(at);
 
         if !self.follows(Rule::HoldExpiry) {
-            self.nodes[at].expire(self.now - WINDOW);
+            self.nodes[at].expire(self.now - WINDOW, self.without);
         }
     }
 
