@@ -3,11 +3,12 @@
 use annulus_testkit::cluster::agent::Agent;
 
 fn start(id: &str, settings: &str) -> Agent {
-    Agent::start(&format!(
+    let config = format!(
         "node: {{ id: {id} }}\n\
          memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, {settings} }}\n\
          http: {{ listen: '127.0.0.1:0' }}\n"
-    ))
+    );
+    Agent::start_with(&config, &[])
 }
 
 #[test]
