@@ -26,6 +26,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
+#[cfg(feature = "http")]
+pub(crate) mod backup;
 mod blocking;
 mod bound_store;
 mod builder;

@@ -282,6 +282,12 @@ impl Client {
         Ok(Events { client: self, response, buffer: Vec::new() })
     }
 
+    /// Requests a body of any size. The timeout applies to each chunk.
+    pub(crate) async fn download(&self, path: &str) -> anyhow::Result<Download<'_>> {
+        let response = timeout(RESPONSE_TIMEOUT, self.send(Method::GET, path, None)).await;
+        Ok(Download { client: self, response: response.map_err(|_| self.timeout_error())?? })
+    }
+
     /// Sends a request. A status other than 2xx becomes an error with the node's message.
     async fn send(&self, method: Method, path: &str, json: Option<String>) -> anyhow::Result<Response> {
         let mut request = self.endpoint.request(method, path);
@@ -319,6 +325,20 @@ impl Client {
     fn timeout_error(&self) -> anyhow::Error {
         let url = escape(&self.url);
         anyhow::anyhow!("the node at {url} did not answer within {}", humantime::format_duration(RESPONSE_TIMEOUT))
+    }
+}
+
+/// A response body that is read in chunks.
+pub(crate) struct Download<'a> {
+    client: &'a Client,
+    response: Response,
+}
+
+impl Download<'_> {
+    /// Returns the next chunk, or `None` at the end.
+    pub(crate) async fn chunk(&mut self) -> anyhow::Result<Option<bytes::Bytes>> {
+        let chunk = timeout(RESPONSE_TIMEOUT, self.response.chunk()).await.map_err(|_| self.client.timeout_error())?;
+        chunk.map_err(|error| self.client.explain(&error.into()))
     }
 }
 

@@ -4,6 +4,7 @@
 //! - [`value`], [`codec`]: stored values and their encoding. [`cbor`] is a codec for any serde type.
 //! - [`LwwMap`], [`LwwSet`], [`LwwRegister`], [`Counter`], [`MergeMap`]: ready-made mergeable values.
 //! - `panic_guard`: catches panics in application codecs and types, and reports them as [`Panicked`].
+//! - [`backup`]: the file format of exported values.
 //! - [`beacons`]: measures gossip propagation delay.
 //! - [`json`]: keeps JSON values encoded in memory, and checks JSON input.
 //! - [`undecodable`]: finds entries that do not decode, and keeps writes from adding any.
@@ -13,6 +14,7 @@
 //! - [`heartbeat_tracker`]: compact heartbeats for the entries of a value.
 
 pub mod admission;
+pub mod backup;
 pub mod beacons;
 pub mod cbor;
 pub mod client;

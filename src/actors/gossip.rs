@@ -11,7 +11,7 @@ pub(crate) mod removals;
 mod report;
 mod sending;
 pub(crate) mod shared;
-mod transfers;
+pub(crate) mod transfers;
 mod undecodable_keys;
 pub(crate) mod watch_hub;
 

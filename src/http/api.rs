@@ -29,6 +29,9 @@ use crate::node::{Node, Severity};
 /// Maximum size of a request body in bytes (16 MiB), which is also the largest value that gossip accepts.
 pub const MAX_BODY: usize = 16 << 20;
 
+/// Maximum size of an imported backup, which must hold the largest value in Base64.
+const MAX_IMPORT_BODY: usize = 24 << 20;
+
 /// Maximum size of a login form, which unauthenticated clients can send.
 const MAX_LOGIN_BODY: usize = 4 << 10;
 
@@ -144,7 +147,8 @@ impl Api {
         B: hyper::body::Body,
         B::Error: Into<Box<dyn Error + Send + Sync>>,
     {
-        let Err(refused) = self.shared.admin.check_change(head) else { return read(head, body, MAX_BODY).await };
+        let limit = if route.is_import() { MAX_IMPORT_BODY } else { MAX_BODY };
+        let Err(refused) = self.shared.admin.check_change(head) else { return read(head, body, limit).await };
         if route.is_login() {
             return read(head, body, MAX_LOGIN_BODY).await;
         }

@@ -1,6 +1,7 @@
 //! Handlers for the JSON API, metrics and health probes, with one module per resource.
 
 pub(super) mod actors;
+pub(super) mod backup;
 pub(super) mod catch_up;
 pub(super) mod events;
 pub(super) mod explain;

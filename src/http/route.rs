@@ -12,8 +12,8 @@ use futures_util::future::BoxFuture;
 use super::call::{Call, decode};
 use super::error::ApiError;
 use super::handlers::{
-    actors, catch_up, events, explain, fleet, health, keys, kv, labels, members, messages, migration, partitions,
-    rings, shards,
+    actors, backup, catch_up, events, explain, fleet, health, keys, kv, labels, members, messages, migration,
+    partitions, rings, shards,
 };
 use super::pages;
 use super::response::{Response, json};
@@ -43,6 +43,8 @@ enum Kind {
     Probe,
     /// Accepts a form without authorisation.
     Login,
+    /// Like `Standard`, but accepts a larger body.
+    Import,
 }
 
 macro_rules! kind {
@@ -51,6 +53,9 @@ macro_rules! kind {
     };
     (probe) => {
         Kind::Probe
+    };
+    (import) => {
+        Kind::Import
     };
     (login) => {
         Kind::Login
@@ -126,6 +131,8 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/catch-up" "progress of catching up on values; request keys by name (POST), or stop waiting (DELETE)" {
         GET catch_up::show, POST catch_up::fetch, DELETE catch_up::skip
     }
+    "/api/v1/export" "a backup of the application's values" { GET backup::export }
+    "/api/v1/import" "add or replace keys from a backup" { POST backup::import } import
     "/store" "key list page; JSON as /api/v1/kv" { GET pages::store::list }
     "/store/{key*}" "key page; JSON as /api/v1/kv/{key}" { GET pages::store::show, POST pages::store::write }
     "/migration" "migration page; JSON as /api/v1/migration" {
@@ -230,6 +237,10 @@ impl Route {
     /// Returns `true` if the route accepts a form from unauthenticated clients.
     pub(super) fn is_login(&self) -> bool {
         self.kind == Kind::Login
+    }
+
+    pub(super) fn is_import(&self) -> bool {
+        self.kind == Kind::Import
     }
 
     pub(super) fn handler(&self, method: &Method) -> Result<Handler, ApiError> {

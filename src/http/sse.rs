@@ -35,11 +35,21 @@ impl Default for Streams {
 }
 
 impl Streams {
-    /// Starts a stream. It ends when `items` ends, the node stops, or `closing` is cancelled.
+    /// Starts a stream of events. It ends when `items` ends, the node stops, or `closing` is cancelled.
     pub(super) fn begin<T: Serialize>(
         &self,
         node: &Node,
         items: impl Stream<Item = T> + Send + 'static,
+    ) -> Result<Response, ApiError> {
+        self.begin_bytes(node, "text/event-stream", frames(items))
+    }
+
+    /// Like [`Streams::begin`], for a body in any format.
+    pub(super) fn begin_bytes(
+        &self,
+        node: &Node,
+        content_type: &'static str,
+        parts: impl Stream<Item = Bytes> + Send + 'static,
     ) -> Result<Response, ApiError> {
         let too_many = |_| ApiError::unavailable("too many streams are open; close some, or try again later");
         let place = self.places.clone().try_acquire_owned().map_err(too_many)?;
@@ -50,11 +60,11 @@ impl Streams {
                 _ = node.closed() => {}
             }
         };
-        let body = frames(items).take_until(over).map(move |frame| {
+        let body = parts.take_until(over).map(move |frame| {
             let _held_until_the_stream_ends = &place;
             frame
         });
-        Ok(response::stream("text/event-stream", body))
+        Ok(response::stream(content_type, body))
     }
 }
 

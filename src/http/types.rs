@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::shards::{ShardDrain, ShardTables};
 pub use self::store::{
-    CatchUp, Deleted, GossipedMessage, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys, Written,
+    CatchUp, Deleted, GossipedMessage, Imported, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys,
+    Written,
 };
+pub use crate::node::backup::import::{ImportOutcome, ImportedKey};
 pub use crate::node::{
     ActorStatus, Explanation, Explanations, Fault, GuideLog, GuideOrder, GuideStatus, GuidedMove, InstanceStatus,
     KeyStatus, LabelPlan, LabelStatus, LabelStep, PartitionRingStatus, PartitionStatus, Preflight, Problem, RingStatus,

@@ -150,7 +150,8 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
     Ok(changes)
 }
 
-async fn write(
+/// Replaces the entries that were `seen` in one store, and keeps those written since.
+pub(super) async fn write(
     shared: &MirrorShared,
     side: Side,
     key: &str,

@@ -1,15 +1,19 @@
 //! `annulus kv`: reads and writes the store through a node.
 
+mod backup_file;
 mod catch_up;
+mod export;
+mod import;
+mod progress;
 
 use annulus::http::MAX_BODY;
 use annulus::http::types::{Deleted, StoreChange, StoreEntry, StoreKeys, Written};
 use annulus_core::kv::json;
 use anyhow::{anyhow, ensure};
 use clap::Subcommand;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 
-use crate::client::{ApiResponse, NodeArgs, encode, segment};
+use crate::client::{ApiResponse, NodeArgs, NodeError, encode, segment};
 use crate::input;
 use crate::output::{Format, cell, compact_json, escape, optional, pretty};
 
@@ -71,6 +75,18 @@ pub(crate) enum KvCommand {
     /// Exits with 1 and names the cause if catching up has stalled, or if keys may be missing.
     #[command(after_help = "Example:\n  annulus kv catch-up")]
     CatchUp(catch_up::CatchUpArgs),
+    /// Write a backup of the application's values to standard output.
+    ///
+    /// Rings, shard tables and migration records are left out. Exits with 1 and names the cause if the node lacks the
+    /// type of some keys, or is catching up.
+    #[command(after_help = "Example:\n  annulus kv export > values.jsonl")]
+    Export(export::ExportArgs),
+    /// Add the keys of a backup that are missing or were deleted.
+    ///
+    /// Checks the whole file before it changes anything, and names the keys that it skips because they differ. An
+    /// interrupted import can be repeated.
+    #[command(after_help = "Example:\n  annulus kv import values.jsonl --dry-run")]
+    Import(import::ImportArgs),
 }
 
 /// The flag that makes a change wait for disks.
@@ -99,6 +115,8 @@ impl KvCommand {
         let client = target.client()?;
         match self {
             Self::CatchUp(args) => args.run(target, output).await,
+            Self::Export(args) => args.run(&client).await,
+            Self::Import(args) => args.run(&client, output).await,
             Self::Get { key } => {
                 let entry: ApiResponse<StoreEntry> = client.get(&path(&key)?).await?;
                 output.print(&entry, || pretty(&entry.value))
@@ -137,6 +155,16 @@ impl KvCommand {
                 }
             }
         }
+    }
+}
+
+/// Adds the likely cause to the error of a node that has no routes for backups.
+fn explain_missing_route(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref::<NodeError>() {
+        Some(NodeError { status: StatusCode::NOT_FOUND, .. }) => {
+            error.context("backups need a node of release 0.1.3 or later")
+        }
+        _ => error,
     }
 }
 

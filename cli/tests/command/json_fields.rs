@@ -66,7 +66,12 @@ impl Client {
         } else {
             let url = format!("{}{}", self.url, rest.replace("{}", variable));
             let request = self.http.request(method.parse().unwrap(), url).header("accept", "application/json");
-            let response = if let Some(body) = body { request.json(&body) } else { request }.send().await.unwrap();
+            let request = match body {
+                Some(Value::String(text)) => request.body(text),
+                Some(body) => request.json(&body),
+                None => request,
+            };
+            let response = request.send().await.unwrap();
             (response.status().as_u16().into(), response.bytes().await.unwrap().into())
         };
         self.seen.insert(format!("{call} -> {status}"));
@@ -210,6 +215,10 @@ async fn values_and_keys(client: &mut Client) {
         .await;
     client.call("POST /api/v1/catch-up", "", Some(json!({ "keys": [] }))).await;
     client.once(&["DELETE /api/v1/catch-up", "annulus kv catch-up --skip"]).await;
+    client.once(&["GET /api/v1/export?partial", "annulus kv import tests/data/backup-v1.jsonl --dry-run"]).await;
+    let backup = std::fs::read_to_string(root().join("tests/data/backup-v1.jsonl")).unwrap();
+    let imported = client.call("POST /api/v1/import?dry_run", "", Some(backup.into())).await;
+    assert_eq!(imported, json!({ "keys": [{ "key": "annulus/kv/settings", "outcome": "added" }] }));
     client.once(&["DELETE /api/v1/kv/annulus/kv/b", "annulus kv delete annulus/kv/c", "DELETE /api/v1/messages"]).await;
     let [first, second] = KEYS.map(|key| annulus::wire::Key::from_base64(key).unwrap().id());
     client.call("POST /api/v1/keys", "", Some(json!({ "key": KEYS[1] }))).await;

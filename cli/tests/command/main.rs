@@ -5,6 +5,7 @@
 
 mod agent;
 mod alerts;
+mod backup;
 mod custom_stores;
 mod demonstration;
 mod dev;

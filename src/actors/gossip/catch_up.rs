@@ -102,6 +102,20 @@ impl CatchUp {
             .await
     }
 
+    /// Returns the reason if keys under `prefix` may still be missing after a wait of at most `limit`.
+    #[cfg(feature = "http")]
+    pub(crate) async fn check_complete(&self, prefix: &str, limit: std::time::Duration) -> Result<(), String> {
+        _ = tokio::time::timeout(limit, self.wait(Keys::Prefix(prefix))).await;
+
+        let published = self.published.borrow();
+        let reason = Scope::of_prefix(&self.codecs, prefix).iter().find_map(|scope| {
+            let status = published.scopes.get(scope)?.clone();
+            let waiting = |progress| format!("this node is catching up on {progress}. Wait with `annulus kv catch-up`");
+            status.stalled.or(status.progress.map(waiting)).or(status.incomplete)
+        });
+        reason.map_or(Ok(()), Err)
+    }
+
     /// Waits until no scope delays the leave.
     pub(crate) async fn handed_over(&self) {
         let is_over = |published: &Published| published.scopes.values().all(|status| status.delays_leave.is_none());

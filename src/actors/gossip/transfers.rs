@@ -45,7 +45,7 @@ impl Gossip {
 
 /// Returns the members that hold values. Unsuspected members of the local zone come first. Otherwise the order starts
 /// after the local name, so that nodes prefer different sources.
-pub(super) fn peers(members: &[Arc<Member>], local: &NodeName) -> Arc<[Peer]> {
+pub(crate) fn peers(members: &[Arc<Member>], local: &NodeName) -> Arc<[Peer]> {
     let zone = members.iter().find(|member| member.name == *local).and_then(|member| Some(member.place()?.zone));
     let mut live: Vec<_> = members.iter().filter(|member| member.is_live() && member.name != *local).collect();
     live.sort_by_cached_key(|member| {

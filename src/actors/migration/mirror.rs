@@ -4,7 +4,7 @@
 //! holds the CAS callbacks, runs the operations and publishes the view that readers follow. Application callbacks
 //! execute in their callers' tasks.
 
-mod evidence;
+pub(crate) mod evidence;
 pub(crate) mod history;
 mod log;
 mod merge;

@@ -109,3 +109,11 @@ pub struct MessagesForgotten {
     /// Always `true`.
     pub forgotten: bool,
 }
+
+/// The response to `POST /api/v1/import`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Imported {
+    /// The result for each key, in the order of the backup.
+    pub keys: Vec<super::ImportedKey>,
+}

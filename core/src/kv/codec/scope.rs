@@ -48,6 +48,11 @@ impl Scope {
         nested.chain(covering.and_then(|route| route.scope())).collect()
     }
 
+    /// Returns `true` for the codec ids of Annulus's own records.
+    pub(in crate::kv) fn is_internal(codec: &str) -> bool {
+        INTERNAL_CODECS.iter().any(|start| codec.starts_with(start))
+    }
+
     /// Returns the local scope that includes this scope of a peer.
     pub(in crate::kv) fn local(&self, codecs: &Codecs) -> Option<Self> {
         let routes = codecs.routes.read();
@@ -63,7 +68,7 @@ impl Scope {
 
 impl Route {
     fn holds_values(&self) -> bool {
-        !self.goes_first && !INTERNAL_CODECS.iter().any(|start| self.id.starts_with(start))
+        !self.goes_first && !Scope::is_internal(&self.id)
     }
 
     fn scope(&self) -> Option<Scope> {

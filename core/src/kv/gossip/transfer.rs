@@ -14,6 +14,7 @@
 //! [`Transfers`] is a state machine without I/O. After any of its inputs, and at its deadline, call
 //! [`Transfers::step`] and send the requests from [`Transfers::poll_request`].
 
+mod coverage;
 pub mod disk;
 mod exchange;
 mod failures;
@@ -33,7 +34,7 @@ use bytes::Bytes;
 
 use self::disk::Disk;
 use self::failures::Failures;
-pub use self::message::{Envelope, Request, Response, TransferError, is_transfer};
+pub use self::message::{Coverage, Envelope, Request, Response, TransferError, is_transfer};
 use self::message::{MAX_SCOPES, Page, Standing, Summary};
 use self::older::OlderFetch;
 use self::replica::{Replica, View};
@@ -218,6 +219,7 @@ impl Transfers {
         let summaries = request.scopes.iter().take(MAX_SCOPES).map(summary).collect();
         let mut response =
             Envelope { header: Response { summaries, reports, ..Response::default() }, pairs: Bytes::new() };
+        response.header.uncovered = request.coverage.as_ref().and_then(|coverage| store.first_uncovered(coverage));
         if let Some(request) = &request.page {
             let page = store.page(request);
             let has_more = page.header.last.is_some();

@@ -122,6 +122,12 @@ impl Durable {
         self.outbox[side.index()].queued(key)
     }
 
+    /// Returns `true` if any change of the key waits to be delivered to `side`.
+    #[must_use]
+    pub fn is_queued(&self, side: Side, key: &str) -> bool {
+        self.outbox[side.index()].contains(key)
+    }
+
     /// Returns the number of queued keys in both outboxes.
     pub(crate) fn outbox_len(&self) -> usize {
         self.outbox.iter().map(Outbox::len).sum()

@@ -192,6 +192,10 @@ impl Outbox {
         Queued(all.into_iter().flatten().filter(is_value).collect())
     }
 
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        self.entries.contains_key(key)
+    }
+
     /// Returns whether the key's writes may include a copy.
     pub(crate) fn copies(&self, key: &str) -> bool {
         self.entries.get(key).is_some_and(|entry| entry.copies)

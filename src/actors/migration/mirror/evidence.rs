@@ -19,7 +19,7 @@ use crate::actors::protocol::SetMeta;
 const LIST_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The directory, under `kv.prefix`, that holds a guided migration's own keys.
-const GUIDE_KEYS: &str = "annulus-migration/";
+pub(crate) const GUIDE_KEYS: &str = "annulus-migration/";
 
 impl Mirror {
     /// Passes the live members to the core if they changed.

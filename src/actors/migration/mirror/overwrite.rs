@@ -6,7 +6,7 @@ use annulus_core::migration::values::{Edit, Overwrite};
 use crate::env::Env;
 
 /// Maximum attempts of a conditional write to a key that keeps changing.
-pub(super) const ATTEMPTS: u32 = 10;
+pub(crate) const ATTEMPTS: u32 = 10;
 
 /// Carries out `overwrite` in `store`.
 ///

@@ -98,6 +98,17 @@ pub struct Request {
     pub(super) page: Option<PageRequest>,
     #[prost(message, optional, tag = "4")]
     pub(super) delivered: Option<Delivered>,
+    #[prost(message, optional, tag = "15")]
+    pub(super) coverage: Option<Coverage>,
+}
+
+/// The types that the sender has for the keys under a prefix. Requests a key there that has another type.
+#[derive(Clone, PartialEq, Message)]
+pub struct Coverage {
+    #[prost(string, tag = "1")]
+    pub(super) prefix: String,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) scopes: Vec<Scope>,
 }
 
 /// States that the receiver has everything in the copy with this lineage.
@@ -145,6 +156,9 @@ pub struct Response {
     /// One report for each summary.
     #[prost(message, repeated, tag = "4")]
     pub(super) reports: Vec<Report>,
+    /// A live key that the request's [`Coverage`] omits.
+    #[prost(string, optional, tag = "15")]
+    pub(super) uncovered: Option<String>,
 }
 
 /// What a node knows about the disks of a scope.

@@ -1,0 +1,55 @@
+//! Finds the values that a member holds and this node has no type for. An export would silently omit them.
+
+use bytes::Bytes;
+
+use super::Outgoing;
+use super::message::{Coverage, Envelope, Request, Response};
+use crate::kv::Codecs;
+use crate::kv::codec::{Codec as _, Scope};
+use crate::kv::gossip::{GossipStore, Peer};
+use crate::kv::pair::{KeyValuePair, read_state};
+
+impl Coverage {
+    /// Describes the types that this node has for the keys under `prefix`.
+    #[must_use]
+    pub fn new(codecs: &Codecs, prefix: &str) -> Self {
+        Self { prefix: prefix.to_owned(), scopes: Scope::of_prefix(codecs, prefix) }
+    }
+
+    /// Returns the request for a member. An older member can only respond with its state, up to 20 MiB.
+    #[must_use]
+    pub fn request(&self, peer: &Peer) -> Outgoing {
+        let header = Request { to: peer.name.to_string(), coverage: Some(self.clone()), ..Request::default() };
+        Outgoing { id: 0, to: peer.name.clone(), message: peer.pages.then(|| Envelope { header, pairs: Bytes::new() }) }
+    }
+
+    /// Returns a key that the responder holds and this node has no type for. `rings` are the codec ids of rings.
+    #[must_use]
+    pub fn uncovered(&self, response: Envelope<Response>, rings: &[&str]) -> Option<String> {
+        let is_value = |pair: &KeyValuePair| !Scope::is_internal(&pair.codec) && !rings.contains(&pair.codec.as_str());
+        let mut values = read_state(response.pairs, usize::MAX).flatten().filter(is_value);
+        let in_state = values.find(|pair| !pair.deleted && self.omits(&pair.key, &pair.codec));
+        response.header.uncovered.or(in_state.map(|pair| pair.key))
+    }
+
+    fn omits(&self, key: &str, codec: &str) -> bool {
+        key.starts_with(&self.prefix) && !self.scopes.iter().any(|scope| scope.contains(key, codec))
+    }
+}
+
+impl GossipStore {
+    /// Returns the first live value that a peer's coverage omits.
+    pub(super) fn first_uncovered(&self, coverage: &Coverage) -> Option<String> {
+        // Whole registrations are ruled out first, so that members with the same types visit no keys.
+        let includes = |remote: &Scope, local: &Scope| {
+            remote.contains(&local.name, &local.codec) && (local.is_key || !remote.is_key)
+        };
+        let mut scopes = Scope::of_prefix(&self.codecs, &coverage.prefix);
+        scopes.retain(|local| !coverage.scopes.iter().any(|remote| includes(remote, local)));
+
+        let state = self.contents.lock();
+        let mut keys = scopes.iter().flat_map(|scope| state.in_scope(scope, ""));
+        let found = keys.find(|(key, stored)| !stored.liveness.deleted && coverage.omits(key, stored.codec.id()));
+        found.map(|(key, _)| key.to_string())
+    }
+}

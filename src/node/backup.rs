@@ -1,0 +1,71 @@
+//! The node's part of `annulus kv export` and `annulus kv import`.
+
+mod coverage;
+pub(crate) mod export;
+pub(crate) mod import;
+
+use annulus_core::kv::{SharedStore, StoreError, StoreKind};
+use annulus_core::migration::View;
+
+use super::Node;
+use crate::task;
+
+/// Why an export, or the import of a key, failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum BackupFailure {
+    /// The node cannot do this until the operator changes something.
+    #[error("{0}")]
+    Refused(String),
+    /// The node cannot do this at the moment.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// The stores that a node uses at one moment. Backups use them directly, because the multi store can neither replace a
+/// value nor read one with undecodable entries.
+#[derive(Clone)]
+struct Stores {
+    node: Node,
+    primary: SharedStore,
+    /// The routing of a node with two stores.
+    view: Option<View>,
+}
+
+impl Stores {
+    fn of(node: &Node) -> Result<Self, BackupFailure> {
+        let Some(mirror) = &node.system.mirror else {
+            return Ok(Self { node: node.clone(), primary: node.system.store.clone(), view: None });
+        };
+        let view = *mirror.views.borrow();
+        if view.waiting_for_runtime {
+            let reason = "this node is waiting for its runtime configuration, or is restoring its primary store";
+            return Err(BackupFailure::Unavailable(reason.to_owned()));
+        }
+        Ok(Self { node: node.clone(), primary: mirror.side(view.primary), view: Some(view) })
+    }
+
+    /// Fails if the node now reads or writes other stores.
+    fn check_unchanged(&self) -> Result<(), BackupFailure> {
+        if Self::of(&self.node)?.view == self.view {
+            return Ok(());
+        }
+        Err(BackupFailure::Unavailable("the migration moved to another stage meanwhile".to_owned()))
+    }
+
+    fn is_gossip(&self) -> bool {
+        self.primary.name() == StoreKind::Memberlist
+    }
+
+    /// Runs `work` on the node's runtime. It runs to its end even if the caller is dropped.
+    async fn run<T, F>(self, work: impl FnOnce(Self) -> F) -> Result<T, BackupFailure>
+    where
+        F: Future<Output = Result<T, BackupFailure>> + Send + 'static,
+        T: Send + 'static,
+    {
+        let closed = StoreError::Closed(self.primary.kind());
+        let runtime = self.node.system.handle.clone();
+        task::spawn_on(&runtime, work(self)).await.unwrap_or(Err(closed.into()))
+    }
+}

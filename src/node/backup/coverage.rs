@@ -1,0 +1,93 @@
+//! Checks that a node has all values under a prefix, so that an export omits none.
+
+use std::time::Duration;
+
+use annulus_core::kv::Codec as _;
+use annulus_core::kv::beacons::BEACONS_KEY;
+use annulus_core::kv::gossip::Peer;
+use annulus_core::kv::gossip::transfer::Coverage;
+use annulus_core::migration::TableKey;
+use annulus_core::ring::RingCodec;
+use annulus_core::ring::partition::{PARTITION_RING_CODEC_ID, PartitionRingCodec};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::{BackupFailure, Stores};
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::gossip::transfers::peers;
+use crate::actors::membership::shared::MembershipShared;
+use crate::actors::migration::mirror::evidence::GUIDE_KEYS;
+use crate::actors::transport::transfer;
+
+/// How long an export waits for a node that has only just started.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+
+/// Maximum concurrent requests to members. An older member responds with up to 20 MiB.
+const CONCURRENT_REQUESTS: usize = 4;
+
+impl Stores {
+    /// Fails if the node is catching up on keys under `prefix`, or could not get all of them.
+    pub(super) async fn check_caught_up(&self, prefix: &str) -> Result<(), BackupFailure> {
+        let Some(gossip) = self.node.system.gossip.as_ref().filter(|_| self.is_gossip()) else { return Ok(()) };
+        gossip.catch_up.check_complete(prefix, CATCH_UP_WAIT).await.map_err(BackupFailure::Unavailable)
+    }
+
+    /// Fails if the cluster may have values under `prefix` that this node cannot read.
+    pub(super) async fn check_coverage(&self, prefix: &str) -> Result<(), BackupFailure> {
+        match self.node.system.membership_shared.as_ref().filter(|_| self.is_gossip()) {
+            Some(membership) => self.check_members(membership, prefix).await,
+            None => self.check_listing(prefix).await,
+        }
+    }
+
+    async fn check_members(&self, membership: &MembershipShared, prefix: &str) -> Result<(), BackupFailure> {
+        // A node whose only seed is itself is alone too, but is the whole cluster.
+        let problems = self.node.problems();
+        let has = |code: ProblemCode| problems.iter().any(|problem| problem.code == code.as_str());
+        if has(ProblemCode::Alone) && (has(ProblemCode::SeedUnreachable) || has(ProblemCode::SeedUnresolved)) {
+            return Err(unchecked("it has reached none of its seeds"));
+        }
+
+        let coverage = &Coverage::new(&self.node.system.codecs, prefix);
+        let check = |peer: Peer| async move {
+            let response = transfer::send(membership, coverage.request(&peer)).await;
+            let response =
+                response.map_err(|error| unchecked(&format!("a request to {} failed: {error}", peer.name)))?;
+            match coverage.uncovered(response, &[RingCodec.id(), PARTITION_RING_CODEC_ID]) {
+                Some(key) => Err(uncovered(&format!("the member {}", peer.name), &key)),
+                None => Ok(()),
+            }
+        };
+        let peers = peers(&self.node.members().list, &membership.local.name).to_vec();
+        stream::iter(peers).map(Ok).try_for_each_concurrent(CONCURRENT_REQUESTS, check).await
+    }
+
+    async fn check_listing(&self, prefix: &str) -> Result<(), BackupFailure> {
+        let keys = self.primary.list_latest(prefix).await.map_err(|error| unchecked(&error.to_string()))?;
+        for key in keys {
+            let is_internal = key == BEACONS_KEY || key.contains(GUIDE_KEYS) || TableKey::parse(&key).is_some();
+            if is_internal || self.node.system.codecs.for_key(&key).is_some() {
+                continue;
+            }
+            // A folder in Consul is an empty key.
+            let bytes = self.primary.get_bytes(&key).await?.unwrap_or_default();
+            let is_ring = RingCodec.decode(&bytes).is_ok() || PartitionRingCodec::default().decode(&bytes).is_ok();
+            if !bytes.is_empty() && !is_ring {
+                return Err(uncovered(&self.primary.name().to_string(), &key));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn uncovered(holder: &str, key: &str) -> BackupFailure {
+    BackupFailure::Refused(format!(
+        "{holder} has the key {key:?}, whose type this node has not registered. Export from a node that has the type, \
+         give a longer prefix, or pass --partial to leave such keys out"
+    ))
+}
+
+fn unchecked(cause: &str) -> BackupFailure {
+    BackupFailure::Unavailable(format!(
+        "this node cannot check that it has all keys, because {cause}. Pass --partial to export the keys that it has"
+    ))
+}

@@ -1,0 +1,82 @@
+//! Reads the application's values for a backup.
+
+use std::collections::BTreeSet;
+
+use annulus_core::kv::backup::Record;
+use annulus_core::kv::codec::Scope;
+use annulus_core::kv::{StoreError, Value};
+use annulus_core::wording::list;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt as _, TryStreamExt as _, future};
+
+use super::{BackupFailure, Stores};
+use crate::node::Node;
+
+/// Maximum number of values that an export holds at once.
+const CONCURRENT_READS: usize = 4;
+
+/// The records of an export, in key order. The export is complete if the stream ends without an error.
+pub(crate) type Records = BoxStream<'static, Result<Record, BackupFailure>>;
+
+impl Node {
+    /// Exports the values under `prefix`. Unless `partial` is set, fails if the cluster may have others there.
+    pub(crate) async fn export(&self, prefix: String, partial: bool) -> Result<Records, BackupFailure> {
+        let stores = Stores::of(self)?;
+        let keys = stores.clone().run(|stores| stores.keys(prefix.clone(), partial)).await?;
+
+        let last_check = stores.clone().run(|stores| async move {
+            stores.check_caught_up(&prefix).await?;
+            stores.check_unchanged().map(|()| None)
+        });
+        let reads = stream::iter(keys).map(move |key| stores.clone().record(key)).buffered(CONCURRENT_READS);
+        Ok(reads.chain(stream::once(last_check)).try_filter_map(future::ok).boxed())
+    }
+}
+
+impl Stores {
+    async fn keys(self, prefix: String, partial: bool) -> Result<BTreeSet<String>, BackupFailure> {
+        let codecs = self.node.codecs();
+        let scopes = BTreeSet::from_iter(Scope::of_prefix(&codecs, &prefix));
+        if scopes.is_empty() {
+            let known = list(Scope::all(&codecs).iter().map(|scope| format!("{:?}", scope.name)), 10);
+            return Err(BackupFailure::Refused(format!(
+                "this node has registered no type of value under {prefix:?}, only under {known}. Export from a node of \
+                 the application that has the type"
+            )));
+        }
+        self.check_caught_up(&prefix).await?;
+        if !partial {
+            self.check_coverage(&prefix).await?;
+        }
+
+        // The store's access rules may permit listing only the registered prefixes.
+        let mut keys = BTreeSet::new();
+        for scope in scopes {
+            let narrower = if scope.name.starts_with(&prefix) { &scope.name } else { &prefix };
+            keys.extend(self.primary.list_latest(narrower).await?);
+        }
+        keys.retain(|key| Scope::of_key(&codecs, key).is_some());
+        Ok(keys)
+    }
+
+    /// Returns `None` if the key was deleted since it was listed. Encodes in the caller's task, not on the node's thread.
+    async fn record(self, key: String) -> Result<Option<Record>, BackupFailure> {
+        let codec = self.node.system.codecs.for_key(&key).ok_or_else(|| StoreError::NoCodec { key: key.clone() })?;
+        let Some(value) = self.run(|stores| stores.value(key.clone())).await? else { return Ok(None) };
+        let value = codec.encode(&value.without_tombstones(None).0);
+        let value = value.map_err(|error| StoreError::of_encoding(&key, &error))?;
+        Ok(Some(Record { key, codec: codec.id().to_owned(), value }))
+    }
+
+    async fn value(self, key: String) -> Result<Option<Value>, BackupFailure> {
+        match self.primary.get_latest(&key).await {
+            // A folder in Consul is an empty key.
+            Err(StoreError::Decode { .. }) if key.ends_with('/') && self.is_empty(&key).await => Ok(None),
+            entry => Ok(entry?.map(|entry| entry.value)),
+        }
+    }
+
+    async fn is_empty(&self, key: &str) -> bool {
+        self.primary.get_bytes(key).await.is_ok_and(|bytes| bytes.is_none_or(|bytes| bytes.is_empty()))
+    }
+}

@@ -1,0 +1,270 @@
+//! Writes one key of a backup to a node's stores.
+//!
+//! A backup's entries keep their old timestamps, so a merge would lose to later writes and tombstones. The import
+//! therefore creates or [replaces](Store::replace) the whole key. In gossip, both discard the key's earlier content on
+//! every member.
+
+use std::time::Duration;
+
+use annulus_core::kv::backup::Record;
+use annulus_core::kv::codec::Scope;
+use annulus_core::kv::{CasAction, CasOutcome, Store, StoreError, Value, ValueSize, undecodable};
+use annulus_core::migration::Side;
+use annulus_core::migration::values::Difference;
+use serde::{Deserialize, Serialize};
+
+use super::{BackupFailure, Stores};
+use crate::actors::migration::mirror::overwrite::ATTEMPTS;
+use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::protocol::Resolved;
+use crate::node::{Node, resolve};
+
+/// How long an import waits for this node's earlier writes of a key to be mirrored, and how often it checks.
+const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
+const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy)]
+pub(crate) struct ImportOptions {
+    pub(crate) overwrite: bool,
+    pub(crate) dry_run: bool,
+}
+
+/// The effect of an import on one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum ImportOutcome {
+    /// The key was missing or deleted.
+    Added,
+    /// The key differed from the backup, and was overwritten.
+    Replaced,
+    /// The key already equals the backup.
+    Unchanged,
+    /// The key differs from the backup, and was left alone.
+    Skipped,
+    /// The key could not be imported.
+    Failed,
+}
+
+/// The result of importing one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ImportedKey {
+    /// The key.
+    pub key: String,
+    /// The effect, or in a dry run the expected effect.
+    pub outcome: ImportOutcome,
+    /// The cause of a failure, or else a warning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+}
+
+/// A store's copy of a key, compared with the backup. The greater of two copies decides the outcome.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Found {
+    Equal,
+    Missing,
+    Different { version: u64 },
+    Undecodable,
+}
+
+impl Found {
+    const fn outcome(self, overwrite: bool) -> ImportOutcome {
+        match self {
+            Self::Equal => ImportOutcome::Unchanged,
+            Self::Missing => ImportOutcome::Added,
+            _ if overwrite => ImportOutcome::Replaced,
+            _ => ImportOutcome::Skipped,
+        }
+    }
+}
+
+impl Node {
+    /// Imports one key. Returns an error only for an outage, which would fail the other keys too.
+    pub(crate) async fn import(&self, record: Record, options: ImportOptions) -> Result<ImportedKey, BackupFailure> {
+        match self.try_import(&record, options).await {
+            Err(error) if !error.is_outage() => {
+                Ok(ImportedKey { key: record.key, outcome: ImportOutcome::Failed, message: Some(error.to_string()) })
+            }
+            result => result,
+        }
+    }
+
+    async fn try_import(&self, record: &Record, options: ImportOptions) -> Result<ImportedKey, BackupFailure> {
+        let value = self.decode_record(record)?;
+        let message = undecodable::entries_of(&value).map(|entries| format!("this node cannot decode {entries}"));
+        let import = |stores| Import { stores, key: record.key.clone(), value, options }.run();
+        Ok(ImportedKey { key: record.key.clone(), outcome: Stores::of(self)?.run(import).await?, message })
+    }
+
+    fn decode_record(&self, Record { key, codec: id, value }: &Record) -> Result<Value, BackupFailure> {
+        let codecs = &self.system.codecs;
+        let Some(codec) = Scope::of_key(codecs, key).and_then(|_| codecs.for_key(key)) else {
+            let reason = "this node has registered no type of value for the key; import through a node that has";
+            return Err(BackupFailure::Refused(reason.to_owned()));
+        };
+        if codec.id() != id {
+            let reason = format!("the backup has the codec {id:?}, but this node uses {:?}", codec.id());
+            return Err(BackupFailure::Refused(reason));
+        }
+        let value = codec.decode_partly(value, None);
+        let value = value.map_err(|error| BackupFailure::Refused(format!("the backup's value is invalid: {error}")))?;
+        Ok(value.without_tombstones(None).0)
+    }
+}
+
+impl BackupFailure {
+    const fn is_outage(&self) -> bool {
+        matches!(
+            self,
+            Self::Unavailable(_)
+                | Self::Store(StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))
+        )
+    }
+}
+
+/// The import of one key.
+struct Import {
+    stores: Stores,
+    key: String,
+    value: Value,
+    options: ImportOptions,
+}
+
+impl Import {
+    async fn run(self) -> Result<ImportOutcome, BackupFailure> {
+        self.wait_for_outbox().await?;
+        let secondary = self.stores.view.filter(|view| view.mirror_enabled).map(|view| view.primary.other());
+        let outcome = match self.stores.node.system.mirror.as_ref().zip(secondary) {
+            Some((mirror, secondary)) => self.write_both(mirror, secondary).await?,
+            None => self.write_primary(Found::Equal).await?,
+        };
+        self.stores.check_unchanged()?;
+        Ok(outcome)
+    }
+
+    /// Waits until this node has mirrored its earlier changes of the key. A queued delete would undo the import.
+    async fn wait_for_outbox(&self) -> Result<(), BackupFailure> {
+        let Some((mirror, view)) = self.stores.node.system.mirror.as_ref().zip(self.stores.view) else { return Ok(()) };
+        let is_queued = |side| mirror.durable.lock().as_ref().is_some_and(|state| state.is_queued(side, &self.key));
+        let delivered = async {
+            while is_queued(view.primary) || (view.mirror_enabled && is_queued(view.primary.other())) {
+                tokio::time::sleep(OUTBOX_POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(OUTBOX_TIMEOUT, delivered).await.map_err(|_| {
+            let key = &self.key;
+            BackupFailure::Unavailable(format!("a change of {key:?} is not mirrored yet; see `annulus migrate status`"))
+        })
+    }
+
+    /// Imports into the primary. `copy` is the state of the key in the secondary.
+    async fn write_primary(&self, copy: Found) -> Result<ImportOutcome, BackupFailure> {
+        let store = &*self.stores.primary;
+        for _ in 0..ATTEMPTS {
+            let found = self.compare(store).await?;
+            let outcome = found.max(copy).outcome(self.options.overwrite);
+            let is_done = match found {
+                _ if !self.writes(outcome) => true,
+                Found::Equal => true,
+                Found::Missing => self.create(store).await?,
+                Found::Different { version } => store.replace(&self.key, version, Some(self.value.clone())).await?,
+                Found::Undecodable => {
+                    store.delete(&self.key).await?;
+                    self.create(store).await?
+                }
+            };
+            if is_done {
+                return Ok(outcome);
+            }
+        }
+        Err(StoreError::Conflict { key: self.key.clone(), attempts: ATTEMPTS }.into())
+    }
+
+    async fn write_both(&self, mirror: &MirrorShared, secondary: Side) -> Result<ImportOutcome, BackupFailure> {
+        let copy = self.compare(&*mirror.side(secondary)).await?;
+        let outcome = self.write_primary(copy).await?;
+        if !self.writes(outcome) {
+            return Ok(outcome);
+        }
+
+        let copied = self.copy_to(mirror, secondary, copy).await;
+        // After a failure the stores differ, so the last comparison must not keep the gate `parity` open.
+        if let Some(actor) = self.stores.node.system.mirror_actor.as_ref().filter(|_| copied.is_err()) {
+            actor.do_send(Resolved);
+        }
+        copied.map(|()| outcome)
+    }
+
+    /// Makes the secondary equal to the primary, which may have newer writes than the backup by now.
+    async fn copy_to(&self, mirror: &MirrorShared, secondary: Side, copy: Found) -> Result<(), BackupFailure> {
+        let key = &self.key;
+        if copy == Found::Undecodable {
+            mirror.side(secondary).delete(key).await?;
+        }
+        let seen = mirror.read(secondary, key).await?;
+        let kept = mirror.read(secondary.other(), key).await?;
+        resolve::write(mirror, secondary, key, seen, kept.clone()).await?;
+
+        // The primary is read last, so that writes that were mirrored meanwhile do not count as a difference.
+        let written = mirror.read(secondary, key).await?;
+        let now = mirror.env.now();
+        let difference = Difference::between(kept.as_ref(), written.as_ref(), now);
+        if difference.is_empty() {
+            return Ok(());
+        }
+        let latest = mirror.read(secondary.other(), key).await?;
+        match difference.lasting(latest.as_ref(), written.as_ref(), now).is_empty() {
+            true => Ok(()),
+            false => Err(merged_instead(&*mirror.side(secondary))),
+        }
+    }
+
+    /// Compares the store's copy with the backup. Fails if the store could not hold the backup's value.
+    async fn compare(&self, store: &dyn Store) -> Result<Found, StoreError> {
+        let key = &self.key;
+        if let Some(reason) = store.refuses_key(key) {
+            return Err(StoreError::refused(store.name(), "the import", key, reason));
+        }
+        if let Some(ValueSize { size, limit }) = store.size_of(key, &self.value).filter(ValueSize::is_over) {
+            return Err(StoreError::too_large(store.name(), key, size, limit));
+        }
+        match store.get_latest(key).await {
+            Ok(entry) if self.equals(entry.as_ref().map(|entry| &entry.value)) => Ok(Found::Equal),
+            Ok(Some(entry)) => Ok(Found::Different { version: entry.version }),
+            Ok(None) => Ok(Found::Missing),
+            Err(StoreError::Decode { .. }) => Ok(Found::Undecodable),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Creates the key. Returns `false` if another writer was first.
+    async fn create(&self, store: &dyn Store) -> Result<bool, BackupFailure> {
+        let value = self.value.clone();
+        let if_missing = move |current: Option<&Value>| match current {
+            None => CasAction::Join(value.clone()),
+            Some(_) => CasAction::Keep,
+        };
+        match store.cas(&self.key, Box::new(if_missing)).await? {
+            CasOutcome::Written { delta, .. } if self.equals(Some(&delta)) => Ok(true),
+            CasOutcome::Written { .. } => Err(merged_instead(store)),
+            CasOutcome::Unchanged => Ok(false),
+        }
+    }
+
+    fn equals(&self, other: Option<&Value>) -> bool {
+        Difference::between(Some(&self.value), other, self.stores.node.now()).is_empty()
+    }
+
+    const fn writes(&self, outcome: ImportOutcome) -> bool {
+        !self.options.dry_run && matches!(outcome, ImportOutcome::Added | ImportOutcome::Replaced)
+    }
+}
+
+fn merged_instead(store: &dyn Store) -> BackupFailure {
+    BackupFailure::Refused(format!(
+        "{} merged the value with other content, as gossip does beside members of earlier releases. Upgrade them, and \
+         import again with --overwrite",
+        store.name()
+    ))
+}
