@@ -21,7 +21,7 @@ pub(crate) async fn report(options: &Options) -> Result<()> {
     client.write(0..WORKING_SET, IN_FLIGHT).await?;
     let data = WORKING_SET * (key(0).len() + VALUE_SIZE);
 
-    let mut table = Table::new("durable-file", ["Overwrites", "Keys and values, MiB", "File, MiB"]);
+    let mut table = Table::new("overwrites", ["Overwrites", "Keys and values, MiB", "File, MiB"]);
     for overwrites in [0, options.overwrites] {
         client.write(scattered_keys().take(overwrites), IN_FLIGHT).await?;
         let file = fleet.values_file(0).metadata()?.len();

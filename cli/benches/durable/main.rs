@@ -1,8 +1,8 @@
 //! Measures three `annulus agent` processes with `memberlist.durable`, beside three Consul servers on the same disk.
 //!
 //! ```sh
-//! cargo bench --bench durable                    # needs Consul; TMPDIR selects the disk
-//! cargo bench --bench durable -- cold-start      # one table
+//! cargo bench --bench durable                    # three minutes; needs Consul; TMPDIR selects the disk
+//! cargo bench --bench durable -- file-size       # takes minutes, but needs no quiet machine
 //! ```
 //!
 //! | file | subject |
@@ -37,7 +37,7 @@ const WORKING_SET: usize = 10_000;
 #[derive(Debug, Parser)]
 struct Options {
     /// The tables to measure.
-    #[arg(default_values = ["confirmed", "cold-start", "unconfirmed", "file-size"])]
+    #[arg(default_values = ["confirmed", "cold-start", "unconfirmed"])]
     parts: Vec<Part>,
     /// Number of rounds.
     #[arg(long, default_value_t = 3)]
