@@ -87,7 +87,7 @@ async fn restores(app: &Application, readers: &[&Application]) {
     app.fill("third").await;
     app.remove("first").await;
     app.delete_all().await;
-    app.import(&backup, "--dry-run", 0, &["4 keys would be added"]);
+    app.import(&backup, "--dry-run", 0, &["counter/a: would be added", "4 keys would be added"]);
     app.import(&backup, "--prefix map/", 0, &["1 key added"]);
     app.import(&backup, "", 0, &["3 keys added, 0 replaced, 1 unchanged"]);
     assert_eq!(app.export(), backup);
@@ -309,7 +309,8 @@ async fn a_version_1_file_is_imported_from_standard_input_with_the_admin_token()
     let mut import = app.command(&format!("kv import - --output json --token-file {token}"));
     let report: Value = serde_json::from_str(&expect(import.stdin(File::open(path).unwrap()), 0, &[])).unwrap();
     let expected = json!({
-        "dry_run": false, "added": 1, "unchanged": 0, "replaced": [], "skipped": [], "failed": {}, "warnings": {}
+        "dry_run": false, "added": ["annulus/kv/settings"], "unchanged": 0,
+        "replaced": [], "skipped": [], "failed": {}, "warnings": {}
     });
     assert_eq!(report, expected);
     app.run("kv get annulus/kv/settings", 0, &["red"]);

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, Recipient, WrapFuture};
 use annulus_core::kv::gossip::transfer::disk::{Disk, DiskStatus, Outcome, Owner, Primary, Task};
@@ -41,10 +42,11 @@ impl DiskLink {
 }
 
 impl GossipShared {
-    /// Waits until all changes so far are on the disk, if there is one. Returns the reason if the disk has failed.
-    pub(crate) async fn sync_disk(&self) -> Result<(), String> {
+    /// Waits until all changes so far are on the disk, if there is one. Returns the reason for a failure.
+    pub(crate) async fn sync_disk(&self, within: Duration) -> Result<(), String> {
         let Some(link) = self.disk.get() else { return Ok(()) };
         let (id, mut confirmed) = self.confirmations.register();
+        let begun = tokio::time::Instant::now();
         loop {
             link.orders.do_send(TransferOrder::Save { key: None, id });
             if tokio::time::timeout(RETRY_INTERVAL, confirmed.recv()).await.is_ok() {
@@ -52,6 +54,9 @@ impl GossipShared {
             }
             if let Some(failure) = &self.disk_status.lock().failure {
                 return Err(failure.clone());
+            }
+            if begun.elapsed() >= within {
+                return Err("it did not respond in time".to_owned());
             }
         }
     }
@@ -93,8 +98,8 @@ impl GossipShared {
         set(ProblemCode::DiskFailed, &path, failed);
         let set_aside = (!status.set_aside.is_empty()).then(|| {
             format!(
-                "{path}: {}. Values that no other member has are missing. Check the values, and then run `annulus kv \
-                 catch-up --skip`",
+                "in {path}, {}. Values that no other member has are missing. Restore them with `annulus kv import`, from a \
+                 backup or from `annulus kv export --disk FILE`. Then run `annulus kv catch-up --skip`",
                 status.set_aside.join("; ")
             )
         });

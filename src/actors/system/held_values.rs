@@ -121,7 +121,7 @@ impl HeldValues {
         }
 
         let remedy = match self.is_durable {
-            true => "Start the nodes whose disks have them",
+            true => "Start the nodes whose disks have them, or look for files values-*.redb that were set aside",
             false => "Set memberlist.durable: true to keep values through a stop of all nodes",
         };
         for prefix in lost.difference(&state.reported) {

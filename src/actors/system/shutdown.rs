@@ -37,9 +37,7 @@ impl System {
 
     /// Writes the last changes to the disk. Returns a description of the failure, if any.
     async fn sync_disk(&self) -> Option<String> {
-        let synced =
-            tokio::time::timeout(self.config.memberlist.leave_timeout, self.gossip.as_ref()?.sync_disk()).await;
-        let reason = synced.unwrap_or_else(|_| Err("it did not respond in time".to_owned())).err()?;
+        let reason = self.gossip.as_ref()?.sync_disk(self.config.memberlist.leave_timeout).await.err()?;
         Some(format!("disk: the last changes were not saved: {reason}"))
     }
 

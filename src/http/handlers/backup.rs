@@ -48,7 +48,11 @@ pub(crate) async fn import(call: Call) -> Result<Response, ApiError> {
     decoder.finish().map_err(unusable)?;
 
     let imports = stream::iter(records).map(|record| node.import(record, options));
-    Ok(json(&Imported { keys: imports.buffered(CONCURRENT_IMPORTS).try_collect().await? }))
+    let keys = imports.buffered(CONCURRENT_IMPORTS).try_collect().await?;
+    if !options.dry_run {
+        node.sync_imports().await?;
+    }
+    Ok(json(&Imported { keys }))
 }
 
 impl From<BackupFailure> for ApiError {

@@ -118,7 +118,7 @@ pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
     // No store supports conditional deletes, so reject `version` instead of ignoring it.
     call.allow_only(&["disks", "within_ms"])?;
     let key = call.name("key");
-    let disks = concern(&call, "disks")?;
+    let disks = disks(&call)?;
     let within = within(&call)?;
     codec(call.node(), key)?;
 
@@ -130,7 +130,7 @@ pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
 pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["version", "confirm", "disks", "within_ms"])?;
     let (key, condition) = (call.name("key"), call.number::<u64>("version")?);
-    let disks = concern(&call, "disks")?;
+    let disks = disks(&call)?;
     let concern = concern(&call, "confirm")?;
     let within = within(&call)?;
     codec(call.node(), key)?;
@@ -160,6 +160,13 @@ async fn await_disks(call: &Call, disks: Option<Concern>, within: Duration) -> R
     let Some(disks) = disks else { return Ok(Vec::new()) };
     let confirmed = call.node().confirm_on_disks(call.name("key"), disks, within).await;
     confirmed.map_err(|error| ApiError::unavailable(error.to_string()))
+}
+
+fn disks(call: &Call) -> Result<Option<Concern>, ApiError> {
+    match concern(call, "disks")? {
+        Some(Concern::Nodes(0)) => Err(ApiError::bad_request("disks=0 would wait for no disk; use at least 1")),
+        disks => Ok(disks),
+    }
 }
 
 /// Returns how long to wait for confirmations.

@@ -46,6 +46,11 @@ impl Stores {
         if has(ProblemCode::Alone) && (has(ProblemCode::SeedUnreachable) || has(ProblemCode::SeedUnresolved)) {
             return Err(unchecked("it has reached none of its seeds"));
         }
+        // A scheduled export must not replace the last good backup after a loss.
+        let losses = [ProblemCode::ValuesLost, ProblemCode::DiskSetAside, ProblemCode::GossipStoreFull];
+        if let Some(code) = losses.into_iter().find(|code| has(*code)) {
+            return Err(unchecked(&format!("it has the problem {}", code.as_str())));
+        }
 
         let coverage = &Coverage::new(&self.node.system.codecs, prefix);
         let check = |peer: Peer| async move {

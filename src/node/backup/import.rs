@@ -23,6 +23,9 @@ use crate::node::{Node, resolve};
 const OUTBOX_TIMEOUT: Duration = Duration::from_secs(10);
 const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How long an import waits for this node's disk.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(8);
+
 #[derive(Clone, Copy)]
 pub(crate) struct ImportOptions {
     pub(crate) overwrite: bool,
@@ -88,6 +91,18 @@ impl Node {
             }
             result => result,
         }
+    }
+
+    /// Waits until the imported keys are on this node's disk, if it has one.
+    pub(crate) async fn sync_imports(&self) -> Result<(), BackupFailure> {
+        let sync = |stores: Stores| async move {
+            let Some(gossip) = stores.node.system.gossip.as_ref().filter(|_| stores.is_gossip()) else { return Ok(()) };
+            let synced = gossip.sync_disk(SYNC_TIMEOUT).await;
+            synced.map_err(|reason| {
+                BackupFailure::Unavailable(format!("this node's disk did not save the keys: {reason}"))
+            })
+        };
+        Stores::of(self)?.run(sync).await
     }
 
     async fn try_import(&self, record: &Record, options: ImportOptions) -> Result<ImportedKey, BackupFailure> {

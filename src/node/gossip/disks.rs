@@ -21,13 +21,7 @@ pub enum NotOnDisks {
     #[error("{0} cannot be confirmed on disks, because it is not the full key of an application's value")]
     NoValue(String),
     /// Too few disks confirmed the change in time.
-    #[error(
-        "changed in memory, but not on enough disks ({concern:?}): on the disk of {}; no response from {}; no working \
-         disk (memberlist.durable) on {}",
-        list(.on_disks),
-        list(.silent),
-        list(.without_disk)
-    )]
+    #[error("changed in memory, but not on enough disks: {}", describe(.on_disks, .silent, .without_disk))]
     #[non_exhaustive]
     TooFew {
         /// The requested write concern.
@@ -41,8 +35,16 @@ pub enum NotOnDisks {
     },
 }
 
-fn list(names: &[String]) -> String {
-    if names.is_empty() { "no node".to_owned() } else { wording::list(names, 10) }
+fn describe(on_disks: &[String], silent: &[String], without_disk: &[String]) -> String {
+    let part =
+        |text: &str, names: &[String]| (!names.is_empty()).then(|| format!("{text} {}", wording::list(names, 10)));
+    let parts = [
+        part("on the disk of", on_disks),
+        part("no response from", silent),
+        part("no working disk (memberlist.durable) on", without_disk),
+        (silent.is_empty() && without_disk.is_empty()).then(|| "there is no other live member".to_owned()),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 fn has_disk(member: &Member) -> bool {

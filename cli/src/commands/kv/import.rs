@@ -82,7 +82,7 @@ fn encode(batch: &[Record]) -> String {
 struct Report {
     /// Whether the pass only checked the keys.
     dry_run: bool,
-    added: u64,
+    added: Vec<String>,
     unchanged: u64,
     replaced: Vec<String>,
     skipped: Vec<String>,
@@ -93,7 +93,7 @@ struct Report {
 impl Report {
     fn add(&mut self, ImportedKey { key, outcome, mut message, .. }: ImportedKey) {
         match outcome {
-            ImportOutcome::Added => self.added += 1,
+            ImportOutcome::Added => self.added.push(key.clone()),
             ImportOutcome::Unchanged => self.unchanged += 1,
             ImportOutcome::Replaced => self.replaced.push(key.clone()),
             ImportOutcome::Skipped => self.skipped.push(key.clone()),
@@ -105,6 +105,9 @@ impl Report {
     fn text(&self) -> String {
         let tense = if self.dry_run { "would be " } else { "" };
         let mut lines = Vec::new();
+        if self.dry_run {
+            lines.extend(self.added.iter().map(|key| format!("{key}: would be added")));
+        }
         lines.extend(self.replaced.iter().map(|key| format!("{key}: {tense}replaced")));
         lines.extend(
             self.skipped.iter().map(|key| format!("{key}: {tense}skipped, because it differs from the backup")),
@@ -114,7 +117,7 @@ impl Report {
 
         lines.push(format!(
             "{} {tense}added, {} replaced, {} unchanged, {} skipped",
-            count(self.added, "key"),
+            count(self.added.len(), "key"),
             self.replaced.len(),
             self.unchanged,
             self.skipped.len()

@@ -1,17 +1,23 @@
 //! The command waits for disks.
 
+use std::path::Path;
+
 use annulus_testkit::cluster::agent::Agent;
 
-#[test]
-fn a_write_and_a_delete_name_the_disks_that_confirmed_them() {
-    let directory = tempfile::tempdir().unwrap();
+fn start(directory: &Path) -> Agent {
     let config = format!(
         "node: {{ id: only, data_dir: '{}' }}\n\
          memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, durable: true }}\n\
          http: {{ listen: '127.0.0.1:0' }}\n",
-        directory.path().display()
+        directory.display()
     );
-    let agent = Agent::start_with(&config, &[]);
+    Agent::start_with(&config, &[])
+}
+
+#[test]
+fn a_write_and_a_delete_name_the_disks_that_confirmed_them() {
+    let directory = tempfile::tempdir().unwrap();
+    let agent = start(directory.path());
     let put = |disks| ["kv", "put", "annulus/kv/a", r#"{"x": 1}"#, "--disks", disks];
 
     let too_many = agent.ask(&put("2"));
@@ -20,5 +26,23 @@ fn a_write_and_a_delete_name_the_disks_that_confirmed_them() {
 
     assert!(agent.text(&put("1")).contains("on the disk of only"));
     assert!(agent.text(&["kv", "delete", "annulus/kv/a", "--disks", "majority"]).contains("on the disk of only"));
-    assert_eq!(agent.blocking_request("DELETE", "/api/v1/kv/annulus/kv/a?disks=many", "").0, 400);
+    for invalid in ["many", "0"] {
+        assert_eq!(agent.blocking_request("DELETE", &format!("/api/v1/kv/annulus/kv/a?disks={invalid}"), "").0, 400);
+    }
+}
+
+#[test]
+fn after_a_loss_an_export_fails_and_an_import_reaches_the_disk() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("values.redb");
+    std::fs::write(&file, "damaged").unwrap();
+    let agent = start(directory.path());
+
+    let export = agent.ask(&["kv", "export"]);
+    let error = String::from_utf8_lossy(&export.stderr);
+    assert!(export.status.code() == Some(1) && error.contains("disk_set_aside"), "{error}");
+
+    let backup = annulus_testkit::root().join("tests/data/backup-v1.jsonl");
+    agent.text(&["kv", "import", backup.to_str().unwrap()]);
+    assert!(String::from_utf8_lossy(&std::fs::read(file).unwrap()).contains("annulus/kv/settings"));
 }

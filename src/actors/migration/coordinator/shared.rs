@@ -178,7 +178,7 @@ impl GuideShared {
     pub(super) async fn write_ack(&self) {
         let Some(answer) = self.state.lock().ack().cloned() else { return };
         // After the seal, the disks may hold the only lasting copy of the values.
-        if answer.stage == Stage::Sealed && self.gossip.sync_disk().await.is_err() {
+        if answer.stage == Stage::Sealed && self.gossip.sync_disk(STORE_TIMEOUT).await.is_err() {
             return self.state.lock().ack_lost();
         }
         if self.state.lock().ack() != Some(&answer) {

@@ -82,7 +82,7 @@ impl Replica {
                  Raise the limits and restart this node",
                 config.max_keys, config.max_bytes
             )
-        } else if let Some(cause) = self.saved.stall() {
+        } else if let Some(cause) = self.saved.stall(view.now) {
             cause
         } else if let Some(peer) = self.unloaded_peer() {
             format!("{peer} has not loaded its disk. See the problems of that member")

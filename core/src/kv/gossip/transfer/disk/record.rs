@@ -71,9 +71,10 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Returns `true` if both name a cluster, and not the same one. Adding or removing a setting makes no disk foreign.
+    /// Returns `true` if the two belong to different clusters. A node may add or remove a setting and keep its disk.
     pub(super) fn is_foreign_to(&self, other: &Self) -> bool {
-        let differ = |one: &[u8], other: &[u8]| !one.is_empty() && !other.is_empty() && one != other;
+        let is_same_node = self.node == other.node;
+        let differ = |one: &[u8], other: &[u8]| one != other && !(is_same_node && (one.is_empty() || other.is_empty()));
         let is_rollout = self.accepted_labels.contains(&other.label) || other.accepted_labels.contains(&self.label);
         differ(self.root.as_bytes(), other.root.as_bytes()) || (differ(&self.label, &other.label) && !is_rollout)
     }

@@ -54,7 +54,7 @@ fn outdated_text(node: &str, scope: &Scope) -> String {
     format!(
         "node {node} merged its outdated disk (values.redb in its node.data_dir), because no member was known to have \
          all its changes. Keys and entries under {:?} that were removed while it was away may have returned. Check the \
-         values, and then run `annulus kv catch-up --skip`",
+         values, remove them again, and then run `annulus kv catch-up --skip`",
         scope.name
     )
 }
@@ -111,7 +111,7 @@ impl Saved {
     }
 
     /// Returns the cause of a stall, if it is this node's disk.
-    pub(in crate::kv::gossip::transfer) fn stall(&self) -> Option<String> {
+    pub(in crate::kv::gossip::transfer) fn stall(&self, now: Now) -> Option<String> {
         match &self.phase {
             Phase::Off | Phase::Writing | Phase::Waiting(Wait::Pull(_) | Wait::Peers) => None,
             Phase::Unopened | Phase::Loading(_) => {
@@ -119,9 +119,10 @@ impl Saved {
             }
             Phase::Waiting(Wait::Primary) => Some("it does not know its primary store yet".to_owned()),
             Phase::Waiting(Wait::Members(names)) => Some(format!(
-                "its disk is older than memberlist.removal_window, and other members may have newer ones. Start {}, \
-                 with memberlist.durable and the same node.id. On Kubernetes, that needs `podManagementPolicy: \
-                 Parallel` and `publishNotReadyAddresses: true`",
+                "its disk was written {}, which exceeds memberlist.removal_window, and other members may have newer \
+                 ones. Start {}, with memberlist.durable and the same node.id. On Kubernetes, that needs \
+                 `podManagementPolicy: Parallel` and `publishNotReadyAddresses: true`",
+                wording::ago(now.unix_secs().saturating_sub(self.record.time)),
                 wording::list(names, 10)
             )),
             Phase::Rejected(key) => Some(format!(
