@@ -51,6 +51,8 @@ pub(crate) struct Setup {
     pub(crate) faults: bool,
     data_dir: bool,
     unregister: bool,
+    /// Whether gossip is durable from the start.
+    durable: bool,
 }
 
 impl Setup {
@@ -76,6 +78,7 @@ impl Setup {
             faults: seed % 2 == 1,
             data_dir: rng.random(),
             unregister: rng.random(),
+            durable: rng.random_bool(0.6),
         }
     }
 }
@@ -86,6 +89,15 @@ pub(crate) enum Stores {
     Old,
     Both,
     New,
+}
+
+/// How a node keeps the values in gossip.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Persistence {
+    Memory,
+    Durable,
+    /// Like release 0.1.2, the node ignores its disk and announces no removal window.
+    EarlierRelease,
 }
 
 /// The settings of a node that replaces another after the migration.
@@ -103,6 +115,7 @@ pub(crate) struct Deployment {
     pub(crate) runtime_file: RuntimeFile,
     /// The version of the application that the next node starts with. `None` lacks the type that deploys change.
     pub(crate) version: Cell<Option<Version>>,
+    pub(crate) persistence: Cell<Persistence>,
     /// By number in the cluster.
     pub(crate) replacements: RefCell<BTreeMap<usize, Identity>>,
 }
@@ -122,6 +135,7 @@ impl Fleet {
             stores,
             runtime_file: RuntimeFile::new(WIRED),
             version: Cell::new(None),
+            persistence: Cell::new(if setup.durable { Persistence::Durable } else { Persistence::Memory }),
             replacements: RefCell::default(),
         });
         let servers = [0, 1].map(|side| Server::shared(setup.seed * 2 + side));
@@ -181,9 +195,6 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
     gossip.page_size = ByteSize(256);
     gossip.ready_without_seeds = ReadyWithoutSeeds::Always;
     config.kv.lease_stores = LEASE_STORES.map(str::to_owned).into();
-    if setup.data_dir {
-        config.node.data_dir = path("data");
-    }
     match stores {
         Stores::Old => config.kv.set_store(setup.old),
         Stores::New => config.kv.set_store(setup.new),
@@ -196,6 +207,20 @@ fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number:
             config.runtime_config.period = 100_000 * SECOND;
             config.runtime_config.file.extend((setup.method != Method::Guided).then(|| deployment.runtime_file.path()));
         }
+    }
+
+    let uses_gossip = match stores {
+        Stores::Old => setup.old == StoreKind::Memberlist,
+        Stores::New => setup.new == StoreKind::Memberlist,
+        Stores::Both => setup.old == StoreKind::Memberlist || setup.new == StoreKind::Memberlist,
+    };
+    match deployment.persistence.get() {
+        Persistence::Memory => {}
+        Persistence::Durable => config.memberlist.durable = uses_gossip,
+        Persistence::EarlierRelease => config.memberlist.removal_window = Duration::ZERO,
+    }
+    if setup.data_dir || config.memberlist.durable {
+        config.node.data_dir = path("data");
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A seed selects the stores, the operator's steps, the pauses and the clients' requests. Odd seeds inject faults.
 //! After the migration, each seed runs the episodes in `afterwards`, then restarts and crashes nodes that run shard
-//! tables.
+//! tables. It ends with a power cut of the whole fleet.
 //!
 //! - `ANNULUS_SEED=100..200` runs a range of seeds, and prints one line for each that fails.
 //! - `ANNULUS_SEED=137` replays one seed, and prints the history of the key that failed.
@@ -18,6 +18,7 @@ mod history;
 mod messages;
 mod operator;
 mod oracle;
+mod power_cut;
 mod real_servers;
 mod restarts;
 mod server;
@@ -74,7 +75,8 @@ fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let mut world = World::start(setup);
     let result = operator::migrate(&mut world)
         .and_then(|()| afterwards::run(&mut world))
-        .and_then(|()| restarts::run(&mut world));
+        .and_then(|()| restarts::run(&mut world))
+        .and_then(|nodes| power_cut::run(&mut world, nodes));
     let mut oracle = world.oracle.lock();
     if replayed().is_some_and(|seeds| seeds.count() == 1) {
         println!("{setup:?}\n{}", oracle.report());

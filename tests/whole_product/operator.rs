@@ -11,6 +11,7 @@ use rand::seq::SliceRandom as _;
 
 use crate::fleet::{Method, NODES, Neighbour, Setup, Stores, TOMBSTONE_LIFETIME};
 use crate::history::{Change, RECOVERY, TRANSIT};
+use crate::power_cut::Image;
 use crate::values::{COUNTER, Entries};
 use crate::world::{PATIENCE, World};
 use crate::{SECOND, faults, verdict};
@@ -146,6 +147,9 @@ pub(crate) fn flip(world: &mut World) -> Result<()> {
 
 fn roll_back(world: &mut World) -> Result<()> {
     world.oracle.lock().count("step: rollback");
+    if world.setup.new == StoreKind::Memberlist && world.node(2).config().memberlist.durable {
+        world.before_rollback = Some(Image::of(world, 2)?);
+    }
     match world.setup.method {
         Method::Guided => guide(world, GuideOrder { back: true, ..GuideOrder::to(Stage::Shadow) })?,
         _ => edit_files(world, true, world.setup.old)?,

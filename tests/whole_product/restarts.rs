@@ -56,7 +56,8 @@ struct Restarts<'a> {
     retired: Vec<usize>,
 }
 
-pub(crate) fn run(world: &mut World) -> Result<()> {
+/// Returns the nodes that run at the end, by slot.
+pub(crate) fn run(world: &mut World) -> Result<BTreeMap<usize, Identity>> {
     if let Some(table) = &world.leased {
         let has_settled = || world.fleet.nodes().all(|node| table.has_settled(node));
         world.fleet.cluster.until("the leased table has settled", has_settled);
@@ -91,7 +92,8 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
         let event = *events.choose(&mut restarts.world.rng).unwrap();
         restarts.check(event).map_err(|error| anyhow!("after {event:?}, {error}"))?;
     }
-    restarts.finish()
+    restarts.finish()?;
+    Ok(restarts.running)
 }
 
 impl Restarts<'_> {

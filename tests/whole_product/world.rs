@@ -17,6 +17,7 @@ use crate::fleet::{Fleet, LEASE_STORES, NEIGHBOUR, NODES, Neighbour, Setup, Stor
 use crate::history::{Change, RECOVERY};
 use crate::messages::Messages;
 use crate::oracle::{Oracle, SharedOracle};
+use crate::power_cut::Image;
 use crate::tables::{Kind, Table};
 use crate::values::TYPES;
 
@@ -38,6 +39,8 @@ pub(crate) struct World {
     watches: [Option<JoinHandle<()>>; NODES],
     /// A table whose leases move during the migration, in every fifth seed.
     pub(crate) leased: Option<Table>,
+    /// A disk that went offline just before the flip was rolled back. It returns after the power cut.
+    pub(crate) before_rollback: Option<Image>,
     next_lease_move: Duration,
     messages: Messages,
     owners: Option<Vec<String>>,
@@ -54,6 +57,7 @@ impl World {
             setup,
             oracle: new_oracle(),
             leased: (setup.seed % 5 == 2).then(|| Table::new(&fleet.cluster, Kind::Moving)),
+            before_rollback: None,
             next_lease_move: Duration::ZERO,
             fleet,
             rng: StdRng::seed_from_u64(!setup.seed),
@@ -130,13 +134,15 @@ impl World {
         self.check_owners()
     }
 
-    /// Fails if a node reports a misconfiguration or a stall, or suspects the store in a run without faults.
+    /// Fails if a node reports a misconfiguration, a stall or a loss, or suspects the store in a run without faults.
     pub(crate) fn check_false_alarms(&self) -> Result<()> {
         let codes = [
             ProblemCode::AddressLost,
             ProblemCode::PlacementDiffers,
             ProblemCode::SharedAddress,
             ProblemCode::CatchUpStalled,
+            ProblemCode::DiskFailed,
+            ProblemCode::ValuesLost,
         ];
         for node in self.fleet.cluster.nodes() {
             for problem in self.fleet.cluster.run(async { node.problems() }) {
