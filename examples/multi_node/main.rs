@@ -1,5 +1,5 @@
 //! A demonstration of a live migration. Five nodes move their ring from an old store to gossip, with a rollback half
-//! way. Then one node is killed and one actor panics.
+//! way. Then one node is killed and one actor panics. Finally, all nodes stop and start again from their disks.
 //!
 //! Every node runs lookups, compare-and-swaps and removals throughout. At the end, a checker verifies that every
 //! acknowledged write is still there, and that removed data stayed removed. The exit status is 1 if an operation or a
@@ -25,7 +25,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `scenario.rs` | the scenario: five migration steps, the kill and the panic |
+//! | `scenario.rs` | the scenario: five migration steps, the kill, the panic and the full stop |
 //! | `checks.rs` | the parity and gate checks before each step |
 //! | `flip.rs` | step 3: flip half of the nodes, roll back, then flip all |
 //! | `guided.rs` | steps 2 and 3 with `--guided` |
@@ -62,8 +62,8 @@ use crate::screen::Screen;
 /// Demonstrates a live migration of a hash ring from an old store to gossip.
 ///
 /// Five nodes migrate their ring, with a rollback half way. Then one node is killed and one actor panics. Every node
-/// runs lookups, writes and removals throughout. The exit status is 1 if an operation failed, anything was lost, or
-/// removed data returned.
+/// runs lookups, writes and removals throughout. Finally, all nodes stop and start again from their disks. The exit
+/// status is 1 if an operation failed, anything was lost, or removed data returned.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "multi_node", after_help = "Set RUST_LOG=annulus=debug to see the logs of in-process nodes.")]
 struct Options {
@@ -111,6 +111,10 @@ fn main() -> ExitCode {
         .with(tracing_subscriber::fmt::layer().with_writer(std::io::stderr))
         .with(filter)
         .init();
+    // In the repository, a dev-dependency enables the feature. The packaged crate lacks that entry.
+    if !cfg!(feature = "durable") {
+        eprintln!("this build skips the stop of all nodes; add --features durable to include it");
+    }
     if options.processes && matches!(options.old_store, OldStore::Memory) {
         eprintln!(
             "--processes needs a store that processes can share: add --old-store consul=http://127.0.0.1:8500, \

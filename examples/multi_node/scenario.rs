@@ -1,5 +1,5 @@
 //! The scenario: configure both stores, mirror writes, flip half of the nodes and roll them back, flip all nodes, then
-//! remove the old store and clean up. Finally, kill a node and make an actor panic.
+//! remove the old store and clean up. Finally, kill a node, make an actor panic, and stop all nodes at once.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -10,6 +10,7 @@ use annulus::http::types::{InstanceState, InstanceStatus, MemberState, Migration
 use annulus::ring::{Plan, PlannedChange, Snapshot};
 use anyhow::Context;
 use futures_util::StreamExt;
+use futures_util::future::try_join_all;
 
 use crate::checks::{self, Precondition};
 use crate::fleet::{Fleet, Slot, Wiring};
@@ -80,12 +81,16 @@ pub async fn run(fleet: Fleet, screen: Screen, serve: bool) -> anyhow::Result<Su
 
     let removals = workload.stop().await?;
     ticker.abort();
-    screen.heading("checking that every acknowledged write is still there, and that removed data stayed removed");
-    summary.lost_writes = workload.lost_writes(&fleet.live_slots(), Duration::from_secs(20)).await?;
-    removals.finish(&fleet.live_slots(), &mut summary).await?;
     for slot in fleet.live_slots() {
         summary.actor_restarts += peer(&slot)?.restarts().await?;
     }
+    if cfg!(feature = "durable") {
+        full_stop(&fleet, &screen, &mut summary).await?;
+    }
+
+    screen.heading("checking that every acknowledged write is still there, and that removed data stayed removed");
+    summary.lost_writes = workload.lost_writes(&fleet.live_slots(), Duration::from_secs(20)).await?;
+    removals.finish(&fleet.live_slots(), &mut summary).await?;
     let counts = &workload.counts;
     summary.lookups = counts.lookups.load(Ordering::Relaxed);
     summary.lookups_failed = counts.lookups_failed.load(Ordering::Relaxed);
@@ -227,6 +232,24 @@ async fn panic(fleet: &Fleet, workload: &Workload, screen: &Screen) -> anyhow::R
     wait_until(|| async { Ok(peer(slot)?.restarts().await? > before) }, "the actor has restarted").await?;
     wait_until(|| async { Ok(workload.counts.cas.load(Ordering::Relaxed) > writes + 20) }, "writes continue").await?;
     screen.log("the actor restarted with its state intact; writes and lookups continued");
+    Ok(())
+}
+
+/// Stops all nodes, and starts them again. In between, the values exist only on their disks.
+async fn full_stop(fleet: &Fleet, screen: &Screen, summary: &mut Summary) -> anyhow::Result<()> {
+    screen.heading("all nodes stop, and start again from their disks (`memberlist.durable`)");
+    let slots = fleet.live_slots();
+    for slot in &slots {
+        peer(slot)?.leave().await.with_context(|| format!("{} did not leave cleanly", slot.id))?;
+    }
+    screen.log("no node is running");
+
+    let stopped = Instant::now();
+    try_join_all(slots.iter().map(|slot| fleet.start(slot, Wiring::Gossip { teardown: false }))).await?;
+    try_join_all(slots.iter().map(|slot| wait_for_ring(slot, slots.len()))).await?;
+    let millis = stopped.elapsed().as_millis() as u64;
+    summary.cold_start_ms = Some(millis);
+    screen.log(&format!("{} nodes formed the ring again after {millis} ms", slots.len()));
     Ok(())
 }
 

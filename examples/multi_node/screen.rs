@@ -28,6 +28,8 @@ pub struct Summary {
     pub outbox_max: u64,
     pub detect_ms: u64,
     pub actor_restarts: u64,
+    /// Time from the stop of all nodes until the ring was complete again.
+    pub cold_start_ms: Option<u64>,
     pub entries_removed: u64,
     pub keys_deleted: u64,
     /// The number of removed entries and deleted keys that a node read again.
@@ -143,6 +145,7 @@ impl Screen {
             ("largest mirror outbox", format!("{} keys", summary.outbox_max)),
             ("killed node detected by all", format!("after {} ms", summary.detect_ms)),
             ("actors restarted", summary.actor_restarts.to_string()),
+            ("start after a full stop", summary.cold_start_ms.map_or("skipped".to_owned(), |ms| format!("{ms} ms"))),
         ];
         for (what, value) in rows {
             println!("  {what:<28} {value}");

@@ -52,6 +52,7 @@ fn assert_nothing_was_lost(output: &Output) {
         "rollback_ms",
         "detect_ms",
         "actor_restarts",
+        "cold_start_ms",
     ] {
         assert!(summary[must_be_more].as_u64().unwrap() > 0, "{must_be_more}: {summary}");
     }
