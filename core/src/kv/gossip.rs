@@ -99,6 +99,8 @@ pub struct GossipStore {
     /// Whether some member does not understand compact heartbeats, and so needs them in the full encoding.
     full_encoding_needed: bool,
     merging_peers: MergingPeers,
+    /// Whether keys are being read from the disk. Comparisons would find only those keys, at a high cost.
+    is_loading: bool,
 }
 
 impl GossipStore {
@@ -127,6 +129,7 @@ impl GossipStore {
             duplicates: DuplicateFilter::default(),
             full_encoding_needed: true,
             merging_peers: MergingPeers::None,
+            is_loading: false,
         };
         let known: Vec<_> =
             store.contents.lock().entries.iter().map(|(key, stored)| (key.clone(), stored.clone())).collect();

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_core::swim::Member;
-use annulus_core::wire::NodeName;
-use rand::seq::SliceRandom as _;
+use annulus_core::wire::{MemberState, NodeName};
 use tokio::sync::mpsc;
 
 use super::confirm::Concern;
@@ -59,8 +58,9 @@ impl Tally {
 }
 
 impl Node {
-    /// Returns a tally without confirmations. The members that can confirm are shuffled and then interleaved by zone,
-    /// with this node first.
+    /// Returns a tally without confirmations. The members that can confirm are interleaved by zone.
+    ///
+    /// Their order starts at this node and is the same for every write, so that concurrent writes share their syncs.
     pub(super) fn tally(&self, concern: Concern, can_confirm: impl Fn(&Member) -> bool) -> Tally {
         let rings = self.rings();
         let zone_of = |name: &str| {
@@ -72,9 +72,9 @@ impl Node {
         let zones: BTreeMap<String, String> =
             live.clone().map(|member| (member.name.to_string(), zone_of(member.name.as_str()))).collect();
 
-        let mut able: Vec<_> = live.filter(|member| can_confirm(member)).map(|member| member.name.clone()).collect();
-        able.shuffle(&mut self.system.env.rng());
-        able.sort_by_key(|node| node.as_str() != self.gossip_name());
+        let mut able: Vec<_> = live.filter(|member| can_confirm(member)).collect();
+        able.sort_by_key(|member| (member.state != MemberState::Alive, member.name.as_str() < self.gossip_name()));
+        let mut able: Vec<_> = able.into_iter().map(|member| member.name.clone()).collect();
 
         let mut turns = BTreeMap::<Option<&String>, usize>::new();
         let mut next_turn =

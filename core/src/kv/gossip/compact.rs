@@ -168,7 +168,7 @@ impl GossipStore {
         if self.comparison.at.is_none_or(|at| at > now.mono) {
             return;
         }
-        if !self.update_digests() {
+        if self.is_loading || !self.update_digests() {
             self.comparison.at = Some(now.mono + Duration::from_millis(20));
             return;
         }
@@ -190,7 +190,7 @@ impl GossipStore {
             self.send_compact(from, CompactMessage::Beats(ours));
         }
         self.apply_heartbeats(now, stale);
-        if !self.update_digests() {
+        if self.is_loading || !self.update_digests() {
             return;
         }
         if sum == self.digests.sum {

@@ -285,6 +285,7 @@ impl Transfers {
         if self.joined {
             self.continue_older(now, store);
             self.decide(now, store);
+            store.is_loading = self.replicas.values().any(|replica| replica.saved.is_loading());
             self.continue_passes(now.mono, store);
             self.send_deliveries();
             self.recheck(now.mono, store);

@@ -210,7 +210,7 @@ pub(super) struct Summary {
     /// The number of keys, including deleted ones.
     #[prost(uint64, tag = "2")]
     pub(super) keys: u64,
-    /// The sum of the keys' digests, or `None` while some are out of date.
+    /// The sum of the keys' digests, or `None` while some are out of date or a disk is being read.
     #[prost(fixed64, optional, tag = "3")]
     pub(super) sum: Option<u64>,
     #[prost(bool, tag = "4")]

@@ -35,7 +35,7 @@ impl GossipStore {
         let keys = || state.in_scope(scope, "").map(|(key, _)| key);
         Summary {
             keys: keys().count() as u64,
-            sum: self.digests.sum_of(keys()),
+            sum: if self.is_loading { None } else { self.digests.sum_of(keys()) },
             max_keys: self.config.max_keys as u64,
             max_bytes: self.config.max_bytes as u64,
             ..Summary::default()

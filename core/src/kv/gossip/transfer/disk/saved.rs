@@ -16,7 +16,7 @@ use crate::kv::gossip::transfer::pass::{Direction, Pass, Position};
 use crate::kv::gossip::transfer::replica::{MAX_ATTEMPTS, Needs, Replica, View};
 
 /// Age at which a summary is requested again while a node waits for a disk.
-pub(in crate::kv::gossip::transfer) const DISK_SUMMARY_LIFETIME: Duration = Duration::from_millis(250);
+pub(in crate::kv::gossip::transfer) const DISK_SUMMARY_LIFETIME: Duration = Duration::from_millis(150);
 
 /// Maximum number of members in a record.
 const MAX_MEMBERS: usize = 64;
@@ -69,6 +69,10 @@ impl Saved {
     /// Returns `true` if the disk may have keys that are not in memory.
     pub(in crate::kv::gossip::transfer) const fn is_pending(&self) -> bool {
         !matches!(self.phase, Phase::Off | Phase::Writing)
+    }
+
+    pub(in crate::kv::gossip::transfer) const fn is_loading(&self) -> bool {
+        matches!(self.phase, Phase::Loading(_)) && !self.is_unreadable
     }
 
     /// Describes a disk that peers should wait for.
