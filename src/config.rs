@@ -206,8 +206,8 @@ section! {
         pub instance_interface_names: Vec<String>,
         /// Prefer an IPv6 address when choosing from instance_interface_names.
         pub instance_enable_ipv6: bool,
-        /// Directory for state that survives a restart: the cached runtime config, migration decisions and read-only
-        /// flags. Created if missing. Empty saves nothing.
+        /// Directory for state that survives a restart: the cached runtime config, migration decisions, read-only flags
+        /// and durable values. Created if missing. Empty saves nothing.
         pub data_dir: String,
         /// Never write to a store. The node reads, relays gossip, and serves pages, metrics and verdicts. Every ring
         /// and partition ring needs join: false.

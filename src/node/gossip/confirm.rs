@@ -5,6 +5,7 @@ use std::time::Duration;
 use annulus_core::kv::{CasOutcome, StoreKind};
 use annulus_core::wire::NodeName;
 use annulus_core::wire::compact::Outbound;
+use rand::seq::SliceRandom as _;
 
 use crate::node::Node;
 
@@ -119,7 +120,10 @@ impl Node {
         }
 
         let own = self.gossip_name();
-        let mut tally = self.tally(concern, |member| member.reads_compact() && member.name.as_str() != own);
+        let mut tally = self.tally(concern, |members| {
+            members.retain(|member| member.reads_compact() && member.name.as_str() != own);
+            members.shuffle(&mut self.system.env.rng());
+        });
         tally.by.insert(own.to_owned(), 0);
 
         let (id, confirmations) = gossip.confirmations.register();

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use annulus_core::kv::StoreKind;
 use annulus_core::swim::{Member, Trailer};
-use annulus_core::wire::NodeName;
 use annulus_core::wire::compact::Outbound;
+use annulus_core::wire::{MemberState, NodeName};
 use annulus_core::wording;
 
 use super::confirm::Concern;
@@ -87,12 +87,18 @@ impl Node {
         let (id, confirmations) = gossip.confirmations.register();
         let message = gossip.save_request(own.clone(), key, id).ok_or_else(|| NotOnDisks::NoValue(key.to_owned()))?;
 
+        // The order starts at this node and is the same for every write, so that concurrent writes share their syncs.
+        let tally = self.tally(concern, |members| {
+            members.retain(|member| has_disk(member));
+            members.sort_by_key(|member| (member.state != MemberState::Alive, member.name < own));
+        });
+
         let key = key.to_owned();
         let request = move |to: &NodeName| match gossip.disk.get().filter(|_| *to == own) {
             Some(link) => link.orders.do_send(TransferOrder::Save { key: Some(key.clone()), id }),
             None => gossip.send_compact(Outbound::ToMember { to: to.clone(), bytes: message.clone() }),
         };
-        let tally = self.collect(self.tally(concern, has_disk), confirmations, request, within).await;
+        let tally = self.collect(tally, confirmations, request, within).await;
         if tally.is_enough() { Ok(tally.by.into_keys().collect()) } else { Err(too_few(tally)) }
     }
 }

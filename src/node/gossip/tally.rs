@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use annulus_core::swim::Member;
-use annulus_core::wire::{MemberState, NodeName};
+use annulus_core::wire::NodeName;
 use tokio::sync::mpsc;
 
 use super::confirm::Concern;
@@ -58,10 +58,9 @@ impl Tally {
 }
 
 impl Node {
-    /// Returns a tally without confirmations. The members that can confirm are interleaved by zone.
-    ///
-    /// Their order starts at this node and is the same for every write, so that concurrent writes share their syncs.
-    pub(super) fn tally(&self, concern: Concern, can_confirm: impl Fn(&Member) -> bool) -> Tally {
+    /// Returns a tally without confirmations. `select` keeps the live members that can confirm, and orders them. They
+    /// are then interleaved by zone.
+    pub(super) fn tally(&self, concern: Concern, select: impl FnOnce(&mut Vec<&Member>)) -> Tally {
         let rings = self.rings();
         let zone_of = |name: &str| {
             let instance = rings.iter().find_map(|ring| ring.snapshot().instance(name).map(|one| one.zone.to_string()));
@@ -72,8 +71,8 @@ impl Node {
         let zones: BTreeMap<String, String> =
             live.clone().map(|member| (member.name.to_string(), zone_of(member.name.as_str()))).collect();
 
-        let mut able: Vec<_> = live.filter(|member| can_confirm(member)).collect();
-        able.sort_by_key(|member| (member.state != MemberState::Alive, member.name.as_str() < self.gossip_name()));
+        let mut able: Vec<&Member> = live.map(|member| &**member).collect();
+        select(&mut able);
         let mut able: Vec<_> = able.into_iter().map(|member| member.name.clone()).collect();
 
         let mut turns = BTreeMap::<Option<&String>, usize>::new();
