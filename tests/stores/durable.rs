@@ -99,7 +99,7 @@ impl Fleet {
 
     fn add(&self, node: usize, key: &str, entry: &str) {
         let now = self.node(node).now();
-        self.update(node, key, |map| _ = map.insert(now, entry, 1));
+        self.update(node, key, |map| map.insert(now, entry, 1));
     }
 
     fn confirm(&self, node: usize, key: &str, disks: usize) -> Result<Vec<String>, NotOnDisks> {

@@ -149,7 +149,8 @@ impl Decoder {
     pub fn finish(mut self) -> Result<(), BackupError> {
         let line = self.lines + 1;
         // The trailer may lack its line ending.
-        if self.has_trailer || (self.end_line().is_ok() && self.has_trailer) {
+        let is_valid = self.has_trailer || self.end_line().is_ok();
+        if is_valid && self.has_trailer {
             return Ok(());
         }
         Err(if self.lines == 0 { BackupError::Foreign } else { BackupError::Truncated(line) })
