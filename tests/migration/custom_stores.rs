@@ -162,7 +162,7 @@ fn a_guided_migration_with_a_rollback_keeps_the_owners_and_uses_its_own_record()
             assert!(cluster.nodes().all(|node| digest(node) == before), "{from} to {to} at {goal}");
         }
         let steps = cluster.node(0).guided_move().unwrap().next_steps;
-        assert!(steps[0].contains(&format!("kv.store: {to} ")) && steps[0].contains(&format!("no use of {from},")));
+        assert!(steps[0].contains(&format!("kv.store: {to} ")) && steps[0].contains(&format!("no use of {from} ")));
         let refused = cluster.run(cluster.node(0).guide_strict(GuideOrder::to(Stage::Wired))).unwrap_err().to_string();
         assert!(refused.ends_with("no longer writes to redis"), "{refused}");
         assert_no_placeholder(&get(&cluster, "/migration", "text/html"));

@@ -197,15 +197,20 @@ impl Fleet {
         }
     }
 
-    /// Waits until every node has mirroring enabled, has finished its backfill and has no queued writes.
+    /// Waits until every node has mirroring enabled, has finished its backfill and has delivered its queued writes.
     pub async fn mirrored(&self) {
+        // Under a workload on a busy machine, the queue may never be empty. It then suffices that all its writes are
+        // much newer than this call.
+        let begun = tokio::time::Instant::now();
+        let is_newer = |age_ms| Duration::from_millis(age_ms) + Duration::from_secs(10) < begun.elapsed();
         for node in &self.nodes {
             until_with_state(
                 &format!("the mirror of {} is complete", node.id()),
                 || node.migration(),
                 async || {
                     node.migration().is_some_and(|status| {
-                        status.mirror_enabled && status.backfill.verified && status.outbox_len == 0
+                        let is_delivered = status.outbox_len == 0 || is_newer(status.oldest_outbox_age_ms);
+                        status.mirror_enabled && status.backfill.verified && is_delivered
                     })
                 },
             )

@@ -1,7 +1,6 @@
 //! Kills all processes under writes and deletes that two disks confirm.
 //!
-//! SIGKILL leaves the page cache intact, so this cannot detect a missing sync. The simulated disks of
-//! `testing::Cluster` can.
+//! SIGKILL leaves the page cache intact, so this detects a missing write, but not a missing sync.
 
 use std::cell::Cell;
 
