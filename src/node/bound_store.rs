@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, SharedStore, Store, StoreError, StoreKind, StoreName,
-    Value, ValueSize, Watch, cas_here,
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Reads, SharedStore, Store, StoreError, StoreKind,
+    StoreName, Value, ValueSize, Watch, cas_here,
 };
 use futures_util::StreamExt as _;
 use tokio::runtime::Handle;
@@ -69,6 +69,7 @@ impl Store for NodeBoundStore {
         fn refuses_key(key: &str) -> Option<String>;
         fn at_hand(key: &str) -> Option<Value>;
         fn remembers_deletion(key: &str) -> bool;
+        fn max_batch() -> usize;
         fn watch_age(now: Now) -> Option<Duration>;
         fn retains_lost_data(key: &str) -> bool;
         fn failed_servers() -> Vec<FailedServer>;
@@ -87,6 +88,11 @@ impl Store for NodeBoundStore {
     fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
         let key = key.to_owned();
         self.run(|store| async move { store.get_latest(&key).await })
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [Arc<str>]) -> BoxFuture<'a, Result<Reads, StoreError>> {
+        let keys = keys.to_vec();
+        self.run(|store| async move { store.get_many(&keys).await })
     }
 
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {

@@ -2,8 +2,8 @@
 
 /// Implements each listed method by calling the same method on a field. The signatures omit `&self`.
 macro_rules! forward {
-    (to $field:ident; $(fn $method:ident($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
-        $(fn $method(&self, $($argument: $type),*) -> $result {
+    (to $field:ident; $(fn $method:ident$(<$life:lifetime>)?($($argument:ident: $type:ty),*) -> $result:ty;)*) => {
+        $(fn $method$(<$life>)?(&$($life)? self, $($argument: $type),*) -> $result {
             self.$field.$method($($argument),*)
         })*
     };

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, KeyChange, SharedStore, Store, StoreError,
-    StoreKind, StoreName, Value, ValueSize, Watch,
+    BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, KeyChange, Reads, SharedStore, Store,
+    StoreError, StoreKind, StoreName, Value, ValueSize, Watch,
 };
 use futures_util::{StreamExt as _, TryFutureExt as _};
 
@@ -42,21 +42,23 @@ impl RootedStore {
     }
 
     /// Removes the root from the key in an error. A refusal keeps it, because access rules apply to the stored key.
+    fn unrooted(&self, mut error: StoreError) -> StoreError {
+        if let StoreError::TooLarge { key, .. }
+        | StoreError::Conflict { key, .. }
+        | StoreError::Decode { key, .. }
+        | StoreError::Unreadable { key, .. }
+        | StoreError::NoCodec { key }
+        | StoreError::Type { key, .. }
+        | StoreError::Panicked { key, .. } = &mut error
+            && key.starts_with(&*self.root)
+        {
+            key.drain(..self.root.len());
+        }
+        error
+    }
+
     fn response<'a, T: 'a>(&'a self, response: Response<'a, T>) -> Response<'a, T> {
-        Box::pin(response.map_err(|mut error| {
-            if let StoreError::TooLarge { key, .. }
-            | StoreError::Conflict { key, .. }
-            | StoreError::Decode { key, .. }
-            | StoreError::Unreadable { key, .. }
-            | StoreError::NoCodec { key }
-            | StoreError::Type { key, .. }
-            | StoreError::Panicked { key, .. } = &mut error
-                && key.starts_with(&*self.root)
-            {
-                key.drain(..self.root.len());
-            }
-            error
-        }))
+        Box::pin(response.map_err(|error| self.unrooted(error)))
     }
 
     fn listing<'a>(&'a self, listing: Response<'a, Vec<String>>) -> Response<'a, Vec<String>> {
@@ -82,6 +84,7 @@ impl Store for RootedStore {
         to inner;
         fn kind() -> StoreKind;
         fn name() -> StoreName;
+        fn max_batch() -> usize;
         fn watch_age(now: Now) -> Option<Duration>;
         fn refuses_writes() -> BoxFuture<'_, Result<Option<String>, StoreError>>;
         fn failed_servers() -> Vec<FailedServer>;
@@ -102,6 +105,14 @@ impl Store for RootedStore {
 
     fn get_bytes(&self, key: &str) -> Response<'_, Option<Vec<u8>>> {
         self.response(self.inner.get_bytes(&self.stored(key)))
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [Arc<str>]) -> Response<'a, Reads> {
+        let stored: Vec<Arc<str>> = keys.iter().map(|key| self.stored(key).into()).collect();
+        Box::pin(async move {
+            let reads = self.inner.get_many(&stored).await?;
+            Ok(reads.into_iter().map(|read| read.map_err(|error| self.unrooted(error))).collect())
+        })
     }
 
     fn list_latest(&self, prefix: &str) -> Response<'_, Vec<String>> {

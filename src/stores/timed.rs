@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, SharedStore, Store, StoreError, StoreKind, StoreName,
-    Value, ValueSize, Watch,
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Reads, SharedStore, Store, StoreError, StoreKind,
+    StoreName, Value, ValueSize, Watch,
 };
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
@@ -202,6 +202,7 @@ impl Store for TimedStore {
         fn at_hand(key: &str) -> Option<Value>;
         fn remembers_deletion(key: &str) -> bool;
         fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
+        fn max_batch() -> usize;
         fn watch_age(now: Now) -> Option<Duration>;
         fn retains_lost_data(key: &str) -> bool;
         fn refuses_writes() -> BoxFuture<'_, Result<Option<String>, StoreError>>;
@@ -223,6 +224,10 @@ impl Store for TimedStore {
 
     fn get_bytes(&self, key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>> {
         self.timed(Operation::Get, self.store.get_bytes(key))
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [Arc<str>]) -> BoxFuture<'a, Result<Reads, StoreError>> {
+        self.timed(Operation::Get, self.store.get_many(keys))
     }
 
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {

@@ -30,6 +30,9 @@ pub struct Entry {
     pub version: u64,
 }
 
+/// The results of a bulk read: one for each requested key, in the same order.
+pub type Reads = Vec<Result<Option<Entry>, StoreError>>;
+
 /// The result of a compare-and-swap callback.
 #[derive(Clone, Debug)]
 pub enum CasAction {
@@ -131,6 +134,27 @@ pub trait Store: Send + Sync + 'static {
     /// node has joined. Used when copying one store to another. The value may therefore carry entries that this node
     /// cannot decode, even where [`Store::get`] would fail.
     fn get_latest(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>>;
+
+    /// Returns the result of [`Store::get_latest`] for each key, in order. An outage fails the whole call.
+    #[doc(hidden)]
+    fn get_many<'a>(&'a self, keys: &'a [Arc<str>]) -> BoxFuture<'a, Result<Reads, StoreError>> {
+        Box::pin(async move {
+            let mut reads = Vec::with_capacity(keys.len());
+            for key in keys {
+                match self.get_latest(key).await {
+                    Err(error) if error.is_outage() => return Err(error),
+                    read => reads.push(read),
+                }
+            }
+            Ok(reads)
+        })
+    }
+
+    /// Returns how many keys `get_many` reads in one request. It is at least 1, and falls if the server rejects a batch.
+    #[doc(hidden)]
+    fn max_batch(&self) -> usize {
+        1
+    }
 
     /// Like [`Store::list`], with the consistency of [`Store::get_latest`].
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;

@@ -7,7 +7,9 @@ use std::time::Duration;
 use actix::Addr;
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::GossipStore;
-use annulus_core::kv::{BoxFuture, CasFn, CasOutcome, Decide, Entry, Store, StoreError, StoreKind, Value, Watch};
+use annulus_core::kv::{
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, Reads, Store, StoreError, StoreKind, Value, Watch,
+};
 use futures_util::{StreamExt as _, stream};
 use rand::RngExt as _;
 use tokio::sync::watch;
@@ -24,6 +26,9 @@ use crate::stores::write_locks::{Turn, Writers};
 
 /// Timeout for requests to the gossip actor.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The number of keys that a bulk read takes behind one barrier.
+const MAX_BATCH: usize = 128;
 
 /// Maximum attempts of a request if the actor crashes while handling it.
 const MAX_ATTEMPTS: u32 = 3;
@@ -224,6 +229,23 @@ impl Store for GossipClient {
             self.barrier().await?;
             self.get(&key).await
         })
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [Arc<str>]) -> BoxFuture<'a, Result<Reads, StoreError>> {
+        Box::pin(async move {
+            self.joined().await?;
+            self.barrier().await?;
+
+            let mut reads = Vec::with_capacity(keys.len());
+            for key in keys {
+                reads.push(Ok(self.get(key).await?));
+            }
+            Ok(reads)
+        })
+    }
+
+    fn max_batch(&self) -> usize {
+        MAX_BATCH
     }
 
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {

@@ -4,11 +4,12 @@
 macro_rules! delegate_store {
     ($type:ty) => {
         const _: () = {
+            use std::sync::Arc;
             use std::time::Duration;
 
             use annulus_core::clock::Now;
             use annulus_core::kv::{
-                BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Store, StoreError, StoreKind, Value,
+                BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Reads, Store, StoreError, StoreKind, Value,
                 ValueSize, Watch,
             };
 
@@ -32,6 +33,8 @@ macro_rules! delegate_store {
                     fn refuses_key(key: &str) -> Option<String>;
                     fn remembers_deletion(key: &str) -> bool;
                     fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
+                    fn get_many<'a>(keys: &'a [Arc<str>]) -> BoxFuture<'a, Result<Reads, StoreError>>;
+                    fn max_batch() -> usize;
                     fn watch_age(now: Now) -> Option<Duration>;
                     fn retains_lost_data(key: &str) -> bool;
                     fn refuses_writes() -> BoxFuture<'_, Result<Option<String>, StoreError>>;

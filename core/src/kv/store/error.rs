@@ -197,6 +197,13 @@ impl StoreError {
         }
     }
 
+    /// Returns `true` if the store as a whole failed, rather than an operation on one key.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_outage(&self) -> bool {
+        matches!(self, Self::Unavailable { .. } | Self::Timeout { .. } | Self::Closed(_))
+    }
+
     /// Converts an error from joining or comparing two values of `key`.
     pub fn of_value(key: &str, error: ValueError) -> Self {
         let key = key.to_owned();
