@@ -319,9 +319,9 @@ impl Node {
     /// Checks whether the node is ready to receive work.
     ///
     /// A node is ready when its instance is ready in every joined ring, it is not still looking for its first seed, it
-    /// has caught up on the values in gossip, and no problem blocks readiness. An instance must have been ACTIVE for
-    /// `min_ready_duration` (15 s by default). A node is never ready after a call to [`Node::leave`] or [`Node::stop`],
-    /// or after it has failed.
+    /// has caught up on the values in gossip, it is not waiting for a restore, and no problem blocks readiness. An
+    /// instance must have been ACTIVE for `min_ready_duration` (15 s by default). A node is never ready after a call to
+    /// [`Node::leave`] or [`Node::stop`], or after it has failed.
     ///
     /// Readiness does not require enough other instances for a quorum. Otherwise the first instances of a deployment
     /// would never become ready.

@@ -16,4 +16,5 @@ mod problems;
 mod retirement;
 mod runtime_file;
 mod single_store_peers;
+mod slow_restore;
 mod with_dskit;

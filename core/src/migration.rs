@@ -92,6 +92,7 @@ pub use self::read::catch_up::CatchUp;
 pub use self::read::{MonotonicRead, MonotonicWatch, Read};
 pub use self::removals::Corrections;
 pub use self::repair::record::{Record, RecordUpdate};
+pub use self::restore::coverage::{Admission, Coverage};
 pub use self::shared::durable::Durable;
 pub use self::shared::view::{Phase, View};
 pub use self::status::event::MigrationEvent;

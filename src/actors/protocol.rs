@@ -170,6 +170,8 @@ pub(crate) enum SetMeta {
     Mirroring(annulus_core::swim::Mirroring),
     /// Whether a central store is the primary of this node's two stores.
     CentralPrimary(bool),
+    /// Whether this node may lack values that a restore would add.
+    MayLackValues(bool),
     /// The Unix time in seconds before which this node has dropped deleted keys.
     DeleteHorizon(u32),
     /// The state of this node's disk.

@@ -8,6 +8,7 @@ use annulus_core::kv::{SharedStore, StoreError, StoreKind};
 use annulus_core::migration::View;
 
 use super::Node;
+use crate::actors::gossip::catch_up::Keys;
 use crate::task;
 
 /// Why an export, or the import of a key, failed.
@@ -39,7 +40,7 @@ impl Stores {
             return Ok(Self { node: node.clone(), primary: node.system.store.clone(), view: None });
         };
         let view = *mirror.views.borrow();
-        if view.waiting_for_runtime {
+        if view.waiting_for_runtime || !mirror.is_restored(Keys::Prefix("")) {
             let reason = "this node is waiting for its runtime configuration, or is restoring its primary store";
             return Err(BackupFailure::Unavailable(reason.to_owned()));
         }

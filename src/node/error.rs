@@ -44,6 +44,13 @@ pub enum NotReady {
         /// The prefix and a description of the progress.
         progress: String,
     },
+    /// The node is refilling gossip from the other store of a migration.
+    #[error("restoring from {progress}")]
+    #[non_exhaustive]
+    Restoring {
+        /// The store and a description of the progress.
+        progress: String,
+    },
 }
 
 /// The error returned by [`RingHandle::set_read_only`](super::RingHandle::set_read_only).

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
+use annulus_core::plural::count;
+
 use super::{Exit, NotReady, Severity};
 use crate::actors::gossip::catch_up::CatchUp;
 use crate::actors::system::System;
@@ -24,5 +26,20 @@ pub(super) fn missing(system: &System) -> Vec<NotReady> {
     let catching_up = progress.map(|progress| NotReady::CatchingUp { progress });
     let problems =
         system.events.current_problems().into_iter().filter(|problem| problem.severity == Severity::NotReady);
-    rings.chain(joining).chain(catching_up).chain(problems.map(NotReady::Problem)).collect()
+    rings.chain(joining).chain(catching_up).chain(restoring(system)).chain(problems.map(NotReady::Problem)).collect()
+}
+
+/// Returns the progress of a restore that holds the node's operations.
+fn restoring(system: &System) -> Option<NotReady> {
+    let mirror = system.mirror.as_ref().filter(|_| !system.is_joining())?;
+    let view = *mirror.views.borrow();
+    let status = mirror.status.load();
+    let restore = status.restore.as_ref().filter(|_| view.waiting_for_runtime)?;
+
+    let store = mirror.config.name(view.primary.other());
+    let progress = match restore.keys {
+        0 => format!("{store}: looking for missing keys"),
+        keys => format!("{store}: {} of {}", restore.joined, count(keys, "key")),
+    };
+    Some(NotReady::Restoring { progress })
 }

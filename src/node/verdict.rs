@@ -88,7 +88,8 @@ pub(super) fn of(system: &System) -> Verdict {
     let problems = system.events.current_problems();
     findings.extend(of_problems(&problems));
     let missing = readiness::missing(system);
-    let is_catching_up = |reason: &&NotReady| matches!(reason, NotReady::CatchingUp { .. });
+    let is_catching_up =
+        |reason: &&NotReady| matches!(reason, NotReady::CatchingUp { .. } | NotReady::Restoring { .. });
     let is_starting = findings.iter().any(|finding| finding.starting);
     // Problems and starting rings have their own findings.
     let other = missing.iter().find(|reason| !is_starting && !matches!(reason, NotReady::Problem(_)));
@@ -143,6 +144,7 @@ fn of_readiness(system: &System, reason: &NotReady) -> Finding {
             (true, format!("Starting for {uptime}: {reason}."), "wait --for ready")
         }
         NotReady::CatchingUp { .. } if is_new => (true, format!("Starting for {uptime}: {reason}."), "kv catch-up"),
+        NotReady::Restoring { .. } => (is_new, format!("Starting for {uptime}: {reason}."), "migrate status"),
         NotReady::Joining if is_new => {
             (true, format!("Starting for {uptime}: waiting for a seed to respond."), "members")
         }

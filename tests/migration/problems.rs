@@ -206,17 +206,13 @@ async fn full_crash_during_a_consul_outage_reports_restore_waits_and_restores_la
     let first = fleet.add(1).await;
     let problem = wait_for_problem(&first, "restore_waits").await;
     assert!(problem.text.contains("consul"), "{problem}");
-    assert!(!has(&first, "before").await, "the node runs without the restored keys");
+    assert!(first.store().list("").await.is_err(), "unrestored keys are not absent");
     let gate = gate(&first, "parity");
     assert!(!gate.open && gate.reason.contains("restoring from consul into memberlist"), "{gate:?}");
-    set_entry(&first, "meanwhile", "x", 1).await;
 
     proxy.set(Fault::None);
-    for key in ["before", "after", "meanwhile"] {
-        until(&format!("{key} is there"), async || has(&first, key).await).await;
-    }
     wait_until_cleared(&first, "restore_waits").await;
-    until("what was written meanwhile is in Consul", async || in_consul(&consul, "meanwhile")).await;
+    assert!(has(&first, "before").await && has(&first, "after").await);
     fleet.stop().await;
 }
 

@@ -51,8 +51,7 @@ pub struct MultiConfig {
     pub parity_period: Duration,
     /// How old a change must be before it counts as a difference between the stores. Default: 10 s.
     pub in_flight: Duration,
-    /// How long operations wait for a restore from the secondary when the node starts with an empty gossip store.
-    /// Default: 10 s.
+    /// How long operations wait for a restore from the secondary that makes no progress. Default: 10 s.
     pub restore_timeout: Duration,
     /// The options of each ring, by key, used to compute ownership changes. Unlisted rings use
     /// [`RingOptions::default`]. Default: empty.

@@ -517,7 +517,7 @@ impl MultiCore {
         self.backfill.cancel(shared);
         self.flip.cancel(shared);
         self.ops.fail_held(shared);
-        self.restore.cancel(shared);
+        self.restore.stop(shared);
         for outbox in &mut shared.durable.outbox {
             outbox.retry_now();
         }

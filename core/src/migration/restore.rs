@@ -10,26 +10,29 @@
 //! once, because merges are idempotent.
 //!
 //! If gossip has data, the secondary might hold keys and instances that this cluster removed. But the data may also be
-//! part of another node's restore, which is still running or was interrupted. The rings distinguish these cases,
-//! because a restore writes them last and a running cluster has them:
+//! part of a restore that is still running or was interrupted. Nodes announce that they may lack values until they know
+//! better, and if all live members do, everything is restored. Releases up to 0.1.2 announce nothing, so otherwise the
+//! rings decide. A restore writes them last, and a running cluster has them:
 //!
 //! - Gossip has none of this node's rings, and the secondary has an established one: everything is restored.
 //! - Gossip lacks some of the rings: those that are in use are restored.
 //! - A ring in gossip has no record of this node's instance: only that entry is restored. This is also the normal start
 //!   of a new instance, so the node does not wait for an unreachable secondary.
 //!
-//! If the secondary is unreachable, the wait is bounded. The node then continues with an empty store, reports a
-//! problem, and finishes the restore when the secondary returns.
+//! Operations wait for as long as the restore makes progress. Once it has stalled, it is *overdue*: the node serves its
+//! rings, reports a problem, and fails operations on unrestored values (see [`coverage`]) until the restore ends.
 //!
 //! Data is never restored automatically *from* gossip. Gossip data may come from another cluster whose member reached
 //! one of this cluster's addresses, whereas the secondary is named in the configuration.
 
 pub(super) mod after_crash;
+pub(super) mod coverage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::coverage::Coverage;
 use super::gates::objection::Objection;
 use super::message::{Task, TaskResult};
 use super::parity::missing::has_live_entries;
@@ -48,7 +51,11 @@ use crate::wording;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
-pub(super) struct Restore(Option<Run>);
+pub(super) struct Restore {
+    run: Option<Run>,
+    /// Whether no live member vouches for the data in gossip.
+    peers_may_lack_values: bool,
+}
 
 /// A restore in progress.
 #[derive(Debug)]
@@ -58,14 +65,18 @@ struct Run {
     /// operations.
     requested: bool,
     stage: Stage,
-    /// When to release held operations. Set once the secondary is needed or a listing is rejected.
+    /// When the restore becomes overdue without further progress. Set once the secondary is needed or a listing is
+    /// rejected.
     until: Option<Instant>,
+    is_overdue: bool,
+    /// The prefixes that are being copied.
+    prefixes: BTreeSet<String>,
     /// Rings from the secondary that wait to be written after all other keys.
     rings: BTreeMap<Arc<str>, Value>,
     found: BTreeSet<Arc<str>>,
     joined: usize,
     left_out: BTreeMap<String, String>,
-    /// The number of rejected listings.
+    /// The number of rejected listings and reads.
     refusals: u32,
     last_error: Option<String>,
 }
@@ -90,6 +101,8 @@ impl Run {
             requested,
             stage,
             until: None,
+            is_overdue: false,
+            prefixes: BTreeSet::new(),
             rings: BTreeMap::new(),
             found: BTreeSet::new(),
             joined: 0,
@@ -97,6 +110,32 @@ impl Run {
             refusals: 0,
             last_error: None,
         }
+    }
+
+    /// Postpones the deadline, unless it has passed or the restore has none.
+    fn record_progress(&mut self, shared: &Shared, now: Now) {
+        #[rustfmt::skip] let false = crate::mutated("restore_progress") else { return }; // MUTATION
+        if let Some(until) = self.until.as_mut().filter(|_| !self.is_overdue) {
+            *until = now.mono + shared.config.restore_timeout;
+        }
+    }
+
+    /// Lists the secondary's keys under the prefixes that this restore still lacks.
+    fn copy_prefixes(&mut self, shared: &mut Shared, now: Now) {
+        let is_wanted =
+            |prefix: &&String| self.requested || shared.restoring || !shared.durable.coverage.includes(prefix);
+        let new = shared.config.prefixes.iter().filter(|prefix| !self.prefixes.contains(*prefix));
+        for prefix in new.filter(is_wanted).cloned().collect::<Vec<_>>() {
+            self.prefixes.insert(prefix.clone());
+            list(shared, false, prefix, now.mono);
+        }
+    }
+
+    /// Records a rejected request, and returns when to repeat it. The permissions may be fixed by then.
+    fn retry_time(&mut self, shared: &mut Shared, error: Option<&StoreError>, now: Now) -> Instant {
+        self.last_error = error.map(ToString::to_string);
+        self.refusals = self.refusals.saturating_add(1);
+        now.mono + shared.backoff.delay(self.refusals)
     }
 
     /// Returns the last store error, for messages.
@@ -133,6 +172,7 @@ impl Run {
             None => RestoreJob::Ring(key.clone()),
             Some(value) => {
                 self.stage = Stage::CheckingRings { found: true };
+                shared.durable.coverage = Coverage::All;
                 let own = shared.config.own.as_str();
                 let lacks = value.downcast_ref::<Desc>().is_some_and(|ring| !ring.instances.contains_key(own));
                 if !(lacks && shared.config.joins.contains(&*key)) {
@@ -184,7 +224,7 @@ fn list(shared: &mut Shared, own: bool, prefix: String, at: Instant) {
 impl Restore {
     /// Returns whether a restore is running.
     pub(super) const fn is_running(&self) -> bool {
-        self.0.is_some()
+        self.run.is_some()
     }
 
     /// Checks whether a restore is needed. Called when the node starts or first learns which store is primary.
@@ -194,13 +234,15 @@ impl Restore {
             || shared.config.observer
             || !volatile(shared.primary_name())
             || volatile(shared.other_name())
-            || self.is_running()
         {
+            shared.durable.coverage = Coverage::All;
             return;
         }
+        shared.requests.cancel_all(Requester::Restore);
+        shared.durable.coverage = Coverage::Unknown;
         shared.durable.restore_stage = RestoreStage::Checking;
         shared.restoring = true;
-        self.0 = Some(Run::new(now.mono, false, Stage::CheckingKeys));
+        self.run = Some(Run::new(now.mono, false, Stage::CheckingKeys));
         for prefix in shared.config.prefixes.clone() {
             list(shared, true, prefix, now.mono);
         }
@@ -211,42 +253,63 @@ impl Restore {
         match stage {
             RestoreStage::None => {}
             RestoreStage::Checking => self.check_at_startup(shared, now),
-            RestoreStage::Copying => self.start_in_background(shared, false, now),
+            RestoreStage::Holding => {
+                shared.restoring = true;
+                self.start_copying(shared, stage, now);
+            }
+            RestoreStage::Copying | RestoreStage::Requested => self.start_copying(shared, stage, now),
         }
     }
 
     /// Starts a restore at an operator's request.
     pub(super) fn start_on_request(&mut self, shared: &mut Shared, now: Now) {
         if !self.is_running() && !shared.config.observer {
-            self.start_in_background(shared, true, now);
+            self.start_copying(shared, RestoreStage::Requested, now);
             shared.event(MigrationEvent::RestoreStarted { from: shared.other_name() });
         }
     }
 
-    /// Merges the secondary into the primary without holding operations.
-    fn start_in_background(&mut self, shared: &mut Shared, requested: bool, now: Now) {
-        self.0 = Some(Run::new(now.mono, requested, Stage::Copying));
-        start_copying(shared, now);
+    /// Merges the secondary into the primary, without checking the primary first.
+    fn start_copying(&mut self, shared: &mut Shared, stage: RestoreStage, now: Now) {
+        shared.durable.restore_stage = stage;
+        let requested = stage == RestoreStage::Requested;
+        let until = (!requested).then(|| now.mono + shared.config.restore_timeout);
+        self.run = Some(Run { until, ..Run::new(now.mono, requested, Stage::Copying) });
     }
 
-    /// Stops the restore after a flip, when mirroring is turned off, when nothing is missing, or at shutdown.
+    /// Accepts the primary as complete: after a flip, when mirroring is turned off, or when nothing is missing.
     pub(super) fn cancel(&mut self, shared: &mut Shared) {
-        self.0 = None;
+        shared.durable.coverage = Coverage::All;
+        self.stop(shared);
+    }
+
+    /// Stops the restore. Unrestored values stay unavailable.
+    pub(super) fn stop(&mut self, shared: &mut Shared) {
+        self.run = None;
         shared.requests.cancel_all(Requester::Restore);
         shared.durable.restore_stage = RestoreStage::None;
         release(shared);
     }
 
     pub(super) fn next_deadline(&self, shared: &Shared, now: Instant) -> Option<Instant> {
-        let run = self.0.as_ref()?;
-        let release = run.until.filter(|_| shared.restoring);
+        let run = self.run.as_ref()?;
+        let release = run.until.filter(|_| !run.is_overdue);
         [release, run.rings_due(shared)].into_iter().flatten().filter(|at| *at > now).min()
     }
 
     /// Advances the restore, and releases held operations when it finishes or times out.
     pub(super) fn step(&mut self, shared: &mut Shared, now: Now) {
-        let Some(run) = self.0.as_mut() else { return };
-        if shared.restoring && run.until.is_some_and(|until| until <= now.mono) {
+        if !self.is_running() && has_unrestored_prefix(shared) {
+            self.start_copying(shared, RestoreStage::Copying, now);
+            shared.event(MigrationEvent::RestoreStarted { from: shared.other_name() });
+        }
+
+        let Some(run) = self.run.as_mut() else { return };
+        if !run.requested && !run.is_overdue && run.until.is_some_and(|until| until <= now.mono) {
+            run.is_overdue = true;
+            if shared.durable.restore_stage == RestoreStage::Holding {
+                shared.durable.restore_stage = RestoreStage::Copying;
+            }
             shared.event(MigrationEvent::RestoreDelayed { from: shared.other_name(), reason: run.error_text() });
             release(shared);
         }
@@ -256,14 +319,21 @@ impl Restore {
                 Stage::CheckingRings { .. } if complete => return self.cancel(shared),
                 // The primary has a ring, and a restore writes rings last, so the other keys are already restored.
                 Stage::CheckingRings { found: true } => {}
-                Stage::CheckingRings { .. } if run.rings_are_new(shared, now) => {}
+                Stage::CheckingRings { .. } if run.rings_are_new(shared, now) => {
+                    shared.durable.coverage = Coverage::All
+                }
                 _ => {
                     run.until.get_or_insert(now.mono + shared.config.restore_timeout);
                     run.found.extend(run.rings.keys().cloned());
-                    start_copying(shared, now);
+                    shared.durable.coverage = Coverage::Restored(Arc::default());
+                    shared.durable.restore_stage =
+                        if shared.restoring { RestoreStage::Holding } else { RestoreStage::Copying };
                 }
             }
             shared.event(MigrationEvent::RestoreStarted { from: shared.other_name() });
+        }
+        if shared.durable.restore_stage != RestoreStage::Checking {
+            run.copy_prefixes(shared, now);
         }
         if shared.requests.is_idle(Requester::Restore) || run.rings_due(shared).is_some_and(|due| due <= now.mono) {
             run.write_rings(shared);
@@ -280,7 +350,17 @@ impl Restore {
         job: RestoreJob,
         result: Result<TaskResult, StoreError>,
     ) {
-        let Some(run) = self.0.as_mut() else { return };
+        let Some(run) = self.run.as_mut() else { return };
+        let advances = match &job {
+            RestoreJob::Keys(_) | RestoreJob::Read(_) => true,
+            // The rings are written early only because there is no progress.
+            RestoreJob::Write(key) => !shared.config.rings.contains_key(&**key),
+            _ => false,
+        };
+        if advances && result.is_ok() {
+            run.record_progress(shared, now);
+        }
+
         match (job, result) {
             (job @ RestoreJob::Instance(_), Err(_)) => shared.requests.cancel(&Job::Restore(job)),
             // Gossip has joined, but its catch-up on values has stalled. Rings must not wait for that without a limit.
@@ -299,6 +379,10 @@ impl Restore {
             }
             (RestoreJob::PrimaryValue(_), Ok(TaskResult::Value(value))) if has_live_entries(value.as_ref()) => {
                 shared.requests.cancel_all(Requester::Restore);
+                if self.peers_may_lack_values {
+                    // The next step proceeds as if the primary were empty.
+                    return;
+                }
                 run.stage = Stage::CheckingRings { found: false };
                 for key in shared.config.rings.keys().map(|key| Arc::<str>::from(key.as_str())) {
                     let job = Job::Restore(RestoreJob::PrimaryRing(key.clone()));
@@ -326,6 +410,12 @@ impl Restore {
                 run.rings.extend(own_instance(shared, &key, &value).map(|value| (key, value)));
             }
             (RestoreJob::Read(key), Ok(TaskResult::Value(Some(value)))) => write(shared, key, value),
+            // Skipping the key would make it look absent.
+            (RestoreJob::Read(key), Err(error @ StoreError::Refused { .. })) if !run.requested => {
+                let at = run.retry_time(shared, Some(&error), now);
+                let job = Job::Restore(RestoreJob::Read(key.clone()));
+                shared.requests.submit_at(at, job, shared.other(), Task::Get { key });
+            }
             (RestoreJob::Write(_), Ok(_)) => run.joined += 1,
             // The key was deleted from either store meanwhile, or has no live entries.
             (RestoreJob::Write(_), Err(StoreError::Absent { .. }))
@@ -348,12 +438,9 @@ impl Restore {
                 run.last_error = Some(error.to_string());
                 run.left_out.insert(key.to_string(), error.to_string());
             }
-            // Retry a rejected listing, because the permissions may be fixed.
             (job @ (RestoreJob::PrimaryKeys(_) | RestoreJob::Keys(_)), result) => {
-                run.last_error = result.err().map(|error| error.to_string());
-                run.refusals = run.refusals.saturating_add(1);
                 run.until.get_or_insert(now.mono + shared.config.restore_timeout);
-                let at = now.mono + shared.backoff.delay(run.refusals);
+                let at = run.retry_time(shared, result.as_ref().err(), now);
                 match job {
                     RestoreJob::PrimaryKeys(prefix) => list(shared, true, prefix, at),
                     RestoreJob::Keys(prefix) => list(shared, false, prefix, at),
@@ -364,8 +451,12 @@ impl Restore {
     }
 
     fn end(&mut self, shared: &mut Shared) {
-        let Some(run) = self.0.take() else { return };
+        let Some(run) = self.run.take() else { return };
         shared.durable.restore_stage = RestoreStage::None;
+        if let Coverage::Restored(prefixes) = &mut shared.durable.coverage {
+            Arc::make_mut(prefixes).extend(run.prefixes);
+        }
+
         let left_out = wording::list(run.left_out.iter().map(|(key, why)| format!("{key:?} ({why})")), MAX_LISTED_KEYS);
         shared.event(MigrationEvent::Restored { from: shared.other_name(), keys: run.joined, left_out });
         release(shared);
@@ -373,7 +464,7 @@ impl Restore {
     }
 
     pub(super) fn status(&self, shared: &Shared, now: Now) -> Option<RestoreStatus> {
-        let run = self.0.as_ref()?;
+        let run = self.run.as_ref()?;
         Some(RestoreStatus {
             holds: shared.restoring,
             since_ms: millis(now.mono.saturating_duration_since(run.since)),
@@ -386,25 +477,32 @@ impl Restore {
 
     /// Returns the blocker that keeps the `parity` gate closed during a restore.
     pub(super) fn parity_objection(&self, shared: &Shared) -> Option<Objection> {
-        let run = self.0.as_ref()?;
+        let run = self.run.as_ref()?;
         let (store, primary, joined, keys) = (shared.other_kind(), shared.primary_kind(), run.joined, run.found.len());
         Some(Objection::RestoreRuns { store, primary, joined, keys, error: run.last_error.clone() })
     }
 
-    /// If an automatic restore is still running after it released the held operations, returns its duration and last
-    /// error.
-    pub(super) fn overdue(&self, shared: &Shared, now: Now) -> Option<(Duration, String)> {
-        let run = self.0.as_ref().filter(|run| !shared.restoring && !run.requested)?;
+    /// Returns the error text for operations on unrestored values, if they must not wait.
+    fn refusal(&self, shared: &Shared) -> Option<String> {
+        let run = self.run.as_ref().filter(|run| run.is_overdue)?;
+        Some(format!(
+            "the restore from {} is incomplete, so keys may be missing (last error: {}); see `annulus migrate status`",
+            shared.other_name(),
+            run.error_text()
+        ))
+    }
+
+    /// Returns the duration and the last error of an overdue restore.
+    pub(super) fn overdue(&self, now: Now) -> Option<(Duration, String)> {
+        let run = self.run.as_ref().filter(|run| run.is_overdue)?;
         Some((now.mono.saturating_duration_since(run.since), run.error_text()))
     }
 }
 
-/// Starts copying by listing the secondary.
-fn start_copying(shared: &mut Shared, now: Now) {
-    shared.durable.restore_stage = RestoreStage::Copying;
-    for prefix in shared.config.prefixes.clone() {
-        list(shared, false, prefix, now.mono);
-    }
+/// Returns whether gossip has lost its data, and a prefix was registered too late for the restore.
+fn has_unrestored_prefix(shared: &Shared) -> bool {
+    let coverage = &shared.durable.coverage;
+    matches!(coverage, Coverage::Restored(_)) && !shared.config.prefixes.iter().all(|prefix| coverage.includes(prefix))
 }
 
 /// Releases the held operations.

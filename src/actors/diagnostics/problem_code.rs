@@ -434,9 +434,9 @@ problem_codes! {
     }
     RestoreWaits = "restore_waits" {
         explanation: "During a migration, the node started with an empty gossip store while mirroring was on. It needs \
-            to restore the data from the other store, but cannot reach that store. Until it can, only keys that have \
-            been written again exist.",
-        remedy: "Bring the other store back. The restore is automatic.",
+            to restore the data from the other store, but cannot reach that store. Until it can, operations on \
+            unrestored values fail.",
+        remedy: "Bring the other store back. The restore is automatic. If that store is lost, turn mirroring off.",
     }
     ReturnedTooLate = "returned_too_late" {
         explanation: "The named member and this node were out of contact for longer than [removals](values.md#removals) \

@@ -18,9 +18,19 @@ const INCOMPLETE: u64 = u64::MAX;
 
 /// The keys that an operation reads or writes.
 #[derive(Clone, Copy)]
-pub(super) enum Keys<'a> {
+pub(crate) enum Keys<'a> {
     One(&'a str),
     Prefix(&'a str),
+}
+
+impl Keys<'_> {
+    /// Returns the scopes that these keys belong to.
+    pub(crate) fn scopes(self, codecs: &Codecs) -> Vec<Scope> {
+        match self {
+            Self::One(key) => Vec::from_iter(Scope::of_key(codecs, key)),
+            Self::Prefix(prefix) => Scope::of_prefix(codecs, prefix),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -148,10 +158,7 @@ impl CatchUp {
 
     /// Returns how a wait for these keys ends, or `None` if it continues.
     fn outcome(&self, published: &Published, keys: Keys<'_>) -> Option<Result<(), StoreError>> {
-        let scopes = match keys {
-            Keys::One(key) => Vec::from_iter(Scope::of_key(&self.codecs, key)),
-            Keys::Prefix(prefix) => Scope::of_prefix(&self.codecs, prefix),
-        };
+        let scopes = keys.scopes(&self.codecs);
         let mut statuses = scopes.iter().map(|scope| published.scopes.get(scope));
         if statuses.clone().all(|status| status.is_some_and(|status| status.progress.is_none())) {
             return Some(Ok(()));

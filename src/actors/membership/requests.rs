@@ -178,6 +178,7 @@ impl Handler<SetMeta> for Membership {
                 SetMeta::Durable(durable) => local_meta.trailer.durable = Some(durable),
                 SetMeta::Api(api) => local_meta.trailer.api = api,
                 SetMeta::Mirroring(mirroring) => local_meta.trailer.mirroring = Some(mirroring),
+                SetMeta::MayLackValues(may_lack) => local_meta.trailer.may_lack_values = may_lack,
                 SetMeta::CentralPrimary(is_central) => {
                     local_meta.trailer.removals.iter_mut().for_each(|window| window.central_primary = is_central);
                 }

@@ -4,6 +4,7 @@
 //! holds the CAS callbacks, runs the operations and publishes the view that readers follow. Application callbacks
 //! execute in their callers' tasks.
 
+mod admission;
 pub(crate) mod evidence;
 pub(crate) mod history;
 mod log;
@@ -66,6 +67,8 @@ pub(crate) struct Mirror {
     announced: Option<bool>,
     /// Whether the primary was last announced as a central store.
     announced_central: Option<bool>,
+    /// Whether this node last announced that it may lack values.
+    announced_lack: Option<bool>,
     /// When the next listing of unmirrored keys is due. `None` means at once.
     listed: Option<Instant>,
     /// The problems that are currently raised.
@@ -100,6 +103,7 @@ impl Mirror {
             members: None,
             announced: None,
             announced_central: None,
+            announced_lack: None,
             listed: None,
             troubles: BTreeSet::new(),
             log: Log::default(),
@@ -108,6 +112,7 @@ impl Mirror {
 
     fn input(&mut self, input: Input, ctx: &mut Context<Self>) {
         self.update_prefixes();
+        self.update_restoring_peers();
         self.core.handle(self.shared.env.now(), input);
         self.pump(ctx);
     }
@@ -124,7 +129,6 @@ impl Mirror {
                     self.share_state();
                     self.shared.views.send_replace(view);
                     self.announce(view.mirror_enabled && !self.shared.config.observer);
-                    self.announce_primary(view);
                     self.listed = None;
                 }
                 Output::Corrections(corrections) => {
@@ -150,6 +154,8 @@ impl Mirror {
         // Save the core's state for a restart before any of its outputs takes effect. The code above has only queued
         // work.
         self.share_state();
+        self.announce_primary();
+        self.publish_admission();
         // Throttle status updates: computing the status is expensive, and watches can deliver thousands of values in a
         // burst. The periodic publication covers any skipped update.
         let now = self.shared.env.instant();

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::mirror::shared::MirrorShared;
+use crate::actors::gossip::catch_up::Keys;
 use crate::actors::protocol::{CompleteRead, Delivered, UserWrite, WriteRequest};
 use crate::actors::supervision::ask::ask;
 
@@ -39,6 +40,7 @@ impl MultiStore {
     /// Runs an operation through the mirror actor. Retrying after a crash is safe, because joins are idempotent and
     /// callbacks run again on the current value.
     async fn operate(&self, key: Arc<str>, request: UserWrite) -> Result<CasOutcome, StoreError> {
+        self.shared.admit(Keys::One(&key)).await?;
         let operation = || WriteRequest { key: key.clone(), request: request.clone() };
         let answer = ask(self.operations.clone(), MAX_ATTEMPTS, operation).await;
         answer.unwrap_or(Err(StoreError::Closed(StoreKind::Multi)))
@@ -62,11 +64,24 @@ impl MultiStore {
         Arc::new(Shadow(self.clone()))
     }
 
-    fn watch(&self, open: impl Fn(&dyn Store) -> Watch + Send + Sync + 'static) -> Watch {
-        let primary_watch = self.primary_watch(open);
-        Box::pin(stream::unfold(primary_watch, |mut primary_watch| async move {
+    /// Opens a watch of the key or prefix `name`, once it is restored.
+    fn watch(&self, name: &str, keys: fn(&str) -> Keys<'_>, open: fn(&dyn Store, &str) -> Watch) -> Watch {
+        let watched = name.to_owned();
+        let primary_watch = self.primary_watch(move |store| open(store, &watched));
+        let changes = stream::unfold(primary_watch, |mut primary_watch| async move {
             primary_watch.next().await.map(|change| (change, primary_watch))
-        }))
+        });
+        let changes: Watch = Box::pin(changes);
+
+        let shared = self.shared.clone();
+        let name = name.to_owned();
+        let admitted = async move {
+            match shared.admit_watch(keys(&name)).await {
+                Ok(()) => changes,
+                Err(_) => Box::pin(stream::empty()),
+            }
+        };
+        Box::pin(stream::once(admitted).flatten())
     }
 
     pub(crate) fn primary_watch(&self, open: impl Fn(&dyn Store) -> Watch + Send + Sync + 'static) -> PrimaryWatch {
@@ -235,6 +250,7 @@ impl Store for MultiStore {
     fn get(&self, key: &str) -> BoxFuture<'_, Result<Option<Entry>, StoreError>> {
         let key: Arc<str> = key.into();
         Box::pin(async move {
+            self.shared.admit(Keys::One(&key)).await?;
             loop {
                 let (side, generation) = self.current().await?;
                 self.wait_while_held(&key).await;
@@ -259,6 +275,7 @@ impl Store for MultiStore {
     fn list(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
         let prefix = prefix.to_owned();
         Box::pin(async move {
+            self.shared.admit(Keys::Prefix(&prefix)).await?;
             loop {
                 let (side, generation) = self.current().await?;
                 let result = self.shared.side(side).list(&prefix).await;
@@ -305,13 +322,11 @@ impl Store for MultiStore {
     }
 
     fn watch_key(&self, key: &str) -> Watch {
-        let key = key.to_owned();
-        self.watch(move |store| store.watch_key(&key))
+        self.watch(key, |key| Keys::One(key), |store, key| store.watch_key(key))
     }
 
     fn watch_prefix(&self, prefix: &str) -> Watch {
-        let prefix = prefix.to_owned();
-        self.watch(move |store| store.watch_prefix(&prefix))
+        self.watch(prefix, |prefix| Keys::Prefix(prefix), |store, prefix| store.watch_prefix(prefix))
     }
 
     /// Always returns `None`. The migration core checks at write time whether a key is valid in both stores.

@@ -156,6 +156,7 @@ pub(super) fn start_gossip(
         mirroring,
         removals,
         durable: config.memberlist.durable.then(|| Durable::new(&config.node.id)),
+        may_lack_values: config.kv.is_multi(),
         ring_settings,
         api: None,
         front: front.unwrap_or_default(),

@@ -10,6 +10,7 @@ use crate::migration::config::{MultiConfig, RuntimeMulti};
 use crate::migration::message::OpId;
 use crate::migration::removals::{Absences, Corrections};
 use crate::migration::repair::RecordState;
+use crate::migration::restore::coverage::Coverage;
 use crate::migration::write_path::outbox::Outbox;
 use crate::migration::write_path::queued::{Deletion, Queued};
 use crate::shared_map::SharedMap;
@@ -56,6 +57,8 @@ pub struct Durable {
     pub(crate) settles_until: Option<Instant>,
     /// The progress of a restore.
     pub(crate) restore_stage: RestoreStage,
+    /// The prefixes under which the primary is complete.
+    pub(crate) coverage: Coverage,
     /// The number of checks that found keys only in the secondary. Set only if the node started with an empty gossip
     /// store and mirroring off.
     pub(crate) after_crash: Option<u32>,
@@ -110,6 +113,7 @@ impl Durable {
             safe_at: None,
             settles_until: None,
             restore_stage: RestoreStage::None,
+            coverage: Coverage::Unknown,
             after_crash: None,
             refused: None,
         }
@@ -179,4 +183,8 @@ pub(crate) enum RestoreStage {
     /// Merging the secondary into the primary. After a restart, the primary is not checked for live data again, because
     /// this restore may itself have written that data.
     Copying,
+    /// Like `Copying`, while all operations are held.
+    Holding,
+    /// Like `Copying`, at an operator's request.
+    Requested,
 }

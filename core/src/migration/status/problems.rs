@@ -81,11 +81,11 @@ impl MultiCore {
     }
 
     fn restore_waits(&self, now: Now) -> Option<MigrationProblem> {
-        let (since, error) = self.restore.overdue(&self.shared, now)?;
+        let (since, error) = self.restore.overdue(now)?;
         let (primary, other) = (self.shared.primary_name(), self.shared.other_name());
         let text = format!(
-            "this node started with no data in {primary} and has been trying to restore from {other} for {} s: \
-             {error}. Until it succeeds, keys that are not rewritten are missing, and instances without a tokens \
+            "this node started without all data in {primary} and has been trying to restore from {other} for {} s: \
+             {error}. Until it succeeds, operations on unrestored values fail, and instances without a tokens \
              file may have generated new tokens. Make {other} available again",
             since.as_secs()
         );

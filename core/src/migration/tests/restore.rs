@@ -230,3 +230,26 @@ fn a_slow_key_does_not_keep_the_rings_from_being_restored_in_time() {
     let keys: Vec<_> = restored(&outputs).into_iter().map(|(key, _)| key).collect();
     assert_eq!(keys, ["zone", "ring", "ring2"]);
 }
+
+/// Releases up to 0.1.2 take a ring in gossip as the sign that the restore is complete.
+#[test]
+fn rings_are_written_last_in_a_restore_that_outlasts_the_timeout() {
+    let (mut bench, mut stores) = with_rings("a");
+    for number in 0..10 {
+        stores.put(Side::A, &format!("key{number}"), &Map::one("n", 1, Some(1)).value());
+    }
+
+    let mut outputs = Vec::new();
+    let mut tasks = std::collections::VecDeque::new();
+    for _ in 0..100 {
+        bench.now = bench.now + secs(1);
+        tasks.extend(bench.out.iter().filter_map(task));
+        outputs.append(&mut bench.out);
+        match tasks.pop_front() {
+            Some((id, side, request)) => bench.task_done(id, Ok(stores.answer(side, &request, bench.now))),
+            None => bench.wait(secs(0)),
+        }
+    }
+    let keys: Vec<_> = restored(&outputs).into_iter().map(|(key, _)| key).collect();
+    assert_eq!(keys[12..], ["ring", "ring2"]);
+}

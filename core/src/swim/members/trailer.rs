@@ -58,6 +58,9 @@ const REMOVALS: u8 = 10;
 /// The entry type for [`Durable`].
 const DURABLE: u8 = 11;
 
+/// The entry type for [`Trailer::may_lack_values`]. It has no value.
+const MAY_LACK_VALUES: u8 = 12;
+
 /// A node's report of the stores that it writes to.
 ///
 /// A node that sends this report also runs a version whose flip never brings back removed data.
@@ -104,6 +107,8 @@ pub struct Trailer {
     pub removals: Option<RemovalWindow>,
     /// Set if the node keeps values on a disk.
     pub durable: Option<Durable>,
+    /// Whether the node has two stores, and has neither finished a restore nor found that it needs none.
+    pub may_lack_values: bool,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
     /// The encoded settings that decide owners in the node's rings. `None` for earlier versions.
@@ -121,6 +126,7 @@ impl Trailer {
                 API => trailer.api = std::str::from_utf8(value).ok().map(str::to_owned),
                 COMPACT => trailer.compact = true,
                 PAGES => trailer.pages = true,
+                MAY_LACK_VALUES => trailer.may_lack_values = true,
                 OWN_TYPES => trailer.own_types = true,
                 OBSERVER => (trailer.observer, trailer.own_types) = (true, true),
                 MIRRORING => trailer.mirroring = Mirroring::read(value),
@@ -146,7 +152,7 @@ impl Trailer {
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
         let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
         let durable = self.durable.map(Durable::encode).unwrap_or_default();
-        let all: [(u8, &[u8], bool); 10] = [
+        let all: [(u8, &[u8], bool); 11] = [
             (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types && !self.observer),
             (OBSERVER, &[], self.observer),
@@ -157,6 +163,7 @@ impl Trailer {
             (PAGES, &[], self.pages),
             (REMOVALS, &removals, self.removals.is_some()),
             (DURABLE, &durable, self.durable.is_some()),
+            (MAY_LACK_VALUES, &[], self.may_lack_values),
         ];
         let mut entries = Vec::new();
         for (number, value, is_said) in all {

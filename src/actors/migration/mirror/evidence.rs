@@ -8,7 +8,7 @@ use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use annulus_core::kv::beacons::BEACONS_KEY;
 use annulus_core::kv::gossip::transfer::disk::Primary;
 use annulus_core::kv::{StoreError, StoreKind};
-use annulus_core::migration::{Input, Peer, Side, TableKey, View};
+use annulus_core::migration::{Input, Peer, Side, TableKey};
 use annulus_core::swim::Mirroring;
 
 use super::Mirror;
@@ -41,10 +41,10 @@ impl Mirror {
 
     /// Announces whether a central store is the primary. That makes all members drop their old tombstones, so a node
     /// that does not know its primary yet announces nothing.
-    pub(super) fn announce_primary(&mut self, view: View) {
-        let is_central = self.shared.config.name(view.primary) != StoreKind::Memberlist;
+    pub(super) fn announce_primary(&mut self) {
+        let is_central = self.shared.config.name(self.core.view().primary) != StoreKind::Memberlist;
         if let Some(membership) = self.shared.announce.as_ref()
-            && !view.waiting_for_runtime
+            && self.core.knows_primary()
             && self.announced_central.replace(is_central) != Some(is_central)
         {
             membership.do_send(SetMeta::CentralPrimary(is_central));

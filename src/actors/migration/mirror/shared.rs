@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use actix::Recipient;
 use annulus_core::kv::{Codecs, SharedStore, StoreError, Value};
-use annulus_core::migration::{Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Side, View};
+use annulus_core::migration::{Admission, Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Side, View};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -34,6 +34,7 @@ pub(crate) struct MirrorShared {
     /// The gossip store, if it is one of the sides.
     pub(crate) gossip: Option<Arc<GossipShared>>,
     pub(crate) views: watch::Sender<View>,
+    pub(super) admission: watch::Sender<Admission>,
     pub(crate) corrections: watch::Sender<Corrections>,
     pub(crate) status: ArcSwap<MigrationStatus>,
     /// Notified after each publication of the status.
@@ -76,6 +77,7 @@ impl MirrorShared {
             propagation,
             gossip,
             views: watch::Sender::new(core.view()),
+            admission: watch::Sender::new(core.admission()),
             corrections: watch::Sender::default(),
             status: ArcSwap::from_pointee(core.status(now)),
             published: watch::Sender::new(()),
