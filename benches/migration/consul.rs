@@ -28,6 +28,8 @@ impl Consul {
         let ports = PortLease::new(names.len()).release();
         let process = Command::new(program)
             .args(["agent", "-server", "-bootstrap", "-bind=127.0.0.1", "-dns-port=-1", "-log-level=err"])
+            // All nodes connect from one address.
+            .args(["-hcl", "limits { http_max_conns_per_client = 10000 }"])
             .args(["-hcl", "disable_update_check = true", "-data-dir"])
             .arg(data.path())
             .args(names.iter().zip(&ports).map(|(name, port)| format!("-{name}-port={port}")))

@@ -19,11 +19,15 @@
 //! |---|---|
 //! | `consul` | the Consul server |
 //! | `fleet` | the process with N Annulus nodes; `interop/dskit-mirror` is the other side |
+//! | `guided` | `--guided`: a whole guided migration of values, beside release 0.1.2 |
+//! | `load` | its requests by kind of key |
 //! | `proxy` | measures the load on Consul |
 //! | `report` | the tables |
 
 mod consul;
 mod fleet;
+mod guided;
+mod load;
 mod proxy;
 mod report;
 
@@ -65,6 +69,9 @@ struct Options {
     /// Number of rounds.
     #[arg(long, default_value_t = 1)]
     rounds: usize,
+    /// Instead, measure a guided migration of the binaries ANNULUS_VERSION_NOW and ANNULUS_VERSION_BEFORE.
+    #[arg(long)]
+    guided: bool,
     /// Leave out dskit.
     #[arg(long)]
     no_go: bool,
@@ -103,8 +110,12 @@ fn main() -> Result<()> {
         return fleet::main(&options.fleet);
     }
     let runtime = tokio::runtime::Runtime::new()?;
-    let dskit = if options.no_go { None } else { go::build("dskit-mirror", "dskit-mirror", &[]) };
     let consul_program = servers::consul::program().context("Consul is missing; run scripts/fetch-peers")?;
+    if options.guided {
+        return runtime.block_on(guided::main(&consul_program));
+    }
+
+    let dskit = if options.no_go { None } else { go::build("dskit-mirror", "dskit-mirror", &[]) };
     let own = std::env::current_exe()?;
     let mut report = Report::default();
     for _ in 0..options.rounds {

@@ -1,10 +1,11 @@
 //! Measures the load on Consul: a proxy counts requests and the bytes in both directions, and `/proc` gives the CPU
 //! time. Connections stay open until the client or Consul closes them.
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use annulus_testkit::measure::process_stats::Process;
@@ -15,6 +16,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::consul::Consul;
+use crate::load::{Class, Load};
 
 /// Maximum size of a request line and its headers, in bytes.
 const MAX_HEAD: usize = 64 * 1024;
@@ -35,6 +37,7 @@ struct Counts {
     applied: AtomicU64,
     /// Writes that Consul rejected because the key had changed.
     conflicts: AtomicU64,
+    classes: Mutex<BTreeMap<Class, u64>>,
 }
 
 /// The source of [`Reading`]s.
@@ -50,6 +53,7 @@ pub(crate) struct Reading {
     bytes: [u64; 4],
     applied: u64,
     conflicts: u64,
+    classes: BTreeMap<Class, u64>,
     cpu_seconds: f64,
 }
 
@@ -62,12 +66,23 @@ impl Meter {
             bytes: self.counts.bytes.each_ref().map(load),
             applied: load(&self.counts.applied),
             conflicts: load(&self.counts.conflicts),
+            classes: self.counts.classes.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             cpu_seconds: self.consul.cpu_seconds()?,
         })
     }
 }
 
 impl Reading {
+    /// Returns the load between `before` and this reading.
+    pub(crate) fn load_since(&self, before: &Self) -> Load {
+        let earlier = |class: &Class| before.classes.get(class).copied().unwrap_or_default();
+        Load {
+            classes: self.classes.iter().map(|(class, count)| (*class, count - earlier(class))).collect(),
+            seconds: self.at.duration_since(before.at).as_secs_f64(),
+            cpu_seconds: self.cpu_seconds - before.cpu_seconds,
+        }
+    }
+
     /// Returns the rates between `before` and this reading.
     pub(crate) fn rates_since(&self, before: &Self) -> Value {
         let seconds = self.at.duration_since(before.at).as_secs_f64();
@@ -176,8 +191,13 @@ async fn requests(
             Some("GET") if line.contains("index=") => WATCH,
             Some("GET") if line.contains("keys") => LIST,
             Some("GET") => READ,
+            // Annulus uses transactions only to read.
+            _ if line.contains("/v1/txn") => READ,
             _ => WRITE,
         };
+        let class = Class::of(line, KINDS[kind]);
+        *counts.classes.lock().unwrap_or_else(PoisonError::into_inner).entry(class).or_default() += 1;
+
         let headers = text.lines().filter_map(|line| line.split_once(':'));
         let mut lengths = headers.filter(|(name, _)| name.eq_ignore_ascii_case("content-length"));
         let length = lengths.next().map_or(Ok(0), |(_, value)| value.trim().parse::<usize>())?;

@@ -9,6 +9,7 @@ pub mod releases;
 pub mod ring_in_consul;
 pub mod ring_monitor;
 pub mod runbook;
+pub mod seeding;
 pub mod store_scenarios;
 pub mod store_suite;
 pub mod workload;

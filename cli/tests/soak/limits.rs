@@ -1,5 +1,7 @@
 //! Fills gossip to just under its default limits, and restarts three processes one by one under writes.
 
+mod migration;
+
 use std::time::{Duration, Instant};
 
 use annulus_testkit::checks::data_set::DataSet;

@@ -35,11 +35,13 @@ impl DataSet {
 
     /// Calls `action` concurrently with each key and its text.
     pub async fn for_each(&self, action: impl AsyncFn(String, &str)) {
-        let run = |number| {
-            let text = &self.text[number * self.value_size % POSITIONS..][..self.value_size];
-            action(key(number), text)
-        };
-        stream::iter(0..self.keys).for_each_concurrent(CONCURRENCY, run).await;
+        stream::iter(self.entries()).for_each_concurrent(CONCURRENCY, |(key, text)| action(key, text)).await;
+    }
+
+    /// Iterates over each key and its text.
+    pub fn entries(&self) -> impl Iterator<Item = (String, &str)> {
+        (0..self.keys)
+            .map(|number| (key(number), &self.text[number * self.value_size % POSITIONS..][..self.value_size]))
     }
 
     /// Writes every key. Each write must be acknowledged.

@@ -247,6 +247,15 @@ impl Agent {
         String::from_utf8(output.stdout).unwrap()
     }
 
+    /// Runs a step of a guided migration with the binary `program`. It must succeed within `timeout`.
+    pub async fn migrate(&self, program: &str, step: &str, timeout: Duration) {
+        let mut command = tokio::process::Command::from(clean_command(program));
+        command.args(["migrate", step, "--node", self.http()]).stdin(Stdio::null()).kill_on_drop(true);
+        let output = tokio::time::timeout(timeout, command.output()).await;
+        let succeeded = matches!(&output, Ok(Ok(output)) if output.status.success());
+        assert!(succeeded, "{step}: {output:?}\n{}\n{}", self.get("/api/v1/migration/guide").await.1, self.log());
+    }
+
     /// Runs a command with `--output json`, and parses its output as a single object.
     #[track_caller]
     pub fn json(&self, arguments: &[&str]) -> Value {
