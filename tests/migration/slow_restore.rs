@@ -34,7 +34,7 @@ struct SlowStore {
 
 impl Backend for SlowStore {
     fn capabilities(&self) -> Capabilities {
-        self.store.capabilities().max_batch(1)
+        Capabilities::default().linearizable(true)
     }
 
     fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
