@@ -20,7 +20,7 @@
 //!
 //! [`MultiCore`] (`core`) owns a set of state machines, routes inputs to them and runs them in a fixed order. The state
 //! machines do not call each other. They borrow `shared`, which holds the rings known to readers and writers and the
-//! state that survives a crash, and they use one queue of store `requests`.
+//! state that survives a crash, and they use one queue of store `requests`, which batches and paces them.
 //!
 //! - `write_path`: runs user operations on the primary, and mirrors their changes through the outbox
 //! - `flip`: changes the primary, and switches mirroring on and off
@@ -86,7 +86,7 @@ pub(crate) use self::gates::peers::{Match, match_instances};
 pub use self::gates::peers::{Peer, PeerKind};
 pub use self::gates::table as gate_table;
 pub use self::gates::verdict::{Blocker, FlipVerdict, minor_version, verdict_of};
-pub use self::message::{Input, OpEffect, OpId, OpKind, OpOutcome, Output, Task, TaskId, TaskResult};
+pub use self::message::{Input, KeyCopy, OpEffect, OpId, OpKind, OpOutcome, Output, Task, TaskId, TaskResult};
 pub use self::parity::comparison::{ParityReport, ValueParity};
 pub use self::read::catch_up::CatchUp;
 pub use self::read::{MonotonicRead, MonotonicWatch, Read};
@@ -101,5 +101,6 @@ pub use self::status::problems::{MigrationFault, MigrationProblem};
 pub use self::status::{
     BackfillStatus, Gate, GateState, LargeValue, MigrationStatus, ParitySummary, PendingFlip, RestoreStatus, Rollback,
 };
+pub use self::sweep::findings::Progress;
 pub use self::table_key::{TableKey, TablePart};
 pub use self::write_path::queued::Queued;

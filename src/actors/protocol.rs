@@ -5,7 +5,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use annulus_core::kv::gossip::transfer::{Envelope, Request, Response, disk};
 use annulus_core::kv::{CasFn, CasOutcome, Decide, StoreError, Value};
@@ -331,6 +331,13 @@ message!(RestoreNow => ());
 /// Reports that an operator has resolved a difference between the stores, so that all nodes compare them again.
 pub(crate) struct Resolved;
 message!(Resolved => ());
+
+/// Takes background requests from the budget of the store `side`. The response is the time at which to send them.
+pub(crate) struct ReserveRequests {
+    pub(crate) side: Side,
+    pub(crate) requests: u32,
+}
+message!(ReserveRequests => Instant);
 
 /// Waits at most this long for the queued writes (the outbox) to be mirrored to the other store.
 /// `MirrorShared::drained` signals completion.

@@ -13,12 +13,13 @@
 //! Later writes are mirrored separately. The missing data is computed by *merging* into a copy of the secondary's
 //! value. A diff of the two values would turn secondary-only entries into tombstones.
 
+mod intake;
 mod run;
 pub(super) mod size_check;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use self::run::{KeyState, Run};
 use self::size_check::Sizes;
@@ -139,8 +140,33 @@ impl Backfill {
         }
     }
 
-    /// Ends the run if all its keys are done.
-    pub(super) fn step(&mut self, shared: &mut Shared) {
+    pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
+        self.run.as_ref()?.intake.next_deadline(now)
+    }
+
+    /// Returns whether a full run has keys left that it has not tried, and the stores respond.
+    pub(super) fn is_progressing(&self, shared: &Shared) -> bool {
+        let has_keys_left = self.run.as_ref().is_some_and(|run| run.full && !run.intake.is_empty());
+        has_keys_left && shared.requests.outage(Requester::Backfill).is_none()
+    }
+
+    /// Admits further keys, or ends the run if all are done. `awaits_permit` tells whether earlier copies are waiting
+    /// for a visit to the record.
+    pub(super) fn step(&mut self, shared: &mut Shared, awaits_permit: bool, now: Now) {
+        let Some(run) = &mut self.run else { return };
+        if !awaits_permit {
+            for key in run.intake.take_copies(shared, now.mono) {
+                if let Some(KeyState::Waiting { is_asked, .. }) = run.key_mut(&key).map(|progress| &mut progress.state)
+                {
+                    *is_asked = true;
+                    shared.signal(Signal::CopyWanted(key));
+                }
+            }
+        }
+        for key in run.intake.take_reads(shared) {
+            run.read(&mut shared.requests, &key);
+        }
+
         let complete = |run: &mut Run| run.is_complete() && shared.requests.is_idle(Requester::Backfill);
         let Some(run) = self.run.take_if(complete) else { return };
         let (keys, done, joined, too_large) = (run.found, run.done, run.joined, run.too_large.len());
@@ -187,14 +213,16 @@ impl Backfill {
                 // Retry a rejected listing, because the permissions may be fixed. `requests` retries outages itself.
                 if let (BackfillJob::List(prefix), false) = (job, is_outage(&error)) {
                     run.refusals = run.refusals.saturating_add(1);
+                    run.refused_listings.insert(prefix.clone(), error.to_string());
                     run.list_at(requests, prefix, now.mono + shared.backoff.delay(run.refusals));
                 }
             }
-            (BackfillJob::List(_), Ok(TaskResult::Keys(keys))) => {
+            (BackfillJob::List(prefix), Ok(TaskResult::Keys(keys))) => {
+                run.refused_listings.remove(&prefix);
                 for key in keys {
                     // Prefixes may overlap.
                     if run.key(&key).is_none() {
-                        run.read(requests, &key.into());
+                        run.intake.unread.insert(key.into());
                     }
                 }
             }
@@ -231,7 +259,7 @@ impl Backfill {
         let Some(progress) = run.key_mut(key) else { return 0 };
         progress.failures = progress.failures.saturating_add(1);
         let failures = progress.failures;
-        run.read_at(&mut shared.requests, key, now.mono + shared.backoff.delay(failures));
+        run.read_at(&mut shared.requests, key, now.mono + shared.backoff.fixed_delay(failures));
         failures
     }
 
@@ -310,15 +338,18 @@ impl Backfill {
             run.sending(key, wanted);
             shared.enqueue(other, key, &delta, Reason::Owed, now);
         } else if let Some(progress) = run.key_mut(key) {
-            progress.state = KeyState::Waiting { value: wanted, delta };
-            shared.signal(Signal::CopyWanted(key.clone()));
+            progress.state = KeyState::Waiting { value: wanted, delta, is_asked: false };
+            run.intake.to_copy.insert(key.clone());
         }
     }
 
     /// Sends or drops the missing part of an application value.
     pub(super) fn decided(&mut self, shared: &mut Shared, key: &Arc<str>, permit: Permit, now: Now) {
         let Some(run) = self.run.as_mut() else { return };
-        let Some(KeyState::Waiting { value, delta }) = run.key(key).map(|progress| &progress.state) else { return };
+        let Some(KeyState::Waiting { value, delta, is_asked: true }) = run.key(key).map(|progress| &progress.state)
+        else {
+            return;
+        };
         match permit {
             Permit::Unknown => _ = self.read_later(shared, now, key),
             Permit::Nothing => {
@@ -341,7 +372,7 @@ impl Backfill {
         match &self.run {
             Some(run) if run.full => BackfillStatus {
                 running: true,
-                keys: run.found,
+                keys: run.found + run.intake.unread.len(),
                 done: run.done,
                 too_large: run.too_large.len(),
                 verified: false,
@@ -356,7 +387,11 @@ impl Backfill {
         let state = match (status.verified, status.running) {
             (true, _) => Ok(format!("{} verified in {store}", count(status.keys, "key"), store = shared.other_name())),
             (false, true) => {
-                let waits_for = self.run.as_ref().and_then(Run::describe_errors);
+                let read_error = || shared.requests.outage(Requester::Backfill).map(|outage| outage.error.to_string());
+                let write_error = || shared.durable.outbox[shared.other().index()].error().map(str::to_owned);
+                let store_error = || read_error().or_else(write_error).map(|error| format!("an error ({error})"));
+                let waits_for = self.run.as_ref().and_then(Run::describe_errors).or_else(store_error);
+                #[rustfmt::skip] let waits_for = waits_for.filter(|_| !crate::mutated("mute")); // MUTATION
                 Err(Objection::BackfillRuns { store, done: status.done, keys: status.keys, waits_for })
             }
             (false, false) if status.too_large > 0 => Err(Objection::BackfillLeftOut { store, keys: status.too_large }),

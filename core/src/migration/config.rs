@@ -27,6 +27,10 @@ pub struct MultiConfig {
     /// - A write to an unresponsive primary, before it is mirrored anyway.
     /// - An operation still running on the old primary after a flip, before it is rerun on the new one.
     pub mirror_timeout: Duration,
+    /// The limit on background requests a second to each server. Default: 0, which means no limit.
+    pub request_rate: u32,
+    /// The number of keys that one request can read from each side, at least 1. Default: 1.
+    pub max_batch: [usize; 2],
     /// The key prefixes that a backfill copies. [`Input::Prefixes`](super::Input::Prefixes) changes them later.
     /// Default: the empty prefix, which matches every key.
     pub prefixes: Vec<String>,
@@ -90,6 +94,8 @@ impl Default for MultiConfig {
             secondary: StoreKind::Memberlist.into(),
             mirror_enabled: false,
             mirror_timeout: DEFAULT_MIRROR_TIMEOUT,
+            request_rate: 0,
+            max_batch: [1, 1],
             prefixes: vec![String::new()],
             shared_prefix: None,
             record_key: None,
@@ -138,6 +144,13 @@ impl MultiConfig {
     #[must_use]
     pub fn kind(&self, side: Side) -> StoreKind {
         self.names().reported_as(self.name(side)).unwrap_or(StoreKind::Multi)
+    }
+
+    /// Returns the limit on background requests a second to the store on `side`, if it has one.
+    #[must_use]
+    pub fn request_rate_of(&self, side: Side) -> Option<u32> {
+        #[rustfmt::skip] let false = crate::mutated("unpaced") else { return None }; // MUTATION
+        (self.request_rate > 0 && self.name(side).is_remote()).then_some(self.request_rate)
     }
 
     /// Returns `mirror_timeout`, or its default if it is zero. In the configuration zero means "no limit", but the

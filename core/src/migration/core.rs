@@ -28,6 +28,7 @@ use super::status::event::MigrationEvent;
 use super::status::reporter::Reporter;
 use super::status::store_mismatch::StoreMismatch;
 use super::sweep::Sweep;
+use super::sweep::findings::Progress;
 use super::write_path::delivery::{Deliveries, Delivery, Outcome};
 use super::write_path::ops::{self, Ops};
 use super::write_path::unconfirmed;
@@ -161,6 +162,28 @@ impl MultiCore {
         self.ops.left_behind(&self.shared).map(|(_, key)| key.clone()).collect()
     }
 
+    /// Returns the progress of the running comparison of all keys.
+    #[must_use]
+    pub fn comparison_progress(&self) -> Option<Progress> {
+        self.sweep.progress(&self.shared)
+    }
+
+    /// Returns the time limit of a task that was just requested.
+    #[must_use]
+    pub fn timeout_of(&self, task: TaskId) -> Duration {
+        self.shared.config.request_timeout().saturating_mul(self.shared.requests.timeout_factor(task))
+    }
+
+    /// Pays for background requests that the caller sends to `side` itself. Returns when it may send them.
+    pub fn reserve_requests(&mut self, side: Side, requests: usize, now: Now) -> Instant {
+        self.shared.requests.budget.spend(&self.shared.config, side, requests, now.mono)
+    }
+
+    /// Sets [`MultiConfig::max_batch`], which falls when a server rejects bulk reads.
+    pub fn set_max_batch(&mut self, keys: [usize; 2]) {
+        self.shared.config.max_batch = keys.map(|keys| keys.max(1));
+    }
+
     /// Sets whether a [guided migration](crate::guide) controls this node. If so, a flip does not wait for local gates:
     /// the whole fleet's gates were already checked, and a node that joins late must follow too.
     pub const fn set_guided(&mut self, guided: bool) {
@@ -224,7 +247,12 @@ impl MultiCore {
             Input::Intent { id, delta } => self.ops.intent(shared, id, delta, now),
             Input::OpDone { id, side, result } => self.ops.done(shared, id, side, result, now),
             Input::OpOnCachedDone { id, delta } => self.ops.on_cached_done(shared, id, delta, now),
-            Input::TaskDone { id, result } => self.task_done(now, id, result),
+            Input::TaskDone { id, result } => {
+                for task in shared.batches.finish(id, result) {
+                    self.task_done(now, task.id, task.result);
+                    self.dispatch_signals(now);
+                }
+            }
             Input::Delivered { key, side, value } => {
                 self.removals.delivered(shared, &key, side, value.as_ref());
                 shared.delivered(&key, side, value, now);
@@ -263,6 +291,7 @@ impl MultiCore {
         let outboxes = shared.durable.outbox.iter().map(|outbox| outbox.next_deadline(last));
         let machines = [
             shared.requests.next_deadline(last),
+            self.backfill.next_deadline(last),
             self.parity.next_deadline(last),
             self.sweep.next_deadline(last),
             self.repair.next_deadline(last),
@@ -336,9 +365,11 @@ impl MultiCore {
 
     /// Runs the backfill, the comparisons and the size check, dispatching signals after each.
     fn inspect_stores(&mut self, now: Now) {
-        self.backfill.step(&mut self.shared);
+        self.backfill.step(&mut self.shared, self.repair.is_asked_for_copies(), now);
         self.dispatch_signals(now);
-        if self.sweep.wants_circumstances(&self.shared, now) {
+        // A sweep beside the backfill would read every key that is not copied yet several times.
+        let may_sweep = self.sweep.is_requested() || !self.backfill.is_progressing(&self.shared);
+        if may_sweep && self.sweep.wants_circumstances(&self.shared, now) {
             let (circumstances, heard_since) = (self.circumstances(now), self.heard_since(now));
             self.sweep.begin(&mut self.shared, circumstances, heard_since, now);
         }
@@ -436,6 +467,7 @@ impl MultiCore {
                 self.finish_startup(now);
             }
             Some(Job::Record(side)) => self.repair.on_record(shared, side, result),
+            Some(Job::Lookout) => self.repair.on_lookout(shared, result, now),
             Some(Job::Repair(key)) => self.repair.on_overwrite(shared, &key, result, now),
             Some(Job::Sizes(job)) => self.sizes.on_result(shared, now, job, result),
             Some(Job::AfterCrash(job)) => self.after_crash.on_result(shared, job, result),

@@ -67,6 +67,8 @@ pub enum TaskResult {
     Keys(Vec<String>),
     /// Whether the key exists.
     Exists(bool),
+    /// One result for each key of the task, in order.
+    Each(Vec<Result<Self, StoreError>>),
 }
 
 /// An event for the core to process.
@@ -173,6 +175,15 @@ pub enum OpOutcome {
     Failed(StoreError),
 }
 
+/// The part of an application value that the backfill found missing.
+#[derive(Clone, Debug)]
+pub struct KeyCopy {
+    /// The key.
+    pub key: Arc<str>,
+    /// The change to merge.
+    pub delta: Value,
+}
+
 /// A background request to one store.
 #[derive(Clone, Debug)]
 pub enum Task {
@@ -201,6 +212,12 @@ pub enum Task {
         /// Whether to fail with [`StoreError::Aborted`], rather than merge everything, if the other store cannot be
         /// read.
         must_check: bool,
+    },
+    /// Like [`Task::Resend`] for several recent copies, which share their reads of the other store. The result is
+    /// [`TaskResult::Each`].
+    CopyMany {
+        /// The copies.
+        copies: Vec<KeyCopy>,
     },
     /// Replace or remove the entries that were seen.
     Overwrite {
@@ -234,6 +251,11 @@ pub enum Task {
     Get {
         /// The key.
         key: Arc<str>,
+    },
+    /// Like [`Task::Get`] for several keys, in one request. The result is [`TaskResult::Each`].
+    GetMany {
+        /// The keys.
+        keys: Vec<Arc<str>>,
     },
     /// Check whether the key exists, with the consistency of a write. A possibly stale server must not serve this.
     Exists {
@@ -273,7 +295,7 @@ pub enum Output {
         /// The outcome.
         verdict: OpOutcome,
     },
-    /// Run a background task, limiting each attempt to the mirror timeout.
+    /// Run a background task, within [its time limit](super::MultiCore::timeout_of).
     Task {
         /// The task's ID.
         id: TaskId,

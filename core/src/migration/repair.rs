@@ -11,12 +11,14 @@
 //! A repair that removes data also needs a report from every node, and a key that this migration has copied. Any other
 //! key may belong to another cluster.
 
+mod lookout;
 pub(super) mod record;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::lookout::Lookout;
 use self::record::{MAX_COPIED, Notes, Record, RecordUpdate, Report, key_id};
 use super::config::side::Side;
 use super::message::{Task, TaskResult};
@@ -105,6 +107,7 @@ impl RecordState {
 pub(super) struct Repair {
     visit: Option<Visit>,
     due: Option<Instant>,
+    lookout: Option<Lookout>,
     waiting: Vec<Request>,
     notes: Notes,
     /// The result of the last visit.
@@ -203,7 +206,21 @@ impl Repair {
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        self.due.filter(|due| self.visit.is_none() && *due > now)
+        let look = self.lookout.as_ref().and_then(|lookout| lookout.due);
+        self.due.into_iter().chain(look).filter(|due| self.visit.is_none() && *due > now).min()
+    }
+
+    /// Returns whether copies are waiting for their permit.
+    pub(super) fn is_asked_for_copies(&self) -> bool {
+        let mut requests = self.visit.iter().flat_map(|visit| &visit.requests).chain(&self.waiting);
+        requests.any(|request| matches!(request, Request::Copy(_)))
+    }
+
+    /// Handles the lookout's read of the record.
+    pub(super) fn on_lookout(&mut self, shared: &mut Shared, result: Result<TaskResult, StoreError>, now: Now) {
+        if self.lookout.take_if(|lookout| lookout.on_result(shared, result, now)).is_some() {
+            self.due = Some(now.mono);
+        }
     }
 
     fn visit_within(&mut self, shared: &Shared, delay: Duration, now: Now) {
@@ -216,6 +233,9 @@ impl Repair {
     pub(super) fn step(&mut self, shared: &mut Shared, all_report: impl Fn(&Shared) -> bool, now: Now) {
         if let Some(visit) = self.visit.take_if(|_| shared.requests.is_idle(Requester::Record)) {
             self.end_round(shared, visit, &all_report, now);
+        }
+        if let Some(lookout) = &mut self.lookout {
+            lookout.step(shared, now);
         }
         if self.visit.is_some() || self.due.take_if(|due| *due <= now.mono).is_none() {
             return;
@@ -237,6 +257,7 @@ impl Repair {
 
     fn begin_round(&mut self, shared: &mut Shared, requests: Vec<Request>, is_second: bool, now: Now) {
         let Some(key) = shared.config.record_key.clone() else { return };
+        self.lookout = None;
         let notes = if is_second { Notes::default() } else { std::mem::take(&mut self.notes) };
         let ticks = !is_second && self.has_values && self.tick_at.is_some_and(|at| at <= now.mono);
         if ticks {
@@ -304,7 +325,13 @@ impl Repair {
         if limit == Some(Permit::Unknown) && *must_stop {
             self.visit_within(shared, TICK_INTERVAL, now);
         } else if self.has_values || *must_stop || limit == Some(Permit::Unknown) {
-            self.visit_within(shared, shared.config.parity_period, now);
+            if limit.is_none() && !*must_stop && shared.durable.mirror {
+                self.lookout = Lookout::start(shared, now);
+            }
+            #[rustfmt::skip] let _ = self.lookout.take_if(|_| crate::mutated("visits")); // MUTATION
+            if self.lookout.is_none() {
+                self.visit_within(shared, shared.config.parity_period, now);
+            }
         }
         if permit < Permit::All {
             shared.requests.cancel_all(Requester::Repair);

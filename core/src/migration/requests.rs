@@ -1,30 +1,42 @@
 //! The queue of store requests that all state machines share.
 //!
 //! A state machine (a requester) submits a request and later receives its result. The queue handles concurrency limits,
-//! ordering, cancellation and retries during an outage.
+//! ordering, cancellation and retries during an outage. It combines reads into [batches](batch), and keeps bulk work
+//! within its [budget].
 //!
 //! Each requester has its own concurrency limit, so none waits behind another's thousands of keys.
 
 pub(super) mod backoff;
+pub(super) mod batch;
+pub(super) mod budget;
 pub(super) mod job;
 pub(super) mod schedule;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use self::backoff::RetryDelays;
+use self::batch::Batch;
+use self::budget::{Budget, REQUESTS_PER_WRITE};
 use self::job::{Job, Requester};
+use super::config::MultiConfig;
 use super::config::side::Side;
 use super::message::{Task, TaskId, TaskResult};
 use super::write_path::outbox::is_outage;
 use crate::clock::Now;
 use crate::kv::StoreError;
 
+/// See [`Requests::timeout_factor`].
+const MAX_TIMEOUT_FACTOR: u32 = 8;
+
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     queues: BTreeMap<Requester, Queue>,
     in_flight: BTreeMap<TaskId, Job>,
+    pub(super) budget: Budget,
 }
 
 /// The requests of one requester.
@@ -37,9 +49,23 @@ struct Queue {
     /// Requests scheduled for later.
     delayed: BTreeSet<(Instant, Job)>,
     in_flight: usize,
-    /// The number of consecutive outage errors.
-    failures: u32,
-    retry_at: Option<Instant>,
+    outage: Option<Outage>,
+    /// When the budget has covered the last request.
+    paid_at: Option<Instant>,
+    /// The number of keys in the last request.
+    last_batch: usize,
+    /// A lower limit on the keys in a request, after larger ones failed. It grows by one with each request.
+    batch_limit: Option<usize>,
+}
+
+/// The consecutive outage errors of one requester.
+#[derive(Debug)]
+pub(super) struct Outage {
+    /// The store that failed last. Only its response ends the outage.
+    side: Side,
+    pub(super) failures: u32,
+    pub(super) error: StoreError,
+    retry_at: Instant,
 }
 
 #[derive(Debug)]
@@ -111,28 +137,73 @@ impl Requests {
 
     /// Returns whether the requester has no outstanding requests.
     pub(super) fn is_idle(&self, requester: Requester) -> bool {
-        self.queues.get(&requester).is_none_or(|queue| queue.open.is_empty())
+        self.len(requester) == 0
     }
 
-    /// Starts the next ready request under the task ID `id`. Considers only the requesters that `allowed` accepts.
+    /// Returns the number of the requester's outstanding requests.
+    pub(super) fn len(&self, requester: Requester) -> usize {
+        self.queues.get(&requester).map_or(0, |queue| queue.open.len())
+    }
+
+    /// Returns whether the requester has a ready request that has not failed yet.
+    pub(super) fn has_untried(&self, requester: Requester) -> bool {
+        self.queues.get(&requester).and_then(|queue| queue.ready.first()).is_some_and(|(tries, _)| *tries == 0)
+    }
+
+    /// Returns whether the requester can expect further results soon.
+    pub(super) fn is_progressing(&self, requester: Requester) -> bool {
+        let is_busy = |queue: &Queue| queue.in_flight > 0 || !queue.ready.is_empty();
+        self.queues.get(&requester).is_some_and(|queue| is_busy(queue) && queue.outage.is_none())
+    }
+
+    /// Returns the outage during which the requester backs off.
+    pub(super) fn outage(&self, requester: Requester) -> Option<&Outage> {
+        self.queues.get(&requester)?.outage.as_ref()
+    }
+
+    /// Returns how many mirror timeouts the task may take. A listing cannot be split, so it gets longer at each attempt.
+    pub(super) fn timeout_factor(&self, id: TaskId) -> u32 {
+        let request = self.in_flight.get(&id).and_then(|job| self.queues.get(&job.requester())?.open.get(job));
+        let listing = request.filter(|request| matches!(request.task, Task::List { .. }));
+        #[rustfmt::skip] let listing = listing.filter(|_| !crate::mutated("rigid")); // MUTATION
+        listing.map_or(1, |listing| 2_u32.saturating_pow(listing.tries).min(MAX_TIMEOUT_FACTOR))
+    }
+
+    /// Starts the next ready requests under the task IDs after `last_task`, and advances it. Considers only the
+    /// requesters that `allowed` accepts.
     pub(super) fn next(
         &mut self,
-        id: TaskId,
+        config: &MultiConfig,
+        last_task: &mut u64,
         now: Instant,
         allowed: impl Fn(Requester) -> bool,
-    ) -> Option<(Side, Task)> {
+    ) -> Option<Batch> {
         for (requester, queue) in self.queues.iter_mut().filter(|(requester, _)| allowed(**requester)) {
-            let limit = if queue.failures > 0 { 1 } else { requester.limit() };
-            if queue.in_flight >= limit || queue.retry_at.is_some_and(|at| at > now) {
+            let limit = if queue.outage.is_some() { 1 } else { requester.limit() };
+            if queue.in_flight >= limit || queue.resumes_at().is_some_and(|at| at > now) {
                 continue;
             }
             queue.promote_due(now);
-            let Some((_, job)) = queue.ready.pop_first() else { continue };
-            let Some(request) = queue.open.get_mut(&job) else { continue };
-            request.state = State::InFlight(id);
-            queue.in_flight += 1;
-            self.in_flight.insert(id, job);
-            return Some((request.side, request.task.clone()));
+            let Some(first) = queue.ready_requests().next() else { continue };
+            let side = first.side;
+
+            let mut size = 1;
+            if requester.is_bulk() {
+                queue.paid_at = Some(self.budget.spend(config, side, cost(&first.task), now));
+                size = queue.next_batch_size(side, config.max_batch[side.index()]);
+            }
+
+            let mut tasks = BTreeMap::new();
+            for (_, job) in std::iter::from_fn(|| queue.ready.pop_first()).take(size) {
+                let Some(request) = queue.open.get_mut(&job) else { continue };
+                *last_task += 1;
+                let id = TaskId(*last_task);
+                request.state = State::InFlight(id);
+                queue.in_flight += 1;
+                self.in_flight.insert(id, job);
+                tasks.insert(id, request.task.clone());
+            }
+            return Some(Batch { side, tasks });
         }
         None
     }
@@ -149,35 +220,75 @@ impl Requests {
         let job = self.in_flight.remove(&id)?;
         let queue = self.queues.get_mut(&job.requester())?;
         queue.in_flight -= 1;
+        let request = queue.open.get_mut(&job)?;
+        let side = request.side;
         match result {
             Err(error) if is_outage(error) && job.requester().retries_outages() => {
-                let request = queue.open.get_mut(&job)?;
                 request.tries = request.tries.saturating_add(1);
                 request.state = State::Ready;
                 queue.ready.insert((request.tries, job.clone()));
-                // Increase the backoff only once per retry delay, so that requests that fail together count as one
-                // failure.
-                if queue.retry_at.is_none_or(|at| at <= now.mono) {
-                    queue.failures = queue.failures.saturating_add(1);
-                    queue.retry_at = Some(now.mono + backoff.delay(queue.failures));
-                }
-                return Some(job);
+                queue.back_off(side, error, now.mono, backoff);
             }
-            Ok(_) => (queue.failures, queue.retry_at) = (0, None),
-            Err(_) => {}
+            _ => {
+                queue.outage.take_if(|outage| outage.side == side);
+                queue.open.remove(&job);
+            }
         }
-        queue.open.remove(&job);
         Some(job)
     }
 
     /// Returns when the next delayed request or retry is due.
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
-        let times = |queue: &Queue| [queue.retry_at, queue.delayed.first().map(|(at, _)| *at)];
+        let times = |queue: &Queue| [queue.resumes_at(), queue.delayed.first().map(|(at, _)| *at)];
         self.queues.values().flat_map(times).flatten().filter(|at| *at > now).min()
     }
 }
 
+/// Returns the number of requests that a task sends to its store.
+const fn cost(task: &Task) -> usize {
+    match task {
+        Task::Overwrite { .. } => 1 + REQUESTS_PER_WRITE,
+        Task::Restore { .. } => REQUESTS_PER_WRITE,
+        _ => 1,
+    }
+}
+
 impl Queue {
+    fn resumes_at(&self) -> Option<Instant> {
+        self.paid_at.max(self.outage.as_ref().map(|outage| outage.retry_at))
+    }
+
+    fn ready_requests(&self) -> impl Iterator<Item = &Request> {
+        self.ready.iter().filter_map(|(_, job)| self.open.get(job))
+    }
+
+    /// Returns how many of the ready requests to send together: the leading reads of `side`, or else one.
+    fn next_batch_size(&mut self, side: Side, max_batch: usize) -> usize {
+        if self.outage.is_none() {
+            self.batch_limit = self.batch_limit.map(|limit| limit.saturating_add(1));
+        }
+        let limit = self.batch_limit.map_or(max_batch, |limit| limit.min(max_batch));
+        #[rustfmt::skip] let limit = if crate::mutated("single") { 1 } else if crate::mutated("rigid") { max_batch } else { limit }; // MUTATION
+        let is_read = |request: &&Request| request.side == side && matches!(request.task, Task::Get { .. });
+        self.last_batch = self.ready_requests().take(limit).take_while(is_read).count().max(1);
+        self.last_batch
+    }
+
+    /// Pauses the queue after an outage error. Requests that fail within the pause count as one failure.
+    fn back_off(&mut self, side: Side, error: &StoreError, now: Instant, backoff: &mut dyn RetryDelays) {
+        if self.outage.as_ref().is_some_and(|outage| outage.retry_at > now) {
+            return;
+        }
+        let failures = self.outage.as_ref().map_or(1, |outage| outage.failures.saturating_add(1));
+        self.outage = Some(Outage { side, failures, error: error.clone(), retry_at: now + backoff.delay(failures) });
+
+        // The values may be too large to read in time, or one key may fail the whole request. A single rejection is
+        // more likely a rate limit, which smaller requests would make worse.
+        if self.last_batch > 1 && (failures > 1 || matches!(error, StoreError::Timeout { .. })) {
+            self.batch_limit = Some(self.last_batch / 2);
+        }
+    }
+
     /// Moves due requests to the ready set.
     fn promote_due(&mut self, now: Instant) {
         while self.delayed.first().is_some_and(|(at, _)| *at <= now) {
@@ -187,100 +298,5 @@ impl Queue {
                 self.ready.insert((request.tries, job));
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use std::sync::Arc;
-    use std::time::Duration;
-
-    use super::job::BackfillJob;
-    use super::*;
-    use crate::kv::StoreKind;
-
-    struct Second;
-
-    impl RetryDelays for Second {
-        fn delay(&mut self, failures: u32) -> Duration {
-            Duration::from_secs(failures.into())
-        }
-    }
-
-    fn deletion(key: &str) -> (Job, Side, Task) {
-        (Job::Unconfirmed(key.into()), Side::A, Task::Exists { key: key.into() })
-    }
-
-    fn copy(key: &str) -> (Job, Side, Task) {
-        (Job::Backfill(BackfillJob::Read(key.into())), Side::A, Task::Get { key: key.into() })
-    }
-
-    fn away() -> Result<TaskResult, StoreError> {
-        Err(StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() })
-    }
-
-    /// Starts all ready requests and returns their keys.
-    fn sent(requests: &mut Requests, last: &mut u64, now: Now) -> Vec<(TaskId, Arc<str>)> {
-        let mut sent = Vec::new();
-        while let Some((_, Task::Get { key } | Task::Exists { key })) =
-            requests.next(TaskId(*last + 1), now.mono, |_| true)
-        {
-            *last += 1;
-            sent.push((TaskId(*last), key));
-        }
-        sent
-    }
-
-    #[test]
-    fn requests_are_limited_per_job_and_a_dead_store_is_probed_one_request_at_a_time() {
-        let (mut requests, mut last, mut now) = (Requests::default(), 0, Now::read());
-        for key in 0..20 {
-            for (job, side, task) in [copy(&format!("{key:02}")), deletion(&format!("{key:02}"))] {
-                requests.submit(job, side, task);
-            }
-        }
-        let first = sent(&mut requests, &mut last, now);
-        assert_eq!(first.len(), 4 + 16);
-        for (id, _) in &first {
-            assert!(requests.on_result(*id, &away(), now, &mut Second).is_some());
-        }
-        assert_eq!(sent(&mut requests, &mut last, now).len(), 4, "deletion checks have their own schedule");
-        now = now + Duration::from_secs(1);
-        let probe = sent(&mut requests, &mut last, now);
-        assert_eq!(probe.len(), 1);
-        assert_eq!(&*probe[0].1, "16", "the probe uses a key that has not failed");
-        requests.on_result(probe[0].0, &Ok(TaskResult::Value(None)), now, &mut Second).unwrap();
-        assert_eq!(sent(&mut requests, &mut last, now).len(), 16);
-    }
-
-    #[test]
-    fn response_to_a_superseded_request_is_ignored() {
-        let (mut requests, mut last, now) = (Requests::default(), 0, Now::read());
-        let submit = |requests: &mut Requests| {
-            let (job, side, task) = copy("key");
-            requests.submit(job, side, task);
-        };
-        submit(&mut requests);
-        let old = sent(&mut requests, &mut last, now)[0].0;
-        submit(&mut requests);
-        assert!(requests.on_result(old, &Ok(TaskResult::Value(None)), now, &mut Second).is_none());
-        let new = sent(&mut requests, &mut last, now)[0].0;
-        assert!(!requests.is_idle(Requester::Backfill));
-        assert!(requests.on_result(new, &Ok(TaskResult::Value(None)), now, &mut Second).is_some());
-        assert!(requests.is_idle(Requester::Backfill));
-    }
-
-    #[test]
-    fn scheduled_request_is_not_sent_before_its_deadline() {
-        let (mut requests, mut last, now) = (Requests::default(), 0, Now::read());
-        let at = now.mono + Duration::from_secs(3);
-        let (job, side, task) = deletion("key");
-        requests.submit_at(at, job.clone(), side, task);
-        assert_eq!((sent(&mut requests, &mut last, now).len(), requests.next_deadline(now.mono)), (0, Some(at)));
-        assert_eq!(sent(&mut requests, &mut last, now + Duration::from_secs(3)).len(), 1);
-        requests.cancel(&job);
-        assert!(requests.is_idle(Requester::Unconfirmed));
     }
 }

@@ -19,10 +19,11 @@ use self::view::{Phase, View};
 use super::config::MultiConfig;
 use super::config::side::Side;
 use super::gates::objection::Objection;
-use super::message::{Output, TaskId};
+use super::message::Output;
 use super::repair::Permit;
 use super::requests::Requests;
 use super::requests::backoff::JitteredBackoff;
+use super::requests::batch::{Batch, Batches};
 use super::requests::job::Requester;
 use super::status::Gate;
 use super::status::event::MigrationEvent;
@@ -41,6 +42,7 @@ pub(super) struct Shared {
     pub(super) durable: Durable,
     pub(super) backoff: JitteredBackoff,
     pub(super) requests: Requests,
+    pub(super) batches: Batches,
     /// For each side, the keys that it can never hold, with the reasons.
     pub(super) unstorable: [BTreeMap<Arc<str>, String>; 2],
     /// The actions for the actor, in order.
@@ -95,6 +97,7 @@ impl Shared {
             config,
             durable,
             requests: Requests::default(),
+            batches: Batches::default(),
             unstorable: Default::default(),
             effects: VecDeque::new(),
             carry_over_to: None,
@@ -181,12 +184,13 @@ impl Shared {
 
     /// Sends the ready requests of the requesters that `allowed` accepts.
     pub(super) fn send_requests(&mut self, now: Now, allowed: impl Fn(Requester) -> bool) {
-        loop {
-            let id = TaskId(self.durable.last_task + 1);
-            let Some((side, task)) = self.requests.next(id, now.mono, &allowed) else { return };
-            self.durable.last_task = id.0;
-            self.effects.push_back(Output::Task { id, side, task });
+        while let Some(batch) = self.requests.next(&self.config, &mut self.durable.last_task, now.mono, &allowed) {
+            self.send(batch);
         }
+    }
+
+    pub(super) fn send(&mut self, batch: Batch) {
+        self.effects.extend(self.batches.start(batch));
     }
 
     /// Queues a delta in the outbox of `side`, unless this node is an observer. Returns its position in the outbox.

@@ -6,13 +6,15 @@
 //! Equal stores stay equal while every node mirrors. A result therefore holds until the *circumstances* change: a node
 //! starts, stops, flips or begins to mirror, or a store is restored or repaired. The `parity` gate is then unknown
 //! until the next sweep ends. Sweeps also repeat, for changes that leave no such sign.
+//!
+//! An outage pauses a sweep. If the store lost data meanwhile, the visit that ends the sweep changes the circumstances.
 
 pub(super) mod findings;
 mod run;
 
 use std::time::{Duration, Instant};
 
-use self::findings::{Finding, Findings};
+use self::findings::{Finding, Findings, Progress};
 use self::run::Run;
 use super::config::side::Side;
 use super::gates::evidence::{Circumstances, summarize_names};
@@ -26,8 +28,14 @@ use super::write_path::outbox::is_outage;
 use crate::clock::Now;
 use crate::kv::StoreError;
 
-/// The pause between repeated sweeps for each key and node, which limits a fleet to 100 reads a second in each store.
+/// The pause between repeated sweeps for each key and node, which limits a fleet to 100 keys a second in each store.
 const PAUSE_PER_READ: Duration = Duration::from_millis(10);
+/// The number of keys whose bulk reads take as many requests as a sweep's listings and its visit to the record.
+const OVERHEAD_IN_KEYS: usize = 500;
+/// The number of consecutive failed reads that the `parity` gate reports as an outage.
+const FAILURES_OF_AN_OUTAGE: u32 = 3;
+/// The number of consecutive failures after which a requested comparison returns the error.
+const MAX_FAILURES: u32 = 5;
 /// The interval at which the circumstances are checked, and the delay of a sweep after they changed. The delay lets
 /// gossip deliver the change.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
@@ -46,7 +54,7 @@ pub(super) struct Sweep {
     requested: Vec<u64>,
     /// The number of the sweep that the gate waits for, until that sweep has ended or failed.
     awaited: Option<u64>,
-    /// The store at which the last sweep failed, and its error.
+    /// The store at which the latest sweep failed or is paused, and its error.
     error: Option<(Side, String)>,
     /// Whether the node flipped with mirroring off, and the old store may hold values that the new one lacks.
     follows_flip: bool,
@@ -119,8 +127,17 @@ impl Sweep {
         self.due.filter(|due| self.current.is_none() && *due > now)
     }
 
+    pub(super) fn progress(&self, shared: &Shared) -> Option<Progress> {
+        self.current.as_ref().map(|current| current.run.progress(shared))
+    }
+
+    /// Returns whether a caller waits for the next sweep.
+    pub(super) const fn is_requested(&self) -> bool {
+        !self.requested.is_empty()
+    }
+
     fn is_due(&self, now: Now) -> bool {
-        !self.requested.is_empty() || self.due.is_some_and(|due| due <= now.mono)
+        self.is_requested() || self.due.is_some_and(|due| due <= now.mono)
     }
 
     /// Returns whether [`Self::begin`] should be called. Evaluating the circumstances is too slow for every input.
@@ -165,7 +182,8 @@ impl Sweep {
         self.follows_flip &= findings.differing.values().any(is_left_behind);
         let is_equal = findings.differing.is_empty() && findings.unreadable.is_empty();
         let period = shared.config.parity_period * if is_equal { REMOTE_FACTOR } else { 1 };
-        let reads = findings.keys[0].max(findings.keys[1]).saturating_mul(circumstances.nodes);
+        let overhead = if is_equal { OVERHEAD_IN_KEYS } else { 0 };
+        let reads = (findings.keys[0].max(findings.keys[1]) + overhead).saturating_mul(circumstances.nodes);
         let is_repairing = findings.differing.values().any(|finding| finding.is_repaired);
         self.sweep_by(shared, now.mono + if is_repairing { period } else { period.max(pause(reads)) });
         self.awaited.take_if(|awaited| *awaited <= number);
@@ -187,30 +205,64 @@ impl Sweep {
             SweepJob::Secondary(_) => shared.other(),
             SweepJob::List(side, _) => side,
         };
+        if result.is_ok()
+            && !matches!(job, SweepJob::List(..))
+            && self.error.take_if(|(failed, _)| *failed == side).is_some()
+        {
+            self.awaited = self.awaited.max(Some(self.started));
+        }
         match (job, result) {
+            (job, Err(error)) if is_outage(&error) => self.on_outage(shared, &job, side, error.to_string(), now),
             (SweepJob::List(..), Ok(TaskResult::Keys(keys))) => run.listed(shared, repair, side, keys, now),
-            (SweepJob::Secondary(key), Ok(TaskResult::Value(value))) => run.read_secondary(shared, key, value),
+            (SweepJob::Secondary(key), Ok(TaskResult::Value(value))) => run.read_secondary(shared, key, value, now),
             (SweepJob::Primary(key), Ok(TaskResult::Value(value))) => {
                 run.read_primary(shared, repair, key, value.as_ref(), now);
             }
-            (SweepJob::Primary(key) | SweepJob::Secondary(key), Err(error)) if !is_outage(&error) => {
+            (SweepJob::Primary(key) | SweepJob::Secondary(key), Err(_)) => {
                 run.findings.unreadable.insert(key);
-            }
-            (SweepJob::Primary(key) | SweepJob::Secondary(key), Err(_)) if run.may_retry() => {
-                run.retry(shared, key, now);
             }
             (_, Err(error)) => self.fail(shared, side, error.to_string(), now),
             (_, Ok(_)) => self.fail(shared, side, "a store's response did not match the request".to_owned(), now),
         }
     }
 
-    fn fail(&mut self, shared: &mut Shared, side: Side, error: String, now: Now) {
-        shared.requests.cancel_all(Requester::Sweep);
-        if let Some(Current { requested: ids, .. }) = self.current.take().filter(|one| !one.requested.is_empty()) {
-            shared.effects.push_back(Output::Parity { ids, result: Err(error.clone()) });
+    /// Handles an error that the request queue retries. A lasting one is reported, while the sweep keeps its place.
+    fn on_outage(&mut self, shared: &mut Shared, job: &SweepJob, side: Side, error: String, now: Now) {
+        #[rustfmt::skip] let false = crate::mutated("discard") else { return self.fail(shared, side, error, now) }; // MUTATION
+        let failures = shared.requests.outage(Requester::Sweep).map_or(0, |outage| outage.failures);
+        let is_listing = matches!(job, SweepJob::List(..));
+        if failures >= MAX_FAILURES {
+            let is_superseded = self.awaited > Some(self.started);
+            let is_only_for_callers = !shared.durable.mirror && !self.follows_flip;
+            if is_listing || is_superseded || is_only_for_callers {
+                return self.fail(shared, side, error, now);
+            }
+            self.fail_callers(shared, &error);
         }
+        if is_listing || failures >= FAILURES_OF_AN_OUTAGE {
+            self.record_error(side, error);
+        }
+    }
+
+    fn fail_callers(&mut self, shared: &mut Shared, error: &str) {
+        let mut ids = std::mem::take(&mut self.requested);
+        ids.extend(self.current.iter_mut().flat_map(|current| current.requested.drain(..)));
+        if !ids.is_empty() {
+            shared.effects.push_back(Output::Parity { ids, result: Err(error.to_owned()) });
+        }
+    }
+
+    /// Records why the stores cannot be compared. The gate then stops waiting for this sweep.
+    fn record_error(&mut self, side: Side, error: String) {
         self.awaited.take_if(|awaited| *awaited <= self.started);
         self.error = Some((side, error));
+    }
+
+    fn fail(&mut self, shared: &mut Shared, side: Side, error: String, now: Now) {
+        shared.requests.cancel_all(Requester::Sweep);
+        self.fail_callers(shared, &error);
+        self.current = None;
+        self.record_error(side, error);
         self.sweep_by(shared, now.mono + shared.config.parity_period);
     }
 

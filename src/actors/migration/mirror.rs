@@ -19,7 +19,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, SpawnHandle, Supervised, WrapFuture};
+use actix::{
+    Actor, ActorFutureExt, AsyncContext, Context, Handler, MessageResult, SpawnHandle, Supervised, WrapFuture,
+};
 use annulus_core::kv::{CasOutcome, StoreError, Value};
 use annulus_core::migration::{
     Input, MigrationEvent, MultiConfig, MultiCore, OpId, OpKind, OpOutcome, Output, Side, Task, TaskId,
@@ -34,8 +36,8 @@ use crate::actors::diagnostics::problem_code::{ProblemCode, migration_code};
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{
-    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, Resolved, RestoreNow, RuntimeReloaded,
-    SharedDecide, UserWrite, WriteIntent, WriteRequest, drillable,
+    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, ReserveRequests, Resolved, RestoreNow,
+    RuntimeReloaded, SharedDecide, UserWrite, WriteIntent, WriteRequest, drillable,
 };
 use crate::actors::supervision::ask::{Deferred, PendingReplies, deferred};
 use crate::actors::supervision::timer::CoreTimer;
@@ -189,9 +191,12 @@ impl Mirror {
         self.status_at = Some(now.mono);
         let primary = self.shared.side(self.core.view().primary);
         self.core.set_retains_lost(self.shared.config.rings.keys().any(|key| primary.retains_lost_data(key)), now);
+        self.core.set_max_batch(self.shared.sides.each_ref().map(|store| store.max_batch()));
         let status = Arc::new(self.core.status(now));
         self.shared.history.record_status(now, &status);
         self.shared.status.store(status);
+        let progress = self.core.comparison_progress();
+        self.shared.progress.send_if_modified(|last| std::mem::replace(last, progress) != progress);
         self.shared.published.send_replace(());
         self.report_problems();
     }
@@ -280,7 +285,8 @@ impl Mirror {
 
     fn task(&mut self, id: TaskId, side: Side, task: Task, ctx: &mut Context<Self>) {
         let shared = self.shared.clone();
-        let work = async move { task::run(task, &shared, side).await };
+        let limit = self.core.timeout_of(id);
+        let work = async move { task::run(task, &shared, side, limit).await };
         ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
             this.input(Input::TaskDone { id, result }, ctx);
         }));
@@ -310,6 +316,7 @@ impl Actor for Mirror {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
+        self.shared.budget.get_or_init(|| ctx.address().downgrade().recipient());
         ctx.run_interval(STATUS_PERIOD, |this, ctx| {
             this.update_members(ctx);
             this.list_unmirrored(ctx);
@@ -425,6 +432,14 @@ impl Handler<Resolved> for Mirror {
 
     fn handle(&mut self, _: Resolved, ctx: &mut Self::Context) {
         self.input(Input::Resolved, ctx);
+    }
+}
+
+impl Handler<ReserveRequests> for Mirror {
+    type Result = MessageResult<ReserveRequests>;
+
+    fn handle(&mut self, ReserveRequests { side, requests }: ReserveRequests, _: &mut Self::Context) -> Self::Result {
+        MessageResult(self.core.reserve_requests(side, requests as usize, self.shared.env.now()))
     }
 }
 

@@ -57,6 +57,7 @@ pub(super) fn start_mirror(
         secondary,
         mirror_enabled: multi.mirror_enabled,
         mirror_timeout: multi.mirror_timeout,
+        request_rate: multi.request_rate,
         prefixes: codecs.prefixes(),
         shared_prefix: Some(config.kv.full_key("")),
         // Wait until the primary is known if either a runtime file or a guided migration can select it.

@@ -271,6 +271,9 @@ section! {
         /// Keep removed instances in Consul or etcd as LEFT entries for left_ingesters_timeout, so that a lagging node
         /// cannot restore them. Disable it if Mimir, Loki or Tempo read that store.
         pub keep_tombstones: bool = true,
+        /// Maximum requests per second that this node sends to each server to copy, compare, repair and restore keys.
+        /// Lower values spare a busy store, but prolong that work. 0 means no limit.
+        pub request_rate: u32 = 100,
     }
     not_settings {
         /// The names of the custom stores, for whichever of `primary` and `secondary` holds the placeholder
@@ -351,6 +354,7 @@ struct TwoStoresSettings {
     #[serde(with = "units::duration")]
     mirror_timeout: Duration,
     keep_tombstones: bool,
+    request_rate: u32,
 }
 
 impl Default for TwoStoresSettings {
@@ -361,16 +365,25 @@ impl Default for TwoStoresSettings {
 
 impl From<TwoStores> for TwoStoresSettings {
     fn from(stores: TwoStores) -> Self {
-        let ([primary, secondary], TwoStores { mirror_enabled, mirror_timeout, keep_tombstones, .. }) =
-            (stores.names(), stores);
-        Self { primary, secondary, mirror_enabled, mirror_timeout, keep_tombstones }
+        let [primary, secondary] = stores.names();
+        let TwoStores { mirror_enabled, mirror_timeout, keep_tombstones, request_rate, .. } = stores;
+        Self { primary, secondary, mirror_enabled, mirror_timeout, keep_tombstones, request_rate }
     }
 }
 
 impl From<TwoStoresSettings> for TwoStores {
     fn from(settings: TwoStoresSettings) -> Self {
-        let TwoStoresSettings { primary, secondary, mirror_enabled, mirror_timeout, keep_tombstones } = settings;
+        let TwoStoresSettings { primary, secondary, mirror_enabled, mirror_timeout, keep_tombstones, request_rate } =
+            settings;
         let ((primary, first), (secondary, second)) = (split(primary), split(secondary));
-        Self { primary, secondary, mirror_enabled, mirror_timeout, keep_tombstones, custom: [first, second] }
+        Self {
+            primary,
+            secondary,
+            mirror_enabled,
+            mirror_timeout,
+            keep_tombstones,
+            request_rate,
+            custom: [first, second],
+        }
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use super::super::message::Task;
 use super::super::requests::Requests;
 use super::super::status::{LargeValue, MAX_LISTED_KEYS};
+use super::intake::Intake;
 use crate::kv::Value;
 use crate::migration::config::side::Side;
 use crate::migration::requests::job::{BackfillJob, Job};
@@ -26,6 +27,8 @@ pub(super) struct Run {
     /// being mirrored by its writer. The deletion may not have reached the new primary yet.
     pub(super) settle: Option<Duration>,
     primary: Side,
+    pub(super) intake: Intake,
+    /// The admitted keys that are not finished.
     keys: BTreeMap<Arc<str>, KeyProgress>,
     pub(super) found: usize,
     pub(super) done: usize,
@@ -35,6 +38,8 @@ pub(super) struct Run {
     pub(super) too_large: BTreeMap<Arc<str>, LargeValue>,
     /// The number of listings that the primary rejected.
     pub(super) refusals: u32,
+    /// The error of each prefix whose last listing was rejected.
+    pub(super) refused_listings: BTreeMap<String, String>,
 }
 
 /// The progress of one key.
@@ -63,8 +68,9 @@ pub(super) enum KeyState {
     Reading,
     /// Reading the secondary, to compare it with this value from the primary.
     Checking(Value),
-    /// Waiting for permission to send `delta`, the missing part of the primary's application value.
-    Waiting { value: Value, delta: Value },
+    /// Waiting for permission to send `delta`, the missing part of the primary's application value. Only a
+    /// permission that was asked for after this read counts.
+    Waiting { value: Value, delta: Value, is_asked: bool },
     /// The missing data is in the outbox.
     Sending(Value),
 }
@@ -86,24 +92,26 @@ impl KeyProgress {
 }
 
 impl Run {
-    pub(super) const fn new(primary: Side, full: bool, verify: bool, settle: Option<Duration>) -> Self {
+    pub(super) fn new(primary: Side, full: bool, verify: bool, settle: Option<Duration>) -> Self {
         Self {
             full,
             verify,
             settle,
             primary,
+            intake: Intake::default(),
             keys: BTreeMap::new(),
             found: 0,
             done: 0,
             joined: 0,
             too_large: BTreeMap::new(),
             refusals: 0,
+            refused_listings: BTreeMap::new(),
         }
     }
 
     /// Returns whether every key found so far is finished.
     pub(super) fn is_complete(&self) -> bool {
-        self.keys.is_empty()
+        self.keys.is_empty() && self.intake.unread.is_empty()
     }
 
     pub(super) fn key(&self, key: &str) -> Option<&KeyProgress> {
@@ -133,6 +141,7 @@ impl Run {
             }
             None => {
                 self.keys.insert(key.clone(), KeyProgress::new());
+                self.intake.unread.remove(key);
                 self.found += 1;
             }
         }
@@ -229,10 +238,11 @@ impl Run {
         self.keys.remove(key).is_some()
     }
 
-    /// Describes the keys that block the run.
+    /// Describes the listings and keys that block the run.
     pub(super) fn describe_errors(&self) -> Option<String> {
         let errors =
             self.keys.iter().filter_map(|(key, progress)| Some(format!("{key:?} ({})", progress.error.as_ref()?)));
-        Some(list(errors, MAX_LISTED_KEYS)).filter(|listed| !listed.is_empty())
+        let listings = self.refused_listings.iter().map(|(prefix, error)| format!("{prefix:?} ({error})"));
+        Some(list(listings.chain(errors), MAX_LISTED_KEYS)).filter(|listed| !listed.is_empty())
     }
 }

@@ -105,6 +105,7 @@ impl Sizes {
         result: Result<TaskResult, StoreError>,
     ) {
         let Some(run) = self.run.as_mut() else { return };
+        self.error = None;
         match (job, result) {
             (SizesJob::List(_), Ok(TaskResult::Keys(keys))) => {
                 for key in keys {
@@ -123,8 +124,10 @@ impl Sizes {
                 }
             }
             (SizesJob::Read(_), Ok(TaskResult::Value(None))) => {}
+            // The request queue retries it.
+            (_, Err(error)) if is_outage(&error) => self.error = Some(error.to_string()),
             // An unreadable value cannot be mirrored at all. The backfill reports it.
-            (SizesJob::Read(_), Err(error)) if !is_outage(&error) => {}
+            (SizesJob::Read(_), Err(_)) => {}
             (_, Err(error)) => self.fail(shared, now, error.to_string()),
             (_, Ok(_)) => self.fail(shared, now, "a store's response did not match the request".to_owned()),
         }
@@ -141,7 +144,6 @@ impl Sizes {
         let Some(run) = self.run.take() else { return };
         self.checked = true;
         shared.rebuild_unstorable(run.keys.iter());
-        self.error = None;
         let period = match shared.primary_name().is_remote() {
             _ if run.large.values().any(ValueSize::is_over) => TOO_LARGE_CHECK_INTERVAL,
             // Check often, so that the deletion of an unstorable key is noticed soon.

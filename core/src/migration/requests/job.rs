@@ -25,7 +25,7 @@ pub(crate) enum Requester {
 }
 
 impl Requester {
-    /// Returns the maximum number of concurrent store requests for this requester.
+    /// Returns the number of keys in flight at which this requester sends no further request.
     pub(crate) const fn limit(self) -> usize {
         match self {
             Self::Restore | Self::Backfill => 16,
@@ -41,7 +41,12 @@ impl Requester {
     /// Returns whether this requester's store requests are retried during an outage, one at a time and with backoff. If
     /// not, the requester receives the error and continues without the result.
     pub(crate) const fn retries_outages(self) -> bool {
-        matches!(self, Self::Restore | Self::Backfill)
+        matches!(self, Self::Restore | Self::Backfill | Self::Sweep | Self::Sizes)
+    }
+
+    /// Returns whether this requester's work grows with the number of keys. Its requests are then batched and paced.
+    pub(crate) const fn is_bulk(self) -> bool {
+        matches!(self, Self::Restore | Self::Repair | Self::Backfill | Self::Sweep | Self::Sizes | Self::AfterCrash)
     }
 }
 
@@ -52,6 +57,8 @@ pub(crate) enum Job {
     Startup(Side),
     /// Updates the migration record in one store.
     Record(Side),
+    /// Reads the migration record in gossip, between visits.
+    Lookout,
     Restore(RestoreJob),
     /// Lists the old primary's keys under a prefix.
     Flip(String),
@@ -83,7 +90,7 @@ impl Job {
             Self::Parity(..) => Requester::Parity,
             Self::Sweep(_) => Requester::Sweep,
             Self::Startup(_) => Requester::Startup,
-            Self::Record(_) => Requester::Record,
+            Self::Record(_) | Self::Lookout => Requester::Record,
             Self::Repair(_) => Requester::Repair,
             Self::Sizes(_) => Requester::Sizes,
             Self::StoreMismatch(_) => Requester::StoreMismatch,

@@ -5,6 +5,15 @@ use std::sync::Arc;
 
 use crate::migration::parity::comparison::{ParityReport, ValueParity};
 
+/// How far a comparison of all keys has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The number of keys that are compared.
+    pub done: usize,
+    /// The number of keys to compare. Zero until both stores are listed.
+    pub total: usize,
+}
+
 /// The keys that one sweep found, and their lasting differences.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {

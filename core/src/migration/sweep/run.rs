@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::findings::{Finding, Findings, Mismatch};
+use super::findings::{Finding, Findings, Mismatch, Progress};
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::migration::config::side::Side;
@@ -12,16 +12,13 @@ use crate::migration::message::Task;
 use crate::migration::parity::comparison::ValueParity;
 use crate::migration::parity::missing::missing;
 use crate::migration::repair::{Repair, Request};
-use crate::migration::requests::job::{Job, SweepJob};
+use crate::migration::requests::job::{Job, Requester, SweepJob};
 use crate::migration::shared::{Shared, Signal};
 use crate::migration::values::{Difference, Overwrite, is_membership, union};
 use crate::ring::Desc;
 
 /// The delay before a key that differs is read again. It doubles for each further read.
 const FIRST_REREAD_DELAY: Duration = Duration::from_millis(250);
-
-/// Maximum consecutive failed reads. One timeout must not discard a long sweep.
-const MAX_FAILURES: u32 = 3;
 
 /// See the [module documentation](self).
 #[derive(Debug, Default)]
@@ -41,14 +38,16 @@ pub(super) struct Run {
     heard_since: i64,
     /// The overwrites that the last sweep left waiting. See [`Finding::waits_since`].
     waiting: BTreeMap<Arc<str>, i64>,
-    /// The number of failed reads since a key was last read in both stores.
-    failures: u32,
+    /// The number of keys to compare.
+    total: usize,
 }
 
 #[derive(Debug)]
 struct Suspect {
     difference: Difference,
     since: Instant,
+    /// When the secondary was last read. The read of the primary may follow much later.
+    copy_read_at: Instant,
     pause: Duration,
 }
 
@@ -79,24 +78,22 @@ impl Run {
             if sides[shared.durable.primary.index()] && shared.durable.known.get(&key).is_some_and(Value::is::<Desc>) {
                 self.findings.rings.insert(key);
             } else {
+                self.total += 1;
                 read_at(shared, key, now.mono);
             }
         }
     }
 
-    pub(super) const fn may_retry(&self) -> bool {
-        self.failures < MAX_FAILURES
-    }
-
-    /// Reads a key again after a failure.
-    pub(super) fn retry(&mut self, shared: &mut Shared, key: Arc<str>, now: Now) {
-        self.failures += 1;
-        self.copies.remove(&key);
-        read_at(shared, key, now.mono);
+    /// Returns the progress. Each key that is not finished has exactly one open request.
+    pub(super) fn progress(&self, shared: &Shared) -> Progress {
+        Progress { done: self.total.saturating_sub(shared.requests.len(Requester::Sweep)), total: self.total }
     }
 
     /// Handles the secondary's value. The primary is read second, so that it has every write mirrored into that value.
-    pub(super) fn read_secondary(&mut self, shared: &mut Shared, key: Arc<str>, value: Option<Value>) {
+    pub(super) fn read_secondary(&mut self, shared: &mut Shared, key: Arc<str>, value: Option<Value>, now: Now) {
+        if let Some(suspect) = self.suspects.get_mut(&key) {
+            suspect.copy_read_at = now.mono;
+        }
         self.copies.extend(value.map(|value| (key.clone(), value)));
         shared.requests.submit(Job::Sweep(SweepJob::Primary(key.clone())), shared.durable.primary, Task::Get { key });
     }
@@ -110,7 +107,6 @@ impl Run {
         original: Option<&Value>,
         now: Now,
     ) {
-        self.failures = 0;
         let (copy, suspect) = (self.copies.remove(&key), self.suspects.remove(&key));
         let copy = copy.as_ref();
         let Some(sample) = original.or(copy) else { return };
@@ -120,21 +116,22 @@ impl Run {
             return;
         }
         self.findings.has_values |= !is_membership;
-        let Suspect { difference, since, pause } = match suspect {
+        let Suspect { difference, since, copy_read_at, pause } = match suspect {
             Some(last) => {
                 Suspect { difference: last.difference.lasting(original, copy, now), pause: last.pause * 2, ..last }
             }
             None => Suspect {
                 difference: Difference::between(original, copy, now),
                 since: now.mono,
+                copy_read_at: now.mono,
                 pause: FIRST_REREAD_DELAY,
             },
         };
         if !is_membership && original.is_some() && difference.extra.is_none() && shared.durable.mirror {
             repair.mark_copied(&key);
         }
-        if !difference.is_empty() && now.mono + pause <= since + shared.grace() {
-            self.suspects.insert(key.clone(), Suspect { difference, since, pause });
+        if !difference.is_empty() && copy_read_at + pause <= since + shared.grace() {
+            self.suspects.insert(key.clone(), Suspect { difference, since, copy_read_at, pause });
             return read_at(shared, key, now.mono + pause);
         }
         if is_ring {

@@ -96,9 +96,14 @@ fn undecodable_value_is_reported_and_other_keys_are_still_compared() {
 fn store_read_error_is_returned_to_the_parity_requester() {
     let mut bench = Harness::new();
     bench.input(Input::ParityRequested { id: 1 });
-    let (id, _, _) = bench.tasks()[0].clone();
-    let down = StoreError::Unavailable { store: StoreKind::Consul, reason: "down".into() };
-    bench.task_done(id, Err(down));
+    for attempt in 0..5 {
+        if attempt > 0 {
+            bench.wait(secs(2));
+        }
+        for (id, ..) in bench.tasks() {
+            bench.task_done(id, Err(StoreError::unavailable(StoreKind::Consul, "down")));
+        }
+    }
     assert!(bench.out.iter().any(|output| matches!(output, Output::Parity { ids, result: Err(_) } if *ids == [1])));
     // Late responses to the same comparison are ignored, and the next request is served.
     bench.input(Input::ParityRequested { id: 2 });

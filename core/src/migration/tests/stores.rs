@@ -201,6 +201,7 @@ impl Stores {
         let store = &mut self[side];
         match task {
             Task::List { .. } | Task::Get { .. } | Task::Exists { .. } => read(store, task, |value| value),
+            Task::GetMany { .. } | Task::CopyMany { .. } => panic!("these stores read one key at a time"),
             Task::Merge { key, delta } | Task::Resend { key, delta, .. } => {
                 let before = store.get(key).cloned();
                 let joined = match &before {

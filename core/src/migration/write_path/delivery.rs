@@ -9,6 +9,7 @@ use crate::clock::Now;
 use crate::kv::StoreError;
 use crate::migration::config::side::Side;
 use crate::migration::message::{Output, Task, TaskId, TaskResult};
+use crate::migration::requests::batch::Batch;
 use crate::migration::shared::Shared;
 use crate::migration::status::event::MigrationEvent;
 use crate::migration::values::is_membership;
@@ -41,9 +42,10 @@ pub(crate) enum Outcome {
 }
 
 impl Deliveries {
-    /// Starts every delivery that is ready.
+    /// Starts every delivery that is ready. Copies go in batches, which share their reads of the other store.
     pub(crate) fn step(&mut self, shared: &mut Shared, now: Now) {
         for side in [Side::A, Side::B] {
+            let mut copies = BTreeMap::new();
             loop {
                 let id = TaskId(shared.durable.last_task + 1);
                 let Some((key, work, since)) = shared.durable.outbox[side.index()].start(id, now.mono) else { break };
@@ -53,9 +55,20 @@ impl Deliveries {
                     Task::Merge { delta, .. } => !is_membership(delta),
                     task => !matches!(task, Task::Delete { .. }),
                 };
+                if matches!(task, Task::Resend { is_old: false, .. })
+                    && shared.durable.outbox[side.index()].copies(&key)
+                {
+                    copies.insert(id, task);
+                } else {
+                    shared.effects.push_back(Output::Task { id, side, task });
+                }
                 self.0.insert(id, (side, key, is_value));
-                shared.effects.push_back(Output::Task { id, side, task });
+
+                if copies.len() == shared.config.max_batch[side.other().index()] {
+                    shared.send(Batch { side, tasks: std::mem::take(&mut copies) });
+                }
             }
+            shared.send(Batch { side, tasks: copies });
         }
     }
 

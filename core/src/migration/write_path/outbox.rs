@@ -146,6 +146,11 @@ impl Outbox {
         self.entries.len()
     }
 
+    /// Returns whether more writes are waiting than can be sent at once.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.ready.len() >= MAX_IN_FLIGHT
+    }
+
     /// Returns when the oldest unacknowledged write was queued.
     pub(crate) fn oldest(&self) -> Option<Instant> {
         self.oldest.first().map(|(_, at)| *at)

@@ -6,13 +6,35 @@
 
 use std::sync::Arc;
 
-use annulus_core::kv::{CasAction, Store, StoreError, Value};
+use annulus_core::kv::{CasAction, StoreError, Value};
 use annulus_core::migration::values::{Overwrite, is_membership, still_valid};
-use annulus_core::migration::{Side, TaskResult};
+use annulus_core::migration::{KeyCopy, Side, TaskResult};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 
 use super::overwrite;
 use super::shared::MirrorShared;
+
+/// The key's value in the source store, or the error of reading it.
+type Source = Result<Option<Value>, StoreError>;
+
+/// Merges a new write into `key` in the store `side`. If the key is missing there, creates it only if the source store
+/// has the key or cannot be read.
+///
+/// # Errors
+/// Returns [`StoreError::Absent`] if neither store has the key, and otherwise the store's error.
+pub(super) async fn send(shared: &MirrorShared, side: Side, key: &str, delta: Value) -> Result<TaskResult, StoreError> {
+    let write = Write { shared, side, key, delta: &delta, is_recent: true };
+    if let Some(found) = write.merge(&delta, false).await? {
+        return Ok(TaskResult::Value(Some(found)));
+    }
+    match shared.peek(side.other(), key).await {
+        Ok(None) => Err(write.absent()),
+        // The source is unavailable and the target remembers that the ring was deleted. Fail rather than recreate it.
+        Err(error) if is_membership(&delta) && shared.side(side).remembers_deletion(key) => Err(error),
+        source => write.run(&source).await,
+    }
+}
 
 /// Merges the part of a delayed write that the source store still holds. If that store cannot be read, merges all of
 /// it, unless `must_check` is set.
@@ -24,69 +46,117 @@ pub(super) async fn resend(
     is_old: bool,
     must_check: bool,
 ) -> Result<TaskResult, StoreError> {
-    let valid = match shared.peek(side.other(), key).await {
-        Ok(source) => still_valid(&delta, source.as_ref(), shared.env.now()),
+    match shared.peek(side.other(), key).await {
         // This is no outage of the target, which would pause the other keys too.
         Err(error) if must_check => {
-            return Err(StoreError::Aborted(format!("an old write of {key:?} cannot be confirmed: {error}")));
+            Err(StoreError::Aborted(format!("an old write of {key:?} cannot be confirmed: {error}")))
         }
-        Err(_) => Some(delta),
-    };
-    send(shared, side, key, valid.ok_or_else(|| StoreError::Absent { key: key.to_owned() })?, !is_old).await
+        source => Write { shared, side, key, delta: &delta, is_recent: !is_old }.run(&source).await,
+    }
 }
 
-/// Merges `delta` into `key` in the store `side`. If the key is missing there, creates it only if the source store has
-/// the key or cannot be read. `is_recent` means that the write is newer than any expired tombstone.
-///
-/// # Errors
-/// Returns [`StoreError::Absent`] if neither store has the key, and otherwise the store's error.
-pub(super) async fn send(
+/// Like [`resend`] for each copy, with at most two requests to the source store for all of them.
+pub(super) async fn copy_many(
     shared: &MirrorShared,
     side: Side,
-    key: &str,
-    delta: Value,
-    is_recent: bool,
-) -> Result<TaskResult, StoreError> {
-    let (store, env, is_value) = (&*shared.side(side), &shared.env, !is_membership(&delta));
-    if let Some(found) = merge_if_exists(store, key, &delta).await? {
-        if is_value
-            && is_recent
-            && let Some(overwrite) = Overwrite::past_expired(&found, &delta, shared.config.tombstone_ttl, env.now())
-        {
-            overwrite::run(store, key, &overwrite, env).await?;
+    copies: &[KeyCopy],
+) -> Vec<Result<TaskResult, StoreError>> {
+    let keys: Vec<_> = copies.iter().map(|copy| copy.key.clone()).collect();
+    let read_sources =
+        async || shared.read_many(side.other(), &keys).await.unwrap_or_else(|error| vec![Err(error); keys.len()]);
+    let writes = copies.iter().map(|KeyCopy { key, delta }| Write { shared, side, key, delta, is_recent: true });
+
+    let merges = writes.clone().zip(read_sources().await).map(|(write, source)| async move {
+        shared.check_caught_up(side, write.key)?;
+        shared.within_timeout(side, write.merge_valid(&source)).await
+    });
+    let results = join_all(merges).await;
+    #[rustfmt::skip] let false = annulus_core::mutated("unchecked") else { return results }; // MUTATION
+    if !results.iter().any(|result| matches!(result, Ok(TaskResult::Created))) {
+        return results;
+    }
+
+    let checks = writes.zip(results).zip(read_sources().await).map(|((write, result), source)| async move {
+        match result? {
+            TaskResult::Created => shared.within_timeout(side, write.confirm_creation(&source)).await,
+            merged => Ok(merged),
         }
-        return Ok(TaskResult::Value(Some(found)));
-    }
-    let absent = || Err(StoreError::Absent { key: key.to_owned() });
-    let delta = match shared.peek(side.other(), key).await {
-        // The key may have been deleted and created again since this write.
-        Ok(Some(source)) if is_value => still_valid(&delta, Some(&source), env.now()),
-        Ok(source) => source.map(|_| delta),
-        // The source is unavailable and `store` remembers that the ring was deleted. Fail rather than recreate it.
-        Err(error) if store.remembers_deletion(key) && !is_value => return Err(error),
-        // An unavailable primary must not block writes to the other store.
-        Err(_) => return store.join(key, delta).await.map(|_| TaskResult::Created),
-    };
-    let Some(delta) = delta else { return absent() };
-    store.join(key, delta.clone()).await?;
-    // Another node may have deleted the key from both stores between the first check and the write above, so check
-    // again. Any deletion after this second check reaches `store` after the write, and so removes the key itself.
-    match shared.peek(side.other(), key).await {
-        Ok(None) if is_value => overwrite::run(store, key, &Overwrite { seen: delta, with: None }, env).await?,
-        Ok(None) => store.delete(key).await?,
-        _ => return Ok(TaskResult::Created),
-    }
-    absent()
+    });
+    join_all(checks).await
 }
 
-/// Merges `delta` into the key if it exists. Returns the value that it had before.
-async fn merge_if_exists(store: &dyn Store, key: &str, delta: &Value) -> Result<Option<Value>, StoreError> {
-    let before = Arc::new(Mutex::new(None));
-    let (seen, delta) = (before.clone(), delta.clone());
-    let merge = move |found: Option<&Value>| {
-        *seen.lock() = found.cloned();
-        found.map_or(CasAction::Keep, |_| CasAction::Join(delta.clone()))
-    };
-    store.cas(key, Box::new(merge)).await?;
-    Ok(before.lock().take())
+/// A write to be mirrored to the store `side`.
+struct Write<'a> {
+    shared: &'a MirrorShared,
+    side: Side,
+    key: &'a str,
+    delta: &'a Value,
+    /// Whether the write is newer than any expired tombstone.
+    is_recent: bool,
+}
+
+impl Write<'_> {
+    async fn run(&self, source: &Source) -> Result<TaskResult, StoreError> {
+        match self.merge_valid(source).await? {
+            TaskResult::Created if source.is_ok() => {
+                self.confirm_creation(&self.shared.peek(self.side.other(), self.key).await).await
+            }
+            result => Ok(result),
+        }
+    }
+
+    /// Merges the part of the write that `source` still holds. An unavailable source must not block the write.
+    async fn merge_valid(&self, source: &Source) -> Result<TaskResult, StoreError> {
+        let valid = match source {
+            Ok(source) if !is_membership(self.delta) => still_valid(self.delta, source.as_ref(), self.shared.env.now()),
+            _ => Some(self.delta.clone()),
+        };
+        let may_create = !matches!(source, Ok(None));
+        match self.merge(&valid.ok_or_else(|| self.absent())?, may_create).await? {
+            Some(found) => Ok(TaskResult::Value(Some(found))),
+            None if may_create => Ok(TaskResult::Created),
+            None => Err(self.absent()),
+        }
+    }
+
+    /// Merges `delta` into the key. Returns the value that it had before.
+    async fn merge(&self, delta: &Value, may_create: bool) -> Result<Option<Value>, StoreError> {
+        let MirrorShared { config, env, .. } = self.shared;
+        let store = self.shared.side(self.side);
+        let before = Arc::new(Mutex::new(None));
+        let seen = before.clone();
+        let joined = delta.clone();
+        let merge = move |found: Option<&Value>| {
+            *seen.lock() = found.cloned();
+            if found.is_some() || may_create { CasAction::Join(joined.clone()) } else { CasAction::Keep }
+        };
+        store.cas(self.key, Box::new(merge)).await?;
+
+        let Some(found) = before.lock().take() else { return Ok(None) };
+        if !is_membership(delta)
+            && self.is_recent
+            && let Some(overwrite) = Overwrite::past_expired(&found, delta, config.tombstone_ttl, env.now())
+        {
+            overwrite::run(&*store, self.key, &overwrite, env).await?;
+        }
+        Ok(Some(found))
+    }
+
+    /// Undoes the creation of the key if `source`, which was read afterwards, lacks it: another node has deleted it
+    /// from both stores meanwhile. A deletion after that read reaches the target after the write, and needs no help.
+    async fn confirm_creation(&self, source: &Source) -> Result<TaskResult, StoreError> {
+        let Ok(None) = source else { return Ok(TaskResult::Created) };
+        let store = self.shared.side(self.side);
+        if is_membership(self.delta) {
+            store.delete(self.key).await?;
+        } else {
+            let removal = Overwrite { seen: self.delta.clone(), with: None };
+            overwrite::run(&*store, self.key, &removal, &self.shared.env).await?;
+        }
+        Err(self.absent())
+    }
+
+    fn absent(&self) -> StoreError {
+        StoreError::Absent { key: self.key.to_owned() }
+    }
 }

@@ -1,11 +1,13 @@
 //! State that survives restarts of the mirror actor.
 
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 
-use actix::Recipient;
-use annulus_core::kv::{Codecs, SharedStore, StoreError, Value};
-use annulus_core::migration::{Admission, Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Side, View};
+use actix::{Recipient, WeakRecipient};
+use annulus_core::kv::{Codecs, SharedStore, StoreError, StoreKind, Value};
+use annulus_core::migration::{
+    Admission, Corrections, Durable, MigrationStatus, MultiConfig, MultiCore, Progress, Side, View,
+};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -15,7 +17,7 @@ use crate::actors::diagnostics::events::EventHub;
 use crate::actors::gossip::propagation::Propagation;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::membership::members::Members;
-use crate::actors::protocol::SetMeta;
+use crate::actors::protocol::{ReserveRequests, SetMeta};
 use crate::env::Env;
 
 /// State that survives restarts of the actor.
@@ -39,6 +41,10 @@ pub(crate) struct MirrorShared {
     pub(crate) status: ArcSwap<MigrationStatus>,
     /// Notified after each publication of the status.
     pub(crate) published: watch::Sender<()>,
+    /// The progress of the running comparison of all keys.
+    pub(crate) progress: watch::Sender<Option<Progress>>,
+    /// The actor, which keeps the request budget.
+    pub(super) budget: OnceLock<WeakRecipient<ReserveRequests>>,
     pub(crate) history: HistoryRecorder,
     pub(crate) events: EventHub,
     pub(crate) durable: Mutex<Option<Durable>>,
@@ -81,6 +87,8 @@ impl MirrorShared {
             corrections: watch::Sender::default(),
             status: ArcSwap::from_pointee(core.status(now)),
             published: watch::Sender::new(()),
+            progress: watch::Sender::default(),
+            budget: OnceLock::new(),
             history: HistoryRecorder::default(),
             config,
             codecs,
@@ -101,6 +109,54 @@ impl MirrorShared {
             return Ok(None);
         }
         Ok(store.get_latest(key).await?.map(|entry| entry.value))
+    }
+
+    /// Like [`Self::read`] for as many keys as the store reads in one request, within the mirror timeout.
+    pub(crate) async fn read_many(
+        &self,
+        side: Side,
+        keys: &[Arc<str>],
+    ) -> Result<Vec<Result<Option<Value>, StoreError>>, StoreError> {
+        let store = self.side(side);
+        let storable: Vec<_> = keys.iter().filter(|key| store.refuses_key(key).is_none()).cloned().collect();
+        let entries = self.within_timeout(side, store.get_many(&storable)).await?;
+
+        let mut found = storable.iter().zip(entries).peekable();
+        let value_of = |key: &Arc<str>| match found.next_if(|(read, _)| *read == key) {
+            Some((_, entry)) => Ok(entry?.map(|entry| entry.value)),
+            None => Ok(None),
+        };
+        Ok(keys.iter().map(value_of).collect())
+    }
+
+    /// Runs `work` on the store `side` within the mirror timeout.
+    pub(super) async fn within_timeout<T>(
+        &self,
+        side: Side,
+        work: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let limit = self.config.request_timeout();
+        tokio::time::timeout(limit, work)
+            .await
+            .unwrap_or_else(|_| Err(StoreError::timeout(self.config.name(side), limit)))
+    }
+
+    /// Waits until `kv.multi.request_rate` allows this many background requests to the store `side`.
+    pub(crate) async fn pace(&self, side: Side, requests: u32) {
+        let Some(budget) = self.budget.get().and_then(WeakRecipient::upgrade) else { return };
+        if let Ok(at) = budget.send(ReserveRequests { side, requests }).await {
+            tokio::time::sleep(at.saturating_duration_since(self.env.instant())).await;
+        }
+    }
+
+    /// Fails if `side` is gossip and a write of `key` would wait for its catch-up. A timeout would count as an outage of
+    /// the whole store, and hold back the mirrored heartbeats.
+    pub(super) fn check_caught_up(&self, side: Side, key: &str) -> Result<(), StoreError> {
+        let gossip = self.gossip.as_ref().filter(|_| self.config.name(side) == StoreKind::Memberlist);
+        if gossip.is_some_and(|gossip| gossip.catch_up.is_far_behind(key)) {
+            return Err(StoreError::Aborted(format!("gossip is still catching up on {key:?}")));
+        }
+        Ok(())
     }
 
     /// Like [`Self::read`], within a third of the mirror timeout, which leaves time for the write that depends on it.

@@ -1,6 +1,7 @@
 //! Executes the migration core's tasks on one store.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use annulus_core::kv::{CasAction, Store, StoreError, StoreKind, Value};
 use annulus_core::migration::{Record, RecordUpdate, Side, Task, TaskResult};
@@ -9,9 +10,16 @@ use parking_lot::Mutex;
 use super::shared::MirrorShared;
 use super::{merge, overwrite};
 
-/// Runs `task` on the store `side`, within the mirror timeout.
-pub(super) async fn run(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskResult, StoreError> {
-    let limit = shared.config.request_timeout();
+/// Runs `task` on the store `side`, within `limit`. A batch of copies limits each of its steps instead.
+pub(super) async fn run(
+    task: Task,
+    shared: &MirrorShared,
+    side: Side,
+    limit: Duration,
+) -> Result<TaskResult, StoreError> {
+    if matches!(task, Task::CopyMany { .. }) {
+        return execute(task, shared, side).await;
+    }
     let late = StoreError::timeout(shared.config.name(side), limit);
     tokio::time::timeout(limit, execute(task, shared, side)).await.unwrap_or(Err(late))
 }
@@ -19,16 +27,15 @@ pub(super) async fn run(task: Task, shared: &MirrorShared, side: Side) -> Result
 async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskResult, StoreError> {
     let store = &*shared.side(side);
     let gossip = shared.gossip.as_ref().filter(|_| store.name() == StoreKind::Memberlist);
-    let is_behind = |key: &str| gossip.is_some_and(|gossip| gossip.catch_up.is_far_behind(key));
+    if let Task::Merge { key, .. } | Task::Resend { key, .. } | Task::Delete { key } = &task {
+        shared.check_caught_up(side, key)?;
+    }
     Ok(match task {
-        // A timeout would count as an outage of the whole store, and hold back the mirrored heartbeats.
-        Task::Merge { key, .. } | Task::Resend { key, .. } | Task::Delete { key } if is_behind(&key) => {
-            return Err(StoreError::Aborted(format!("gossip is still catching up on {key:?}")));
-        }
-        Task::Merge { key, delta } => merge::send(shared, side, &key, delta, true).await?,
+        Task::Merge { key, delta } => merge::send(shared, side, &key, delta).await?,
         Task::Resend { key, delta, is_old, must_check } => {
             merge::resend(shared, side, &key, delta, is_old, must_check).await?
         }
+        Task::CopyMany { copies } => TaskResult::Each(merge::copy_many(shared, side, &copies).await),
         Task::Overwrite { key, overwrite } => {
             overwrite::run(store, &key, &overwrite, &shared.env).await?;
             TaskResult::Done
@@ -50,6 +57,10 @@ async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskRe
             TaskResult::Done
         }
         Task::Get { key } => TaskResult::Value(shared.read(side, &key).await?),
+        Task::GetMany { keys } => {
+            let values = shared.read_many(side, &keys).await?;
+            TaskResult::Each(values.into_iter().map(|value| value.map(TaskResult::Value)).collect())
+        }
         Task::Exists { key } => TaskResult::Exists(shared.read(side, &key).await?.is_some()),
         Task::List { prefix } => {
             let mut keys = store.list_latest(&prefix).await?;
