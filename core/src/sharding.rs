@@ -16,7 +16,6 @@
 //! machine is suspended. Wall clocks are never compared.
 
 mod claim;
-mod figures;
 pub mod frame;
 mod lease_status;
 mod leases;

@@ -1,12 +1,15 @@
 //! The state that each participant publishes. This is a wire format.
 //!
 //! Do not add fields to [`Claim`]. Older nodes drop unknown fields when they relay a claim, so their boards would never
-//! equal those of newer nodes. Add a [`Note`] instead.
+//! equal those of newer nodes. Add them to [`Notes`] instead.
+
+mod notes;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::notes::{Figures, Notes, query_id};
 use crate::clock::Now;
 use crate::kv::LwwMap;
 
@@ -39,8 +42,8 @@ pub struct Claim {
     pub(super) ready: bool,
     /// The shards that the participant runs or is stopping, in order.
     pub(super) held: Vec<Held>,
-    /// The sorted shards that ended on this participant without an orderly stop, followed by its [`Note`]s.
-    pub(super) unclean: Vec<u32>,
+    #[serde(rename = "unclean")]
+    pub(super) notes: Notes,
     pub(super) session: Option<Session>,
     /// The sum of the epochs in the latest lease table that the participant accepted. A new process uses it to detect
     /// that the store holds an outdated table, even if no participant runs a shard. A process without a session passes
@@ -50,48 +53,14 @@ pub struct Claim {
     pub(super) revoked: Vec<u64>,
 }
 
-/// A fact about a participant. It travels in [`Claim::unclean`] as a number above all shards, which nodes that do not
-/// know it relay and ignore.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u32)]
-pub(super) enum Note {
-    /// The participant publishes the notes below. With leases, it also hands a shard over as soon as the target is
-    /// ready, whatever the others' views.
-    Current = 1 << 16,
-    /// The participant's previous process crashed a short time ago.
-    Recovering,
-    /// The participant's latest attempts to load shards have all failed.
-    Failing,
-    /// The participant does not know yet whether it shares its peers' lease store.
-    Joining,
-    /// The participant answers the queries of joining peers.
-    Established,
-    /// The participant refuses to join, because its lease store does not hold the current table.
-    WrongStore,
-    /// The participant's session is in its second lease store.
-    InSecondStore,
-    /// The participant has not found the lease table.
-    Searching,
-    /// The participant has read that the leases are moving.
-    Moving,
-    /// The participant has a session in both lease stores.
-    Twin,
-}
-
-impl Note {
-    /// Returns the numbers of the notes that hold.
-    pub(super) fn numbers<const N: usize>(notes: [(Self, bool); N]) -> impl Iterator<Item = u32> {
-        notes.into_iter().filter_map(|(note, holds)| holds.then_some(note as u32))
-    }
-}
-
 impl Claim {
-    pub(super) fn has(&self, note: Note) -> bool {
-        self.has_number(note as u32)
+    pub(super) fn message_port(&self) -> Option<u16> {
+        self.notes.figures.as_ref()?.message_port
     }
 
-    pub(super) fn has_number(&self, note: u32) -> bool {
-        self.unclean.binary_search(&note).is_ok()
+    /// Returns a shard's requests per minute, unless the participant's release reports none.
+    pub(super) fn rate(&self, shard: u32) -> Option<u64> {
+        Some(self.notes.figures.as_ref()?.rate(shard))
     }
 }
 

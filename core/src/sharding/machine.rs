@@ -32,7 +32,7 @@ pub use self::message::{Input, Origin, Output, ShardingEvent, StopReason, Summar
 use self::publish::Publisher;
 use self::standby::Standby;
 use self::stores::Stores;
-use super::claim::{Claim, Note, Session, View};
+use super::claim::{Claim, Session, View};
 use super::leases::Leases;
 use super::placement::{hash_name, mix, place};
 use super::roster::{Agreement, Roster};
@@ -122,7 +122,7 @@ pub struct ShardMachine {
     activity: Activity,
     /// When this node may stop the shards that move to each peer under the current view.
     turns: BTreeMap<Arc<str>, Duration>,
-    /// Whether the table has leases and all live peers have published [`Note::Current`]. Only the two sides of a
+    /// Whether the table has leases and all live peers have published the note `current`. Only the two sides of a
     /// handoff then need to publish their views.
     pairwise: bool,
     slots: Vec<Slot>,
@@ -375,7 +375,7 @@ impl ShardMachine {
         // Any change may have left a session behind. The first participant looks for those, unless it may crash again.
         let own = (self.is_recovering(), &self.config.own.id);
         let is_first =
-            self.takes_part() && self.roster.live().all(|one| own < (one.claim.has(Note::Recovering), &one.peer.id));
+            self.takes_part() && self.roster.live().all(|one| own < (one.claim.notes.recovering, &one.peer.id));
         let Some(leases) = &mut self.leases else { return };
         if is_first {
             leases.sweep_by(now + leases.poll_interval());
@@ -387,7 +387,7 @@ impl ShardMachine {
 
     fn update_agreement(&mut self, now: Duration) {
         self.agreement = Agreement::Pending;
-        self.pairwise = self.leases.is_some() && self.roster.live().all(|member| member.claim.has(Note::Current));
+        self.pairwise = self.leases.is_some() && self.roster.live().all(|member| member.claim.notes.current);
         if !self.board_available || self.publisher.error.is_some() {
             // This node cannot read or publish claims, so it cannot see whether peers agree. Restart the peers'
             // deadlines for agreeing on the view.

@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::claim::{Board, Claim, Note, Session};
-use super::store_use::StoreUse;
+use super::claim::{Board, Claim, Session};
 use super::table::Peer;
 
 /// A participant republishes its claim each time it has sent this many ring heartbeats.
@@ -51,7 +50,6 @@ pub struct Pulse {
 pub(super) struct Member {
     pub(super) peer: Peer,
     pub(super) claim: Claim,
-    pub(super) stores: StoreUse,
     /// Whether the member takes part. Always `false` for claims under this node's own id.
     pub(super) live: bool,
     /// Whether the claim belongs to a running process, even if its configuration is incompatible.
@@ -107,11 +105,10 @@ impl Roster {
             let member = Member {
                 peer: Peer::new(id, claim.addr.as_str()),
                 claim: claim.clone(),
-                stores: StoreUse::of(claim),
                 live: false,
                 present: false,
                 beats: 0,
-                restarted: claim.has(Note::Recovering) || known.is_some_and(|known| known.restarted),
+                restarted: claim.notes.recovering || known.is_some_and(|known| known.restarted),
                 changed_at: now,
                 declared_dead: false,
                 stale: false,

@@ -319,7 +319,7 @@ impl ShardMachine {
             self.roster.members.get(&peer.id).map(|member| &member.claim).is_some_and(|claim| {
                 claim.incarnation == *incarnation
                     && claim.held.binary_search_by_key(&shard, |held| held.shard).is_err()
-                    && claim.unclean.binary_search(&shard).is_err()
+                    && !claim.notes.unclean.contains(&shard)
             })
         };
         if is_released { Origin::Released(peer.clone()) } else { Origin::Failed(peer.clone()) }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::handoff::Slot;
 use super::standby::doubled;
 use super::{Output, ShardMachine, Stage};
-use crate::sharding::claim::{Claim, Held, Note, Publication, View};
+use crate::sharding::claim::{Claim, Figures, Held, Notes, Publication, View};
 use crate::sharding::roster::{Agreement, REFRESH_BEATS};
 
 /// The initial and maximum delays before an unchanged claim is published again, while the table is not settled. Without
@@ -78,11 +78,12 @@ impl ShardMachine {
         claim.sequence += 1;
         publisher.repeats = if is_changed { 0 } else { publisher.repeats.saturating_add(1) };
         (publisher.claim, publisher.in_flight, publisher.quiet_since) = (Some(claim.clone()), true, now);
+        claim.notes.figures = Some(Figures::new(self.config.message_port, self.activity.rates()));
         let id = &self.config.own.id;
         let urgent_for = std::mem::take(&mut self.urgent_for);
         self.outputs.push_back(Output::Publish(Box::new(Publication {
             id: id.to_string(),
-            claim: claim.with_figures(self.config.message_port, self.activity.rates()),
+            claim,
             obsolete: if self.agreement == Agreement::Full { self.roster.obsolete(now, id) } else { Vec::new() },
             urgent_for: urgent_for.iter().filter(|peer| *peer != id).map(ToString::to_string).collect(),
         })));
@@ -98,7 +99,7 @@ impl ShardMachine {
             |id: &u64| old.revoked.contains(id) || self.roster.live().any(|one| one.claim.revoked.contains(id));
         (old.weight, old.left, old.session, old.view.is_some())
             != (new.weight, new.left, new.session, new.view.is_some())
-            || (&old.held, &old.unclean) != (&new.held, &new.unclean)
+            || (&old.held, &old.notes) != (&new.held, &new.notes)
             || (new.ready && !(old.ready && View::same_members(old.view, new.view)))
             || !new.revoked.iter().all(is_known)
     }
@@ -129,8 +130,13 @@ impl ShardMachine {
             }),
         });
         let unclean = (0..).zip(&self.slots).filter(|(_, slot)| slot.unclean).map(|(shard, _)| shard);
-        let notes =
-            [(Note::Current, true), (Note::Recovering, self.is_recovering()), (Note::Failing, self.is_failing())];
+        let notes = Notes {
+            unclean: unclean.collect(),
+            current: true,
+            recovering: self.is_recovering(),
+            failing: self.is_failing(),
+            ..self.store_notes()
+        };
         Claim {
             incarnation: self.config.incarnation,
             sequence: self.publisher.claim.as_ref().map_or(0, |claim| claim.sequence),
@@ -144,7 +150,7 @@ impl ShardMachine {
                 && self.stores.witnesses.is_empty()
                 && self.awaited().next().is_some(),
             held: held.collect(),
-            unclean: unclean.chain(Note::numbers(notes)).chain(self.store_notes()).collect(),
+            notes,
             session: self.session(),
             epoch_sum: self.epoch_sum(),
             revoked: if left { Vec::new() } else { self.roster.revoked.iter().copied().collect() },

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use super::handoff::{Phase, Slot};
 use super::{Output, ShardMachine, Stage, Summary};
-use crate::sharding::claim::Note;
 use crate::sharding::leases::Leases;
 use crate::sharding::roster::Agreement;
 use crate::sharding::status::{InstanceShards, ShardStatus, ShardingStatus};
@@ -81,10 +80,7 @@ impl ShardMachine {
             settled: is_placed && (is_router || self.stage == Stage::Left || self.agreement == Agreement::Full),
             draining: self.draining,
             drained: self.is_drained(),
-            has_successor: self
-                .roster
-                .live()
-                .any(|member| member.claim.weight > 0 || member.claim.has(Note::Recovering)),
+            has_successor: self.roster.live().any(|member| member.claim.weight > 0 || member.claim.notes.recovering),
             left: (self.stage == Stage::Left && (is_published || self.leave_overdue)).then_some(!self.leave_overdue),
         }
     }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use super::ShardMachine;
 use super::handoff::{Phase, RESTART_DELAY, Slot};
-use crate::sharding::claim::Note;
 
 /// How much longer than the lease the failover after one crash may take.
 const FAILOVER_MARGIN: Duration = Duration::from_secs(3);
@@ -87,8 +86,7 @@ impl ShardMachine {
         }
         self.standby.failing.take_if(|failing| now >= failing.at.max(failing.rest_until) + FAILURE_MEMORY);
         // Older peers do not report their failures.
-        let has_better_peer =
-            self.roster.accepting().any(|one| one.claim.has(Note::Current) && !one.claim.has(Note::Failing));
+        let has_better_peer = self.roster.accepting().any(|one| one.claim.notes.current && !one.claim.notes.failing);
         self.standby.better_peer_since = has_better_peer.then(|| self.standby.better_peer_since.unwrap_or(now));
         let is_to_blame = self.is_failing() && self.is_to_blame();
         let Some(failing) = &mut self.standby.failing else { return };
@@ -127,7 +125,7 @@ impl ShardMachine {
         }
         hopeless > 1
             && others().all(|run| run.serving_since.is_some())
-            && !self.roster.live().any(|member| member.claim.has(Note::Failing))
+            && !self.roster.live().any(|member| member.claim.notes.failing)
     }
 
     pub(super) fn is_recovering(&self) -> bool {
@@ -144,7 +142,7 @@ impl ShardMachine {
 
     pub(super) fn is_on_standby(&self) -> bool {
         // Nodes that recover together do not count for each other, or the first to recover would get every shard.
-        let has_steady_peer = || self.roster.accepting().any(|one| !one.restarted && !one.claim.has(Note::Failing));
+        let has_steady_peer = || self.roster.accepting().any(|one| !one.restarted && !one.claim.notes.failing);
         self.is_resting() || (self.is_recovering() && has_steady_peer())
     }
 

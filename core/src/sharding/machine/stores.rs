@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use super::{Output, ShardMachine, Stage};
-use crate::sharding::claim::Note;
+use crate::sharding::claim::{Notes, query_id};
 use crate::sharding::lease_status::LeaseStatus;
 use crate::sharding::leases::{Goal, LeaseOrder, Leases, Side, Witness};
 use crate::sharding::roster::Member;
 use crate::sharding::rules::Rule;
-use crate::sharding::store_use::{StoreUse, answer_note, query_note};
+use crate::sharding::store_use::StoreUse;
 
 /// The number of peers that a joining node queries. One answer is enough.
 const WITNESSES: usize = 2;
@@ -37,7 +37,7 @@ impl ShardMachine {
             self.stores.remembered_sum = sums.fold(self.stores.remembered_sum, u64::max);
         }
         if self.rules.has(Rule::Witness) {
-            let mut peers: Vec<_> = self.roster.live().filter(|one| !one.claim.has(Note::Joining)).collect();
+            let mut peers: Vec<_> = self.roster.live().filter(|one| !one.claim.notes.joining).collect();
             // Prefer owners, whose sessions the table names, and then the peers that follow this node.
             peers.sort_by_key(|one| (one.claim.held.is_empty(), one.peer.id < self.config.own.id));
             self.stores.witnesses = peers.into_iter().filter_map(|one| self.witness(one)).take(WITNESSES).collect();
@@ -49,8 +49,8 @@ impl ShardMachine {
         Some(Witness {
             instance: peer.id.to_string(),
             session,
-            answered: claim.has_number(answer_note(query_note(self.config.incarnation, session))),
-            legacy: (!claim.has(Note::Established)).then_some(claim.sequence),
+            answered: claim.notes.answers.contains(&query_id(self.config.incarnation, session)),
+            legacy: (!claim.notes.established).then_some(claim.sequence),
         })
     }
 
@@ -58,24 +58,25 @@ impl ShardMachine {
     pub(super) fn store_goal(&self, leases: &Leases) -> Goal {
         let peers = || self.roster.live().filter(|member| member.claim.session.is_some());
         // A joining peer may have read its epochs from the wrong store.
-        let established = peers().filter(|member| !member.claim.has(Note::Joining));
+        let established = peers().filter(|member| !member.claim.notes.joining);
         let mut floor = established.map(|member| member.claim.epoch_sum).max().unwrap_or(0);
         // Established peers take precedence, because a participant that is gone may have had the wrong store.
         if self.stores.witnesses.is_empty() && !self.roster.ring.instances.is_empty() {
             floor = floor.max(self.stores.remembered_sum);
         }
         let other = self.config.lease_stores.get(leases.home.other() as usize);
-        let away = self.roster.members.values().filter(|member| other.is_some() && member.stores.home() == other);
+        let away =
+            self.roster.members.values().filter(|member| other.is_some() && member.claim.notes.stores.home() == other);
         let query_of = |member: &Member| {
-            let query = query_note(member.claim.incarnation, self.session()?.id);
-            member.claim.has_number(query).then_some(query)
+            let query = query_id(member.claim.incarnation, self.session()?.id);
+            member.claim.notes.queries.contains(&query).then_some(query)
         };
         Goal {
             floor,
             away: away.filter_map(|member| Some(member.claim.session?.id)).collect(),
             witnesses: self.stores.witnesses.clone(),
             queries: self.roster.live().filter_map(query_of).collect(),
-            may_seal: self.stage == Stage::Active && peers().all(|member| member.stores.twin),
+            may_seal: self.stage == Stage::Active && peers().all(|member| member.claim.notes.stores.twin),
             ..Goal::default()
         }
     }
@@ -90,20 +91,19 @@ impl ShardMachine {
         }
     }
 
-    /// Returns this node's notes about its lease stores, in order.
-    pub(super) fn store_notes(&self) -> Vec<u32> {
-        let Some(leases) = &self.leases else { return Vec::new() };
-        let mut notes = self.store_use(leases).notes();
-        notes.extend(Note::numbers([
-            (Note::Joining, leases.is_joining()),
-            (Note::Established, !leases.is_joining()),
-            (Note::WrongStore, leases.has_wrong_store()),
-        ]));
+    /// Returns this node's notes about its lease stores.
+    pub(super) fn store_notes(&self) -> Notes {
+        let Some(leases) = &self.leases else { return Notes::default() };
         let probed = self.stores.witnesses.iter().filter(|witness| leases.has_probed(witness.session));
-        notes.extend(probed.map(|witness| query_note(self.config.incarnation, witness.session)));
-        notes.extend(leases.answers.ready().map(answer_note));
-        notes.sort_unstable();
-        notes
+        Notes {
+            stores: self.store_use(leases),
+            joining: leases.is_joining(),
+            established: !leases.is_joining(),
+            wrong_store: leases.has_wrong_store(),
+            queries: probed.map(|witness| query_id(self.config.incarnation, witness.session)).collect(),
+            answers: leases.answers.ready().collect(),
+            ..Notes::default()
+        }
     }
 
     /// Returns the epoch sum to publish. This node's claim replaces its predecessor's, whose sum must not get lost.
@@ -143,7 +143,8 @@ impl ShardMachine {
     #[must_use]
     pub fn lease_status(&self) -> Option<LeaseStatus> {
         let own = self.leases.as_ref().filter(|_| self.stage != Stage::Left).map(|leases| self.store_use(leases));
-        let peers = self.roster.live().filter(|one| one.claim.leases).map(|one| (&one.peer.id, &one.stores));
+        let peers =
+            self.roster.live().filter(|one| one.claim.leases).map(|one| (&one.peer.id, &one.claim.notes.stores));
         let all: Vec<_> = own.iter().map(|own| (&self.config.own.id, own)).chain(peers).collect();
         // A participant reports its own knowledge, and a router that of the first participant.
         let (_, known) = *all.first()?;
@@ -168,7 +169,7 @@ impl ShardMachine {
                 reason.unwrap_or("this node has only one lease store")
             ));
         }
-        let refused = self.roster.live().find(|member| member.claim.has(Note::WrongStore))?;
+        let refused = self.roster.live().find(|member| member.claim.notes.wrong_store)?;
         Some(format!(
             "instance {} does not find the current table in its lease store, and runs no shards. Run `annulus \
              problems` there",

@@ -11,6 +11,7 @@ use super::moves::{self, Strikes};
 use super::{Store, is_backed};
 use crate::clock::Now;
 use crate::kv::Mergeable as _;
+use crate::sharding::claim::Notes;
 use crate::sharding::rules::Rule;
 use crate::sharding::*;
 use crate::test_support::shard_history::History;
@@ -497,7 +498,9 @@ impl World {
                 self.history.extend_lease(now, index, node.true_time(until));
             }
             Output::Publish(mut change) => {
-                change.claim.unclean.retain(|note| !node.legacy || *note < MAX_SHARDS);
+                if node.legacy {
+                    change.claim.notes = Notes { unclean: change.claim.notes.unclean.clone(), ..Notes::default() };
+                }
                 self.publications += 1;
                 change.apply(&mut node.board, self.origin + now);
                 let board = node.board.clone();

@@ -1,0 +1,215 @@
+//! The extensible part of a claim, and its encoding as a sorted list of numbers. This is a wire format.
+//!
+//! Release 0.1.1 reads the list as shards, so it relays and ignores all larger numbers. To add a note, give it a field
+//! and either the next entry of [`FLAGS`] or an unused [`Block`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::sharding::placement::mix;
+use crate::sharding::store_use::StoreUse;
+
+const UNCLEAN: Block = Block { base: 0, bits: 16 };
+/// An index into [`FLAGS`].
+const FLAG: Block = Block { base: 1 << 16, bits: 16 };
+/// A position in the comma-separated names of the lease stores, followed by the byte at that position.
+const STORE_NAME: Block = Block { base: 1 << 17, bits: 16 };
+const QUERY: Block = Block { base: 1 << 18, bits: 18 };
+const ANSWER: Block = Block { base: 1 << 19, bits: 18 };
+/// The message port, or 0. A participant without this number reports no [`Figures`].
+const PORT: Block = Block { base: 1 << 20, bits: 16 };
+/// A shard, followed by the leading [`RATE_BITS`] bits of an unsigned `f32`.
+const RATE: Block = Block { base: 1 << 31, bits: 31 };
+
+const RATE_BITS: u32 = 17;
+const DROPPED_RATE_BITS: u32 = 31 - RATE_BITS;
+
+/// The flags in the order of their numbers. Only append to this list.
+const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
+    |notes| &mut notes.current,
+    |notes| &mut notes.recovering,
+    |notes| &mut notes.failing,
+    |notes| &mut notes.joining,
+    |notes| &mut notes.established,
+    |notes| &mut notes.wrong_store,
+    |notes| &mut notes.stores.in_second,
+    |notes| &mut notes.stores.searching,
+    |notes| &mut notes.stores.moving,
+    |notes| &mut notes.stores.twin,
+];
+
+/// Facts about a participant. A release that does not know a field publishes its default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Vec<u32>", into = "Vec<u32>")]
+pub(in crate::sharding) struct Notes {
+    /// The shards that ended on the participant without an orderly stop.
+    pub(in crate::sharding) unclean: BTreeSet<u32>,
+    /// The participant publishes `recovering` and `failing`. With leases, it also hands a shard over as soon as the
+    /// target is ready, whatever the others' views.
+    pub(in crate::sharding) current: bool,
+    /// The participant's previous process crashed a short time ago.
+    pub(in crate::sharding) recovering: bool,
+    /// The participant's latest attempts to load shards have all failed.
+    pub(in crate::sharding) failing: bool,
+    /// The participant does not know yet whether it shares its peers' lease store.
+    pub(in crate::sharding) joining: bool,
+    /// The participant answers the queries of joining peers.
+    pub(in crate::sharding) established: bool,
+    /// The participant refuses to join, because its lease store does not hold the current table.
+    pub(in crate::sharding) wrong_store: bool,
+    pub(in crate::sharding) stores: StoreUse,
+    /// The [`query_id`]s of the renewals that the participant requests from its witnesses.
+    pub(in crate::sharding) queries: BTreeSet<u32>,
+    /// The queries that the participant has answered.
+    pub(in crate::sharding) answers: BTreeSet<u32>,
+    pub(in crate::sharding) figures: Option<Figures>,
+    /// The received numbers, if the fields do not reproduce them. A newer node's claim must be relayed unchanged.
+    pub(in crate::sharding) verbatim: Option<Vec<u32>>,
+}
+
+/// Values that travel with every claim. A change of them never causes a publication.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::sharding) struct Figures {
+    pub(in crate::sharding) message_port: Option<u16>,
+    /// The encoded rates of the shards that have requests.
+    rates: BTreeMap<u32, u32>,
+}
+
+impl Figures {
+    /// Creates figures from the message port and each shard's requests per minute.
+    pub(in crate::sharding) fn new(message_port: Option<u16>, rates: impl Iterator<Item = (u32, u64)>) -> Self {
+        let encode = |(shard, rate): (u32, u64)| (shard, (rate as f32).to_bits() >> DROPPED_RATE_BITS);
+        Self { message_port, rates: rates.filter(|(_, rate)| *rate > 0).map(encode).collect() }
+    }
+
+    /// Returns a shard's requests per minute, to within 0.2 %.
+    pub(in crate::sharding) fn rate(&self, shard: u32) -> u64 {
+        self.rates.get(&shard).map_or(0, |bits| f32::from_bits(bits << DROPPED_RATE_BITS) as u64)
+    }
+}
+
+/// Identifies a joining process's request for a renewal of a session.
+pub(in crate::sharding) fn query_id(incarnation: u64, session: u64) -> u32 {
+    mix(incarnation ^ mix(session)) as u32 % (1 << QUERY.bits)
+}
+
+/// The range of numbers that carries one field. Each number is `base` plus a value of at most `bits` bits.
+#[derive(Clone, Copy)]
+struct Block {
+    base: u32,
+    bits: u32,
+}
+
+impl Block {
+    fn read(self, numbers: &[u32]) -> impl Iterator<Item = u32> {
+        numbers.iter().filter_map(move |number| number.checked_sub(self.base).filter(|value| value >> self.bits == 0))
+    }
+
+    fn write(self, numbers: &mut Vec<u32>, values: impl IntoIterator<Item = u32>) {
+        numbers.extend(values.into_iter().map(|value| self.base + value));
+    }
+}
+
+impl From<Vec<u32>> for Notes {
+    fn from(numbers: Vec<u32>) -> Self {
+        let figures = |port: u32| Figures {
+            message_port: (port != 0).then_some(port as u16),
+            rates: RATE.read(&numbers).map(|value| (value >> RATE_BITS, value % (1 << RATE_BITS))).collect(),
+        };
+        let mut notes = Self {
+            unclean: UNCLEAN.read(&numbers).collect(),
+            queries: QUERY.read(&numbers).collect(),
+            answers: ANSWER.read(&numbers).collect(),
+            figures: PORT.read(&numbers).next().map(figures),
+            ..Self::default()
+        };
+        for flag in FLAG.read(&numbers).filter_map(|index| FLAGS.get(index as usize)) {
+            *flag(&mut notes) = true;
+        }
+        let names: String = STORE_NAME.read(&numbers).map(|value| char::from(value as u8)).collect();
+        notes.stores.names = names.split_terminator(',').take(2).map(str::to_owned).collect();
+
+        if Vec::<u32>::from(notes.clone()) != numbers {
+            notes.verbatim = Some(numbers);
+        }
+        notes
+    }
+}
+
+impl From<Notes> for Vec<u32> {
+    fn from(mut notes: Notes) -> Self {
+        if let Some(numbers) = notes.verbatim.take() {
+            return numbers;
+        }
+
+        let mut numbers = Self::new();
+        FLAG.write(&mut numbers, (0..).zip(FLAGS).filter(|(_, flag)| *flag(&mut notes)).map(|(index, _)| index));
+        let names = (0..=u8::MAX).zip(notes.stores.names.join(",").into_bytes());
+        STORE_NAME.write(&mut numbers, names.map(|(at, byte)| (u32::from(at) << 8) | u32::from(byte)));
+        UNCLEAN.write(&mut numbers, notes.unclean);
+        QUERY.write(&mut numbers, notes.queries);
+        ANSWER.write(&mut numbers, notes.answers);
+        if let Some(figures) = notes.figures {
+            PORT.write(&mut numbers, [u32::from(figures.message_port.unwrap_or(0))]);
+            RATE.write(&mut numbers, figures.rates.into_iter().map(|(shard, bits)| (shard << RATE_BITS) | bits));
+        }
+        numbers.sort_unstable();
+        numbers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
+    use super::*;
+    use crate::sharding::MAX_SHARDS;
+
+    #[track_caller]
+    fn assert_numbers(numbers: &[u32], set: impl FnOnce(&mut Notes)) {
+        let mut notes = Notes::default();
+        set(&mut notes);
+        assert_eq!(Notes::from(numbers.to_vec()), notes);
+        assert_eq!(Vec::<u32>::from(notes), numbers);
+    }
+
+    #[test]
+    fn each_field_has_its_released_numbers() {
+        assert_numbers(&[3, 16_383], |notes| notes.unclean = [3, MAX_SHARDS - 1].into());
+        assert_numbers(&[0x1_0000], |notes| notes.current = true);
+        assert_numbers(&[0x1_0001], |notes| notes.recovering = true);
+        assert_numbers(&[0x1_0002], |notes| notes.failing = true);
+        assert_numbers(&[0x1_0003], |notes| notes.joining = true);
+        assert_numbers(&[0x1_0004], |notes| notes.established = true);
+        assert_numbers(&[0x1_0005], |notes| notes.wrong_store = true);
+        assert_numbers(&[0x1_0006], |notes| notes.stores.in_second = true);
+        assert_numbers(&[0x1_0007], |notes| notes.stores.searching = true);
+        assert_numbers(&[0x1_0008], |notes| notes.stores.moving = true);
+        assert_numbers(&[0x1_0009], |notes| notes.stores.twin = true);
+        assert_numbers(&[0x2_0061, 0x2_012c, 0x2_0262], |notes| notes.stores.names = vec!["a".into(), "b".into()]);
+        assert_numbers(&[0x4_0007], |notes| notes.queries = [7].into());
+        assert_numbers(&[0x8_0007], |notes| notes.answers = [7].into());
+        assert_numbers(&[0x10_0000], |notes| notes.figures = Some(Figures::default()));
+        let figures = Figures::new(Some(80), [(1, 0), (2, 1)].into_iter());
+        assert_numbers(&[0x10_0050, 0x8004_fe00], |notes| notes.figures = Some(figures));
+    }
+
+    #[test]
+    fn rates_survive_the_encoding() {
+        let figures = Figures::new(None, [(0, 1), (1, 0), (2, 600), (MAX_SHARDS - 1, 1 << 40)].into_iter());
+        let numbers = Vec::<u32>::from(Notes { figures: Some(figures), ..Notes::default() });
+        let figures = Notes::from(numbers).figures.unwrap();
+        assert_eq!([0, 1, 2, 3, MAX_SHARDS - 1].map(|shard| figures.rate(shard)), [1, 0, 600, 0, 1 << 40]);
+    }
+
+    #[test]
+    fn unknown_and_malformed_numbers_are_relayed_unchanged() {
+        let mut rng = StdRng::seed_from_u64(0);
+        for length in 0..200 {
+            let numbers: Vec<u32> = (0..length).map(|_| rng.random::<u32>() >> rng.random_range(0..20_u32)).collect();
+            assert_eq!(Vec::<u32>::from(Notes::from(numbers.clone())), numbers);
+        }
+    }
+}
