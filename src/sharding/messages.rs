@@ -72,21 +72,40 @@ impl ShardRouter {
         timeout: Duration,
     ) -> Result<M::Result, MessageError> {
         let shard = self.shard_of(key);
-        call::ask(&self.table, shard, message, timeout).await.map_err(|fault| MessageError {
-            name: M::NAME,
-            shard,
-            fault,
-        })
+        call::ask(&self.table, shard, message, timeout).await.map_err(|fault| self.failed(M::NAME, shard, fault))
+    }
+
+    /// Like [`ShardRouter::ask`], but takes the number of a shard, which is less than [`ShardRouter::shards`].
+    ///
+    /// # Errors
+    /// As [`ShardRouter::ask`].
+    pub async fn ask_shard<M: ShardMessage>(&self, shard: u32, message: M) -> Result<M::Result, MessageError> {
+        let timeout = self.table.limits.time;
+        call::ask(&self.table, shard, message, timeout).await.map_err(|fault| self.failed(M::NAME, shard, fault))
     }
 
     /// Like [`ShardRouter::ask`], but returns as soon as the owner has queued the message. A shard handles its queued
     /// tells before a planned move, within 3/8 of the handoff timeout, and loses them in a crash.
     ///
+    /// If a stopping shard tells a shard in transit, the call returns at once, and the node delivers the message later.
+    ///
     /// # Errors
     /// As [`ShardRouter::ask`].
     pub async fn tell<M: ShardMessage>(&self, key: u32, message: M) -> Result<(), MessageError> {
-        let shard = self.shard_of(key);
-        call::tell(&self.table, shard, message).await.map_err(|fault| MessageError { name: M::NAME, shard, fault })
+        self.tell_shard(self.shard_of(key), message).await
+    }
+
+    /// Like [`ShardRouter::tell`], but takes the number of a shard, which is less than [`ShardRouter::shards`].
+    ///
+    /// # Errors
+    /// As [`ShardRouter::ask`].
+    pub async fn tell_shard<M: ShardMessage>(&self, shard: u32, message: M) -> Result<(), MessageError> {
+        call::tell(&self.table, shard, message).await.map_err(|fault| self.failed(M::NAME, shard, fault))
+    }
+
+    fn failed(&self, name: &'static str, shard: u32, fault: Fault) -> MessageError {
+        self.table.count_error(fault.kind);
+        MessageError { name, shard, fault }
     }
 }
 

@@ -47,6 +47,8 @@ pub enum MessageErrorKind {
     Interrupted = 10,
     /// The message was handled, but its reply exceeds 1 MiB or could not be encoded or decoded.
     BadReply = 11,
+    /// The table has no shard with this number.
+    UnknownShard = 12,
 }
 
 impl MessageErrorKind {
@@ -88,7 +90,7 @@ impl Verb {
 /// A request to the owner of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
-    /// The number that the response repeats.
+    /// The number that the response repeats. See [`RequestId`].
     pub id: u64,
     /// The purpose.
     pub verb: Verb,
@@ -100,6 +102,31 @@ pub struct Request<'a> {
     pub name: &'a [u8],
     /// The message, as CBOR.
     pub payload: &'a [u8],
+}
+
+/// The parts of a request's id. Release 0.1.2 sends the depth 0, and repeats ids without interpreting them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestId {
+    /// The highest byte: the number of nested handlers that wait for the request.
+    pub depth: u8,
+    /// The other bytes: the request's number on its connection.
+    pub number: u64,
+}
+
+impl RequestId {
+    const NUMBER_BITS: u32 = 56;
+
+    /// Splits an id.
+    #[must_use]
+    pub const fn decode(id: u64) -> Self {
+        Self { depth: (id >> Self::NUMBER_BITS) as u8, number: id % (1 << Self::NUMBER_BITS) }
+    }
+
+    /// Joins the parts.
+    #[must_use]
+    pub const fn encode(self) -> u64 {
+        ((self.depth as u64) << Self::NUMBER_BITS) | self.number
+    }
 }
 
 /// A frame that borrows from a connection's buffer.

@@ -510,6 +510,16 @@ problem_codes! {
             expires.",
         remedy: "Start the server, or fix the address.",
     }
+    ShardMessageLocalOnly = "shard_message_local_only" {
+        explanation: "A message or its reply worked with a local shard, but [cannot travel to another \
+            node](messages.md#types-that-cannot-travel). Only debug builds check this.",
+        remedy: "The text names the message and the cause. Change the type.",
+    }
+    ShardPanicked = "shard_panicked" {
+        explanation: "In the last ten minutes, the code of a shard [panicked](messages.md#panics) on this node. If the \
+            shard was running, it started again without the state in its memory.",
+        remedy: "The text names the shard, the panic, and the ask or tell that was being handled. Fix the code.",
+    }
     ShardStateLost = "shard_state_lost" {
         explanation: "In the last ten minutes, a shard had a planned handoff, but its \
             [state](messages.md#state-that-moves-with-a-shard) did not reach the new owner. Or a shard stopped \

@@ -10,14 +10,18 @@
 
 pub(crate) mod call;
 mod connection;
+mod deferred;
 pub(crate) mod handler;
 pub(crate) mod inbox;
 mod link;
 mod mailbox;
 mod outbox;
+mod portable;
+pub(crate) mod scope;
 mod server;
 pub(crate) mod sockets;
 pub(crate) mod state;
+pub(crate) mod traffic;
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -30,11 +34,13 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use self::deferred::Deferred;
 use self::handler::Handlers;
 use self::link::Links;
 use self::mailbox::Mailbox;
 use self::sockets::{Listener, Sockets};
 use self::state::States;
+use self::traffic::ErrorCounts;
 use super::registry::Registry;
 use super::table::Table;
 use crate::actors::diagnostics::events::EventHub;
@@ -100,6 +106,8 @@ pub(crate) struct Exchange {
     /// One for each shard, or none if the table has no message port on this node.
     mailboxes: Box<[Arc<Mailbox>]>,
     links: Links,
+    deferred: Deferred,
+    errors: ErrorCounts,
     states: States,
     /// The tasks to spawn on the runtime that started the table.
     tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
@@ -122,12 +130,23 @@ impl Exchange {
         };
         let (tasks, mut to_spawn) = mpsc::unbounded_channel();
         let shards = if listener.is_some() { table.shards } else { 0 };
-        let mailboxes = (0..shards).map(|_| Arc::new(Mailbox::new(&settings))).collect();
+        let mailboxes = (0..shards).map(|shard| Arc::new(Mailbox::new(shard, &settings))).collect();
         let (sockets, events) = (registry.sockets.clone(), registry.events.clone());
         let (links, states, closed) = Default::default();
-        let exchange = table
-            .messages
-            .get_or_init(|| Arc::new(Self { settings, sockets, events, mailboxes, links, states, tasks, closed }));
+        let exchange = table.messages.get_or_init(|| {
+            Arc::new(Self {
+                settings,
+                sockets,
+                events,
+                mailboxes,
+                links,
+                deferred: Deferred::default(),
+                errors: ErrorCounts::default(),
+                states,
+                tasks,
+                closed,
+            })
+        });
         let open = exchange.closed.clone().drop_guard();
         if let Some(listener) = listener {
             spawn(

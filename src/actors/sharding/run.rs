@@ -195,7 +195,7 @@ impl Ticket {
         let error = match result {
             Some(Ok(Ok(()))) => return true,
             Some(Ok(Err(error))) => error,
-            Some(Err(panic)) => format!("panicked: {}", panic_message(&*panic)),
+            Some(Err(panic)) => self.table.report_panic(run.shard, &panic_message(&*panic)),
             None => "cancelled, because it was lost or did not stop in time".to_owned(),
         };
         tracing::warn!(table = %self.table.name, shard = run.shard, %error, "a shard ended without an orderly stop");

@@ -15,12 +15,18 @@ use tokio_util::sync::CancellationToken;
 use super::orders::Orders;
 use super::registry::Registry;
 use super::run::{Run, Served, Ticket};
+use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::diagnostics::problems::Severity;
 use crate::actors::ring::watcher::shared::RingShared;
 use crate::env::Env;
 use crate::stores::backend::Guarded;
 
 /// The number of events buffered for a subscriber.
 const EVENT_BUFFER: usize = 64;
+
+/// How long a panic is reported as a problem.
+const PANIC_REPORTED_FOR: Duration = Duration::from_secs(600);
 
 /// The clock that a table's state machine uses, and the time at which this node's lease expires.
 pub(crate) struct LeaseClock {
@@ -69,6 +75,7 @@ pub(crate) struct Table {
     pub(super) key: String,
     /// The subject of the table's problems.
     pub(crate) subject: String,
+    pub(super) problems: EventHub,
     /// The lease stores, and their names if they have any.
     pub(super) leases: Vec<Guarded>,
     pub(super) lease_stores: Vec<String>,
@@ -116,6 +123,7 @@ impl Table {
             key: format!("{}-shards/{}", ring.key, config.name),
             lease_prefix: format!("{}{}-leases/{}/", registry.config.kv.root, ring.key, config.name),
             subject: format!("{}/{}", ring.name, config.name),
+            problems: registry.events.clone(),
             shards: config.shards,
             own_id: config.own.id,
             handoff_timeout: config.handoff_timeout,
@@ -184,6 +192,22 @@ impl Table {
             exchange.closed.cancelled().await;
         }
         Some(in_time)
+    }
+
+    /// Reports the panic that this thread has just caught in a shard, and returns its description.
+    pub(super) fn report_panic(&self, shard: u32, panic: &str) -> String {
+        #[cfg(feature = "messages")]
+        let message = super::messages::scope::Scope::take_panicked();
+        #[cfg(not(feature = "messages"))]
+        let message: Option<&str> = None;
+        #[rustfmt::skip] let message = message.filter(|_| !annulus_core::mutated("panic")); // MUTATION
+        let place = message.map(|name| format!(" while handling the message {name:?}")).unwrap_or_default();
+        let description = format!("panicked{place}: {panic}");
+
+        let subject = format!("{}/{shard}", self.subject);
+        let text = format!("shard table {}: shard {shard} {description}", self.name);
+        self.problems.raise_for(PANIC_REPORTED_FOR, ProblemCode::ShardPanicked, &subject, Severity::Warning, text);
+        description
     }
 
     pub(super) fn sample(&self, shard: u32) -> Sample {

@@ -2,6 +2,8 @@
 //! existing dashboards and alerts work.
 
 mod members;
+#[cfg(feature = "messages")]
+mod messages;
 mod migration;
 mod node;
 mod rings;
@@ -42,6 +44,8 @@ pub(super) fn all() -> impl Iterator<Item = &'static Metric> {
         transport::METRICS,
         rings::METRICS,
         shards::METRICS,
+        #[cfg(feature = "messages")]
+        messages::METRICS,
         migration::METRICS,
         node::METRICS,
     ];

@@ -12,21 +12,26 @@ use std::task::{self, Poll};
 
 use actix::dev::channel::{AddressReceiver, channel};
 use actix::dev::{AsyncContextParts as _, ContextFut, ContextParts, EnvelopeProxy as _};
-use actix::{Actor, ActorContext as _, ActorFuture, Addr, AsyncContext as _, Context};
+use actix::{Actor, ActorContext as _, ActorFuture, Addr, AsyncContext as _, Context, fut};
 use futures_util::{FutureExt as _, StreamExt as _};
 
 #[cfg(feature = "messages")]
-use crate::actors::sharding::messages::{handler::Target, inbox::Inbox};
+use crate::actors::sharding::messages::{handler::Target, inbox::Inbox, scope::Scope};
 use crate::actors::sharding::run::{Run, Ticket};
 use crate::actors::sharding::slice::Slice;
 
 /// An actor with its context. The future completes when the actor stops, and dropping it stops the actor.
 pub(super) struct Running<A: Actor<Context = Context<A>>> {
     actor: ContextFut<A, Context<A>>,
-    shared: Rc<RefCell<Shared>>,
+    shared: Rc<RefCell<Shared<A>>>,
+    #[cfg(feature = "messages")]
+    scope: Option<Scope>,
 }
 
-struct Shared {
+struct Shared<A: Actor> {
+    envelopes: AddressReceiver<A>,
+    /// Alternates, so that neither source of messages starves the other.
+    is_inbox_turn: bool,
     run: Arc<Run>,
     slice: Slice,
     /// Whether the actor was ready for another message at the end of this poll.
@@ -37,18 +42,31 @@ struct Shared {
 
 impl<A: Actor<Context = Context<A>>> Running<A> {
     pub(super) fn new(ticket: &Ticket, actor: A) -> (Self, Addr<A>) {
+        let mut context = Context::<A>::new();
+        let (sender, envelopes) = channel(context.parts().capacity());
+        *context.parts() = ContextParts::new(envelopes.sender_producer());
         let shared = Rc::new(RefCell::new(Shared {
+            envelopes,
+            is_inbox_turn: false,
             run: ticket.run.clone(),
             slice: Slice::new(&ticket.run),
             is_receptive: false,
             #[cfg(feature = "messages")]
             inbox: Inbox::open(ticket),
         }));
-        let mut context = Context::<A>::new();
-        let (sender, envelopes) = channel(context.parts().capacity());
-        *context.parts() = ContextParts::new(envelopes.sender_producer());
-        context.spawn(Pump { envelopes, shared: shared.clone(), is_inbox_turn: false });
-        (Self { actor: context.into_future(actor), shared }, Addr::new(sender))
+        context.spawn(Pump(shared.clone()));
+        // actix would stop an actor without futures before a cancelled pump can be replaced.
+        context.spawn(fut::wrap_future(std::future::pending::<()>()));
+
+        #[cfg(feature = "messages")]
+        let scope = shared.borrow().inbox.as_ref().map(Inbox::scope);
+        let running = Self {
+            actor: context.into_future(actor),
+            shared,
+            #[cfg(feature = "messages")]
+            scope,
+        };
+        (running, Addr::new(sender))
     }
 }
 
@@ -57,7 +75,19 @@ impl<A: Actor<Context = Context<A>>> Future for Running<A> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<()> {
         self.shared.borrow_mut().slice.begin(cx);
-        let stopped = self.actor.poll_unpin(cx);
+        let this = &mut *self;
+        #[cfg(feature = "messages")]
+        let stopped = Scope::enter(&mut this.scope, || this.actor.poll_unpin(cx));
+        #[cfg(not(feature = "messages"))]
+        let stopped = this.actor.poll_unpin(cx);
+
+        // Inside a handler, `ctx.handle()` is the handle of the pump, so the actor can cancel it.
+        #[rustfmt::skip] let _kept = annulus_core::mutated("pump").then(|| this.shared.clone()); // MUTATION
+        if Rc::strong_count(&this.shared) == 1 {
+            this.actor.ctx().spawn(Pump(this.shared.clone()));
+            cx.waker().wake_by_ref();
+        }
+
         let mut shared = self.shared.borrow_mut();
         shared.slice.end();
         let is_working = !std::mem::take(&mut shared.is_receptive);
@@ -78,26 +108,20 @@ impl<A: Actor<Context = Context<A>>> Drop for Running<A> {
 }
 
 /// A future inside the actor's context. Like a mailbox, it is not polled while the actor waits.
-struct Pump<A: Actor> {
-    envelopes: AddressReceiver<A>,
-    shared: Rc<RefCell<Shared>>,
-    /// Alternates, so that neither source of messages starves the other.
-    is_inbox_turn: bool,
-}
+struct Pump<A: Actor>(Rc<RefCell<Shared<A>>>);
 
 impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, actor: &mut A, context: &mut Context<A>, cx: &mut task::Context<'_>) -> Poll<()> {
-        let Self { envelopes, shared, is_inbox_turn } = self.get_mut();
-        let mut shared = shared.borrow_mut();
+        let mut shared = self.0.borrow_mut();
         // A source that was found empty wakes the task when it has a message.
         let (mut has_inbox, mut has_envelopes) = (true, true);
         while (has_inbox || has_envelopes) && !context.waiting() && shared.slice.admits(cx) {
-            *is_inbox_turn = has_inbox && !(has_envelopes && *is_inbox_turn);
-            if *is_inbox_turn {
+            shared.is_inbox_turn = has_inbox && !(has_envelopes && shared.is_inbox_turn);
+            if shared.is_inbox_turn {
                 has_inbox = shared.deliver(actor, context, cx);
-            } else if let Poll::Ready(Some(mut envelope)) = envelopes.poll_next_unpin(cx) {
+            } else if let Poll::Ready(Some(mut envelope)) = shared.envelopes.poll_next_unpin(cx) {
                 shared.run.meter.advance();
                 envelope.handle(actor, context);
             } else {
@@ -109,7 +133,7 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
     }
 }
 
-impl Shared {
+impl<A: Actor> Shared<A> {
     /// Handles the next ask or tell, or returns `false` if there is none.
     #[cfg_attr(not(feature = "messages"), allow(unused_variables, reason = "there is no inbox"))]
     fn deliver(&mut self, actor: &mut dyn Any, context: &mut dyn Any, cx: &task::Context<'_>) -> bool {

@@ -5,13 +5,16 @@ use std::fmt::{self, Display};
 use std::net::SocketAddr;
 
 use actix::dev::MessageResponse;
-use actix::{Actor, Context, Handler, MessageResult};
+use actix::{
+    Actor, AsyncContext as _, AtomicResponse, Context, Handler, MessageResult, ResponseActFuture, ResponseFuture, fut,
+};
 use annulus_core::sharding::frame::MAX_NAME;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::actors::sharding::messages::handler::{Outcome, Target};
+use crate::actors::sharding::messages::scope::{Handling, Scoped};
 use crate::actors::sharding::messages::sockets::Listener;
 use crate::sharding::{ActorsBuilder, OwnedShard, ShardMessage, Sharding, ShardingBuilder, ShardingError};
 
@@ -102,10 +105,38 @@ where
         return Some(Outcome::Ready(result));
     }
     let (sender, mut result) = oneshot::channel();
-    MessageResponse::<A, M>::handle(response?, context, Some(sender));
+    start_response::<A, M>(response, context, sender);
     match result.try_recv() {
         Err(TryRecvError::Empty) => Some(Outcome::Pending(result.map(Result::ok).boxed())),
         finished => finished.ok().map(Outcome::Ready),
+    }
+}
+
+/// Passes a response to actix, so that its future runs in the scope of the current message.
+fn start_response<A, M>(
+    mut response: Option<<A as Handler<M>>::Result>,
+    context: &mut Context<A>,
+    sender: oneshot::Sender<M::Result>,
+) where
+    A: Actor<Context = Context<A>> + Handler<M>,
+    M: ShardMessage,
+{
+    let handling = Handling::current();
+    if let Some(future) = take::<ResponseActFuture<A, M::Result>>(&mut response) {
+        let future: ResponseActFuture<A, M::Result> = Box::pin(Scoped::new(future));
+        MessageResponse::<A, M>::handle(future, context, Some(sender));
+    } else if let Some(future) = take::<ResponseFuture<M::Result>>(&mut response) {
+        // This future runs in a task of its own, so its panic must not be recorded as the shard's.
+        Handling { name: None, ..handling }.set();
+        let future: ResponseFuture<M::Result> = Box::pin(Scoped::new(future));
+        MessageResponse::<A, M>::handle(future, context, Some(sender));
+    } else if let Some(atomic) = take::<AtomicResponse<A, M::Result>>(&mut response) {
+        // The future inside is private, so two more waits enclose it. actix runs the latest wait first.
+        context.wait(fut::wrap_future(async { Handling::default().set() }));
+        MessageResponse::<A, M>::handle(atomic, context, Some(sender));
+        context.wait(fut::wrap_future(async move { Handling { is_exclusive: true, ..handling }.set() }));
+    } else if let Some(response) = response {
+        MessageResponse::<A, M>::handle(response, context, Some(sender));
     }
 }
 

@@ -2,17 +2,22 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
 use annulus_core::backoff::Backoff;
+use annulus_core::sharding::StopReason;
 use annulus_core::sharding::frame::{MAX_NAME, Verb, from_payload};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use super::deferred::Tell;
 use super::handler::{Caller, Handler, ShardMessage, encode};
 use super::link::Outgoing;
 use super::mailbox::Mailbox;
+use super::portable::{DECODING_ADVICE, round_trip};
+use super::scope::Scope;
 use super::{Exchange, Fault, Kind};
 use crate::actors::sharding::table::{Table, Waiter};
 
@@ -21,46 +26,97 @@ const LONGEST_TIMEOUT: Duration = Duration::from_secs(86_400);
 /// The delays between attempts. A change of the table ends a delay early.
 pub(super) const RETRY: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(100));
 
+/// The depth at which the tells within one drain are taken for a loop, which then continues after the move.
+const TELL_LOOP_DEPTH: u8 = 3;
+
+/// The call of an exclusive handler gains a level after this many attempts, which take about half a second. Deeper
+/// messages may be queued behind that handler, and the receiver's drain may be waiting for them.
+const ATTEMPTS_PER_LEVEL: u32 = 8;
+
 pub(crate) async fn ask<M: ShardMessage>(
     table: &Arc<Table>,
     shard: u32,
     mut message: M,
     timeout: Duration,
 ) -> Result<M::Result, Fault> {
-    let mut call = Call::new(table, shard, timeout)?;
+    let mut call = Call::new(table, shard, M::NAME, timeout)?;
+    while call.follows_deferred() {
+        call.send(None).await?;
+    }
     loop {
         if let Some((mailbox, handler)) = call.local::<M>() {
-            match ask_locally(mailbox, handler, message, call.deadline).await? {
-                Ok(result) => return Ok(result),
+            handler.check.run(table, M::NAME, &message, "message");
+            match ask_locally(mailbox, handler, message, call.depth, call.deadline).await? {
+                Ok(result) => {
+                    handler.check.run(table, M::NAME, &result, "reply");
+                    return Ok(result);
+                }
                 Err(unhandled) => message = unhandled,
             }
         }
         let request = call.prepare(Verb::ASK, &message)?;
-        if let Some(reply) = call.send(request).await? {
-            return from_payload(&reply)
-                .map_err(|error| Fault::new(Kind::BadReply, format!("the reply cannot be decoded: {error}")));
+        let response = call.send(request).await;
+        if let Some(reply) = response.map_err(|fault| explain(fault, &message))? {
+            return from_payload(&reply).map_err(|error| {
+                let advice = "Check that the owner replies with the same type";
+                Fault::new(Kind::BadReply, format!("the reply cannot be decoded: {error}. {advice}. {DECODING_ADVICE}"))
+            });
         }
     }
 }
 
 pub(crate) async fn tell<M: ShardMessage>(table: &Arc<Table>, shard: u32, mut message: M) -> Result<(), Fault> {
-    let mut call = Call::new(table, shard, table.limits.time)?;
+    let mut call = Call::new(table, shard, M::NAME, table.limits.time)?;
+    if call.defers_tells() {
+        call.depth = 0;
+    }
     // A loop of local tells never waits, and would otherwise keep their receiver from running.
     tokio::task::coop::consume_budget().await;
     loop {
+        if call.follows_deferred() || (call.attempts > 0 && call.defers_tells()) {
+            let deadline = Instant::now() + table.handoff_timeout;
+            let tell = Tell { name: M::NAME, payload: encode(&message, "message")?, deadline };
+            return call.exchange.defer(table, shard, tell);
+        }
         if let Some((mailbox, handler)) = call.local::<M>() {
             // A tell outlives its call, so its size must count against the mailbox's limit.
             let bytes = encode(&message, "message")?.len();
-            match mailbox.post(message, bytes, |message| handler.job(message, None)) {
+            handler.check.run(table, M::NAME, &message, "message");
+            match mailbox.post(message, bytes, call.depth, |message| handler.job(message, None)) {
                 Ok(_) => return Ok(()),
                 Err(rejected) => message = for_retry(rejected)?,
             }
         }
         let request = call.prepare(Verb::TELL, &message)?;
-        if call.send(request).await?.is_some() {
+        let response = call.send(request).await;
+        if response.map_err(|fault| explain(fault, &message))?.is_some() {
             return Ok(());
         }
     }
+}
+
+/// Sends a deferred tell. Its sender cannot repeat it, so this also waits for room in full queues.
+pub(super) async fn forward(table: &Arc<Table>, shard: u32, tell: &Tell) -> Result<(), Fault> {
+    let mut call = Call::new(table, shard, tell.name, tell.deadline.saturating_duration_since(Instant::now()))?;
+    loop {
+        let request = call.owner().map(|owner| (owner, call.request(Verb::TELL, tell.payload.clone())));
+        match call.send(request).await {
+            Ok(Some(_)) => return Ok(()),
+            Ok(None) => {}
+            Err(fault) if fault.kind == Kind::Full => call.back_off(fault).await?,
+            Err(fault) => return Err(fault),
+        }
+    }
+}
+
+/// Replaces the owner's decoding error if the message's own type is the cause.
+fn explain(fault: Fault, message: &impl ShardMessage) -> Fault {
+    if fault.kind == Kind::Encoding
+        && let Err(reason) = round_trip(message, "message")
+    {
+        return Fault::new(Kind::Encoding, reason);
+    }
+    fault
 }
 
 /// Returns the handler's result, or the message if the shard does not run here.
@@ -68,14 +124,16 @@ async fn ask_locally<M: ShardMessage>(
     mailbox: &Mailbox,
     handler: &Handler<M>,
     message: M,
+    depth: u8,
     deadline: Instant,
 ) -> Result<Result<M::Result, M>, Fault> {
     let (sender, mut reply) = oneshot::channel();
-    let mut posted =
-        match mailbox.post(message, size_of::<M>(), |message| handler.job(message, Some(Caller::Local(sender)))) {
-            Ok(id) => Posted { mailbox, id: Some(id) },
-            Err(rejected) => return for_retry(rejected).map(Err),
-        };
+    let mut posted = match mailbox
+        .post(message, size_of::<M>(), depth, |message| handler.job(message, Some(Caller::Local(sender))))
+    {
+        Ok(id) => Posted { mailbox, id: Some(id) },
+        Err(rejected) => return for_retry(rejected).map(Err),
+    };
     // An owner on this thread usually replies during this pause, and the call then needs no timer.
     requeue().await;
     let result = match reply.try_recv() {
@@ -129,16 +187,59 @@ struct Call<'a> {
     exchange: &'a Arc<Exchange>,
     shard: u32,
     deadline: Instant,
+    name: &'static str,
+    /// Set if a shard makes the call.
+    sender: Option<Scope>,
+    depth: u8,
+    /// The number of failed attempts.
+    attempts: u32,
     backoff: Backoff,
     waiter: Option<Waiter<'a>>,
 }
 
 impl<'a> Call<'a> {
     #[inline]
-    fn new(table: &'a Arc<Table>, shard: u32, timeout: Duration) -> Result<Self, Fault> {
-        let (exchange, deadline) =
-            (table.messages.get().ok_or(Fault::CLOSED)?, Instant::now() + timeout.min(LONGEST_TIMEOUT));
-        Ok(Self { table, exchange, shard, deadline, backoff: RETRY, waiter: None })
+    fn new(table: &'a Arc<Table>, shard: u32, name: &'static str, timeout: Duration) -> Result<Self, Fault> {
+        if shard >= table.shards {
+            return Err(Fault::new(Kind::UnknownShard, format!("the table has the shards 0 to {}", table.shards - 1)));
+        }
+        if name.len() > MAX_NAME {
+            return Err(Fault::new(Kind::UnknownMessage, format!("a name has at most {MAX_NAME} bytes")));
+        }
+        let exchange = table.messages.get().ok_or(Fault::CLOSED)?;
+        let deadline = Instant::now() + timeout.min(LONGEST_TIMEOUT);
+
+        let sender = Scope::current();
+        if let Some(sender) = &sender {
+            sender.mailbox.calls.fetch_add(1, Ordering::Relaxed);
+        }
+        let depth = sender.as_ref().map_or(0, |sender| sender.handling.depth.saturating_add(1));
+        Ok(Self { table, exchange, shard, deadline, name, sender, depth, attempts: 0, backoff: RETRY, waiter: None })
+    }
+
+    /// Returns `true` if the sender is a stopping shard of this table, which must not wait for shards in transit.
+    fn defers_tells(&self) -> bool {
+        #[rustfmt::skip] let false = annulus_core::mutated("defer") else { return false }; // MUTATION
+        let Some(Scope { mailbox, handling }) = &self.sender else { return false };
+        let index = mailbox.shard as usize;
+        let is_loop = handling.is_tell && handling.depth >= TELL_LOOP_DEPTH;
+        (is_loop || !mailbox.is_open())
+            && self.exchange.mailboxes.get(index).is_some_and(|own| Arc::ptr_eq(own, mailbox))
+            // After a shutdown, no instance is left to receive the tell.
+            && self.table.served[index].load_full().is_some_and(|served| served.run.reason.get() != Some(&StopReason::Shutdown))
+    }
+
+    /// Returns `true` if sending the message now could overtake a deferred tell of the same sender.
+    fn follows_deferred(&self) -> bool {
+        self.defers_tells() && self.exchange.deferred.has(self.shard)
+    }
+
+    fn owner(&self) -> Option<Arc<str>> {
+        self.table.owners.load().owner_of_shard(self.shard).map(|owner| owner.id.clone())
+    }
+
+    const fn request(&self, verb: Verb, payload: Vec<u8>) -> Outgoing {
+        Outgoing { verb, shard: self.shard, depth: self.depth, deadline: self.deadline, name: self.name, payload }
     }
 
     /// Returns the shard's mailbox and the handler for `M`, if the shard runs on this node.
@@ -150,14 +251,10 @@ impl<'a> Call<'a> {
     /// Returns the owner's id and the request for it, or `None` while the shard is in transit. A type without a local
     /// handler goes through this node's own port, so that it has the same result on every node.
     fn prepare<M: ShardMessage>(&self, verb: Verb, message: &M) -> Result<Option<(Arc<str>, Outgoing)>, Fault> {
-        if M::NAME.len() > MAX_NAME {
-            return Err(Fault::new(Kind::UnknownMessage, format!("a name has at most {MAX_NAME} bytes")));
-        }
-        let Self { table, exchange, shard, deadline, .. } = *self;
-        let owner = table.owners.load().owner_of_shard(shard).map(|owner| owner.id.clone());
+        let Self { table, exchange, .. } = *self;
         let needs_link = |id: &Arc<str>| *id != table.own_id || exchange.settings.handlers.by_type::<M>().is_none();
-        let Some(owner) = owner.filter(needs_link) else { return Ok(None) };
-        Ok(Some((owner, Outgoing { verb, shard, deadline, name: M::NAME, payload: encode(message, "message")? })))
+        let Some(owner) = self.owner().filter(needs_link) else { return Ok(None) };
+        Ok(Some((owner, self.request(verb, encode(message, "message")?))))
     }
 
     /// Sends a request and returns the reply. Returns `None` when it is time for another attempt.
@@ -180,8 +277,23 @@ impl<'a> Call<'a> {
             let full = Fault::fixed(Kind::Full, "too many requests are waiting for shards in transit; see max_waiting");
             self.waiter = Some(Waiter::admit(self.table).ok_or(full)?);
         }
+
+        self.attempts += 1;
+        let is_exclusive = self.sender.as_ref().is_some_and(|sender| sender.handling.is_exclusive);
+        if is_exclusive && self.attempts.is_multiple_of(ATTEMPTS_PER_LEVEL) {
+            self.depth = self.depth.saturating_add(1);
+        }
+
         let (mut changes, next) = (self.table.changed.subscribe(), Instant::now() + self.backoff.next_delay());
         let _ = timeout_at(next.min(self.deadline), changes.changed()).await;
         if Instant::now() < self.deadline { Ok(()) } else { Err(fault) }
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        if let Some(sender) = &self.sender {
+            sender.mailbox.calls.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::panic::catch_unwind;
 use std::sync::Arc;
 
 use actix::Message;
-use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, Request, Verb, from_payload, to_payload};
+use annulus_core::sharding::frame::{MAX_MESSAGE, MAX_NAME, Request, RequestId, Verb, from_payload, to_payload};
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use super::mailbox::Mailbox;
 use super::outbox::{Outbox, Responder};
+use super::portable::{ENCODING_ADVICE, LocalCheck};
 use super::{Fault, Kind};
 
 /// A message that can be sent to the owner of a key on any node. The message and its result travel as CBOR.
@@ -43,11 +44,14 @@ pub(crate) enum Outcome<R> {
 /// Returns `None` if there will be no result.
 type HandlerFn<M> = dyn Fn(Target<'_>, M) -> Option<Outcome<<M as Message>::Result>> + Send + Sync;
 
-pub(super) struct Handler<M: ShardMessage>(Arc<HandlerFn<M>>);
+pub(super) struct Handler<M: ShardMessage> {
+    call: Arc<HandlerFn<M>>,
+    pub(super) check: LocalCheck,
+}
 
 impl<M: ShardMessage> Handler<M> {
     pub(super) fn job(&self, message: M, caller: Option<Caller<M>>) -> Box<dyn Job> {
-        Box::new(TypedJob { handler: self.0.clone(), message, caller })
+        Box::new(TypedJob { handler: self.call.clone(), message, caller })
     }
 }
 
@@ -63,7 +67,8 @@ impl<M: ShardMessage> AnyHandler for Handler<M> {
             .unwrap_or_else(|_| Err("its Deserialize implementation panicked".to_owned()))
             .map_err(|error| Fault::new(Kind::Encoding, format!("the owner cannot decode the message: {error}")))?;
         let caller = || (request.verb == Verb::ASK).then(|| Caller::Remote(Responder::new(outbox, request)));
-        let posted = mailbox.post(message, request.payload.len(), |message| self.job(message, caller()));
+        let depth = RequestId::decode(request.id).depth;
+        let posted = mailbox.post(message, request.payload.len(), depth, |message| self.job(message, caller()));
         posted.map(drop).map_err(|(_, fault)| fault)
     }
 }
@@ -78,7 +83,7 @@ impl Handlers {
         &mut self,
         handler: impl Fn(Target<'_>, M) -> Option<Outcome<M::Result>> + Send + Sync + 'static,
     ) {
-        self.0.push((M::NAME, Box::new(Handler::<M>(Arc::new(handler)))));
+        self.0.push((M::NAME, Box::new(Handler::<M> { call: Arc::new(handler), check: LocalCheck::default() })));
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -114,7 +119,9 @@ pub(super) fn encode(value: &impl Serialize, noun: &str) -> Result<Vec<u8>, Faul
             Kind::TooLarge,
             format!("the {noun} has {} bytes, more than the limit of {MAX_MESSAGE}", payload.len()),
         )),
-        Err(error) => Err(Fault::new(Kind::Encoding, format!("the {noun} cannot be encoded: {error}"))),
+        Err(error) => {
+            Err(Fault::new(Kind::Encoding, format!("the {noun} cannot be encoded: {error}. {ENCODING_ADVICE}")))
+        }
     }
 }
 
@@ -141,6 +148,8 @@ impl<M: ShardMessage> Caller<M> {
 pub(super) trait Job: Send {
     /// Calls the handler. If the result is not ready, returns a future that waits for it and replies.
     fn run(self: Box<Self>, target: Target<'_>) -> Option<BoxFuture<'static, ()>>;
+
+    fn name(&self) -> &'static str;
 
     fn has_caller(&self) -> bool;
 
@@ -171,6 +180,10 @@ impl<M: ShardMessage> Job for TypedJob<M> {
             Outcome::Pending(result) => return Some(result.map(reply).boxed()),
         }
         None
+    }
+
+    fn name(&self) -> &'static str {
+        M::NAME
     }
 
     fn has_caller(&self) -> bool {

@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::handler::Target;
 use super::mailbox::{Mailbox, Queued};
+use super::scope::{Handling, Scope};
 use crate::actors::sharding::run::{Run, Ticket};
 use crate::actors::sharding::slice::{Slice, when_woken};
 use crate::actors::sharding::table::Table;
@@ -23,10 +24,17 @@ pub(crate) struct Inbox {
     table: Arc<Table>,
     run: Arc<Run>,
     mailbox: Arc<Mailbox>,
-    /// The unfinished asynchronous handlers. Each returns the size of its message.
-    handlers: FuturesUnordered<BoxFuture<'static, usize>>,
+    /// The unfinished asynchronous handlers.
+    handlers: FuturesUnordered<BoxFuture<'static, Finished>>,
+    unfinished_tells: usize,
     stage: Stage,
     drained: CancellationToken,
+}
+
+/// The message of an asynchronous handler that has ended.
+struct Finished {
+    bytes: usize,
+    handling: Handling,
 }
 
 enum Stage {
@@ -55,19 +63,32 @@ impl Inbox {
             began
         })));
         let drained = run.delay_stop();
-        Some(Self { table, run, mailbox, handlers: FuturesUnordered::new(), stage, drained })
+        Some(Self { table, run, mailbox, handlers: FuturesUnordered::new(), unfinished_tells: 0, stage, drained })
+    }
+
+    /// Returns the scope in which the shard's code and [`Inbox::deliver`] must run.
+    pub(crate) fn scope(&self) -> Scope {
+        Scope { mailbox: self.mailbox.clone(), handling: Handling::default() }
     }
 
     /// Handles the next message, or returns `false` if there is none. Call [`Inbox::poll`] before the task yields.
     pub(crate) fn deliver(&mut self, cx: &Context<'_>, target: Target<'_>) -> bool {
-        let Some(Queued { job, bytes, .. }) = self.mailbox.pop(cx) else { return false };
+        let Some(queued) = self.mailbox.pop(cx) else { return false };
+        let handling = queued.handling(matches!(target, Target::Task(_)));
+        let Queued { job, bytes, .. } = queued;
         self.run.meter.messages.fetch_add(1, Ordering::Relaxed);
+
+        handling.set();
         match job.run(target) {
             Some(handler) => {
-                self.mailbox.hold(bytes);
-                self.handlers.push(handler.map(move |()| bytes).boxed());
+                self.mailbox.hold(bytes, handling.depth);
+                self.unfinished_tells += usize::from(handling.is_tell);
+                self.handlers.push(handler.map(move |()| Finished { bytes, handling }).boxed());
             }
             None => self.run.meter.advance(),
+        }
+        if !handling.is_exclusive {
+            Handling::default().set();
         }
         true
     }
@@ -75,15 +96,19 @@ impl Inbox {
     /// Advances the asynchronous handlers and the drain. Returns `true` if a handler is unfinished.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> bool {
         while !self.handlers.is_empty()
-            && let Poll::Ready(Some(bytes)) = self.handlers.poll_next_unpin(cx)
+            && let Poll::Ready(Some(Finished { bytes, handling })) = self.handlers.poll_next_unpin(cx)
         {
-            self.mailbox.finish(bytes);
+            self.mailbox.finish(bytes, handling.depth);
+            self.unfinished_tells -= usize::from(handling.is_tell);
+            if handling.is_exclusive {
+                Handling::default().set();
+            }
             self.run.meter.advance();
         }
         if let Stage::Open(requests) = &mut self.stage
             && let Poll::Ready(began) = requests.poll_unpin(cx)
         {
-            self.mailbox.close();
+            self.mailbox.drain();
             // The shard is cancelled after half of the timeout, and needs some of that time to stop.
             self.stage = Stage::Draining(Box::pin(sleep_until(began + self.table.handoff_timeout * 3 / 8)));
         }
@@ -100,7 +125,8 @@ impl Inbox {
         let served = inbox.as_ref().and_then(|inbox| inbox.table.served[inbox.run.shard as usize].load_full());
         let Some((mut inbox, served)) = inbox.zip(served) else { return task.await };
         let (mut task, mut slice) = (pin!(task), Slice::new(&served.run));
-        poll_fn(|cx| {
+        let mut scope = Some(inbox.scope());
+        let mut poll = |cx: &mut Context<'_>| {
             slice.begin(cx);
             while !inbox.poll(cx) && slice.admits(cx) && inbox.deliver(cx, Target::Task(&*served.handle)) {}
             served.run.meter.set_working(!inbox.handlers.is_empty());
@@ -110,8 +136,8 @@ impl Inbox {
                 inbox.poll(cx);
             }
             ended
-        })
-        .await;
+        };
+        poll_fn(|cx| Scope::enter(&mut scope, || poll(cx))).await;
     }
 
     fn close(&mut self) {
@@ -127,5 +153,9 @@ impl Inbox {
 impl Drop for Inbox {
     fn drop(&mut self) {
         self.close();
+        if self.unfinished_tells > 0 {
+            let tells = count(self.unfinished_tells, "unfinished tell");
+            self.table.report_loss(self.run.shard, format!("it stopped with {tells}"));
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The connection that carries all of a table's requests to one peer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Weak};
@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use annulus_core::sharding::Endpoint;
-use annulus_core::sharding::frame::{Frame, MAX_STATE, Request, Verb};
+use annulus_core::sharding::frame::{Frame, MAX_STATE, Request, RequestId, Verb};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -24,6 +24,9 @@ const MAX_PENDING: usize = 65_536;
 
 /// The size at which a write takes no further requests. Until a request is taken, its caller can withdraw it.
 const BATCH_BYTES: usize = 64 << 10;
+
+/// The size up to which a request passes larger ones to other shards.
+const SMALL_BYTES: usize = 8 << 10;
 
 /// How long a failed link rejects requests before a new one replaces it.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
@@ -41,9 +44,47 @@ pub(super) struct Links(Mutex<BTreeMap<Arc<str>, Arc<Link>>>);
 pub(super) struct Outgoing {
     pub(super) verb: Verb,
     pub(super) shard: u32,
+    pub(super) depth: u8,
     pub(super) deadline: Instant,
     pub(super) name: &'static str,
     pub(super) payload: Vec<u8>,
+}
+
+impl Outgoing {
+    /// Encodes the request, and frees its payload. Returns the size of that payload.
+    fn encode(&mut self, number: u64, now: Instant, into: &mut Vec<u8>) -> usize {
+        let payload = std::mem::take(&mut self.payload);
+        let request = Request {
+            id: RequestId { depth: self.depth, number }.encode(),
+            verb: self.verb,
+            shard: self.shard,
+            timeout_ms: self.deadline.saturating_duration_since(now).as_millis() as u32,
+            name: self.name.as_bytes(),
+            payload: &payload,
+        };
+        Frame::Request(request).encode(into);
+        payload.len()
+    }
+}
+
+/// The sizes of a link's unsent payloads.
+#[derive(Default)]
+struct Unsent {
+    small: usize,
+    large: usize,
+}
+
+impl Unsent {
+    const fn total_for(&mut self, bytes: usize) -> &mut usize {
+        if bytes <= SMALL_BYTES { &mut self.small } else { &mut self.large }
+    }
+
+    /// A request counts twice, because its caller keeps the message in case the shard moves. Small requests may always
+    /// use a quarter of the limit.
+    fn admits(&self, bytes: usize, limit: usize) -> bool {
+        #[rustfmt::skip] let bytes = if annulus_core::mutated("small") { usize::MAX } else { bytes }; // MUTATION
+        2 * (self.small + self.large) < limit || (bytes <= SMALL_BYTES && 2 * self.small < limit / 4)
+    }
 }
 
 type Response = Result<Vec<u8>, Fault>;
@@ -57,11 +98,50 @@ struct Link {
 struct State {
     pending: BTreeMap<u64, (Outgoing, oneshot::Sender<Response>)>,
     last_id: u64,
-    /// The requests up to this id may have reached the peer. Their payloads are freed.
-    last_sent: u64,
-    unsent_bytes: usize,
+    /// The requests up to this id may have reached the peer, unless they are postponed.
+    last_taken: u64,
+    /// The ids of large requests, and of later requests to the same shards.
+    postponed: BTreeSet<u64>,
+    /// The same ids, each after its shard.
+    postponed_by_shard: BTreeSet<(u32, u64)>,
+    unsent: Unsent,
     writer: Option<Waker>,
     closed: Option<Fault>,
+}
+
+impl State {
+    fn was_sent(&self, id: u64) -> bool {
+        id <= self.last_taken && !self.postponed.contains(&id)
+    }
+
+    /// Encodes a batch of new small requests, and postpones the other requests among them.
+    fn take_small(&mut self, now: Instant, into: &mut Vec<u8>) {
+        for (&id, (request, _)) in self.pending.range_mut(self.last_taken + 1..) {
+            self.last_taken = id;
+            let mut earlier = self.postponed_by_shard.range((request.shard, 0)..(request.shard, id));
+            if request.payload.len() > SMALL_BYTES || earlier.next().is_some() {
+                self.postponed.insert(id);
+                self.postponed_by_shard.insert((request.shard, id));
+                continue;
+            }
+            self.unsent.small -= request.encode(id, now, into);
+            if into.len() >= BATCH_BYTES {
+                break;
+            }
+        }
+    }
+
+    fn take_postponed(&mut self, now: Instant, into: &mut Vec<u8>) {
+        let end = into.len() + BATCH_BYTES;
+        while into.len() < end
+            && let Some(id) = self.postponed.pop_first()
+            && let Some((request, _)) = self.pending.get_mut(&id)
+        {
+            self.postponed_by_shard.remove(&(request.shard, id));
+            let bytes = request.encode(id, now, into);
+            *self.unsent.total_for(bytes) -= bytes;
+        }
+    }
 }
 
 impl Exchange {
@@ -105,12 +185,12 @@ impl Link {
         if let Some(fault) = &state.closed {
             return Err(fault.clone());
         }
-        // A request counts twice, because its caller keeps the message in case the shard moves.
-        if state.pending.len() >= MAX_PENDING || 2 * state.unsent_bytes >= max_bytes {
+        let bytes = request.payload.len();
+        if state.pending.len() >= MAX_PENDING || !state.unsent.admits(bytes, max_bytes) {
             return Err(self.fault(Kind::Full, "the send queue is full; send less, or raise max_queued"));
         }
         state.last_id += 1;
-        state.unsent_bytes += request.payload.len();
+        *state.unsent.total_for(bytes) += bytes;
         let (id, writer) = (state.last_id, state.writer.take());
         state.pending.insert(id, (request, caller));
         drop(state);
@@ -122,17 +202,11 @@ impl Link {
 
     /// Encodes a batch of unsent requests. If there are none, the task is woken when one arrives.
     fn take(&self, cx: &Context<'_>, into: &mut Vec<u8>) {
-        let (state, mut now) = (&mut *self.state.lock(), None);
-        for (&id, (request, _)) in state.pending.range_mut(state.last_sent + 1..) {
-            let left = request.deadline.saturating_duration_since(*now.get_or_insert_with(Instant::now));
-            let (payload, timeout_ms) = (std::mem::take(&mut request.payload), left.as_millis() as u32);
-            let (verb, shard, name) = (request.verb, request.shard, request.name.as_bytes());
-            Frame::Request(Request { id, verb, shard, timeout_ms, name, payload: &payload }).encode(into);
-            state.last_sent = id;
-            state.unsent_bytes -= payload.len();
-            if into.len() >= BATCH_BYTES {
-                break;
-            }
+        let mut state = self.state.lock();
+        if state.last_taken < state.last_id || !state.postponed.is_empty() {
+            let now = Instant::now();
+            state.take_small(now, into);
+            state.take_postponed(now, into);
         }
         if into.is_empty() {
             state.writer = Some(cx.waker().clone());
@@ -143,8 +217,13 @@ impl Link {
     fn remove(&self, id: u64) -> Option<(oneshot::Sender<Response>, bool)> {
         let mut state = self.state.lock();
         let (request, caller) = state.pending.remove(&id)?;
-        state.unsent_bytes -= request.payload.len();
-        Some((caller, id <= state.last_sent))
+        let was_sent = state.was_sent(id);
+        if !was_sent {
+            *state.unsent.total_for(request.payload.len()) -= request.payload.len();
+            state.postponed.remove(&id);
+            state.postponed_by_shard.remove(&(request.shard, id));
+        }
+        Some((caller, was_sent))
     }
 
     /// Fails all requests. Those that may have reached the peer get the kind `if_sent`.
@@ -152,7 +231,7 @@ impl Link {
         let mut state = self.state.lock();
         state.closed.get_or_insert_with(|| fault.clone());
         for (id, (_, caller)) in std::mem::take(&mut state.pending) {
-            let kind = if id <= state.last_sent { if_sent } else { fault.kind };
+            let kind = if state.was_sent(id) { if_sent } else { fault.kind };
             let _ = caller.send(Err(Fault { kind, text: fault.text.clone() }));
         }
     }
@@ -260,7 +339,7 @@ impl Driver {
                 }
                 Some(frame) => {
                     let (id, response) = self.link.response(frame)?;
-                    if let Some((caller, _)) = self.link.remove(id) {
+                    if let Some((caller, _)) = self.link.remove(RequestId::decode(id).number) {
                         let _ = caller.send(response);
                     }
                 }

@@ -1,18 +1,25 @@
 //! The bounded queue of one shard's messages.
 
-use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Waker};
 
 use parking_lot::Mutex;
 
 use super::handler::Job;
+use super::scope::Handling;
+use super::traffic::Traffic;
 use super::{Fault, Kind, Settings};
 
 pub(super) struct Mailbox {
+    pub(super) shard: u32,
+    /// The number of calls that the shard's code is waiting for.
+    pub(super) calls: AtomicUsize,
+    /// The size of the state that the latest run received.
+    pub(super) state_bytes: AtomicUsize,
     max_count: usize,
     max_bytes: usize,
-    /// Changed only while `state` is locked.
+    /// Stays set during a drain. Up to date only while `state` is locked.
     is_open: AtomicBool,
     state: Mutex<State>,
 }
@@ -22,22 +29,42 @@ struct State {
     /// Sorted by id.
     queue: VecDeque<Queued>,
     last_id: u64,
+    handled: u64,
+    is_draining: bool,
     /// The number of messages whose asynchronous handlers have not finished.
     unfinished: usize,
+    unfinished_by_depth: BTreeMap<u8, usize>,
     /// The size of the queued and the unfinished messages.
     bytes: usize,
     receiver: Option<Waker>,
 }
 
+impl State {
+    fn has_shallower_than(&self, depth: u8) -> bool {
+        self.unfinished_by_depth.range(..depth).any(|(_, count)| *count > 0)
+            || self.queue.iter().any(|queued| queued.depth < depth)
+    }
+}
+
 pub(super) struct Queued {
     id: u64,
+    depth: u8,
     pub(super) bytes: usize,
     pub(super) job: Box<dyn Job>,
 }
 
+impl Queued {
+    pub(super) fn handling(&self, is_exclusive: bool) -> Handling {
+        Handling { name: Some(self.job.name()), depth: self.depth, is_tell: !self.job.has_caller(), is_exclusive }
+    }
+}
+
 impl Mailbox {
-    pub(super) fn new(settings: &Settings) -> Self {
+    pub(super) fn new(shard: u32, settings: &Settings) -> Self {
         Self {
+            shard,
+            calls: AtomicUsize::new(0),
+            state_bytes: AtomicUsize::new(0),
             max_count: settings.max_count,
             max_bytes: settings.max_bytes,
             is_open: AtomicBool::new(false),
@@ -55,10 +82,13 @@ impl Mailbox {
         &self,
         message: M,
         bytes: usize,
+        depth: u8,
         pack: impl FnOnce(M) -> Box<dyn Job>,
     ) -> Result<u64, (M, Fault)> {
         let mut state = self.state.lock();
-        if !self.is_open() {
+        #[rustfmt::skip] let depth = if annulus_core::mutated("depth") { 0 } else { depth }; // MUTATION
+        let may_be_awaited = || depth > 0 && self.calls.load(Ordering::Relaxed) > 0 && state.has_shallower_than(depth);
+        if !self.is_open() || (state.is_draining && !may_be_awaited()) {
             return Err((message, Fault::IN_TRANSIT));
         }
         if state.queue.len() + state.unfinished >= self.max_count || state.bytes >= self.max_bytes {
@@ -70,7 +100,10 @@ impl Mailbox {
         state.last_id += 1;
         state.bytes += bytes;
         let (id, receiver) = (state.last_id, state.receiver.take());
-        state.queue.push_back(Queued { id, bytes, job: pack(message) });
+        let job = pack(message);
+        // No caller waits for the handler of a tell, so its depth matters only for ending a drain.
+        let depth = if job.has_caller() || state.is_draining { depth } else { 0 };
+        state.queue.push_back(Queued { id, depth, bytes, job });
         drop(state);
         if let Some(receiver) = receiver {
             receiver.wake();
@@ -90,22 +123,27 @@ impl Mailbox {
         let mut state = self.state.lock();
         let queued = state.queue.pop_front();
         match &queued {
-            Some(queued) => state.bytes -= queued.bytes,
+            Some(queued) => {
+                state.bytes -= queued.bytes;
+                state.handled += 1;
+            }
             None => state.receiver = Some(cx.waker().clone()),
         }
         queued
     }
 
     /// Counts a popped message against the limits until [`Mailbox::finish`] is called.
-    pub(super) fn hold(&self, bytes: usize) {
+    pub(super) fn hold(&self, bytes: usize, depth: u8) {
         let mut state = self.state.lock();
         state.unfinished += 1;
+        *state.unfinished_by_depth.entry(depth).or_default() += 1;
         state.bytes += bytes;
     }
 
-    pub(super) fn finish(&self, bytes: usize) {
+    pub(super) fn finish(&self, bytes: usize, depth: u8) {
         let mut state = self.state.lock();
         state.unfinished -= 1;
+        *state.unfinished_by_depth.entry(depth).or_default() -= 1;
         state.bytes -= bytes;
     }
 
@@ -114,28 +152,47 @@ impl Mailbox {
         state.queue.is_empty() && state.unfinished == 0
     }
 
+    pub(super) fn traffic(&self) -> Traffic {
+        let state = self.state.lock();
+        Traffic {
+            shard: self.shard,
+            is_running: self.is_open(),
+            handled: state.handled,
+            messages: state.queue.len() + state.unfinished,
+            bytes: state.bytes,
+            state_bytes: self.state_bytes.load(Ordering::Relaxed),
+        }
+    }
+
     /// Admits messages for a new run.
     pub(super) fn open(&self) {
         let mut state = self.state.lock();
-        *state = State { last_id: state.last_id, ..State::default() };
+        *state = State { last_id: state.last_id, handled: state.handled, ..State::default() };
         self.is_open.store(true, Ordering::Relaxed);
     }
 
-    /// Admits no more messages, and returns the queued asks to their callers. Tells stay, because they were confirmed.
+    /// Returns the queued asks to their callers. Tells stay, because they were confirmed. From now on, admits only
+    /// messages that the remaining handlers may be [waiting for](super::scope).
+    pub(super) fn drain(&self) {
+        self.remove(|queued| queued.job.has_caller());
+    }
+
+    /// Like [`Mailbox::drain`], but admits no more messages.
     pub(super) fn close(&self) {
-        self.close_and_remove(|queued| queued.job.has_caller());
+        self.is_open.store(false, Ordering::Relaxed);
+        self.drain();
     }
 
     /// Closes the mailbox and empties it. Returns the number of tells that are lost.
     pub(super) fn clear(&self) -> usize {
         self.close();
-        self.close_and_remove(|_| true)
+        self.remove(|_| true)
     }
 
-    fn close_and_remove(&self, select: fn(&Queued) -> bool) -> usize {
+    fn remove(&self, select: fn(&Queued) -> bool) -> usize {
         let mut state = self.state.lock();
         let (removed, kept): (VecDeque<_>, _) = std::mem::take(&mut state.queue).into_iter().partition(select);
-        self.is_open.store(false, Ordering::Relaxed);
+        state.is_draining = true;
         state.queue = kept;
         state.bytes -= removed.iter().map(|queued| queued.bytes).sum::<usize>();
         drop(state);

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, Request, Verb};
-use futures_util::StreamExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -46,7 +46,7 @@ pub(super) async fn run(table: Arc<Table>, exchange: Arc<Exchange>, listener: Li
     tokio::select! {
         biased;
         () = table.ended.cancelled() => {}
-        () = exchange.states.keep(&table) => {}
+        () = exchange.states.keep(&table).then(|()| exchange.deferred.flushed()) => {}
         () = accept => {}
     }
     closing.cancel();

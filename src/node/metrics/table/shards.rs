@@ -6,8 +6,8 @@ use super::super::view::{NodeView, labelled};
 use super::super::{Metric, Sample, Value};
 use super::{counter, gauge};
 
-const TABLE: &[&str] = &["ring", "table"];
-const SHARD: &[&str] = &["ring", "table", "shard"];
+pub(super) const TABLE: &[&str] = &["ring", "table"];
+pub(super) const SHARD: &[&str] = &["ring", "table", "shard"];
 
 pub(super) static METRICS: &[Metric] = &[
     gauge(

@@ -1,0 +1,111 @@
+//! Tracks the shard and the message on whose behalf the current thread runs.
+//!
+//! A call from outside any shard has the *depth* 0, and a handler's calls are one level deeper than its message. A
+//! draining shard that awaits a call admits only messages that are deeper than its shallowest unfinished one. That
+//! minimum never falls, so the drain ends under any load. The draining shard with the highest minimum can reach all
+//! others, so drains do not wait for each other.
+
+use std::cell::{Cell, RefCell};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use actix::{Actor, ActorFuture};
+
+use super::mailbox::Mailbox;
+
+thread_local! {
+    static CURRENT: RefCell<Option<Scope>> = const { RefCell::new(None) };
+    static PANICKED: Cell<Option<&'static str>> = const { Cell::new(None) };
+}
+
+#[derive(Clone)]
+pub(crate) struct Scope {
+    pub(super) mailbox: Arc<Mailbox>,
+    pub(super) handling: Handling,
+}
+
+/// The message that is being handled. The default stands for a shard's other code.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Handling {
+    pub(crate) name: Option<&'static str>,
+    pub(crate) depth: u8,
+    pub(crate) is_tell: bool,
+    /// Whether the shard handles nothing else meanwhile.
+    pub(crate) is_exclusive: bool,
+}
+
+impl Handling {
+    pub(crate) fn current() -> Self {
+        CURRENT.with_borrow(|scope| scope.as_ref().map(|scope| scope.handling).unwrap_or_default())
+    }
+
+    /// Makes this the message of the current scope.
+    pub(crate) fn set(self) {
+        CURRENT.with_borrow_mut(|scope| {
+            if let Some(scope) = scope {
+                scope.handling = self;
+            }
+        });
+    }
+}
+
+impl Scope {
+    pub(super) fn current() -> Option<Self> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    /// Runs `work` in `scope`, which keeps the changes that `work` makes to it.
+    pub(crate) fn enter<T>(scope: &mut Option<Self>, work: impl FnOnce() -> T) -> T {
+        CURRENT.with_borrow_mut(|current| std::mem::swap(current, scope));
+        let _entered = Entered(scope);
+        work()
+    }
+
+    /// Returns the name of the message whose handler caused the panic that this thread has just caught.
+    pub(crate) fn take_panicked() -> Option<&'static str> {
+        PANICKED.take()
+    }
+}
+
+/// Restores the outer scope.
+struct Entered<'a>(&'a mut Option<Scope>);
+
+impl Drop for Entered<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            PANICKED.set(PANICKED.get().or(Handling::current().name));
+        }
+        CURRENT.with_borrow_mut(|current| std::mem::swap(current, self.0));
+    }
+}
+
+/// A future that runs in the scope in which it was created.
+pub(crate) struct Scoped<F> {
+    scope: Option<Scope>,
+    future: F,
+}
+
+impl<F> Scoped<F> {
+    pub(crate) fn new(future: F) -> Self {
+        Self { scope: Scope::current(), future }
+    }
+}
+
+impl<F: Future + Unpin> Future for Scoped<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
+        let Self { scope, future } = self.get_mut();
+        Scope::enter(scope, || Pin::new(future).poll(cx))
+    }
+}
+
+impl<A: Actor, F: ActorFuture<A> + Unpin> ActorFuture<A> for Scoped<F> {
+    type Output = F::Output;
+
+    fn poll(self: Pin<&mut Self>, actor: &mut A, context: &mut A::Context, cx: &mut Context<'_>) -> Poll<F::Output> {
+        let Self { scope, future } = self.get_mut();
+        Scope::enter(scope, || Pin::new(future).poll(actor, context, cx))
+    }
+}
