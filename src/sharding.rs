@@ -115,7 +115,10 @@ impl Sharding {
                 }
             }
         };
-        Self::builder(ring, name, 1).leases(store, lease).start(until_stopped).await
+        let mut builder = Self::builder(ring, name, 1).leases(store, lease);
+        // The job saves nothing when it stops, so it may use the whole lease.
+        builder.stop_before_lapse = false;
+        builder.start(until_stopped).await
     }
 }
 

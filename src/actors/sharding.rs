@@ -83,6 +83,13 @@ impl Sharder {
                     exchange.cancel(shard);
                 }
             }
+            Output::Hurry(shard) => table.hurry(shard),
+            #[cfg(feature = "messages")]
+            Output::Probe(endpoint) => {
+                task::spawn(messages::probe::run(self.registry.sockets.clone(), table.clone(), endpoint));
+            }
+            #[cfg(not(feature = "messages"))]
+            Output::Probe(_) => {}
             Output::LeaseUntil(until) => table.clock.extend_lease(until),
             Output::Publish(change) => drop(task::spawn(store::publish(self.registry.clone(), table.clone(), change))),
             Output::Store(request) => drop(task::spawn(store::request(table.clone(), request))),

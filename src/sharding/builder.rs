@@ -42,6 +42,7 @@ pub struct ShardingBuilder {
     leases: Option<(LeaseStore, Duration)>,
     handoff_timeout: Duration,
     stop_in_minority: bool,
+    pub(super) stop_before_lapse: bool,
     limits: WaitLimits,
     stuck: StuckPolicy,
     #[cfg(feature = "messages")]
@@ -58,6 +59,7 @@ impl ShardingBuilder {
             leases: None,
             handoff_timeout: Duration::from_secs(30),
             stop_in_minority: false,
+            stop_before_lapse: true,
             limits: WaitLimits { time: Duration::from_secs(10), count: 10_000 },
             stuck: StuckPolicy::DEFAULT,
             #[cfg(feature = "messages")]
@@ -207,6 +209,7 @@ impl ShardingBuilder {
             epoch_base: registry.config.kv.lease_epoch_base,
             handoff_timeout: self.handoff_timeout,
             stop_in_minority: self.stop_in_minority,
+            stop_before_lapse: self.stop_before_lapse,
             stuck: self.stuck,
             message_port: None,
         };

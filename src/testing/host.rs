@@ -1,6 +1,6 @@
 //! Connections between the services of a test cluster.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::pending;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -15,8 +15,15 @@ use tokio::sync::mpsc;
 use crate::task::gate::{Gate, RunState};
 use crate::transport::{MemoryNetwork, MemoryStream};
 
-/// The hosts of a cluster by their `node.address`.
-pub(super) type Directory = Arc<Mutex<HashMap<String, Weak<HostState>>>>;
+pub(super) type Directory = Arc<Mutex<Hosts>>;
+
+/// The hosts of a cluster.
+#[derive(Debug, Default)]
+pub(super) struct Hosts {
+    by_address: HashMap<String, Weak<HostState>>,
+    /// The numbers of the nodes whose message ports are blocked.
+    pub(super) firewalled: BTreeSet<usize>,
+}
 
 type Backlog = mpsc::UnboundedSender<(Connection, SocketAddr)>;
 
@@ -51,7 +58,7 @@ impl Host {
     ) -> Self {
         let (listeners, sockets) = Default::default();
         let state = Arc::new(HostState { number, address, link, network, directory, gate, listeners, sockets });
-        state.directory.lock().insert(state.address.clone(), Arc::downgrade(&state));
+        state.directory.lock().by_address.insert(state.address.clone(), Arc::downgrade(&state));
         Self(state)
     }
 
@@ -100,7 +107,8 @@ impl Host {
     async fn connect_to(&self, address: &str, port: Option<u16>) -> io::Result<(Connection, SocketAddr)> {
         let refused =
             || io::Error::new(io::ErrorKind::ConnectionRefused, format!("no service is listening at {address}"));
-        let find = || self.0.directory.lock().get(address).and_then(Weak::upgrade).map(Self).ok_or_else(refused);
+        let find =
+            || self.0.directory.lock().by_address.get(address).and_then(Weak::upgrade).map(Self).ok_or_else(refused);
         let link = find()?.0.link;
         let (local, remote, source) = self.0.network.open_link(self.0.link, link).await;
         if self.0.gate.state() == RunState::Killed {
@@ -108,6 +116,9 @@ impl Host {
         }
         // The node may have restarted in the meantime.
         let peer = find()?;
+        if port.is_some() && self.0.directory.lock().firewalled.contains(&peer.0.number) {
+            return pending().await;
+        }
         let listener = peer.0.listeners.lock().get(&port).cloned().ok_or_else(refused)?;
         listener.send((peer.adopt(remote), source)).map_err(|_| refused())?;
         Ok((self.adopt(local), link))

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::notes::{Figures, Notes, query_id};
+pub(super) use self::notes::{Figures, Notes, PortNotes, process_tag, query_id};
 use crate::clock::Now;
 use crate::kv::LwwMap;
 

@@ -21,6 +21,7 @@ mod watch;
 mod witness;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use self::moving::LeaseOrder;
@@ -74,8 +75,9 @@ pub(super) struct Tenure(u64);
 /// A change that the caller must act on.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum LeaseEvent {
-    /// The shard may start with this epoch, if the tenure is still valid.
-    Granted { shard: u32, epoch: u64, tenure: Tenure },
+    /// The shard may start with this epoch, if the tenure is still valid. All of its epochs from `own_since` on were
+    /// granted to this process.
+    Granted { shard: u32, epoch: u64, own_since: u64, tenure: Tenure },
     /// The session with this id was revoked, and its shards are free.
     Revoked(u64),
     /// The order with this number has ended.
@@ -111,6 +113,8 @@ pub(super) struct Leases {
     pub(super) found_predecessor: bool,
     /// The latest table that was read or written.
     table: LeaseTable,
+    /// For each shard, the latest consecutive epochs that are known to have been granted to this process.
+    own_epochs: BTreeMap<u32, RangeInclusive<u64>>,
     transaction: Transaction,
     /// Whether the table must be read again.
     dirty: bool,
@@ -157,6 +161,7 @@ impl Leases {
             sweep: Sweep::default(),
             found_predecessor: false,
             table: LeaseTable::empty(shards as usize, 0),
+            own_epochs: BTreeMap::new(),
             transaction: Transaction::Idle,
             dirty: true,
             requested: BTreeSet::new(),

@@ -11,9 +11,12 @@
 //! have to exceed the other's, which is impossible.
 
 mod activity;
+mod conflicts;
 mod endpoints;
 mod handoff;
+mod lapse;
 mod message;
+mod ports;
 mod publish;
 mod report;
 mod standby;
@@ -26,9 +29,12 @@ use std::time::Duration;
 
 use self::activity::Activity;
 pub use self::activity::{Sample, StuckPolicy};
+use self::conflicts::Contact;
 pub use self::endpoints::Endpoint;
 use self::handoff::Slot;
+use self::lapse::Suspension;
 pub use self::message::{Input, Origin, Output, ShardingEvent, StopReason, Summary};
+use self::ports::Ports;
 use self::publish::Publisher;
 use self::standby::Standby;
 use self::stores::Stores;
@@ -79,6 +85,8 @@ pub struct Config {
     pub handoff_timeout: Duration,
     /// Whether to stop all shards while this node sees fewer than half of the last stable membership.
     pub stop_in_minority: bool,
+    /// Whether shards stop in order shortly before the lease lapses. Otherwise they run until they are cancelled.
+    pub stop_before_lapse: bool,
     /// The treatment of shards that make no progress.
     pub stuck: StuckPolicy,
     /// The port on which this node accepts the table's messages.
@@ -134,6 +142,9 @@ pub struct ShardMachine {
     /// A description of a running participant whose configuration is incompatible.
     conflict: Option<String>,
     minority: bool,
+    contact: Contact,
+    suspension: Suspension,
+    ports: Ports,
     draining: bool,
     leaving_since: Option<Duration>,
     leave_overdue: bool,
@@ -175,6 +186,9 @@ impl ShardMachine {
             board_available: false,
             conflict: None,
             minority: false,
+            contact: Contact::default(),
+            suspension: Suspension::default(),
+            ports: Ports::default(),
             draining: false,
             leaving_since: None,
             leave_overdue: false,
@@ -221,6 +235,7 @@ impl ShardMachine {
             Input::Failed(shard, error) => self.on_failed(now, shard, error),
             Input::Order(number, order) => self.on_order(number, order),
             Input::SavedEpochSum(sum) => self.stores.remembered_sum = self.stores.remembered_sum.max(sum),
+            Input::Probed { incarnation, result } => self.ports.on_probed(now, incarnation, result),
             Input::Alive => self.alive_at = now,
             Input::Drain(draining) => self.draining = draining,
             Input::Leave => _ = self.leaving_since.get_or_insert(now),
@@ -231,6 +246,8 @@ impl ShardMachine {
     pub fn step(&mut self, now: Duration) {
         self.detect_pause(now);
         self.enforce_lease(now);
+        self.unpin_shards();
+        self.suspend_shards(now);
         self.handle_lease_events(now);
         let own = self.config.weight.map(|_| &*self.config.own.id);
         self.roster.evaluate(now, own, self.config.handoff_timeout, |claim| self.config.is_compatible(claim));
@@ -238,12 +255,17 @@ impl ShardMachine {
         self.update_stores(now);
         self.update_minority();
         self.update_standby(now);
+        self.update_ports(now);
         self.update_view(now);
         self.update_agreement(now);
         for shard in self.read_claims() {
             self.lose(now, shard);
         }
+        self.pin_shards();
+        self.reload_contested(now);
+        let started = self.counters.started;
         let wanted = self.move_shards(now);
+        self.update_contact(now, self.counters.started > started);
         self.step_leases(now, wanted);
         self.finish_leaving(now);
         self.publish(now);
@@ -264,8 +286,9 @@ impl ShardMachine {
         }
         let is_busy = self.takes_part() && (self.agreement != Agreement::Full || self.is_moving());
         let tick = self.now + if is_busy { BUSY_TICK } else { IDLE_TICK };
-        let turns = self.turns.values().copied().filter(|at| *at > self.now);
-        turns.chain(leases.and_then(|leases| leases.next_deadline(self.now))).fold(tick, Duration::min)
+        let suspension = self.suspension_times().into_iter().flatten();
+        let timers = self.turns.values().copied().chain(suspension).filter(|at| *at > self.now);
+        timers.chain(leases.and_then(|leases| leases.next_deadline(self.now))).fold(tick, Duration::min)
     }
 
     const fn takes_part(&self) -> bool {
@@ -277,14 +300,23 @@ impl ShardMachine {
     }
 
     fn weight(&self) -> u32 {
-        let declines = self.draining
+        self.config.weight.filter(|_| !self.must_shed_shards() && !self.declines_for_port()).unwrap_or(0)
+    }
+
+    fn must_shed_shards(&self) -> bool {
+        self.draining
             || self.roster.ring.read_only
             || self.leaving_since.is_some()
             || (self.minority && self.config.stop_in_minority)
             || (self.leases.is_some() && self.session().is_none())
             || self.is_on_standby()
-            || self.is_stuck();
-        self.config.weight.filter(|_| !declines).unwrap_or(0)
+            || self.is_stuck()
+    }
+
+    /// Returns `false` while this node must not start any shard.
+    fn may_start_shards(&self) -> bool {
+        let lacks_quorum = self.config.stop_in_minority && self.leases.is_none() && !self.roster.has_quorum();
+        self.stores.witnesses.is_empty() && !self.awaits_probes() && !self.is_lease_ending() && !lacks_quorum
     }
 
     fn detect_pause(&mut self, now: Duration) {
@@ -295,6 +327,9 @@ impl ShardMachine {
         self.outputs.push_back(Output::Event(ShardingEvent::Paused { duration }));
         if self.takes_part() {
             self.stage = Stage::Settling(None);
+        }
+        if duration >= self.config.agreement_timeout() {
+            self.contact = Contact::Isolated;
         }
         self.restart_deadlines();
     }
@@ -341,7 +376,7 @@ impl ShardMachine {
     }
 
     fn update_minority(&mut self) {
-        let minority = self.roster.minority().filter(|_| self.takes_part());
+        let minority = self.roster.minority(self.now).filter(|_| self.takes_part());
         if minority.is_some() != std::mem::replace(&mut self.minority, minority.is_some()) {
             let began = |(live, stable)| ShardingEvent::Minority { live, stable };
             self.outputs.push_back(Output::Event(minority.map_or(ShardingEvent::MinorityEnded, began)));

@@ -18,6 +18,10 @@ const STALE_BEATS: u32 = 6;
 /// How long the claim of a participant that left the table or the ring stays on the board.
 const RETENTION: Duration = Duration::from_secs(600);
 
+/// A member that disagrees with this node repeats its claim more often than this, so a longer silence means that it is
+/// out of reach. An isolated node's ring can take minutes to declare all peers dead.
+const SILENCE_LIMIT: Duration = Duration::from_secs(10);
+
 /// The number of sessions that each participant watches for expiry.
 pub(super) const WATCHED_SESSIONS: usize = 2;
 
@@ -85,6 +89,8 @@ pub(super) struct Roster {
     pub(super) ring: RingView,
     /// The ids of the sessions on the board that are known to be revoked.
     pub(super) revoked: BTreeSet<u64>,
+    /// Whether a stable membership has ever included a peer.
+    pub(super) has_met_peers: bool,
     board: Board,
     /// The other live participants at the last full agreement.
     stable: BTreeSet<Arc<str>>,
@@ -194,13 +200,27 @@ impl Roster {
         if !self.stable.iter().eq(self.live().map(|member| &member.peer.id)) {
             self.stable = self.live().map(|member| member.peer.id.clone()).collect();
         }
+        self.has_met_peers |= !self.stable.is_empty();
     }
 
-    /// Returns `(live, stable)` if fewer than half as many participants are live as in the last stable membership. Both
-    /// counts include this node.
-    pub(super) fn minority(&self) -> Option<(usize, usize)> {
-        let (live, stable) = (self.live().count() + 1, self.stable.len() + 1);
+    /// Returns `(live, stable)` if fewer than half as many participants are live and in reach as in the last stable
+    /// membership. Both counts include this node.
+    pub(super) fn minority(&self, now: Duration) -> Option<(usize, usize)> {
+        let is_silent = |member: &Member| {
+            member.disagrees_since.is_some_and(|since| now >= since.max(member.changed_at) + SILENCE_LIMIT)
+        };
+        #[rustfmt::skip] let is_silent = |member: &Member| is_silent(member) && !crate::mutated("silence"); // MUTATION
+        let live = self.live().filter(|member| !is_silent(member)).count() + 1;
+        let stable = self.stable.len() + 1;
         (2 * live < stable).then_some((live, stable))
+    }
+
+    /// Returns `true` if at least half as many participants agree on the view as the last stable membership had.
+    pub(super) fn has_quorum(&self) -> bool {
+        #[rustfmt::skip] let false = crate::mutated("silence") else { return true }; // MUTATION
+        let agreeing = self.live().filter(|member| member.disagrees_since.is_none()).count() + 1;
+        let stable = self.stable.len() + 1;
+        2 * agreeing >= stable
     }
 
     /// Returns the sessions that this node should watch: those of the members just before `own` in id order, wrapping

@@ -54,6 +54,10 @@ pub(super) enum Rule {
     Witness,
     /// A joining node remembers the epochs of participants that are gone.
     Remember,
+    /// A run that stayed with the majority outbids the run of an isolated node.
+    Outbid,
+    /// After a lapse, a shard resumes with its state only if no other process was granted it meanwhile.
+    ProveResumption,
 }
 
 /// The rules in force. Outside tests, these are all of them.

@@ -6,6 +6,7 @@ mod histories;
 mod loads;
 mod model;
 mod moves;
+mod owners;
 mod placement;
 mod restarts;
 mod scenarios;

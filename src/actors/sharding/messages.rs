@@ -17,6 +17,7 @@ mod link;
 mod mailbox;
 mod outbox;
 mod portable;
+pub(super) mod probe;
 pub(crate) mod scope;
 mod server;
 pub(crate) mod sockets;

@@ -108,6 +108,12 @@ impl Run {
         self.closing.cancel();
     }
 
+    /// Gives a closing shard its stop signal, without waiting for its requests and messages.
+    pub(super) fn hurry(&self) {
+        self.drained.get_or_init(CancellationToken::new).cancel();
+        self.stopping.cancel();
+    }
+
     /// Counts a new request and returns `true`, or returns `false` if it is not admitted. A closing shard admits only
     /// uses of its handle, and only while routed requests are still in progress.
     pub(crate) fn enter(&self, entry: Entry) -> bool {

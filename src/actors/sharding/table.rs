@@ -231,6 +231,12 @@ impl Table {
         drop(self.starts.send(Ticket::new(self.clone(), run)));
     }
 
+    pub(super) fn hurry(&self, shard: u32) {
+        if let Some(run) = &self.runs.lock()[shard as usize] {
+            run.hurry();
+        }
+    }
+
     pub(super) fn stop(&self, shard: u32, reason: StopReason) {
         let run = self.runs.lock()[shard as usize].clone();
         if let Some(run) = run {

@@ -19,6 +19,8 @@ const QUERY: Block = Block { base: 1 << 18, bits: 18 };
 const ANSWER: Block = Block { base: 1 << 19, bits: 18 };
 /// The message port, or 0. A participant without this number reports no [`Figures`].
 const PORT: Block = Block { base: 1 << 20, bits: 16 };
+const REACHED: Block = Block { base: 1 << 21, bits: 21 };
+const UNREACHED: Block = Block { base: 1 << 22, bits: 21 };
 /// A shard, followed by the leading [`RATE_BITS`] bits of an unsigned `f32`.
 const RATE: Block = Block { base: 1 << 31, bits: 31 };
 
@@ -37,6 +39,10 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
     |notes| &mut notes.stores.searching,
     |notes| &mut notes.stores.moving,
     |notes| &mut notes.stores.twin,
+    |notes| &mut notes.isolated,
+    |notes| &mut notes.port.probes,
+    |notes| &mut notes.port.blocked,
+    |notes| &mut notes.port.pins,
 ];
 
 /// Facts about a participant. A release that does not know a field publishes its default.
@@ -63,9 +69,27 @@ pub(in crate::sharding) struct Notes {
     pub(in crate::sharding) queries: BTreeSet<u32>,
     /// The queries that the participant has answered.
     pub(in crate::sharding) answers: BTreeSet<u32>,
+    /// The participant has lately been out of contact with the majority, which may run the same shards.
+    pub(in crate::sharding) isolated: bool,
+    pub(in crate::sharding) port: PortNotes,
     pub(in crate::sharding) figures: Option<Figures>,
     /// The received numbers, if the fields do not reproduce them. A newer node's claim must be relayed unchanged.
     pub(in crate::sharding) verbatim: Option<Vec<u32>>,
+}
+
+/// A participant's part in checking the message ports.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::sharding) struct PortNotes {
+    /// The participant has a message port, and publishes and respects the fields below.
+    pub(in crate::sharding) probes: bool,
+    /// States cannot travel to the participant, or not from it.
+    pub(in crate::sharding) blocked: bool,
+    /// The participant keeps its running shards, whatever the placement.
+    pub(in crate::sharding) pins: bool,
+    /// The [`process_tag`]s of the peers whose last probe succeeded.
+    pub(in crate::sharding) reached: BTreeSet<u32>,
+    /// The tags of the peers whose last probe failed.
+    pub(in crate::sharding) unreached: BTreeSet<u32>,
 }
 
 /// Values that travel with every claim. A change of them never causes a publication.
@@ -92,6 +116,11 @@ impl Figures {
 /// Identifies a joining process's request for a renewal of a session.
 pub(in crate::sharding) fn query_id(incarnation: u64, session: u64) -> u32 {
     mix(incarnation ^ mix(session)) as u32 % (1 << QUERY.bits)
+}
+
+/// Shortens an incarnation, so that it fits into a note.
+pub(in crate::sharding) const fn process_tag(incarnation: u64) -> u32 {
+    incarnation as u32 % (1 << REACHED.bits)
 }
 
 /// The range of numbers that carries one field. Each number is `base` plus a value of at most `bits` bits.
@@ -124,6 +153,8 @@ impl From<Vec<u32>> for Notes {
             figures: PORT.read(&numbers).next().map(figures),
             ..Self::default()
         };
+        notes.port.reached = REACHED.read(&numbers).collect();
+        notes.port.unreached = UNREACHED.read(&numbers).collect();
         for flag in FLAG.read(&numbers).filter_map(|index| FLAGS.get(index as usize)) {
             *flag(&mut notes) = true;
         }
@@ -150,6 +181,8 @@ impl From<Notes> for Vec<u32> {
         UNCLEAN.write(&mut numbers, notes.unclean);
         QUERY.write(&mut numbers, notes.queries);
         ANSWER.write(&mut numbers, notes.answers);
+        REACHED.write(&mut numbers, notes.port.reached);
+        UNREACHED.write(&mut numbers, notes.port.unreached);
         if let Some(figures) = notes.figures {
             PORT.write(&mut numbers, [u32::from(figures.message_port.unwrap_or(0))]);
             RATE.write(&mut numbers, figures.rates.into_iter().map(|(shard, bits)| (shard << RATE_BITS) | bits));

@@ -67,8 +67,25 @@ impl Leases {
         }
     }
 
+    /// Returns the first of the consecutive epochs that this process was granted, given that `epoch` is one of them.
+    fn own_since(&self, shard: u32, epoch: u64) -> u64 {
+        let adjacent = self.own_epochs.get(&shard).filter(|known| epoch <= known.end().saturating_add(1));
+        adjacent.map_or(epoch, |known| *known.start())
+    }
+
+    /// Records the epochs that the table grants to this process, including those of writes that were never confirmed.
+    fn record_own_epochs(&mut self) {
+        for (shard, (owner, &epoch)) in (0..).zip(self.table.owners.iter().zip(&self.table.epochs)) {
+            if owner.is_some_and(|owner| self.has_created(owner.id)) {
+                let since = self.own_since(shard, epoch);
+                self.own_epochs.insert(shard, since..=epoch);
+            }
+        }
+    }
+
     /// Frees and acquires shards in the table that was just read.
     fn modify_table(&mut self, now: Duration, goal: &Goal, version: Option<u64>) {
+        self.record_own_epochs();
         let (mut table, mut grants) = (self.table.clone(), Vec::new());
         for (shard, owner) in (0..).zip(&mut table.owners) {
             let released = self.owns(shard) && !goal.keep.contains(&shard);
@@ -83,7 +100,8 @@ impl Leases {
                 let epoch = &mut table.epochs[shard as usize];
                 *epoch += u64::from(self.rules.has(Rule::NewEpoch) || !self.owns(shard));
                 table.creator.get_or_insert(session.id);
-                grants.push(LeaseEvent::Granted { shard, epoch: *epoch, tenure });
+                let own_since = self.own_since(shard, *epoch);
+                grants.push(LeaseEvent::Granted { shard, epoch: *epoch, own_since, tenure });
             }
         }
         self.update_move(&mut table);
@@ -105,6 +123,7 @@ impl Leases {
                     self.joining = None;
                 }
                 self.table = table;
+                self.record_own_epochs();
                 // The move's next step needs a read that leaves nothing to write.
                 self.dirty |= self.is_moving();
                 self.events.extend(grants);

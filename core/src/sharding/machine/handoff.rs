@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::standby::FailedLoads;
-use super::{Origin, Output, ShardMachine, ShardingEvent, Stage, StopReason};
+use super::{Origin, Output, ShardMachine, Stage, StopReason};
 use crate::sharding::claim::{Held, View};
 use crate::sharding::leases::{Goal, LeaseEvent, Tenure};
 use crate::sharding::roster::Agreement;
@@ -29,6 +29,8 @@ pub(super) struct Slot {
     pub(super) epoch: u64,
     /// Whether the last run was on this node and ended without an orderly stop.
     pub(super) unclean: bool,
+    /// Whether this node has been without a usable lease since it last started the shard.
+    pub(super) needs_proof: bool,
     /// Since when this node has been waiting to start or to stop the shard.
     pub(super) waiting_since: Option<Duration>,
     /// The last time at which the shard was running on any node. Time spent loading does not count, and neither does a
@@ -46,7 +48,9 @@ pub(super) struct Run {
     pub(super) began: Duration,
     /// When the task began to accept requests.
     pub(super) serving_since: Option<Duration>,
-    tenure: Option<Tenure>,
+    pub(super) tenure: Option<Tenure>,
+    /// Whether an isolated node has run the shard at the same time.
+    pub(super) must_reload: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,63 +70,6 @@ impl Slot {
 }
 
 impl ShardMachine {
-    /// Updates each shard's holder from the claims. Returns the shards that a peer took over from this node.
-    pub(super) fn read_claims(&mut self) -> Vec<u32> {
-        let mut latest: Vec<Option<(bool, Held, &Peer, u64)>> = vec![None; self.slots.len()];
-        for member in self.roster.members.values() {
-            if member.claim.incarnation == self.config.incarnation || member.claim.shards != self.config.shards {
-                continue;
-            }
-            for held in &member.claim.held {
-                let Some(best) = latest.get_mut(held.shard as usize) else { continue };
-                let rank = |live: bool, held: &Held| (live, held.epoch, held.moves);
-                // Members are in the order of their ids, so the greater id wins a tie.
-                if best.is_none_or(|(live, best, ..)| rank(member.live, held) >= rank(live, &best)) {
-                    *best = Some((member.live, *held, &member.peer, member.claim.incarnation));
-                }
-            }
-        }
-        let mut superseded = Vec::new();
-        for (slot, latest) in self.slots.iter_mut().zip(latest) {
-            let holder = latest.filter(|(live, ..)| *live).map(|(_, _, peer, _)| peer);
-            if slot.holder.as_ref() != holder {
-                slot.holder = holder.cloned();
-            }
-            let Some((live, held, peer, incarnation)) = latest else { continue };
-            if let Some(run) = slot.run.as_ref().filter(|_| slot.is_held()) {
-                let is_later = (held.moves, &peer.id) > (run.held.moves, &self.config.own.id);
-                if !(live && is_later && self.leases.is_none()) {
-                    continue;
-                }
-                superseded.push(held.shard);
-            }
-            if live || slot.last.is_none() || held.moves > slot.moves {
-                if slot.last.as_ref().is_none_or(|(_, known)| *known != incarnation) {
-                    slot.last = Some((peer.clone(), incarnation));
-                }
-                (slot.moves, slot.epoch, slot.unclean) = (slot.moves.max(held.moves), held.epoch, false);
-            }
-        }
-        superseded
-    }
-
-    /// Cancels the shards whose session has ended or whose lease has lapsed.
-    pub(super) fn enforce_lease(&mut self, now: Duration) {
-        let Some(leases) = &self.leases else { return };
-        let (valid, until) = (leases.valid_tenure(now), leases.session().map(|(_, until)| until));
-        let is_lost = |slot: &Slot| slot.is_held() && slot.run.as_ref().is_some_and(|run| run.tenure != valid);
-        let lost: Vec<u32> = (0..).zip(&self.slots).filter(|(_, slot)| is_lost(slot)).map(|(shard, _)| shard).collect();
-        if !lost.is_empty() {
-            lost.into_iter().for_each(|shard| self.lose(now, shard));
-            self.counters.leases_lost += 1;
-            self.outputs.push_back(Output::Event(ShardingEvent::LeaseLost));
-        }
-        if let Some(until) = until.filter(|until| *until != self.lease_until) {
-            self.lease_until = until;
-            self.outputs.push_back(Output::LeaseUntil(until));
-        }
-    }
-
     pub(super) fn lose(&mut self, now: Duration, shard: u32) {
         if self.slots[shard as usize].run.as_ref().is_some_and(|run| run.phase == Phase::Running) {
             self.outputs.push_back(Output::Stop(shard, StopReason::Lost));
@@ -149,6 +96,7 @@ impl ShardMachine {
     /// Stops and cancels shards, and starts those that need no lease. Returns the shards that need one.
     pub(super) fn move_shards(&mut self, now: Duration) -> Vec<u32> {
         let timeout = self.config.handoff_timeout;
+        let may_start_shards = self.may_start_shards();
         let mut wanted = Vec::new();
         for shard in 0..self.config.shards {
             let slot = &mut self.slots[shard as usize];
@@ -166,7 +114,7 @@ impl ShardMachine {
             let overdue = slot.waiting_since.is_some_and(|since| now >= since + timeout);
             let (is_free, may_start) = (slot.holder.is_none(), is_waiting && now >= slot.restart_at);
             match slot.run.as_ref().map(|run| run.phase) {
-                None if !may_start || !self.stores.witnesses.is_empty() => {}
+                None if !may_start || !may_start_shards => {}
                 None if self.leases.is_some() => wanted.extend(is_free.then_some(shard)),
                 None => {
                     let is_agreed = self.agreement > Agreement::Pending || !self.rules.has(Rule::Agreement);
@@ -210,6 +158,7 @@ impl ShardMachine {
         let is_due = self.agreement > Agreement::Pending
             && target_agrees
             && is_sole_owner
+            && !self.awaits_probes()
             && (self.leases.is_none() || self.has_turn(now, &target));
         let must_leave = self.leaving_since.is_some_and(|since| now >= since + self.config.agreement_timeout());
         (is_due || must_leave).then_some(StopReason::Handoff(target))
@@ -225,7 +174,7 @@ impl ShardMachine {
         }
     }
 
-    fn set_phase(&mut self, shard: u32, phase: Phase) {
+    pub(super) fn set_phase(&mut self, shard: u32, phase: Phase) {
         let slot = &mut self.slots[shard as usize];
         let Some(run) = &mut slot.run else { return };
         run.phase = phase;
@@ -242,10 +191,11 @@ impl ShardMachine {
         let valid = leases.valid_tenure(now);
         for event in std::mem::take(&mut leases.events) {
             match event {
-                LeaseEvent::Granted { shard, epoch, tenure } => {
+                LeaseEvent::Granted { shard, epoch, own_since, tenure } => {
                     let slot = &self.slots[shard as usize];
                     let is_target = slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
-                    if is_target && slot.run.is_none() && valid == Some(tenure) {
+                    if is_target && slot.run.is_none() && valid == Some(tenure) && !self.is_lease_ending() {
+                        self.check_resumption(shard, own_since);
                         self.start(shard, epoch, valid);
                     }
                 }
@@ -270,6 +220,7 @@ impl ShardMachine {
             close: self.leaving_since.is_some(),
             ..self.store_goal(leases)
         };
+        goal.keep.extend(&self.suspension.shards);
         if self.stage == Stage::Active {
             goal.neighbours = self.roster.sessions_to_watch(&self.config.own.id);
         }
@@ -295,6 +246,7 @@ impl ShardMachine {
             began: self.now,
             serving_since: None,
             tenure,
+            must_reload: false,
         });
         slot.last = Some((own.clone(), self.config.incarnation));
         (slot.epoch, slot.unclean, slot.waiting_since) = (epoch, false, None);

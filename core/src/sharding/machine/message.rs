@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::Endpoint;
 use crate::sharding::claim::{Board, Publication};
 use crate::sharding::leases::{Lane, LeaseOrder, Request, Response, Side};
 use crate::sharding::roster::RingView;
@@ -36,6 +37,13 @@ pub enum Input {
         /// Whether the task returned, as opposed to panicking or being cancelled.
         clean: bool,
     },
+    /// The result of an [`Output::Probe`].
+    Probed {
+        /// The incarnation of the probed endpoint.
+        incarnation: u64,
+        /// The error, if the port did not accept this node.
+        result: Result<(), String>,
+    },
     /// The application's runtime is responsive.
     Alive,
     /// Start (`true`) or stop (`false`) handing all of this node's shards to other nodes.
@@ -58,6 +66,10 @@ pub enum Output {
     },
     /// Ask a shard to stop.
     Stop(u32, StopReason),
+    /// Give a stopping shard its stop signal now, even if it has unfinished requests.
+    Hurry(u32),
+    /// Connect to a peer's message port, and report the result with [`Input::Probed`].
+    Probe(Endpoint),
     /// Cancel a shard's task at once. This node no longer holds the shard.
     Cancel(u32),
     /// The lease on this node's running shards is valid until this time.
@@ -94,6 +106,9 @@ pub enum Origin {
 #[non_exhaustive]
 pub enum StopReason {
     /// The shard moves to this instance, which waits for the stop to finish. Save or send the shard's state.
+    ///
+    /// The instance is this node itself if the shard restarts in place: after a partition, or because the lease is about
+    /// to lapse.
     Handoff(Peer),
     /// The node is leaving and no other instance accepts shards. Save the shard's state.
     Shutdown,
@@ -124,7 +139,7 @@ pub enum ShardingEvent {
         /// The approximate length of the pause.
         duration: Duration,
     },
-    /// The lease lapsed, and all shards on this node were cancelled.
+    /// The lease lapsed, and all shards on this node have stopped or were cancelled.
     LeaseLost,
 }
 

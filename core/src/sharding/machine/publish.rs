@@ -135,6 +135,8 @@ impl ShardMachine {
             current: true,
             recovering: self.is_recovering(),
             failing: self.is_failing(),
+            isolated: self.was_isolated(),
+            port: self.port_notes(),
             ..self.store_notes()
         };
         Claim {
@@ -146,9 +148,7 @@ impl ShardMachine {
             weight: self.weight(),
             left,
             view: self.view.filter(|_| self.stage == Stage::Active),
-            ready: self.agreement > Agreement::Pending
-                && self.stores.witnesses.is_empty()
-                && self.awaited().next().is_some(),
+            ready: self.agreement > Agreement::Pending && self.may_start_shards() && self.awaited().next().is_some(),
             held: held.collect(),
             notes,
             session: self.session(),

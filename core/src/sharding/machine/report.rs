@@ -116,7 +116,7 @@ impl ShardMachine {
         if let Some(error) = &self.publisher.error {
             return Some(format!("this node's claim could not be stored, so shards cannot move: {error}"));
         }
-        if let Some((live, stable)) = self.roster.minority().filter(|_| self.minority) {
+        if let Some((live, stable)) = self.roster.minority(self.now).filter(|_| self.minority) {
             return Some(format!(
                 "this node sees only {live} of {stable} participants. Check its network, or forget the instances that \
                  will not return"
@@ -134,7 +134,9 @@ impl ShardMachine {
                 )
             });
         }
-        if let Some(problem) = self.load_problem().or_else(|| self.store_problem()) {
+        if let Some(problem) =
+            self.ports.problem.clone().or_else(|| self.load_problem()).or_else(|| self.store_problem())
+        {
             return Some(problem);
         }
         let is_overdue = |slot: &Slot| self.now >= slot.served_at + self.config.handoff_timeout;

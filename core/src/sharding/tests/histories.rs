@@ -21,6 +21,9 @@ pub(super) enum Faults {
 fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result<u64, String> {
     let mut world = World::new(seed, NODES, leases);
     (world.removed, world.unreliable) = (removed, faults == Faults::All);
+    // An early stop would hide the absence of the rules that protect the end of a lease.
+    world.config.stop_before_lapse = removed.is_none() && seed % 4 != 3;
+    world.config.message_port = (removed.is_none() && seed % 3 == 1).then_some(1);
     if seed % 5 == 4 {
         world.config.shards = 1;
     }
@@ -35,6 +38,10 @@ fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result
         let delay = world.random(if faults == Faults::All { 3000 } else { 1500 });
         world.advance(delay);
         inject(&mut world, faults);
+        if world.config.message_port.is_some() && world.rng.random_bool(0.1) {
+            let node = world.rng.random_range(0..NODES);
+            world.nodes[node].inbound_blocked_until = world.now + ms(25_000);
+        }
     }
     world.unreliable = false;
     world.advance(ms(30_000));
@@ -49,6 +56,9 @@ fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result
     let settled = world.check_settled().and_then(|()| world.check_keys());
     if leases || faults == Faults::Planned {
         world.history.check(world.now)?;
+    }
+    if leases && !world.stale_resumptions.is_empty() {
+        return Err(format!("the shards {:?} resumed with outdated state", world.stale_resumptions));
     }
     // If a safety rule was removed, the fleet need not settle. Only violations in the history count.
     settled.or_else(|error| removed.map(drop).ok_or(error))?;

@@ -25,6 +25,7 @@ use crate::test_support::seeds::{assert_total, seeds};
 const TICK: Duration = Duration::from_secs(1);
 const ONE_HOLDER: &str = "at most one node holds the shard";
 const EPOCHS_GROW: &str = "every start has a greater epoch";
+const RESUMES: &str = "no other node has run the shard in the epochs that a node counts as its own";
 const BACKED: &str = "the current table names the holder";
 const NO_STOP: &str = "the shard stops only after a fault";
 
@@ -77,6 +78,9 @@ struct State {
     stops: u8,
     epoch: u64,
     epoch_repeated: bool,
+    /// The epoch of each node's last run.
+    last_runs: [u64; 2],
+    run_overlooked: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -105,11 +109,13 @@ impl State {
         let valid = node.leases.valid_tenure(self.now);
         node.run = node.run.filter(|tenure| Some(*tenure) == valid);
         for event in std::mem::take(&mut node.leases.events) {
-            if let LeaseEvent::Granted { epoch, tenure, .. } = event
+            if let LeaseEvent::Granted { epoch, own_since, tenure, .. } = event
                 && node.wants
                 && Some(tenure) == valid
             {
                 node.run = valid;
+                self.last_runs[index] = epoch;
+                self.run_overlooked |= self.last_runs[1 - index] >= own_since;
                 self.epoch_repeated |= epoch <= std::mem::replace(&mut self.epoch, epoch);
             }
         }
@@ -177,6 +183,8 @@ impl Model for LeaseModel {
             stops: self.stops,
             epoch: 0,
             epoch_repeated: false,
+            last_runs: [0; 2],
+            run_overlooked: false,
         };
         (0..2).for_each(|node| state.step(node));
         state.serve_all();
@@ -282,6 +290,7 @@ impl Model for LeaseModel {
         let mut properties = vec![
             Property::always(ONE_HOLDER, |_, state: &State| !(state.holds(0) && state.holds(1))),
             Property::always(EPOCHS_GROW, |_, state: &State| !state.epoch_repeated),
+            Property::always(RESUMES, |_, state: &State| !state.run_overlooked),
             Property::always(BACKED, |_, state: &State| {
                 (0..2).all(|node| !state.holds(node) || is_backed(&state.stores, &state.nodes[node].leases, 0))
             }),

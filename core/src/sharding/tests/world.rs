@@ -90,8 +90,13 @@ pub(super) struct Node {
     pub(super) store_cut_until: Duration,
     pub(super) store_slow_until: Duration,
     pub(super) isolated_until: Duration,
+    /// Until when a firewall blocks connections to message ports, to and from the node.
+    pub(super) inbound_blocked_until: Duration,
+    pub(super) outbound_blocked_until: Duration,
     pub(super) starts: Vec<(u32, Origin)>,
     pub(super) events: Vec<ShardingEvent>,
+    /// The shards whose last run here was stopped in order to restart in place.
+    suspended: BTreeSet<u32>,
     life: u64,
     board: Board,
     heard: BTreeMap<Arc<str>, (i64, Duration)>,
@@ -131,6 +136,10 @@ pub(super) struct World {
     /// The numbers of store requests and of published claims.
     pub(super) requests: usize,
     pub(super) publications: usize,
+    /// The shards that resumed from a node's own state, although another node had run them meanwhile.
+    pub(super) stale_resumptions: Vec<u32>,
+    /// The node that last started each shard.
+    last_starters: BTreeMap<u32, usize>,
     queue: BTreeMap<(Duration, u64), (usize, u64, Event)>,
     serial: u64,
     origin: Now,
@@ -158,6 +167,7 @@ impl World {
                 epoch_base: 0,
                 handoff_timeout: ms(if leases { 12_000 } else { 30_000 }),
                 stop_in_minority: false,
+                stop_before_lapse: true,
                 stuck: crate::sharding::StuckPolicy::DEFAULT,
                 message_port: None,
             },
@@ -167,6 +177,8 @@ impl World {
             death_timeout: DEATH_TIMEOUT,
             requests: 0,
             publications: 0,
+            stale_resumptions: Vec::new(),
+            last_starters: BTreeMap::new(),
             queue: BTreeMap::new(),
             serial: 0,
             origin: Now::read(),
@@ -475,6 +487,13 @@ impl World {
                 }
             }
             Output::Start { shard, epoch, origin } => {
+                let follows_peer = self.last_starters.insert(shard, index) != Some(index);
+                if node.suspended.remove(&shard)
+                    && follows_peer
+                    && matches!(&origin, Origin::Released(peer) if peer.id == node.id)
+                {
+                    self.stale_resumptions.push(shard);
+                }
                 let value = self.history.begin(now, index, shard, epoch);
                 node.apps.insert(shard, App { run: id, epoch, value, writing: false, stopping: false });
                 node.starts.push((shard, origin));
@@ -482,6 +501,9 @@ impl World {
                 self.schedule(Duration::ZERO, index, Event::Work { shard, run: id });
             }
             Output::Stop(shard, _) | Output::Cancel(shard) => {
+                if matches!(&output, Output::Stop(_, StopReason::Handoff(peer)) if peer.id == node.id) {
+                    node.suspended.insert(shard);
+                }
                 let clean = matches!(output, Output::Stop(..));
                 let Some(app) = node.apps.get_mut(&shard) else { return };
                 app.stopping = true;
@@ -524,7 +546,19 @@ impl World {
             }
             Output::Event(event) => node.events.push(event),
             Output::Ordered(_, result) => node.ordered.push(result),
-            Output::Table(_) => {}
+            Output::Probe(Endpoint { peer, incarnation, .. }) => {
+                let from = &self.nodes[index];
+                let is_open = |to: &Node| {
+                    to.machine.is_some()
+                        && now >= to.inbound_blocked_until.max(to.paused_until).max(from.outbound_blocked_until)
+                        && (now < to.isolated_until) == (now < from.isolated_until)
+                };
+                let is_reached = self.nodes.iter().any(|to| to.id == peer.id && is_open(to));
+                let result = if is_reached { Ok(()) } else { Err("timeout".to_owned()) };
+                let delay = ms(if is_reached { 10 } else { 3000 });
+                self.schedule(delay, index, Event::Input(Input::Probed { incarnation, result }));
+            }
+            Output::Hurry(_) | Output::Table(_) => {}
         }
     }
 }
