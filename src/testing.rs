@@ -410,6 +410,12 @@ impl Cluster {
         self.network.set_delay(&some, &others, one_way);
     }
 
+    /// Limits the total rate at which a node sends on its connections. 0 removes the limit. Gossip packets are not
+    /// affected.
+    pub fn limit_bandwidth(&self, number: usize, bytes_per_second: u64) {
+        self.network.limit_bandwidth(gossip(number), bytes_per_second);
+    }
+
     /// Sets the fraction of packets that the network drops, from 0 (none) to 1 (all).
     pub fn lose(&self, part: f64) {
         self.network.set_loss(part, self.setup.seed);

@@ -18,7 +18,7 @@ pub(crate) mod table;
 use std::sync::Arc;
 
 use actix::{Actor, AsyncContext, Context, StreamHandler, Supervised};
-use annulus_core::sharding::{Output, StopReason, Summary};
+use annulus_core::sharding::{LOSS_REPORTED_FOR, Output, StopReason, Summary};
 use futures_util::stream;
 
 use self::registry::Registry;
@@ -97,6 +97,11 @@ impl Sharder {
             Output::Table(owners) => {
                 table.owners.store(owners);
                 table.changed.send_replace(());
+            }
+            Output::Losses(losses) => {
+                let text = format!("shard table {}: {losses}", table.name);
+                let code = ProblemCode::ShardStateLost;
+                table.problems.raise_for(LOSS_REPORTED_FOR, code, &table.subject, Severity::Warning, text);
             }
             Output::Event(event) => drop(table.events.send(event)),
         }

@@ -154,7 +154,8 @@ pub(crate) enum Command {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaveReport {
-    /// A human-readable description of each unfinished step. Empty if the node left cleanly.
+    /// A human-readable description of each unfinished step, and of each loss of a shard's state or tells. Empty if
+    /// the node left cleanly.
     pub unfinished: Vec<String>,
 }
 

@@ -110,24 +110,30 @@ impl ShardRouter {
 }
 
 impl OwnedShard {
-    /// Leaves a value for the shard's next owner. Call it as the shard stops. It takes effect only in a planned move.
+    /// Leaves a value for the shard's next owner. Call it as the shard stops. The value then arrives even if the
+    /// rest of the stop fails or takes too long.
     ///
     /// # Errors
-    /// Returns [`StateError`] if the value cannot be encoded in 16 MiB, or the table has no message port. The next
+    /// Returns [`StateError`] if the value cannot be encoded in 256 MiB, or the table has no message port. The next
     /// owner then gets [`StateError::Lost`].
     pub fn hand_over(&self, state: &impl Serialize) -> Result<(), StateError> {
-        self.0.run.hand_over(state).inspect_err(|error| self.router().table.report_loss(self.id(), error))
+        self.0.run.hand_over(state).map(drop).inspect_err(|error| self.router().table.report_loss(self.id(), error))
     }
 
     /// Returns the value that the previous owner [handed over](OwnedShard::hand_over). Call it as the shard loads. If
     /// the load fails, the next attempt gets the same value.
     ///
+    /// After [`StateError::Encoding`], the value remains, so that you can try an older type. A value that is not decoded
+    /// within a second of the load is reported as lost.
+    ///
     /// # Errors
-    /// Returns [`StateError::Absent`] for a new shard, and another [`StateError`] if state may have been lost. Trying
-    /// again does not bring it back, so start empty or read your database instead of failing the load.
+    /// Returns [`StateError::Absent`] for a new shard, and another [`StateError`] if state may have been lost. A lost
+    /// state does not come back, so start empty or read your database instead of failing the load.
     pub fn take_state<T: DeserializeOwned>(&self) -> Result<T, StateError> {
         self.0.run.take_state().inspect_err(|error| {
-            if *error != StateError::Absent && matches!(self.origin(), Origin::Released(_)) {
+            if matches!(error, StateError::Lost(_))
+                || (*error == StateError::NoPort && matches!(self.origin(), Origin::Released(_)))
+            {
                 self.router().table.report_loss(self.id(), error);
             }
         })

@@ -62,6 +62,8 @@ struct Hub {
     cut: HashSet<(SocketAddr, SocketAddr)>,
     /// One-way delays by address pair. Each pair is stored as both `(a, b)` and `(b, a)`.
     delays: HashMap<(SocketAddr, SocketAddr), Duration>,
+    /// The bandwidth limits by sending address.
+    uplinks: HashMap<SocketAddr, stream::Uplink>,
     loss: Option<Loss>,
     ports_given: u16,
     /// Tasks blocked on a stalled stream, woken when the faults change.
@@ -176,6 +178,12 @@ impl MemoryNetwork {
                 hub.delays.extend([((a, b), delay), ((b, a), delay)]);
             }
         }
+    }
+
+    /// Limits the total rate at which an address sends on its streams. 0 removes the limit.
+    #[cfg(feature = "testing")]
+    pub(crate) fn limit_bandwidth(&self, addr: SocketAddr, bytes_per_second: u64) {
+        self.hub.lock().uplinks.entry(canonical(addr)).or_default().bytes_per_second = bytes_per_second;
     }
 
     /// Waits until `from` can reach `to`. Returns the local and the remote end of a new stream, and its source address.

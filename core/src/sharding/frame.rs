@@ -8,8 +8,8 @@ use serde::de::DeserializeOwned;
 
 /// The maximum size of an encoded message or reply, in bytes.
 pub const MAX_MESSAGE: usize = 1 << 20;
-/// The maximum size of the encoded state that a shard hands over, in bytes.
-pub const MAX_STATE: usize = 16 << 20;
+/// The maximum size of a state that travels in one frame, to or from release 0.1.2.
+pub const MAX_WHOLE_STATE: usize = 16 << 20;
 /// The maximum length of a message's name, in bytes.
 pub const MAX_NAME: usize = 255;
 /// The bytes that a frame may have beyond its payload.
@@ -79,12 +79,20 @@ impl Verb {
     pub const ASK: Self = Self(1);
     /// Queue the message, and reply at once.
     pub const TELL: Self = Self(2);
-    /// Reply with the state that the shard has handed over.
+    /// Reply with the whole state that the shard has handed over. Used beside release 0.1.2.
     pub const FETCH_STATE: Self = Self(3);
     /// Discard that state, because it has arrived.
     pub const DISCARD_STATE: Self = Self(4);
     /// Reply at once.
     pub const PING: Self = Self(5);
+    /// Begin the [transfer](super::transfer) of a state.
+    pub const OPEN_STATE: Self = Self(6);
+    /// Reply with a chunk of that state.
+    pub const READ_STATE: Self = Self(7);
+    /// Free that state, because all chunks have arrived.
+    pub const CONFIRM_STATE: Self = Self(8);
+    /// Record whether a state was lost.
+    pub const REPORT_STATE: Self = Self(9);
 }
 
 /// A request to the owner of a shard.

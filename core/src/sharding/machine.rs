@@ -15,11 +15,15 @@ mod conflicts;
 mod endpoints;
 mod handoff;
 mod lapse;
+mod losses;
 mod message;
+mod pace;
+mod partners;
 mod ports;
 mod publish;
 mod report;
 mod standby;
+mod states;
 mod stores;
 mod turns;
 
@@ -33,10 +37,17 @@ use self::conflicts::Contact;
 pub use self::endpoints::Endpoint;
 use self::handoff::Slot;
 use self::lapse::Suspension;
+use self::losses::Losses;
+pub use self::losses::{LOSS_REPORTED_FOR, SharedLoss};
 pub use self::message::{Input, Origin, Output, ShardingEvent, StopReason, Summary};
+use self::pace::Pace;
+use self::partners::Partners;
+pub use self::partners::{Search, Source};
 use self::ports::Ports;
 use self::publish::Publisher;
 use self::standby::Standby;
+pub use self::states::State;
+use self::states::States;
 use self::stores::Stores;
 use super::claim::{Claim, Session, View};
 use super::leases::Leases;
@@ -128,6 +139,10 @@ pub struct ShardMachine {
     standby: Standby,
     stores: Stores,
     activity: Activity,
+    states: States,
+    pace: Pace,
+    partners: Partners,
+    losses: Losses,
     /// When this node may stop the shards that move to each peer under the current view.
     turns: BTreeMap<Arc<str>, Duration>,
     /// Whether the table has leases and all live peers have published the note `current`. Only the two sides of a
@@ -176,6 +191,10 @@ impl ShardMachine {
             standby: Standby::default(),
             stores: Stores::default(),
             activity: Activity::default(),
+            states: States::default(),
+            pace: Pace::default(),
+            partners: Partners::default(),
+            losses: Losses::default(),
             turns: BTreeMap::new(),
             pairwise: false,
             slots: (0..config.shards).map(|_| Slot::default()).collect(),
@@ -236,6 +255,8 @@ impl ShardMachine {
             Input::Order(number, order) => self.on_order(number, order),
             Input::SavedEpochSum(sum) => self.stores.remembered_sum = self.stores.remembered_sum.max(sum),
             Input::Probed { incarnation, result } => self.ports.on_probed(now, incarnation, result),
+            Input::StatesChanged => {}
+            Input::PortClosed(incarnation) => self.partners.record_closed(incarnation),
             Input::Alive => self.alive_at = now,
             Input::Drain(draining) => self.draining = draining,
             Input::Leave => _ = self.leaving_since.get_or_insert(now),
@@ -264,10 +285,14 @@ impl ShardMachine {
         self.pin_shards();
         self.reload_contested(now);
         let started = self.counters.started;
+        self.update_partners(now);
+        self.update_pace(now);
         let wanted = self.move_shards(now);
         self.update_contact(now, self.counters.started > started);
         self.step_leases(now, wanted);
         self.finish_leaving(now);
+        self.expire_states(now);
+        self.report_losses(now);
         self.publish(now);
         self.update_table();
     }
@@ -449,7 +474,9 @@ impl ShardMachine {
         if self.stage == Stage::Left {
             self.leave_overdue |= is_overdue && self.summary().left.is_none();
         } else if self.is_drained() && self.leases.as_ref().is_none_or(Leases::is_closed) {
-            self.stage = Stage::Left;
+            if is_overdue || !self.awaits_reports(now) {
+                self.stage = Stage::Left;
+            }
         } else if is_overdue && !self.slots.iter().any(Slot::is_held) {
             (self.stage, self.leave_overdue) = (Stage::Left, true);
             self.leases.iter_mut().for_each(Leases::abandon);

@@ -11,6 +11,8 @@
 pub(crate) mod call;
 mod connection;
 mod deferred;
+mod departure;
+mod fetch;
 pub(crate) mod handler;
 pub(crate) mod inbox;
 mod link;
@@ -27,8 +29,8 @@ pub(crate) mod traffic;
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
+use annulus_core::sharding::Input;
 use annulus_core::sharding::frame::MessageErrorKind as Kind;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -36,21 +38,15 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use self::deferred::Deferred;
+use self::fetch::Downloads;
 use self::handler::Handlers;
 use self::link::Links;
 use self::mailbox::Mailbox;
 use self::sockets::{Listener, Sockets};
-use self::state::States;
 use self::traffic::ErrorCounts;
 use super::registry::Registry;
 use super::table::Table;
-use crate::actors::diagnostics::events::EventHub;
-use crate::actors::diagnostics::problem_code::ProblemCode;
-use crate::actors::diagnostics::problems::Severity;
 use crate::task;
-
-/// How long a loss of state or of tells is reported as a problem.
-const LOSS_REPORTED_FOR: Duration = Duration::from_secs(600);
 
 /// The reason why a request failed, and an explanation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,13 +99,12 @@ impl Settings {
 pub(crate) struct Exchange {
     settings: Settings,
     sockets: Arc<Sockets>,
-    events: EventHub,
     /// One for each shard, or none if the table has no message port on this node.
     mailboxes: Box<[Arc<Mailbox>]>,
     links: Links,
     deferred: Deferred,
     errors: ErrorCounts,
-    states: States,
+    downloads: Downloads,
     /// The tasks to spawn on the runtime that started the table.
     tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
     /// Cancelled when the message port and its connections are closed.
@@ -132,20 +127,17 @@ impl Exchange {
         let (tasks, mut to_spawn) = mpsc::unbounded_channel();
         let shards = if listener.is_some() { table.shards } else { 0 };
         let mailboxes = (0..shards).map(|shard| Arc::new(Mailbox::new(shard, &settings))).collect();
-        let (sockets, events) = (registry.sockets.clone(), registry.events.clone());
-        let (links, states, closed) = Default::default();
         let exchange = table.messages.get_or_init(|| {
             Arc::new(Self {
                 settings,
-                sockets,
-                events,
+                sockets: registry.sockets.clone(),
                 mailboxes,
-                links,
+                links: Links::default(),
                 deferred: Deferred::default(),
                 errors: ErrorCounts::default(),
-                states,
+                downloads: Downloads::default(),
                 tasks,
-                closed,
+                closed: CancellationToken::new(),
             })
         });
         let open = exchange.closed.clone().drop_guard();
@@ -176,14 +168,8 @@ impl Exchange {
 impl Table {
     /// Reports that a shard has lost its state or some of its updates.
     pub(crate) fn report_loss(&self, shard: u32, cause: impl std::fmt::Display) {
-        let Some(exchange) = self.messages.get() else { return };
-        let text = format!("shard table {}: shard {shard}: {cause}", self.name);
-        exchange.events.raise_for(
-            LOSS_REPORTED_FOR,
-            ProblemCode::ShardStateLost,
-            &self.subject,
-            Severity::Warning,
-            text,
-        );
+        let cause = cause.to_string();
+        self.machine.lock().record_loss(shard, &cause);
+        self.send(Input::StatesChanged);
     }
 }

@@ -100,7 +100,7 @@ impl Registry {
         membership.fast_rejoin.store(has_table && self.primary_gossip().is_some(), Ordering::Relaxed);
     }
 
-    /// Hands over the shards of all tables concurrently. Returns a description of each failure.
+    /// Hands over the shards of all tables concurrently. Returns a description of each failure and loss.
     pub(crate) async fn leave(&self) -> Vec<String> {
         self.state.lock().closed = true;
         let (tables, begun) = (self.tables(), tokio::time::Instant::now());
@@ -113,6 +113,8 @@ impl Registry {
             if tokio::time::timeout_at(deadline, table.left()).await != Ok(Some(true)) {
                 unfinished.push(format!("shard table {}: the handoff did not finish in time", table.name));
             }
+            let losses = table.machine.lock().departure_losses();
+            unfinished.extend(losses.iter().map(|loss| format!("shard table {}: {loss}", table.name)));
         }
         unfinished
     }

@@ -91,6 +91,12 @@ impl Run {
         self.reason.get().cloned().unwrap_or(StopReason::Lost)
     }
 
+    /// Returns `true` if the run has finished its requests in an orderly stop.
+    #[cfg(feature = "messages")]
+    pub(super) fn has_stop_signal(&self) -> bool {
+        self.reason.get().is_some() && self.drained.get().unwrap_or(&self.stopping).is_cancelled()
+    }
+
     /// Delays the stop signal until the returned token is cancelled.
     #[cfg(feature = "messages")]
     pub(super) fn delay_stop(&self) -> CancellationToken {
@@ -162,6 +168,8 @@ impl Ticket {
 
     /// Opens the shard for requests.
     pub(crate) fn serve(&self, handle: impl Any + Send + Sync) {
+        #[cfg(feature = "messages")]
+        self.adopt_state();
         let served = Served { run: self.run.clone(), handle: Box::new(handle) };
         self.table.served[self.run.shard as usize].store(Some(Arc::new(served)));
         self.table.changed.send_replace(());
@@ -199,11 +207,14 @@ impl Ticket {
         };
         let has_failed = result.is_some();
         let error = match result {
-            Some(Ok(Ok(()))) => return true,
-            Some(Ok(Err(error))) => error,
-            Some(Err(panic)) => self.table.report_panic(run.shard, &panic_message(&*panic)),
-            None => "cancelled, because it was lost or did not stop in time".to_owned(),
+            Some(Ok(result)) => result.err(),
+            Some(Err(panic)) => Some(self.table.report_panic(run.shard, &panic_message(&*panic))),
+            None => Some("cancelled, because it was lost or did not stop in time".to_owned()),
         };
+        #[cfg(feature = "messages")]
+        self.release_state(error.as_deref());
+
+        let Some(error) = error else { return true };
         tracing::warn!(table = %self.table.name, shard = run.shard, %error, "a shard ended without an orderly stop");
         if has_failed {
             self.table.send(Input::Failed(run.shard, error));
@@ -212,8 +223,6 @@ impl Ticket {
     }
 
     pub(crate) fn finish(mut self, clean: bool) {
-        #[cfg(feature = "messages")]
-        self.release_state(clean);
         self.clean = clean;
     }
 }

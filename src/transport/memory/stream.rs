@@ -50,6 +50,27 @@ impl Transit {
     }
 }
 
+/// The outgoing bandwidth that the streams of one address share.
+#[derive(Debug, Default)]
+pub(super) struct Uplink {
+    /// 0 means unlimited.
+    pub(super) bytes_per_second: u64,
+    busy_until: Option<Instant>,
+}
+
+impl Uplink {
+    /// Queues bytes, and returns the time until they are sent.
+    fn send(&mut self, bytes: usize) -> Duration {
+        let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(self.bytes_per_second) else {
+            return Duration::ZERO;
+        };
+        // Timers round up to a millisecond, which must not count as idle time.
+        let now = Instant::now();
+        let start = self.busy_until.filter(|until| now <= *until + Duration::from_millis(1)).unwrap_or(now);
+        self.busy_until.insert(start + Duration::from_nanos(nanos)).saturating_duration_since(now)
+    }
+}
+
 impl MemoryStream {
     /// Returns the ends at `from` and at `to` of a new stream.
     pub(super) fn pair(hub: &Arc<Mutex<Hub>>, from: SocketAddr, to: SocketAddr) -> (Self, Self) {
@@ -101,9 +122,11 @@ impl AsyncWrite for MemoryStream {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         ready!(this.poll_link(cx));
+        let mut hub = this.hub.lock();
         let mut transit = this.outgoing.lock();
         let count = ready!(Pin::new(&mut this.pipe).poll_write(cx, bytes))?;
-        transit.hold(this.delay);
+        let queued = hub.uplinks.get_mut(&this.local).map(|uplink| uplink.send(count));
+        transit.hold(this.delay + queued.unwrap_or_default());
         transit.written += count as u64;
         Poll::Ready(Ok(count))
     }

@@ -43,6 +43,7 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
     |notes| &mut notes.port.probes,
     |notes| &mut notes.port.blocked,
     |notes| &mut notes.port.pins,
+    |notes| &mut notes.paces,
 ];
 
 /// Facts about a participant. A release that does not know a field publishes its default.
@@ -64,6 +65,8 @@ pub(in crate::sharding) struct Notes {
     pub(in crate::sharding) established: bool,
     /// The participant refuses to join, because its lease store does not hold the current table.
     pub(in crate::sharding) wrong_store: bool,
+    /// The participant moves states in chunks and a few at a time, and waits for as long as a handoff makes progress.
+    pub(in crate::sharding) paces: bool,
     pub(in crate::sharding) stores: StoreUse,
     /// The [`query_id`]s of the renewals that the participant requests from its witnesses.
     pub(in crate::sharding) queries: BTreeSet<u32>,

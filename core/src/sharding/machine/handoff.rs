@@ -116,6 +116,7 @@ impl ShardMachine {
             match slot.run.as_ref().map(|run| run.phase) {
                 None if !may_start || !may_start_shards => {}
                 None if self.leases.is_some() => wanted.extend(is_free.then_some(shard)),
+                None if self.awaits_owner(shard) => {}
                 None => {
                     let is_agreed = self.agreement > Agreement::Pending || !self.rules.has(Rule::Agreement);
                     if is_agreed && (is_free || overdue || !self.rules.has(Rule::AwaitRelease)) {
@@ -144,7 +145,11 @@ impl ShardMachine {
             return Some(StopReason::Minority);
         }
         let slot = &self.slots[shard as usize];
-        let Some(target) = slot.target.clone() else { return self.leaving_since.map(|_| StopReason::Shutdown) };
+        let must_leave = self.leaving_since.is_some_and(|since| now >= since + self.config.agreement_timeout());
+        let Some(target) = slot.target.clone() else {
+            let is_last = self.leaving_since.is_some() && !self.misses_successor();
+            return (must_leave || is_last).then_some(StopReason::Shutdown);
+        };
         // Wait until the target can start the shard. Stopping earlier would only leave the shard without an owner for
         // longer.
         let target_agrees =
@@ -160,8 +165,7 @@ impl ShardMachine {
             && is_sole_owner
             && !self.awaits_probes()
             && (self.leases.is_none() || self.has_turn(now, &target));
-        let must_leave = self.leaving_since.is_some_and(|since| now >= since + self.config.agreement_timeout());
-        (is_due || must_leave).then_some(StopReason::Handoff(target))
+        (must_leave || (is_due && self.admit_stop(now, shard, &target))).then_some(StopReason::Handoff(target))
     }
 
     /// Handles a task that ignores its cancellation. With leases, abandons the session, so that other nodes can take

@@ -44,6 +44,10 @@ pub enum Input {
         /// The error, if the port did not accept this node.
         result: Result<(), String>,
     },
+    /// A state has arrived at its next owner, or a loss was recorded.
+    StatesChanged,
+    /// The message port of the process with this incarnation refused a connection.
+    PortClosed(u64),
     /// The application's runtime is responsive.
     Alive,
     /// Start (`true`) or stop (`false`) handing all of this node's shards to other nodes.
@@ -82,6 +86,8 @@ pub enum Output {
     Ordered(u64, Result<(), String>),
     /// Use this table to route requests from now on.
     Table(Arc<ShardTable>),
+    /// Raise a problem with this description of the recent losses of state.
+    Losses(String),
     /// Inform the application.
     Event(ShardingEvent),
 }
@@ -164,7 +170,7 @@ pub struct Summary {
     pub settled: bool,
     /// Whether a drain was requested.
     pub draining: bool,
-    /// Whether this node runs no shard, and others have started those that it released.
+    /// Whether this node runs no shard, and others have started those that it released and have their states.
     pub drained: bool,
     /// Whether another instance accepts shards.
     pub has_successor: bool,

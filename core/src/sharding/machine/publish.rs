@@ -133,6 +133,7 @@ impl ShardMachine {
         let notes = Notes {
             unclean: unclean.collect(),
             current: true,
+            paces: self.config.message_port.is_some(),
             recovering: self.is_recovering(),
             failing: self.is_failing(),
             isolated: self.was_isolated(),

@@ -37,7 +37,7 @@ impl ShardMachine {
 
     pub(super) fn is_drained(&self) -> bool {
         let awaits_successor = |slot: &Slot| self.was_last_owner(slot) && slot.target.is_some();
-        !self.slots.iter().any(|slot| slot.run.is_some() || awaits_successor(slot))
+        !self.slots.iter().any(|slot| slot.run.is_some() || awaits_successor(slot)) && !self.has_undelivered_state()
     }
 
     pub(super) fn is_stuck(&self) -> bool {
@@ -80,7 +80,8 @@ impl ShardMachine {
             settled: is_placed && (is_router || self.stage == Stage::Left || self.agreement == Agreement::Full),
             draining: self.draining,
             drained: self.is_drained(),
-            has_successor: self.roster.live().any(|member| member.claim.weight > 0 || member.claim.notes.recovering),
+            has_successor: self.misses_successor()
+                || self.roster.live().any(|member| member.claim.weight > 0 || member.claim.notes.recovering),
             left: (self.stage == Stage::Left && (is_published || self.leave_overdue)).then_some(!self.leave_overdue),
         }
     }

@@ -558,7 +558,7 @@ impl World {
                 let delay = ms(if is_reached { 10 } else { 3000 });
                 self.schedule(delay, index, Event::Input(Input::Probed { incarnation, result }));
             }
-            Output::Hurry(_) | Output::Table(_) => {}
+            Output::Hurry(_) | Output::Losses(_) | Output::Table(_) => {}
         }
     }
 }

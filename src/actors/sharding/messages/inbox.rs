@@ -52,8 +52,6 @@ impl Inbox {
         let (table, run) = (ticket.table.clone(), ticket.run.clone());
         let exchange = table.messages.get()?;
         let mailbox = exchange.mailboxes.get(run.shard as usize)?.clone();
-        // The state changes from now on, so the received copy is of no use to a later run.
-        exchange.states.discard(run.shard);
         mailbox.open();
         let (closing, stopping) = (run.closing.clone(), run.stopping.clone());
         let stage = Stage::Open(Box::pin(when_woken(async move {

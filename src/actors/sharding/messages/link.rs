@@ -1,4 +1,4 @@
-//! The connection that carries all of a table's requests to one peer.
+//! The connection that carries a table's requests to one peer. Chunks of states use a second one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use annulus_core::sharding::Endpoint;
-use annulus_core::sharding::frame::{Frame, MAX_STATE, Request, RequestId, Verb};
+use annulus_core::sharding::frame::{Frame, MAX_WHOLE_STATE, Request, RequestId, Verb};
+use annulus_core::sharding::{Endpoint, Input};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -38,7 +38,18 @@ const PING: Request<'static> = Request { id: 0, verb: Verb::PING, shard: 0, time
 
 /// The links by instance id.
 #[derive(Default)]
-pub(super) struct Links(Mutex<BTreeMap<Arc<str>, Arc<Link>>>);
+pub(super) struct Links {
+    messages: LinkMap,
+    chunks: LinkMap,
+}
+
+type LinkMap = Mutex<BTreeMap<Arc<str>, Arc<Link>>>;
+
+impl Links {
+    fn carrying(&self, verb: Verb) -> &LinkMap {
+        if verb == Verb::READ_STATE { &self.chunks } else { &self.messages }
+    }
+}
 
 /// A request to send.
 pub(super) struct Outgoing {
@@ -147,7 +158,8 @@ impl State {
 impl Exchange {
     /// Sends a request to an instance once, and waits for the response until the request's deadline.
     pub(super) async fn request(self: &Arc<Self>, table: &Arc<Table>, to: &str, request: Outgoing) -> Response {
-        let (link, deadline, (sender, response)) = (self.link(table, to)?, request.deadline, oneshot::channel());
+        let (link, deadline, (sender, response)) =
+            (self.link(table, to, request.verb)?, request.deadline, oneshot::channel());
         let mut queued = Queued { id: Some(link.queue(request, sender, self.settings.max_bytes)?), link: &link };
         // The timer belongs to the caller, so that the deadline also holds while the link's thread is blocked.
         match timeout_at(deadline, response).await {
@@ -160,8 +172,8 @@ impl Exchange {
         }
     }
 
-    fn link(self: &Arc<Self>, table: &Arc<Table>, id: &str) -> Result<Arc<Link>, Fault> {
-        let mut links = self.links.0.lock();
+    fn link(self: &Arc<Self>, table: &Arc<Table>, id: &str, verb: Verb) -> Result<Arc<Link>, Fault> {
+        let mut links = self.links.carrying(verb).lock();
         if let Some(link) = links.get(id) {
             return Ok(link.clone());
         }
@@ -174,7 +186,7 @@ impl Exchange {
         let link = Arc::new(Link { endpoint, state: Mutex::default() });
         links.insert(link.endpoint.peer.id.clone(), link.clone());
         drop(links);
-        self.spawn(Driver { link: link.clone(), exchange: self.clone(), table: Arc::downgrade(table) }.run());
+        self.spawn(Driver { link: link.clone(), verb, exchange: self.clone(), table: Arc::downgrade(table) }.run());
         Ok(link)
     }
 }
@@ -276,6 +288,8 @@ impl Drop for Queued<'_> {
 /// A link's task. It outlives the node, so that calls in progress finish while the application shuts down.
 struct Driver {
     link: Arc<Link>,
+    /// The verb of the request that opened the link.
+    verb: Verb,
     exchange: Arc<Exchange>,
     table: Weak<Table>,
 }
@@ -287,6 +301,11 @@ impl Driver {
             ended = self.converse() => ended,
             () = when_woken(self.replaced()) => Err(io::Error::other("the process has been replaced")),
         };
+        if ended.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+            && let Some(table) = self.table.upgrade()
+        {
+            table.send(Input::PortClosed(self.link.endpoint.incarnation));
+        }
         match ended {
             Ok(farewell) => self.link.close(&farewell, farewell.kind),
             Err(error) => self.link.close(&self.link.io_fault(&error), Kind::Interrupted),
@@ -333,7 +352,7 @@ impl Driver {
 
     fn poll_responses(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<io::Result<Fault>> {
         loop {
-            match connection.next_frame(MAX_STATE)? {
+            match connection.next_frame(MAX_WHOLE_STATE)? {
                 Some(Frame::Close) => {
                     return Poll::Ready(Ok(self.link.fault(Kind::Unavailable, "it has left the table")));
                 }
@@ -352,6 +371,6 @@ impl Driver {
 impl Drop for Driver {
     fn drop(&mut self) {
         self.link.close(&Fault::CLOSED, Kind::Interrupted);
-        self.exchange.links.0.lock().remove(&self.link.endpoint.peer.id);
+        self.exchange.links.carrying(self.verb).lock().remove(&self.link.endpoint.peer.id);
     }
 }

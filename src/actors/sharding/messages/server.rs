@@ -7,8 +7,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use annulus_core::sharding::Input;
 use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, Request, Verb};
-use futures_util::{FutureExt as _, StreamExt as _};
+use bytes::Bytes;
+use futures_util::StreamExt as _;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -16,7 +18,7 @@ use tokio_util::task::TaskTracker;
 use super::connection::{Connection, HANDSHAKE_TIMEOUT, unexpected_frame};
 use super::outbox::{Outbox, response};
 use super::sockets::Listener;
-use super::{Exchange, Fault, Kind};
+use super::{Exchange, Fault, Kind, departure};
 use crate::actors::sharding::slice::when_woken;
 use crate::actors::sharding::table::Table;
 use crate::transport::Stream;
@@ -34,7 +36,13 @@ pub(super) async fn run(table: Arc<Table>, exchange: Arc<Exchange>, listener: Li
         while let Some((stream, from)) = incoming.next().await {
             if connections.len() < MAX_CONNECTIONS {
                 let outbox = Outbox::new(exchange.settings.max_bytes);
-                let session = Session { exchange: exchange.clone(), outbox, incarnation, closing: closing.clone() };
+                let session = Session {
+                    table: table.clone(),
+                    exchange: exchange.clone(),
+                    outbox,
+                    incarnation,
+                    closing: closing.clone(),
+                };
                 exchange.spawn(connections.track_future(async move {
                     if let Err(error) = session.run(stream, from).await {
                         tracing::debug!(%from, %error, "a message connection ended");
@@ -46,7 +54,7 @@ pub(super) async fn run(table: Arc<Table>, exchange: Arc<Exchange>, listener: Li
     tokio::select! {
         biased;
         () = table.ended.cancelled() => {}
-        () = exchange.states.keep(&table).then(|()| exchange.deferred.flushed()) => {}
+        () = departure::run(&table, &exchange) => {}
         () = accept => {}
     }
     closing.cancel();
@@ -56,6 +64,7 @@ pub(super) async fn run(table: Arc<Table>, exchange: Arc<Exchange>, listener: Li
 
 /// The server's side of one connection.
 struct Session {
+    table: Arc<Table>,
     exchange: Arc<Exchange>,
     outbox: Arc<Outbox>,
     incarnation: u64,
@@ -109,7 +118,7 @@ impl Session {
     }
 
     fn dispatch(&self, request: &Request<'_>) -> Result<(), Fault> {
-        let Exchange { settings, mailboxes, states, .. } = &*self.exchange;
+        let Exchange { settings, mailboxes, .. } = &*self.exchange;
         let mut state = None;
         match request.verb {
             Verb::ASK | Verb::TELL => {
@@ -118,15 +127,22 @@ impl Session {
                 let unknown = Fault::fixed(Kind::UnknownMessage, "no handler is registered for this name");
                 settings.handlers.by_name(request.name).ok_or(unknown)?.receive(request, mailbox, &self.outbox)?;
             }
-            Verb::FETCH_STATE => state = Some(states.get(request.shard)?),
-            Verb::DISCARD_STATE => states.discard(request.shard),
             Verb::PING => {}
-            _ => return Err(Fault::fixed(Kind::Unsupported, "this kind of request needs a later release")),
+            _ => state = Some(self.serve_state(request)?),
         }
         if request.verb != Verb::ASK {
             self.outbox.respond(request.id, Ok(state.as_deref().unwrap_or_default()));
         }
         Ok(())
+    }
+
+    fn serve_state(&self, request: &Request<'_>) -> Result<Bytes, Fault> {
+        let now = self.table.clock.now();
+        let reply = self.table.machine.lock().serve_state(now, request.verb, request.shard, request.payload);
+        if matches!(request.verb, Verb::CONFIRM_STATE | Verb::DISCARD_STATE | Verb::REPORT_STATE) {
+            self.table.send(Input::StatesChanged);
+        }
+        reply.map_err(|reason| Fault::new(Kind::Unsupported, reason))
     }
 
     /// Sends the last responses, and lets the peer repeat its other requests elsewhere.

@@ -1,33 +1,23 @@
-//! Carries a shard's state to its next owner.
-//!
-//! The old owner keeps the state, and the new owner fetches it before it loads the shard. Sending it to the planned
-//! successor would lose it whenever the placement changes during the move.
+//! The state that one run receives and hands over, and the detection of its loss.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::sharding::frame::{MAX_STATE, Verb, from_payload, to_payload};
-use annulus_core::sharding::{Origin, Peer, StopReason};
+use annulus_core::sharding::frame::{from_payload, to_payload};
+use annulus_core::sharding::transfer::MAX_STATE;
+use annulus_core::sharding::{Source, State, StopReason};
 use bytes::Bytes;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
-use super::call::RETRY;
-use super::link::Outgoing;
-use super::{Exchange, Fault, Kind};
+use super::fetch::{Fetch, Fetched};
 use crate::actors::sharding::run::{Run, Ticket};
-use crate::actors::sharding::table::Table;
 
-/// Stands for a state that is known to be lost. It is not valid CBOR. No bytes at all mean that there is no state.
-const LOST: &[u8] = &[0xff];
-
-/// The intervals at which unclaimed states are checked, before and after the node has left the table.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-const LEAVING_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a shard may take to decode its state after it has loaded. A task can only do so once it runs.
+const DECODE_TIME: Duration = Duration::from_secs(1);
 
 /// The reason why a shard's state was not handed over or did not arrive.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -39,7 +29,7 @@ pub enum StateError {
     /// The shard may have had state, which did not arrive for this reason.
     #[error("the state did not arrive: {0}")]
     Lost(String),
-    /// The encoded state has this many bytes, which is more than 16 MiB.
+    /// The encoded state has this many bytes, which is more than 256 MiB.
     #[error("the state has {0} bytes, more than the limit of {MAX_STATE}; use more shards, or save it elsewhere")]
     TooLarge(usize),
     /// The state could not be encoded or decoded.
@@ -51,164 +41,127 @@ pub enum StateError {
 }
 
 /// The state that one run has received, and the state that it leaves to the next.
+#[derive(Default)]
 pub(crate) struct RunState {
-    received: Result<Bytes, StateError>,
-    handed_over: Bytes,
+    /// `None` once the application has taken it.
+    received: Option<State>,
+    /// The cause to report unless the received state is decoded.
+    undecoded: Option<String>,
+    /// Cancelled when the state is decoded or the run ends.
+    settled: CancellationToken,
+    report_to: Option<Source>,
+    handed_over: Option<State>,
+    /// Whether `handed_over` dates from after the stop signal, and so includes all updates.
+    is_final: bool,
+    /// Whether the application has taken or handed over a state.
+    is_used: bool,
+    has_served: bool,
 }
 
 impl Run {
     pub(crate) fn take_state<T: DeserializeOwned>(&self) -> Result<T, StateError> {
-        let slot = self.state.get().ok_or(StateError::NoPort)?;
-        let state = std::mem::replace(&mut slot.lock().received, Err(StateError::Absent))?;
-        match &*state {
-            [] => Err(StateError::Absent),
-            LOST => Err(StateError::Lost("an earlier run could not pass it on".to_owned())),
-            state => from_payload(state).map_err(StateError::Encoding),
+        let mut state = self.state.get().ok_or(StateError::NoPort)?.lock();
+        state.is_used = true;
+        let bytes = state.received.take().ok_or(StateError::Absent)?.map_err(StateError::Lost)?;
+        if bytes.is_empty() {
+            return Err(StateError::Absent);
         }
+
+        let decoded = from_payload(&bytes).map_err(StateError::Encoding);
+        state.undecoded = decoded.as_ref().err().map(ToString::to_string);
+        #[rustfmt::skip] let false = annulus_core::mutated("no-fallback") else { return decoded }; // MUTATION
+        match decoded {
+            Ok(_) => state.settled.cancel(),
+            Err(_) => state.received = Some(Ok(bytes)),
+        }
+        decoded
     }
 
-    pub(crate) fn hand_over(&self, state: &impl Serialize) -> Result<(), StateError> {
+    /// Stores a state for the next run, and returns its size.
+    pub(crate) fn hand_over(&self, value: &impl Serialize) -> Result<usize, StateError> {
         let slot = self.state.get().ok_or(StateError::NoPort)?;
-        slot.lock().handed_over = Bytes::from_static(LOST);
-        let state = to_payload(state).map_err(StateError::Encoding)?;
-        if state.len() > MAX_STATE {
-            return Err(StateError::TooLarge(state.len()));
-        }
-        slot.lock().handed_over = state.into();
-        Ok(())
+        let encoded = to_payload(value).map_err(StateError::Encoding).and_then(|bytes| match bytes.len() {
+            ..=MAX_STATE => Ok(Bytes::from(bytes)),
+            size => Err(StateError::TooLarge(size)),
+        });
+
+        let mut state = slot.lock();
+        state.handed_over = Some(encoded.clone().map_err(|error| error.to_string()));
+        state.is_final = self.has_stop_signal();
+        state.is_used = true;
+        encoded.map(|bytes| bytes.len())
     }
 }
 
 impl Ticket {
     /// Fetches the previous run's state, if the table has a message port.
     pub(crate) async fn receive_state(&self) {
-        let (table, shard) = (&self.table, self.run.shard);
+        let Self { table, run, .. } = self;
         let Some(exchange) = table.messages.get().filter(|exchange| !exchange.mailboxes.is_empty()) else { return };
-        let fetch = Fetch { table, exchange, shard, deadline: Instant::now() + table.handoff_timeout / 4 };
-        let received =
-            Box::pin(fetch.run(&self.run.origin)).await.map_err(|fault| StateError::Lost(fault.text.into_owned()));
-        // If the load fails, the next run needs the state again.
-        exchange.states.put(shard, received.clone().unwrap_or(Bytes::from_static(LOST)));
-        let _ = self.run.state.set(Mutex::new(RunState { received, handed_over: Bytes::new() }));
+        let Fetched { state, report_to } = Box::pin(Fetch { table, exchange, run }.state()).await;
+        table.machine.lock().keep_state(table.clock.now(), run.shard, state.clone());
+
+        let has_data = state.as_ref().is_ok_and(|bytes| !bytes.is_empty());
+        let undecoded = has_data.then(|| "the new owner did not call take_state as it loaded".to_owned());
+        let state = RunState { received: Some(state), undecoded, report_to, ..RunState::default() };
+        let _ = run.state.set(Mutex::new(state));
     }
 
-    /// Offers the state of a run that has stopped in order, and frees the run's copies.
-    pub(crate) fn release_state(&self, clean: bool) {
+    /// Frees the copy that was kept for a failed load, and reports a state that the run does not decode.
+    pub(super) fn adopt_state(&self) {
         let Some((exchange, slot)) = self.table.messages.get().zip(self.run.state.get()) else { return };
-        let state = std::mem::replace(
-            &mut *slot.lock(),
-            RunState { received: Err(StateError::Absent), handed_over: Bytes::new() },
-        );
-        if clean && self.run.is_held() && matches!(self.run.reason.get(), Some(StopReason::Handoff(_))) {
-            exchange.states.put(self.run.shard, state.handed_over);
+        self.table.machine.lock().forget_state(self.run.shard);
+        let mut state = slot.lock();
+        state.has_served = true;
+        let report_to = state.report_to.take();
+        if state.undecoded.is_none() && report_to.is_none() {
+            return;
         }
-    }
-}
 
-/// The states that wait for the next run of their shard, each with the time since which a peer owns that shard.
-#[derive(Default)]
-pub(super) struct States(Mutex<BTreeMap<u32, (Bytes, Option<Instant>)>>);
-
-impl States {
-    fn put(&self, shard: u32, state: Bytes) {
-        self.0.lock().insert(shard, (state, None));
-    }
-
-    pub(super) fn get(&self, shard: u32) -> Result<Bytes, Fault> {
-        let state = self.0.lock().get(&shard).map(|(state, _)| state.clone());
-        state.ok_or(Fault::fixed(Kind::Unsupported, "the previous run left no state"))
-    }
-
-    pub(super) fn discard(&self, shard: u32) {
-        self.0.lock().remove(&shard);
-    }
-
-    /// Discards outdated states. Returns when the node has left the table and no peer will fetch a state any more.
-    pub(super) async fn keep(&self, table: &Table) {
-        while timeout(SWEEP_INTERVAL, table.wait(|| table.summary.borrow().left)).await.is_err() {
-            self.sweep(table, true);
-        }
-        while self.sweep(table, false) {
-            sleep(LEAVING_INTERVAL).await;
-        }
-    }
-
-    /// Discards the states that their new owners can no longer fetch. Returns `true` if any state remains.
-    fn sweep(&self, table: &Table, keep_unclaimed: bool) -> bool {
-        let (mut states, owners, now) = (self.0.lock(), table.owners.load(), Instant::now());
-        states.retain(|shard, (_, claimed_at)| {
-            if let Some(owner) = owners.owner_of_shard(*shard).filter(|owner| owner.id != table.own_id) {
-                claimed_at.get_or_insert(now);
-                if table.machine.lock().endpoint(&owner.id).is_none() {
-                    return false;
-                }
+        let settled = state.settled.clone();
+        let table = self.table.clone();
+        let run = self.run.clone();
+        let sender = Arc::clone(exchange);
+        exchange.spawn(async move {
+            let _ = timeout(DECODE_TIME, settled.cancelled()).await;
+            let failure = run.state.get().and_then(|state| state.lock().undecoded.take());
+            if let Some(cause) = &failure {
+                table.report_loss(run.shard, cause);
             }
-            claimed_at.map_or(keep_unclaimed, |since| now < since + table.handoff_timeout / 4)
+            if let Some(source) = report_to {
+                Fetch { table: &table, exchange: &sender, run: &run }.report(&source, failure).await;
+            }
         });
-        !states.is_empty()
     }
-}
 
-/// The search for one shard's state. A node that does not have it responds with [`Kind::Unsupported`].
-struct Fetch<'a> {
-    table: &'a Arc<Table>,
-    exchange: &'a Arc<Exchange>,
-    shard: u32,
-    deadline: Instant,
-}
-
-impl Fetch<'_> {
-    async fn run(&self, origin: &Origin) -> Result<Bytes, Fault> {
-        match origin {
-            Origin::Unknown => Ok(self.search().await?.unwrap_or_default()),
-            Origin::Released(peer) => match self.insist(peer).await {
-                Err(fault) if fault.kind == Kind::Unsupported => self.search().await?.ok_or(fault),
-                result => result,
-            },
-            // A run that failed to load still has the state that it received.
-            Origin::Failed(peer) if self.is_live(peer) => self.take(peer).await,
-            _ => Err(Fault::fixed(Kind::Unavailable, "the previous owner did not release the shard")),
+    /// Offers the state of a run that has ended to the next run, or reports its loss. `error` is the reason why the run
+    /// did not stop in order.
+    pub(crate) fn release_state(&self, error: Option<&str>) {
+        let Self { table, run, .. } = self;
+        let Some(mut state) = run.state.get().map(|slot| slot.lock()) else { return };
+        state.received = None;
+        state.settled.cancel();
+        if !state.has_served {
+            return;
         }
-    }
 
-    /// Queries all peers, because this node may have missed the claim of the last owner.
-    async fn search(&self) -> Result<Option<Bytes>, Fault> {
-        let peers = self.table.machine.lock().live_peers();
-        let attempts: Vec<_> = peers.iter().map(|peer| self.take(peer)).collect();
-        let (mut found, mut failed): (Vec<_>, Vec<_>) = join_all(attempts).await.into_iter().partition(Result::is_ok);
-        if found.len() > 1 {
-            return Err(Fault::fixed(Kind::Unavailable, "several instances had a state for the shard"));
-        }
-        failed.retain(|result| result.as_ref().is_err_and(|fault| fault.kind != Kind::Unsupported));
-        found.pop().or(failed.pop()).transpose()
-    }
-
-    /// Like [`Fetch::take`], but retries after network errors.
-    async fn insist(&self, peer: &Peer) -> Result<Bytes, Fault> {
-        let mut backoff = RETRY;
-        loop {
-            let result = self.take(peer).await;
-            let is_transient = |fault: &Fault| matches!(fault.kind, Kind::Unavailable | Kind::Interrupted | Kind::Full);
-            if !result.as_ref().is_err_and(is_transient) || Instant::now() >= self.deadline {
-                return result;
+        #[rustfmt::skip] let () = state.is_final &= !annulus_core::mutated("no-unclean"); // MUTATION
+        let left = match error.filter(|_| !state.is_final) {
+            None => state.handed_over.take().unwrap_or(Ok(Bytes::new())),
+            Some(error) => {
+                let cause = format!("the run on {} ended without handing over its state ({error})", table.own_id);
+                if state.is_used {
+                    table.report_loss(run.shard, &cause);
+                }
+                state.handed_over = None;
+                Err(cause)
             }
-            sleep(backoff.next_delay()).await;
-        }
-    }
-
-    async fn take(&self, peer: &Peer) -> Result<Bytes, Fault> {
-        let Self { table, exchange, shard, deadline } = *self;
-        if peer.id == table.own_id {
-            return exchange.states.get(shard);
-        }
-        let request = |verb| Outgoing { verb, shard, deadline, name: "", payload: Vec::new() };
-        let state = exchange.request(table, &peer.id, request(Verb::FETCH_STATE)).await?;
-        // If this fails, the peer's copy expires.
-        let _ = exchange.request(table, &peer.id, request(Verb::DISCARD_STATE)).await;
-        Ok(state.into())
-    }
-
-    fn is_live(&self, peer: &Peer) -> bool {
-        peer.id == self.table.own_id || self.table.machine.lock().live_peers().contains(peer)
+        };
+        let to = match run.reason.get() {
+            Some(StopReason::Handoff(peer)) => Some(peer.id.clone()),
+            Some(_) => None,
+            None => return,
+        };
+        table.machine.lock().offer_state(table.clock.now(), run.shard, left, to);
     }
 }

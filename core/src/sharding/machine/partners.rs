@@ -1,0 +1,189 @@
+//! Decides how long this node waits for the other side of a handoff, and where a new run looks for its state.
+//!
+//! The ring declares a peer dead within seconds, but its states survive a network failure. Such a peer is *missing* for
+//! one handoff timeout, unless its message port refuses connections, which shows that its process has ended.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Endpoint, Origin, ShardMachine};
+use crate::sharding::roster::Member;
+use crate::sharding::table::Peer;
+use crate::sharding::transfer::Query;
+
+/// The peers that have a message port and have been live.
+#[derive(Debug, Default)]
+pub(super) struct Partners(BTreeMap<Arc<str>, Partner>);
+
+#[derive(Debug, Default)]
+struct Partner {
+    incarnation: u64,
+    live_at: Duration,
+    /// The number of shards that the peer claims, or `None` while it is not live.
+    held: Option<usize>,
+    /// Whether the peer's port has refused a connection since the peer was last live.
+    is_closed: bool,
+    /// When the peer last requested a part of a state.
+    read_at: Option<Duration>,
+}
+
+impl Partners {
+    pub(super) fn record_read(&mut self, now: Duration, id: &str) {
+        if let Some(partner) = self.0.get_mut(id) {
+            partner.read_at = Some(now);
+        }
+    }
+
+    pub(super) fn read_at(&self, id: &str) -> Option<Duration> {
+        self.0.get(id)?.read_at
+    }
+
+    pub(super) fn record_closed(&mut self, incarnation: u64) {
+        for partner in self.0.values_mut().filter(|partner| partner.incarnation == incarnation) {
+            partner.is_closed = true;
+        }
+    }
+}
+
+/// A peer that may have a shard's state.
+#[derive(Clone, Debug)]
+pub struct Source {
+    /// The peer's message port.
+    pub endpoint: Endpoint,
+    /// Whether the peer sends states in chunks. Release 0.1.2 does not.
+    pub has_chunks: bool,
+    /// How long to wait for the peer's first reply.
+    pub patience: Duration,
+}
+
+/// The plan by which a new run finds its state.
+#[derive(Clone, Debug)]
+pub struct Search {
+    /// The description of the run.
+    pub query: Query,
+    /// The previous owner, if it is a peer that may still respond. It is queried first.
+    pub previous: Option<Source>,
+}
+
+impl ShardMachine {
+    /// Tracks the peers, and restarts the wait for a peer's shards whenever it releases one or returns.
+    pub(super) fn update_partners(&mut self, now: Duration) {
+        if self.config.message_port.is_none() {
+            return;
+        }
+        let members = &self.roster.members;
+        self.partners.0.retain(|id, partner| {
+            let member = members.get(id).filter(|member| member.claim.incarnation == partner.incarnation);
+            partner.held = partner.held.filter(|_| member.is_some_and(|member| member.live));
+            member.is_some()
+        });
+
+        for member in self.roster.live().filter(|member| member.claim.message_port().is_some()) {
+            let partner = self.partners.0.entry(member.peer.id.clone()).or_default();
+            partner.incarnation = member.claim.incarnation;
+            partner.live_at = now;
+            partner.is_closed = false;
+
+            let held = member.claim.held.len();
+            #[rustfmt::skip] let false = crate::mutated("no-progress") else { continue }; // MUTATION
+            if partner.held.replace(held).is_none_or(|before| held < before) && member.claim.notes.paces {
+                let awaited = self.slots.iter_mut().filter(|slot| slot.run.is_none());
+                for slot in awaited.filter(|slot| slot.holder.as_ref() == Some(&member.peer)) {
+                    slot.waiting_since = None;
+                }
+            }
+        }
+    }
+
+    fn is_missing(&self, member: &Member) -> bool {
+        #[rustfmt::skip] let false = crate::mutated("no-missing") else { return false }; // MUTATION
+        let may_return =
+            |partner: &Partner| !partner.is_closed && self.now < partner.live_at + self.config.handoff_timeout;
+        !member.live
+            && !member.claim.left
+            && member.claim.notes.paces
+            && self.partners.0.get(&member.peer.id).is_some_and(may_return)
+    }
+
+    /// Returns `true` if a peer went missing while it was giving its shards away.
+    fn is_interrupted(&self, member: &Member) -> bool {
+        member.claim.weight == 0 && self.is_missing(member)
+    }
+
+    /// Returns `true` if a missing peer would accept shards.
+    pub(super) fn misses_successor(&self) -> bool {
+        self.roster.members.values().any(|member| member.claim.weight > 0 && self.is_missing(member))
+    }
+
+    /// Returns `true` if a shard should not start yet, because its owner's drain was interrupted and may continue.
+    pub(super) fn awaits_owner(&self, shard: u32) -> bool {
+        let owner = self.slots[shard as usize].last.as_ref().and_then(|(peer, _)| self.roster.members.get(&peer.id));
+        owner.is_some_and(|owner| {
+            self.is_interrupted(owner) && owner.claim.held.binary_search_by_key(&shard, |held| held.shard).is_ok()
+        })
+    }
+
+    /// Returns the missing peers that this node waits for. Connect to them regularly, and report a refusal with
+    /// [`Input::PortClosed`](super::Input::PortClosed).
+    #[must_use]
+    pub fn awaited_peers(&self) -> Vec<Peer> {
+        let missing = self.roster.members.values().filter(|member| self.is_missing(member));
+        let awaited = missing.filter(|member| member.claim.weight == 0 || self.losses.is_departing());
+        awaited.map(|member| member.peer.clone()).collect()
+    }
+
+    /// Returns `true` if the process behind an endpoint has certainly ended or discarded its states.
+    #[must_use]
+    pub fn has_ended(&self, endpoint: &Endpoint) -> bool {
+        let Some(member) = self.roster.members.get(&endpoint.peer.id) else { return true };
+        let is_closed = self.partners.0.get(&endpoint.peer.id).is_some_and(|partner| partner.is_closed);
+        // Release 0.1.2 still serves its states after it has left.
+        member.claim.incarnation != endpoint.incarnation || (member.claim.left && member.claim.notes.paces) || is_closed
+    }
+
+    /// Plans the search for the state of a run that has just started.
+    #[must_use]
+    pub fn plan_search(&self, epoch: u64, origin: &Origin) -> Search {
+        let previous = match origin {
+            Origin::Unknown => None,
+            Origin::Released(peer) | Origin::Failed(peer) | Origin::TimedOut(peer) => Some(&peer.id),
+        };
+        let query = Query {
+            reader: self.config.own.id.to_string(),
+            epoch,
+            previous: previous.map(ToString::to_string),
+            is_takeover: matches!(origin, Origin::Failed(_) | Origin::TimedOut(_)),
+            waits: false,
+        };
+        let member = previous.filter(|id| **id != self.config.own.id).and_then(|id| self.roster.members.get(id));
+        Search { query, previous: member.and_then(|member| self.source(member, self.patience(member, origin)?)) }
+    }
+
+    /// Returns how long a run waits for its previous owner to reply, or `None` if that is not worth a wait.
+    fn patience(&self, previous: &Member, origin: &Origin) -> Option<Duration> {
+        let timeout = self.config.handoff_timeout;
+        // A peer without a session may have lost it because its application hangs.
+        let is_responsive = self.leases.is_none() || previous.claim.session.is_some();
+        match origin {
+            Origin::Released(_) => Some(timeout),
+            Origin::Failed(_) if is_responsive && (previous.live || self.is_interrupted(previous)) => Some(timeout),
+            Origin::Failed(_) if previous.live => Some(timeout / 4),
+            _ => None,
+        }
+    }
+
+    /// Returns the peers to query if neither the previous owner nor this node has the state. This node may have missed
+    /// the last owner's claim, or the previous owner may have ended while it was fetching the state.
+    #[must_use]
+    pub fn other_sources(&self, query: &Query) -> Vec<Source> {
+        // A takeover rarely finds a state, and its requests have already waited.
+        let patience = self.config.handoff_timeout / if query.is_takeover { 30 } else { 4 };
+        let sources = self.roster.live().filter_map(|member| self.source(member, patience));
+        sources.filter(|source| source.has_chunks || !query.is_takeover).collect()
+    }
+
+    fn source(&self, member: &Member, patience: Duration) -> Option<Source> {
+        Some(Source { endpoint: self.endpoint(&member.peer.id)?, has_chunks: member.claim.notes.paces, patience })
+    }
+}

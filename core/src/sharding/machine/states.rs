@@ -1,0 +1,258 @@
+//! Keeps the state that a run has handed over until the shard's next run has it.
+//!
+//! The next owner fetches the state. Sending it to the planned successor would lose it whenever the placement changes
+//! during the move.
+//!
+//! A state is outdated once a later run has served without it. A run that has begun to read a state serves only after
+//! confirming it, or after a handoff timeout without progress, by which time the state has expired. If that run ends
+//! earlier, the state is therefore still current, and the run after it may have it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{ShardMachine, Stage};
+use crate::sharding::frame::{MAX_WHOLE_STATE, Verb, from_payload};
+use crate::sharding::transfer::{CHUNK, FIRST_CHUNK, LOST, Manifest, Position, Query};
+
+const NO_STATE: &str = "the previous run left no state";
+
+/// An encoded state, or the reason why it is lost. No bytes mean that the run handed nothing over.
+pub type State = Result<Bytes, String>;
+
+#[derive(Debug, Default)]
+pub(super) struct States {
+    pub(super) offers: BTreeMap<u32, Offer>,
+    count: u64,
+    /// The shards whose new owner has yet to report whether it decoded the state, and the time at which it arrived.
+    unreported: BTreeMap<u32, Duration>,
+}
+
+/// A state that waits for the next run of its shard.
+#[derive(Debug)]
+pub(super) struct Offer {
+    id: u64,
+    state: State,
+    /// The epoch of the latest run that is known not to have changed the state.
+    epoch: u64,
+    pub(super) since: Duration,
+    /// The planned successor.
+    pub(super) to: Option<Arc<str>>,
+    /// The number of bytes that were requested.
+    sent: usize,
+    /// The latest query that was accepted.
+    query: Option<Query>,
+    /// The peers that have claimed the shard since, and when the latest of them did.
+    claimants: BTreeSet<Arc<str>>,
+    claimed_at: Option<Duration>,
+    /// The peers that wait for this state before they serve.
+    readers: BTreeSet<String>,
+}
+
+impl Offer {
+    fn size(&self) -> usize {
+        self.state.as_ref().map_or(0, Bytes::len)
+    }
+
+    pub(super) fn unsent(&self) -> usize {
+        self.size() - self.sent
+    }
+
+    /// Returns `true` unless another run may have served between this state's run and that of the query.
+    fn is_current(&self, own: &str, query: &Query) -> bool {
+        let follows = query.previous.as_ref().is_some_and(|id| id == own || self.readers.contains(id));
+        if query.is_takeover {
+            return follows && query.epoch <= self.epoch.saturating_add(1);
+        }
+        // The reader may have missed this node's claim.
+        follows || self.claimants.iter().all(|id| **id == *query.reader || self.readers.contains(&**id))
+    }
+
+    /// Records that the run of the latest query waits for this state.
+    fn add_reader(&mut self) {
+        if let Some(query) = &self.query {
+            self.readers.insert(query.reader.clone());
+            self.epoch = self.epoch.max(query.epoch);
+        }
+    }
+}
+
+impl ShardMachine {
+    /// Keeps the state that a shard's run has received, in case its load fails. Call [`ShardMachine::forget_state`]
+    /// before the run serves.
+    pub fn keep_state(&mut self, now: Duration, shard: u32, state: State) {
+        self.add_offer(now, shard, state, None);
+    }
+
+    /// Offers the state of a stopping run to the next run. Call it before [`Input::Stopped`](super::Input::Stopped).
+    pub fn offer_state(&mut self, now: Duration, shard: u32, state: State, to: Option<Arc<str>>) {
+        self.pace.record_size(state.as_ref().map_or(0, Bytes::len));
+        let to = to.filter(|to| *to != self.config.own.id);
+        self.add_offer(now, shard, state, to);
+    }
+
+    fn add_offer(&mut self, now: Duration, shard: u32, state: State, to: Option<Arc<str>>) {
+        let Some(run) = self.slots.get(shard as usize).and_then(|slot| slot.run.as_ref()) else { return };
+        self.states.count += 1;
+        let offer = Offer {
+            id: self.config.incarnation.wrapping_add(self.states.count),
+            state,
+            epoch: run.held.epoch,
+            since: now,
+            to,
+            sent: 0,
+            query: None,
+            claimants: BTreeSet::new(),
+            claimed_at: None,
+            readers: BTreeSet::new(),
+        };
+        self.states.offers.insert(shard, offer);
+    }
+
+    /// Returns the state that this node has kept, if it is current for its own run.
+    #[must_use]
+    pub fn kept_state(&self, shard: u32, query: &Query) -> Option<State> {
+        let offer = self.states.offers.get(&shard)?;
+        offer.is_current(&self.config.own.id, query).then(|| offer.state.clone())
+    }
+
+    /// Frees a state that a run has taken over.
+    pub fn forget_state(&mut self, shard: u32) {
+        self.states.offers.remove(&shard);
+    }
+
+    /// Frees a state that no run will get, and records the loss.
+    pub(super) fn discard_state(&mut self, shard: u32, cause: &str) {
+        if self.states.offers.remove(&shard).is_some_and(|offer| offer.size() > 0) {
+            self.record_loss(shard, cause);
+        }
+    }
+
+    /// Responds to a peer's request about a state.
+    ///
+    /// # Errors
+    /// Returns the reason if the request is malformed or unknown, or if this node has no current state for it.
+    pub fn serve_state(&mut self, now: Duration, verb: Verb, shard: u32, payload: &[u8]) -> Result<Bytes, String> {
+        match verb {
+            Verb::OPEN_STATE => return self.open_state(now, shard, from_payload(payload)?),
+            Verb::READ_STATE => return self.read_state(now, shard, from_payload(payload)?),
+            Verb::FETCH_STATE => return self.whole_state(shard),
+            Verb::CONFIRM_STATE => self.confirm_state(now, shard, from_payload(payload)?),
+            Verb::DISCARD_STATE => self.forget_state(shard),
+            Verb::REPORT_STATE => {
+                let failure: Option<String> = from_payload(payload)?;
+                self.states.unreported.remove(&shard);
+                if let Some(cause) = failure.filter(|_| shard < self.config.shards) {
+                    self.record_loss(shard, &cause);
+                }
+            }
+            _ => return Err("this kind of request needs a later release".to_owned()),
+        }
+        Ok(Bytes::new())
+    }
+
+    fn open_state(&mut self, now: Duration, shard: u32, query: Query) -> Result<Bytes, String> {
+        let offer = self.states.offers.get_mut(&shard);
+        let offer = offer.filter(|offer| offer.is_current(&self.config.own.id, &query)).ok_or(NO_STATE)?;
+        let manifest = Manifest {
+            id: offer.id,
+            size: offer.size(),
+            lost: offer.state.clone().err(),
+            wants_report: self.losses.is_departing() && offer.size() > 0,
+        };
+        offer.sent = 0;
+        // Only participants become readers, which bounds their number.
+        offer.query = self.roster.members.contains_key(&*query.reader).then_some(query);
+        if offer.query.as_ref().is_some_and(|query| query.waits) {
+            offer.add_reader();
+        }
+        manifest.encode(&self.chunk(now, shard, 0, FIRST_CHUNK)?).map(Bytes::from)
+    }
+
+    fn read_state(&mut self, now: Duration, shard: u32, position: Position) -> Result<Bytes, String> {
+        let offer = self.states.offers.get_mut(&shard).filter(|offer| offer.id == position.id);
+        offer.ok_or("the previous owner no longer has the state")?.add_reader();
+        self.chunk(now, shard, position.offset, CHUNK)
+    }
+
+    /// Returns up to `length` bytes of a state, and records the progress.
+    fn chunk(&mut self, now: Duration, shard: u32, offset: usize, length: usize) -> Result<Bytes, String> {
+        let offer = self.states.offers.get_mut(&shard).ok_or(NO_STATE)?;
+        let rest = offer.size().checked_sub(offset).ok_or("the offset lies beyond the state")?;
+        let end = offset + rest.min(length);
+        offer.sent = offer.sent.max(end);
+        self.pace.record_sent(now, end - offset);
+        if let Some(query) = &offer.query {
+            self.partners.record_read(now, &query.reader);
+        }
+        Ok(offer.state.clone().unwrap_or_default().slice(offset..end))
+    }
+
+    /// Returns a state in the form that release 0.1.2 reads.
+    fn whole_state(&mut self, shard: u32) -> Result<Bytes, String> {
+        let offer = self.states.offers.get(&shard).ok_or(NO_STATE)?;
+        let state = offer.state.clone().ok().filter(|state| state.len() <= MAX_WHOLE_STATE);
+        if offer.size() > MAX_WHOLE_STATE {
+            self.record_loss(shard, "the state exceeds 16 MiB, the limit of the next owner's release");
+        }
+        Ok(state.unwrap_or(Bytes::from_static(LOST)))
+    }
+
+    fn confirm_state(&mut self, now: Duration, shard: u32, id: u64) {
+        let Some(offer) = self.states.offers.get(&shard).filter(|offer| offer.id == id) else { return };
+        if self.losses.is_departing() && offer.size() > 0 {
+            self.states.unreported.insert(shard, now);
+        }
+        self.forget_state(shard);
+    }
+
+    /// Discards the states that their shards' new owners no longer wait for, and all states once the node has left.
+    pub(super) fn expire_states(&mut self, now: Duration) {
+        let timeout = self.config.handoff_timeout;
+        let mut expired = Vec::new();
+        for (&shard, offer) in &mut self.states.offers {
+            let slot = &self.slots[shard as usize];
+            if slot.is_held() {
+                continue;
+            }
+            let holder = slot.holder.as_ref().and_then(|holder| self.roster.members.get(&holder.id));
+            if holder.is_some_and(|holder| offer.claimants.insert(holder.peer.id.clone())) {
+                offer.claimed_at = Some(now);
+            }
+
+            let read_at = offer.query.as_ref().and_then(|query| self.partners.read_at(&query.reader));
+            let patience = if holder.is_none_or(|holder| holder.claim.notes.paces) { timeout } else { timeout / 4 };
+            let cause = if self.stage == Stage::Left && self.leave_overdue {
+                "the leave reached handoff_timeout before the next owner had the state"
+            } else if self.stage == Stage::Left {
+                "no other instance was available to take the state"
+            } else if holder.is_some_and(|holder| holder.claim.message_port().is_none()) {
+                "the next owner has no message port, so it cannot fetch the state"
+            } else if read_at.or(offer.claimed_at).is_some_and(|at| now >= at + patience) {
+                "the next owner did not fetch the state in time"
+            } else {
+                continue;
+            };
+            expired.push((shard, cause));
+        }
+
+        for (shard, cause) in expired {
+            self.discard_state(shard, cause);
+        }
+    }
+
+    /// Returns `true` if a peer is expected to fetch one of this node's states.
+    pub(super) fn has_undelivered_state(&self) -> bool {
+        self.states.offers.iter().any(|(shard, offer)| {
+            let slot = &self.slots[*shard as usize];
+            slot.holder.is_some() || slot.target.is_some() || (offer.size() > 0 && self.misses_successor())
+        })
+    }
+
+    /// Returns `true` if a leave should wait to learn whether its states were decoded.
+    pub(super) fn awaits_reports(&self, now: Duration) -> bool {
+        self.states.unreported.values().any(|at| now < *at + self.config.handoff_timeout / 10)
+    }
+}
