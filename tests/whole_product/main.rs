@@ -21,6 +21,7 @@ mod oracle;
 mod power_cut;
 mod real_servers;
 mod restarts;
+mod rooms;
 mod server;
 mod stories;
 mod tables;

@@ -204,9 +204,8 @@ impl Table {
         let place = message.map(|name| format!(" while handling the message {name:?}")).unwrap_or_default();
         let description = format!("panicked{place}: {panic}");
 
-        let subject = format!("{}/{shard}", self.subject);
         let text = format!("shard table {}: shard {shard} {description}", self.name);
-        self.problems.raise_for(PANIC_REPORTED_FOR, ProblemCode::ShardPanicked, &subject, Severity::Warning, text);
+        self.problems.raise_for(PANIC_REPORTED_FOR, ProblemCode::ShardPanicked, &self.subject, Severity::Warning, text);
         description
     }
 

@@ -1,0 +1,52 @@
+//! Chat rooms that exist only in the memory of sharded actors, on complete nodes in virtual time.
+
+mod calls;
+mod episodes;
+mod fleet;
+mod oracle;
+mod room;
+mod store;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use annulus_core::kv::panic_text;
+use annulus_core::test_support::seeds::{repetitions, seeds};
+use rand::RngExt as _;
+
+use self::episodes::{HARMLESS, LOSSY};
+use self::fleet::Fleet;
+use self::room::World;
+
+const SECOND: Duration = Duration::from_secs(1);
+const SHARDS: u32 = 24;
+
+/// Runs three episodes. Only one of them may lose data, so that an earlier report cannot hide a silent loss.
+fn run(seed: u64, world: &World) {
+    let mut fleet = Fleet::start(seed, world.clone());
+    let turn = (seed / 2) as usize;
+    let mut episodes = vec![HARMLESS[turn % HARMLESS.len()], HARMLESS[fleet.rng.random_range(0..HARMLESS.len())]];
+    episodes.insert(fleet.rng.random_range(0..=2), LOSSY[turn % LOSSY.len()]);
+    for episode in episodes {
+        fleet.play(episode);
+    }
+}
+
+#[test]
+fn healthy_shards_keep_their_state_and_every_loss_is_reported() {
+    let seeds: Vec<_> = seeds(0..repetitions(2 * HARMLESS.len() as u64, 2000)).collect();
+    let mut failures = Vec::new();
+    for &seed in &seeds {
+        let world = World::default();
+        let result = catch_unwind(AssertUnwindSafe(|| run(seed, &world)));
+        let record = world.lock();
+        if seeds.len() == 1 || (result.is_err() && failures.len() < 3) {
+            println!("History of seed {seed}:\n{}", record.history.join("\n"));
+        }
+        if let Err(panic) = result {
+            failures.push(format!("ANNULUS_SEED={seed} ({}): {}", record.episode, panic_text(&*panic)));
+        }
+    }
+    assert!(failures.is_empty(), "{} of {} seeds failed:\n{}", failures.len(), seeds.len(), failures.join("\n"));
+    println!("{} seeds passed", seeds.len());
+}
