@@ -426,15 +426,15 @@ impl Cluster {
         self.network.block_packets(gossip(number), blocked);
     }
 
-    /// Makes new connections to the message ports of a node's shard tables hang, as behind a firewall. The node need
-    /// not have been added yet, and stays blocked if it restarts.
-    pub fn block_message_ports(&self, number: usize) {
-        self.directory.lock().firewalled.insert(number);
-    }
-
-    /// Reverses [`Cluster::block_message_ports`].
-    pub fn unblock_message_ports(&self, number: usize) {
-        self.directory.lock().firewalled.remove(&number);
+    /// Sets whether new connections to the message ports of a node's shard tables hang, as behind a firewall. The node
+    /// need not have been added yet, and stays blocked if it restarts.
+    pub fn block_message_ports(&self, number: usize, blocked: bool) {
+        let mut hosts = self.directory.lock();
+        if blocked {
+            hosts.firewalled.insert(number);
+        } else {
+            hosts.firewalled.remove(&number);
+        }
     }
 
     /// Sets a node's wall-clock offset in milliseconds. A positive offset puts the clock ahead.

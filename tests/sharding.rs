@@ -2,6 +2,7 @@
 
 mod activity;
 mod counters;
+mod freezable;
 mod handoff;
 mod identity;
 mod journal;
@@ -9,6 +10,7 @@ mod kubernetes;
 mod lease_moves;
 mod leases;
 mod messages;
+mod owners;
 mod processes;
 mod servers;
 mod settings;

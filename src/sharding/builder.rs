@@ -75,7 +75,8 @@ impl ShardingBuilder {
     /// Protects every shard with a lease in `store`, so that it never has two owners and has a fencing token.
     ///
     /// `duration` is between 1 s and 1 h, and 10 s suits most services. A shorter lease speeds up failover, but stops
-    /// all shards after a shorter outage of the store. Store requests time out after a quarter of the lease.
+    /// all shards after a shorter outage of the store: 46 % of the lease can be enough. They then have a tenth of the
+    /// lease to stop. Store requests time out after a quarter of the lease.
     pub fn leases(self, store: impl Into<LeaseStore>, duration: Duration) -> Self {
         Self { leases: Some((store.into(), duration)), ..self }
     }
@@ -89,7 +90,8 @@ impl ShardingBuilder {
     }
 
     /// Stops this node's shards while it sees fewer than half of the last stable membership. This shortens the time
-    /// with two owners during a partition, but also stops the survivors if most instances crash at once.
+    /// with two owners during a partition, but also stops the survivors if most instances crash at once. Without
+    /// leases, the node also starts a shard only if half of that membership agrees.
     pub fn stop_in_minority(self) -> Self {
         Self { stop_in_minority: true, ..self }
     }

@@ -149,8 +149,9 @@ fn an_owner_without_a_port_or_with_another_label_is_reported_at_once() {
     let cluster =
         cluster.configure(|number, config| config.memberlist.cluster_label = format!("cluster-{number}")).start();
     cluster.spawn(2, builder(cluster.node(2)).start_actors(Journal::load));
-    let [table, _] = start(&cluster, |table| table);
-    assert_eq!(failure(&cluster, table.ask(keys_on(&table, 1)[0], Append(0))), (Refused, false, 0));
+    let router = cluster.run(builder(cluster.node(1)).start_router()).unwrap();
+    let [table] = start(&cluster, |table| table);
+    assert_eq!(failure(&cluster, router.ask(keys_on(&table, 0)[0], Append(0))), (Refused, false, 0));
     assert_eq!(failure(&cluster, table.ask(keys_on(&table, 2)[0], Append(0))), (Unsupported, false, 0));
     assert_eq!(cluster.run(table.ask(keys_on(&table, 0)[0], Append(0))), Ok(1));
 }

@@ -536,7 +536,8 @@ problem_codes! {
     ShardingDegraded = "sharding_degraded" {
         explanation: "This node cannot take part normally in a [shard table](sharding.md). It cannot reach the lease \
             store or publish its claim, has not joined, is in a minority, fails to load shards, or runs a shard that \
-            blocks its thread. Or a move of the leases does not finish, or a peer has the wrong lease store.",
+            blocks its thread. Or a message port is blocked, a move of the leases does not finish, or a peer has the \
+            wrong lease store.",
         remedy: "The text names the cause. Restore the store or the network, or find the blocking code. Shards resume \
             by themselves.",
     }

@@ -44,6 +44,8 @@ pub(crate) struct Run {
     pub(super) closing: CancellationToken,
     /// Cancelled when the requests have finished.
     pub(super) stopping: CancellationToken,
+    /// Cancelled when no time is left for the remaining messages.
+    pub(super) hurried: CancellationToken,
     /// If set, the task stops only after this is cancelled too.
     drained: OnceLock<CancellationToken>,
     /// Cancelled when this node no longer holds the shard. This also cancels `closing` and `stopping`.
@@ -72,6 +74,7 @@ impl Run {
             reason: OnceLock::new(),
             closing,
             stopping,
+            hurried: CancellationToken::new(),
             drained: OnceLock::new(),
             ended,
         }
@@ -116,7 +119,8 @@ impl Run {
 
     /// Gives a closing shard its stop signal, without waiting for its requests and messages.
     pub(super) fn hurry(&self) {
-        self.drained.get_or_init(CancellationToken::new).cancel();
+        #[rustfmt::skip] let false = annulus_core::mutated("hurry") else { return }; // MUTATION
+        self.hurried.cancel();
         self.stopping.cancel();
     }
 

@@ -75,7 +75,9 @@ impl Leases {
     }
 
     pub(super) fn on_session_response(&mut self, now: Duration, side: Side, id: u64, response: Response) {
-        let (retry, rules, is_twin) = (now + self.poll_interval() / 4, self.rules, side != self.home);
+        let retry_delay = self.poll_interval() / 4;
+        let rules = self.rules;
+        let is_twin = side != self.home;
         let (own, error) =
             if is_twin { (&mut self.twin, &mut self.mover.error) } else { (&mut self.own, &mut self.session_error) };
         let Some(own) = own.as_mut().filter(|own| own.session.id == id) else { return };
@@ -100,7 +102,7 @@ impl Leases {
             // after it was revoked.
             _ if own.valid_until.is_none() => {
                 self.delete_session(side);
-                self.create_at = retry;
+                self.create_at = now + retry_delay;
                 self.sweep_by(now + self.lease);
             }
             Response::Found(record, version) if matches!(&record.0, Content::Session(found) if !found.revoked) => {
@@ -118,7 +120,11 @@ impl Leases {
             }
             // Renewing only the other session would keep the stopped shards from running anywhere.
             _ if is_twin && own.valid_until <= Some(now) && rules.has(Rule::NeedTwin) => self.abandon(),
-            Response::Failed(_) | Response::Listed(_) => (own.version, own.next) = (None, retry),
+            Response::Failed(_) | Response::Listed(_) => {
+                own.version = None;
+                // A request that has timed out is repeated at once.
+                own.next = sent + retry_delay;
+            }
         }
     }
 

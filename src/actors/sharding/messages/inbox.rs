@@ -1,7 +1,7 @@
 //! Delivers a mailbox's messages to one run of its shard, and drains the mailbox before the run stops.
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
@@ -10,7 +10,7 @@ use annulus_core::plural::count;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
-use tokio::time::{Instant, Sleep, sleep_until};
+use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::handler::Target;
@@ -41,8 +41,8 @@ enum Stage {
     /// Waits for the run's other requests to finish, because they may still send messages. Returns the time at which
     /// the stop began.
     Open(BoxFuture<'static, Instant>),
-    /// Handles the remaining messages until this timer ends.
-    Draining(Pin<Box<Sleep>>),
+    /// Handles the remaining messages until this future ends.
+    Draining(BoxFuture<'static, ()>),
     Closed,
 }
 
@@ -108,7 +108,9 @@ impl Inbox {
         {
             self.mailbox.drain();
             // The shard is cancelled after half of the timeout, and needs some of that time to stop.
-            self.stage = Stage::Draining(Box::pin(sleep_until(began + self.table.handoff_timeout * 3 / 8)));
+            let deadline = began + self.table.handoff_timeout * 3 / 8;
+            let hurried = self.run.hurried.clone().cancelled_owned();
+            self.stage = Stage::Draining(timeout_at(deadline, hurried).map(drop).boxed());
         }
         if let Stage::Draining(limit) = &mut self.stage
             && (self.mailbox.is_drained() || limit.poll_unpin(cx).is_ready())

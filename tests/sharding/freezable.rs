@@ -1,0 +1,54 @@
+//! A store that can freeze, like a server whose process is suspended.
+
+use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
+use annulus::testing::MemoryBackend;
+use tokio::sync::watch;
+
+/// Holds all requests while it is frozen.
+#[derive(Clone, Default)]
+pub(super) struct Freezable {
+    store: MemoryBackend,
+    frozen: watch::Sender<bool>,
+}
+
+impl Freezable {
+    pub(super) fn set_frozen(&self, frozen: bool) {
+        self.frozen.send_replace(frozen);
+    }
+
+    /// Returns a client of the same data that freezes independently.
+    pub(super) fn client(&self) -> Self {
+        Self { store: self.store.clone(), frozen: watch::Sender::new(false) }
+    }
+
+    async fn thawed(&self) -> &MemoryBackend {
+        self.frozen.subscribe().wait_for(|frozen| !frozen).await.unwrap();
+        &self.store
+    }
+}
+
+impl Backend for Freezable {
+    fn capabilities(&self) -> Capabilities {
+        self.store.capabilities().max_batch(1)
+    }
+
+    fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
+        Box::pin(async move { self.thawed().await.get(key, consistency).await })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
+        Box::pin(async move { self.thawed().await.list(prefix, consistency).await })
+    }
+
+    fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
+        // The write is applied even if its sender has given up.
+        let server = self.clone();
+        let key = key.to_owned();
+        let write = tokio::spawn(async move { server.thawed().await.write(&key, value, expected).await });
+        Box::pin(async move { write.await.unwrap() })
+    }
+
+    fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
+        Box::pin(async move { self.thawed().await.delete(key).await })
+    }
+}
