@@ -121,7 +121,7 @@ fn large_state(fleet: &mut Fleet, victim: usize) -> Allowed {
 fn firewall(fleet: &mut Fleet, victim: usize) -> Allowed {
     fleet.begin(format!("node-{victim} restarts behind a firewall"));
     assert_eq!(fleet.leave(victim), "");
-    fleet.cluster.block_message_ports(victim);
+    fleet.cluster.block_message_ports(victim, true);
     fleet.restart(victim);
     for _ in 0..25 {
         fleet.cluster.advance(SECOND);
@@ -133,7 +133,7 @@ fn firewall(fleet: &mut Fleet, victim: usize) -> Allowed {
     if fleet.rng.random() {
         restart_cleanly(fleet, victim);
     }
-    fleet.cluster.unblock_message_ports(victim);
+    fleet.cluster.block_message_ports(victim, false);
     Allowed::default()
 }
 
