@@ -6,7 +6,7 @@ use tokio::time::sleep;
 use super::episodes::{farewells, large_messages, local_only_types, mutual_asks};
 use super::fleet::{Fleet, GATEWAY};
 use super::oracle::Allowed;
-use super::room::{Atomic, Do, Reply, World};
+use super::room::{Atomic, Behaviour, Do, Reply, World};
 use super::{SECOND, SHARDS};
 
 fn start() -> Fleet {
@@ -80,6 +80,28 @@ fn a_loop_of_tells_continues_after_a_move() {
     assert_eq!(fleet.leave(1), "");
     fleet.cluster.advance(25 * SECOND);
     assert_eq!(ask(&fleet, shard, Do::List), Ok(vec![0]));
+}
+
+#[test]
+fn a_tell_from_a_stopping_shard_that_cannot_be_delivered_is_reported() {
+    let mut fleet = start();
+    let shard = fleet.shards_on(1)[0];
+    fleet.world.lock().behaviour =
+        Behaviour { farewells: vec![shard], hangs: Some(shard), stop_time: 2 * SECOND, ..Behaviour::default() };
+    for report in [fleet.leave(1), fleet.problems("shard_state_lost")] {
+        assert!(report.contains(&format!("shard {shard}: tells from a stopping shard")), "{report:?}");
+    }
+}
+
+#[test]
+fn a_handler_that_finishes_after_the_handover_does_not_count_as_done() {
+    let mut fleet = start();
+    let shard = fleet.shards_on(1)[0];
+    fleet.world.lock().behaviour.stop_time = 3 * SECOND;
+    fleet.cluster.run(fleet.table(GATEWAY).tell_shard(shard, Do::Post(7).after(13 * SECOND))).unwrap();
+    let report = fleet.leave(1);
+    assert_eq!(ask(&fleet, shard, Do::List), Ok(vec![]));
+    assert!(report.contains(&format!("shard {shard}: it stopped with 1 unfinished tell")), "{report:?}");
 }
 
 #[test]

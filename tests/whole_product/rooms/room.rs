@@ -39,6 +39,10 @@ pub(super) struct Behaviour {
     pub(super) padding: BTreeMap<u32, usize>,
     /// The shards that every stopping shard tells.
     pub(super) farewells: Vec<u32>,
+    /// The time that a stop takes after the handover.
+    pub(super) stop_time: Duration,
+    /// The shard whose load never ends.
+    pub(super) hangs: Option<u32>,
     /// Whether rooms first try to decode their state as another type.
     pub(super) has_new_type: bool,
     /// The shard that does not fall back to the old type.
@@ -144,6 +148,9 @@ impl Room {
         room.log(format_args!("loads {count:?} in epoch {} after {:?}", room.shard.epoch(), room.shard.origin()));
         room.posts = saved.unwrap_or_default().posts;
         room.check_lease();
+        if room.world.lock().behaviour.hangs == Some(room.shard.id()) {
+            std::future::pending::<()>().await;
+        }
         Ok(room)
     }
 
@@ -238,7 +245,9 @@ impl Handler<StopShard> for Room {
         let world = self.world.clone();
         let router = self.shard.router().clone();
         let farewells = world.lock().behaviour.farewells.clone();
+        let stop_time = world.lock().behaviour.stop_time;
         let tell_all = async move {
+            sleep(stop_time).await;
             for shard in farewells {
                 let post = world.lock().new_post();
                 let result = router.tell_shard(shard, Do::Post(post)).await;

@@ -117,6 +117,12 @@ impl ShardMachine {
         }
     }
 
+    /// Returns the time by which this node's leave must end, if it has begun.
+    #[must_use]
+    pub fn leave_deadline(&self) -> Option<Duration> {
+        Some(self.leaving_since? + self.config.handoff_timeout)
+    }
+
     /// Describes the losses since this node began to drain or leave, one cause in each entry.
     #[must_use]
     pub fn departure_losses(&self) -> Vec<String> {

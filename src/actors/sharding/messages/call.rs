@@ -220,13 +220,12 @@ impl<'a> Call<'a> {
     /// Returns `true` if the sender is a stopping shard of this table, which must not wait for shards in transit.
     fn defers_tells(&self) -> bool {
         #[rustfmt::skip] let false = annulus_core::mutated("defer") else { return false }; // MUTATION
-        let Some(Scope { mailbox, handling }) = &self.sender else { return false };
-        let index = mailbox.shard as usize;
+        let Some(Scope { run, mailbox, handling }) = &self.sender else { return false };
         let is_loop = handling.is_tell && handling.depth >= TELL_LOOP_DEPTH;
         (is_loop || !mailbox.is_open())
-            && self.exchange.mailboxes.get(index).is_some_and(|own| Arc::ptr_eq(own, mailbox))
+            && self.exchange.mailboxes.get(run.shard as usize).is_some_and(|own| Arc::ptr_eq(own, mailbox))
             // After a shutdown, no instance is left to receive the tell.
-            && self.table.served[index].load_full().is_some_and(|served| served.run.reason.get() != Some(&StopReason::Shutdown))
+            && run.reason.get() != Some(&StopReason::Shutdown)
     }
 
     /// Returns `true` if sending the message now could overtake a deferred tell of the same sender.

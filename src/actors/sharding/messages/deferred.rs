@@ -4,12 +4,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use annulus_core::plural::count;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{Exchange, Fault, Kind, call};
 use crate::actors::sharding::table::Table;
+
+const LOSS: &str = "tells from a stopping shard may not have arrived";
 
 pub(super) struct Tell {
     pub(super) name: &'static str,
@@ -32,9 +33,15 @@ impl Deferred {
         self.0.borrow().contains_key(&shard)
     }
 
-    /// Waits until every tell is delivered or reported as lost.
-    pub(super) async fn flushed(&self) {
-        let _ = self.0.subscribe().wait_for(BTreeMap::is_empty).await;
+    /// Waits for the tells of a node that has left the table. Reports those that remain when its time is up.
+    pub(super) async fn flush(&self, table: &Table) {
+        let deadline = table.machine.lock().leave_deadline().unwrap_or_default();
+        let time = deadline.saturating_sub(table.clock.now());
+        let _ = timeout(time, self.0.subscribe().wait_for(BTreeMap::is_empty)).await;
+        #[rustfmt::skip] let false = annulus_core::mutated("flush") else { return }; // MUTATION
+        for &shard in self.0.borrow().keys() {
+            table.report_loss(shard, format!("{LOSS}: the leave reached handoff_timeout"));
+        }
     }
 
     /// Returns a shard's oldest tell, or removes the shard's entry if there is none.
@@ -71,13 +78,10 @@ impl Exchange {
     }
 
     async fn send_deferred(self: Arc<Self>, table: Arc<Table>, shard: u32) {
-        let mut failed: usize = 0;
         while let Some(tell) = self.deferred.pop(shard) {
             if let Err(fault) = call::forward(&table, shard, &tell).await {
-                failed += 1;
                 table.count_error(fault.kind);
-                let tells = count(failed, "tell");
-                table.report_loss(shard, format!("{tells} from a stopping shard may not have arrived: {}", fault.text));
+                table.report_loss(shard, format!("{LOSS}: {}", fault.text));
             }
         }
     }

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(super) async fn run(table: &Arc<Table>, exchange: &Arc<Exchange>) {
     let left = async {
         table.wait(|| table.summary.borrow().left).await;
-        exchange.deferred.flushed().await;
+        exchange.deferred.flush(table).await;
     };
     let rounds = async {
         loop {

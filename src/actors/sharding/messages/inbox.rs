@@ -66,7 +66,7 @@ impl Inbox {
 
     /// Returns the scope in which the shard's code and [`Inbox::deliver`] must run.
     pub(crate) fn scope(&self) -> Scope {
-        Scope { mailbox: self.mailbox.clone(), handling: Handling::default() }
+        Scope { run: self.run.clone(), mailbox: self.mailbox.clone(), handling: Handling::default() }
     }
 
     /// Handles the next message, or returns `false` if there is none. Call [`Inbox::poll`] before the task yields.

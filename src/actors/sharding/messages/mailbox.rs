@@ -12,7 +12,7 @@ use super::traffic::Traffic;
 use super::{Fault, Kind, Settings};
 
 pub(super) struct Mailbox {
-    pub(super) shard: u32,
+    shard: u32,
     /// The number of calls that the shard's code is waiting for.
     pub(super) calls: AtomicUsize,
     /// The size of the state that the latest run received.

@@ -8,11 +8,12 @@
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use actix::{Actor, ActorFuture};
 
 use super::mailbox::Mailbox;
+use crate::actors::sharding::run::Run;
 
 thread_local! {
     static CURRENT: RefCell<Option<Scope>> = const { RefCell::new(None) };
@@ -21,6 +22,7 @@ thread_local! {
 
 #[derive(Clone)]
 pub(crate) struct Scope {
+    pub(super) run: Arc<Run>,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) handling: Handling,
 }
@@ -84,11 +86,13 @@ impl Drop for Entered<'_> {
 pub(crate) struct Scoped<F> {
     scope: Option<Scope>,
     future: F,
+    /// Set if the handler finished after its shard had handed over its state. It then counts as unfinished.
+    is_late: bool,
 }
 
 impl<F> Scoped<F> {
     pub(crate) fn new(future: F) -> Self {
-        Self { scope: Scope::current(), future }
+        Self { scope: Scope::current(), future, is_late: false }
     }
 }
 
@@ -96,7 +100,7 @@ impl<F: Future + Unpin> Future for Scoped<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { scope, future } = self.get_mut();
+        let Self { scope, future, .. } = self.get_mut();
         Scope::enter(scope, || Pin::new(future).poll(cx))
     }
 }
@@ -105,7 +109,13 @@ impl<A: Actor, F: ActorFuture<A> + Unpin> ActorFuture<A> for Scoped<F> {
     type Output = F::Output;
 
     fn poll(self: Pin<&mut Self>, actor: &mut A, context: &mut A::Context, cx: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { scope, future } = self.get_mut();
-        Scope::enter(scope, || Pin::new(future).poll(actor, context, cx))
+        let Self { scope, future, is_late } = self.get_mut();
+        if *is_late {
+            return Poll::Pending;
+        }
+        let result = ready!(Scope::enter(scope, || Pin::new(future).poll(actor, context, cx)));
+        *is_late = scope.as_ref().is_some_and(|scope| scope.run.has_handed_over());
+        #[rustfmt::skip] let () = *is_late &= !annulus_core::mutated("late"); // MUTATION
+        if *is_late { Poll::Pending } else { Poll::Ready(result) }
     }
 }

@@ -1,6 +1,7 @@
 //! The state that one run receives and hands over, and the detection of its loss.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use annulus_core::sharding::frame::{from_payload, to_payload};
@@ -77,6 +78,11 @@ impl Run {
         decoded
     }
 
+    /// Returns `true` if further updates would be missing from the next run's state.
+    pub(super) fn has_handed_over(&self) -> bool {
+        self.has_stop_signal() && self.state.get().is_some_and(|state| state.lock().is_final)
+    }
+
     /// Stores a state for the next run, and returns its size.
     pub(crate) fn hand_over(&self, value: &impl Serialize) -> Result<usize, StateError> {
         let slot = self.state.get().ok_or(StateError::NoPort)?;
@@ -100,6 +106,10 @@ impl Ticket {
         let Some(exchange) = table.messages.get().filter(|exchange| !exchange.mailboxes.is_empty()) else { return };
         let Fetched { state, report_to } = Box::pin(Fetch { table, exchange, run }.state()).await;
         table.machine.lock().keep_state(table.clock.now(), run.shard, state.clone());
+
+        exchange.mailboxes[run.shard as usize]
+            .state_bytes
+            .store(state.as_ref().map_or(0, Bytes::len), Ordering::Relaxed);
 
         let has_data = state.as_ref().is_ok_and(|bytes| !bytes.is_empty());
         let undecoded = has_data.then(|| "the new owner did not call take_state as it loaded".to_owned());
