@@ -73,6 +73,28 @@ fn with_stop_in_minority_an_isolated_owner_takes_nothing_over() {
 }
 
 #[test]
+fn an_isolated_owner_with_a_lease_does_not_intercept_the_moves_of_the_majority() {
+    let store = MemoryBackend::default();
+    let cluster = Cluster::new(3);
+    let [_, table, drained] = start(&cluster, |table| table.leases(store.clone(), LEASE));
+    fill(&cluster, &table);
+    let healthy = [keys_on(&table, 1), keys_on(&table, 2)].concat();
+
+    cluster.cut(&[0], &[1, 2]);
+    cluster.advance(60 * SECOND);
+    cluster.delay(&[1], &[2], SECOND / 5);
+    for _ in 0..4 {
+        let moving = drained.clone();
+        cluster.spawn(2, async move { moving.drain().await });
+        cluster.advance(10 * SECOND + SECOND / 4);
+        assert!(keys_on(&table, 2).is_empty());
+        drained.resume();
+        cluster.advance(10 * SECOND);
+    }
+    assert_entries(&cluster, &table, &healthy, "[1]");
+}
+
+#[test]
 fn shards_resume_with_their_state_after_the_lease_store_was_frozen() {
     for seed in seeds(0..repetitions(2, 100)) {
         let store = Freezable::default();

@@ -46,6 +46,8 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Goal {
     /// The shards to start.
     pub(super) acquire: BTreeSet<u32>,
+    /// Those of them that may be moving between peers out of reach. They are acquired only if they stay free.
+    pub(super) deferred: BTreeSet<u32>,
     /// The shards that are running or stopping. All others are released.
     pub(super) keep: BTreeSet<u32>,
     /// Sessions to watch, in addition to the owners of the shards to start.
@@ -115,6 +117,8 @@ pub(super) struct Leases {
     table: LeaseTable,
     /// For each shard, the latest consecutive epochs that are known to have been granted to this process.
     own_epochs: BTreeMap<u32, RangeInclusive<u64>>,
+    /// When each deferred shard was first found free, by shard and epoch.
+    free_since: BTreeMap<(u32, u64), Duration>,
     transaction: Transaction,
     /// Whether the table must be read again.
     dirty: bool,
@@ -162,6 +166,7 @@ impl Leases {
             found_predecessor: false,
             table: LeaseTable::empty(shards as usize, 0),
             own_epochs: BTreeMap::new(),
+            free_since: BTreeMap::new(),
             transaction: Transaction::Idle,
             dirty: true,
             requested: BTreeSet::new(),

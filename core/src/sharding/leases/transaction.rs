@@ -13,6 +13,9 @@ use crate::sharding::rules::Rule;
 /// The longest delay before a write of the table is retried after a conflict.
 const MAX_CONFLICT_DELAY: Duration = Duration::from_secs(1);
 
+/// The number of poll intervals for which a deferred shard is left to its planned successor.
+const DEFERRED_POLLS: u32 = 3;
+
 /// The stage of a read-modify-write of the table.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Transaction {
@@ -47,6 +50,8 @@ impl Leases {
     pub(super) fn step_table(&mut self, now: Duration, goal: &Goal) {
         let wanted = if self.valid_tenure(now).is_some() { goal.acquire.clone() } else { BTreeSet::new() };
         self.dirty |= !wanted.is_subset(&self.requested);
+        self.dirty |= self.free_since.keys().any(|(shard, _)| wanted.contains(shard) && !goal.deferred.contains(shard));
+        self.free_since.retain(|(shard, _), _| goal.deferred.contains(shard));
         self.requested = wanted;
         if let Transaction::Read { version } = self.transaction {
             self.modify_table(now, goal, version);
@@ -83,9 +88,20 @@ impl Leases {
         }
     }
 
+    /// Returns the deferred shards that have only just become free.
+    fn in_transit(&mut self, now: Duration, goal: &Goal) -> BTreeSet<u32> {
+        let free = goal.deferred.iter().filter(|shard| self.table.owners.get(**shard as usize) == Some(&None));
+        let keys = free.map(|&shard| (shard, self.table.epochs[shard as usize]));
+        self.free_since = keys.map(|key| (key, self.free_since.get(&key).copied().unwrap_or(now))).collect();
+
+        let delay = self.poll_interval() * DEFERRED_POLLS;
+        self.free_since.iter().filter(|(_, since)| now < **since + delay).map(|((shard, _), _)| *shard).collect()
+    }
+
     /// Frees and acquires shards in the table that was just read.
     fn modify_table(&mut self, now: Duration, goal: &Goal, version: Option<u64>) {
         self.record_own_epochs();
+        let in_transit = self.in_transit(now, goal);
         let (mut table, mut grants) = (self.table.clone(), Vec::new());
         for (shard, owner) in (0..).zip(&mut table.owners) {
             let released = self.owns(shard) && !goal.keep.contains(&shard);
@@ -94,7 +110,7 @@ impl Leases {
             }
         }
         if let Some(((session, _), tenure)) = self.session().zip(self.valid_tenure(now)) {
-            for &shard in &goal.acquire {
+            for &shard in goal.acquire.difference(&in_transit) {
                 let Some(owner @ None) = table.owners.get_mut(shard as usize) else { continue };
                 *owner = Some(session);
                 let epoch = &mut table.epochs[shard as usize];

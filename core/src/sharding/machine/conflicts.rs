@@ -124,6 +124,17 @@ impl ShardMachine {
         superseded
     }
 
+    /// Returns `true` if a shard's last owner seems dead, but may still have its lease and hand the state to a peer. An
+    /// isolated node that reaches the lease store must not take the shard in the middle of that move.
+    pub(super) fn is_state_out_of_reach(&self, shard: u32) -> bool {
+        #[rustfmt::skip] let false = crate::mutated("defer") else { return false }; // MUTATION
+        let last = self.slots[shard as usize].last.as_ref().filter(|(peer, _)| peer.id != self.config.own.id);
+        last.and_then(|(peer, _)| self.roster.members.get(&peer.id)).is_some_and(|Member { live, claim, .. }| {
+            let has_session = claim.session.is_some_and(|session| !self.roster.revoked.contains(&session.id));
+            !live && has_session && claim.message_port().is_some()
+        })
+    }
+
     /// Restarts the runs that have outbid another, once that run has ended. A shard that moves reloads anyway.
     pub(super) fn reload_contested(&mut self, now: Duration) {
         if self.agreement == Agreement::Pending {

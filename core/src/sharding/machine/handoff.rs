@@ -217,6 +217,7 @@ impl ShardMachine {
         let is_kept = |run: &Run| run.phase == Phase::Running || self.rules.has(Rule::StopBeforeRelease);
         let runs = self.slots.iter().filter_map(|slot| slot.run.as_ref());
         let mut goal = Goal {
+            deferred: wanted.iter().copied().filter(|shard| self.is_state_out_of_reach(*shard)).collect(),
             acquire: wanted.into_iter().collect(),
             keep: runs.filter(|run| is_kept(run)).map(|run| run.held.shard).collect(),
             live: self.roster.live().filter_map(|member| member.claim.session).map(|one| (one.id, one)).collect(),
