@@ -187,12 +187,12 @@ fn state_survives_a_failed_load_and_includes_queued_tells_but_has_a_size_limit()
         cluster.run(cluster.spawn(1, builder(cluster.node(1)).actors(load).handle::<Do>().start())).unwrap().unwrap();
     cluster.advance(10 * SECOND);
     let keys = keys_on(&new, 0);
-    for (key, first) in keys.iter().zip([Do::Sleep(2 * SECOND), Do::Pad((16 << 20) - 100), Do::Pad(16 << 20)]) {
+    for (key, first) in keys.iter().zip([Do::Sleep(2 * SECOND), Do::Pad(17 << 20), Do::Pad(256 << 20)]) {
         cluster.run(old.tell(*key, first)).unwrap();
         cluster.run(old.tell(*key, Append(7))).unwrap();
     }
     assert_eq!(cluster.run(async { problem(cluster.node(1), "shard_state_lost") }), None);
-    assert_eq!(cluster.leave(0), [""; 0]);
+    assert!(matches!(&cluster.leave(0)[..], [loss] if loss.contains("more than the limit")));
     assert_eq!([0, 1, 2].map(|at| cluster.run(new.ask(keys[at], Do::List)).unwrap()), ["[7]", "[7]", "[]"]);
     assert!(cluster.run(new.ask(keys[2], Do::Missing)).unwrap().contains("Lost"));
     let text = cluster.run(async { problem(cluster.node(1), "shard_state_lost") }).unwrap();
