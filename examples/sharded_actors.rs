@@ -26,7 +26,8 @@ struct Words {
 
 impl Words {
     async fn load(node: String, shard: OwnedShard) -> Result<Self, Infallible> {
-        // A new shard starts empty, and so does one whose owner has crashed.
+        // A new shard starts empty, and so does one whose owner has crashed. The node reports the latter as the
+        // problem `shard_state_lost`.
         Ok(Self { counts: shard.take_state().unwrap_or_default(), node, shard })
     }
 }
@@ -99,6 +100,8 @@ fn main() -> anyhow::Result<()> {
 
         // The node hands over its shards before it ends.
         let left = node.run_until(async { drop(tokio::signal::ctrl_c().await) }).await;
-        left.map(drop).map_err(|exit| anyhow::anyhow!("{exit}"))
+        let report = left.map_err(|exit| anyhow::anyhow!("{exit}"))?;
+        anyhow::ensure!(report.unfinished.is_empty(), "the node did not leave cleanly: {:?}", report.unfinished);
+        Ok(())
     })
 }

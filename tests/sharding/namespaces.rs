@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::faults::firewall::Firewall;
-use annulus_testkit::measure::Samples;
+use annulus_testkit::measure::samples::Samples;
 use annulus_testkit::servers::etcd::Etcd;
 
 use self::network::{BRIDGE, GOSSIP_PORT, Host, in_network};

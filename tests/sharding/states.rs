@@ -180,7 +180,16 @@ fn a_slow_handler_and_dropped_tells_show_in_the_leave_report_and_on_the_survivor
         assert!(text.contains("unhandled tells") && text.contains("did not stop in time"), "{text}");
     }
     assert_eq!(emptied(&cluster, &new), [new.shard_of(keys[0])]);
-    assert_eq!(named(&cluster.leave(1).concat()).len(), SHARDS as usize, "the last instance loses all states");
+    assert_eq!(cluster.leave(1), [""; 0], "the stop of the last instance is no fault");
+}
+
+#[test]
+fn a_leave_beside_a_drained_peer_reports_all_states_as_lost() {
+    let (mut cluster, [_, drained]) = fleet(false);
+    cluster.run(drained.drain()).unwrap();
+    for text in [cluster.leave(0).concat(), losses(&cluster, 1)] {
+        assert_eq!(named(&text), Vec::from_iter(0..SHARDS), "{text}");
+    }
 }
 
 /// Runs `task` for each shard of a node.

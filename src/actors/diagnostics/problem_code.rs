@@ -521,12 +521,12 @@ problem_codes! {
         remedy: "The text names the shard, the panic, and the ask or tell that was being handled. Fix the code.",
     }
     ShardStateLost = "shard_state_lost" {
-        explanation: "In the last ten minutes, a shard had a planned handoff, but its \
-            [state](messages.md#state-that-moves-with-a-shard) did not reach the new owner. Or a shard stopped \
-            before it had handled its queued tells.",
-        remedy: "The text names the cause. Check that the message ports are reachable, that the state is within its \
-            limit, and that all versions can decode it. For lost tells, lower `max_queued` or raise \
-            `handoff_timeout`.",
+        explanation: "In the last ten minutes, a shard lost its [state](messages.md#state-that-moves-with-a-shard) \
+            in a crash, a partition or a move, or did not decode it. Or a shard stopped before it had handled its \
+            tells. A node also reports the losses of a peer that drains or leaves.",
+        remedy: "The text names the shards and causes. Check that the message ports are reachable, that the state is \
+            within its limit, and that all versions can decode it. If a stop or a leave took too long, raise \
+            `handoff_timeout`. For lost tells, you can also lower `max_queued`.",
     }
     ShardStuck = "shard_stuck" {
         explanation: "A shard on this node [makes no progress or blocks its \

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{Output, ShardMachine};
+use super::{Output, ShardMachine, Stage};
 use crate::sharding::table::Peer;
 use crate::wording::list;
 
@@ -102,8 +102,11 @@ impl ShardMachine {
         let mut losses = Vec::new();
         for cause in &self.losses.causes {
             for &shard in &cause.unshared {
-                let survivors = self.roster.accepting().filter(|member| member.claim.notes.paces);
-                let to = survivors.max_by_key(|one| self.slots[shard as usize].target.as_ref() == Some(&one.peer));
+                let target = self.slots[shard as usize].target.as_ref();
+                // Two draining nodes would send a loss back and forth, so only a node that has left informs such a peer.
+                let peers = self.roster.live().filter(|one| one.claim.weight > 0 || self.stage == Stage::Left);
+                let peers = peers.filter(|one| one.claim.notes.paces);
+                let to = peers.max_by_key(|one| (target == Some(&one.peer), one.claim.weight));
                 losses.extend(to.map(|to| SharedLoss { to: to.peer.clone(), shard, cause: cause.text.clone() }));
             }
         }

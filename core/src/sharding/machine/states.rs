@@ -210,6 +210,12 @@ impl ShardMachine {
 
     /// Discards the states that their shards' new owners no longer wait for, and all states once the node has left.
     pub(super) fn expire_states(&mut self, now: Duration) {
+        // The stop of the last instance ends the table as planned.
+        let mut peers = self.roster.members.values().filter(|member| member.peer.id != self.config.own.id);
+        if self.stage == Stage::Left && peers.all(|peer| peer.claim.left) {
+            self.states.offers.clear();
+        }
+
         let timeout = self.config.handoff_timeout;
         let mut expired = Vec::new();
         for (&shard, offer) in &mut self.states.offers {
