@@ -10,6 +10,7 @@ mod owners;
 mod placement;
 mod restarts;
 mod scenarios;
+mod states;
 mod terms;
 mod world;
 
