@@ -20,6 +20,9 @@ pub const MAX_STATE: usize = 256 << 20;
 pub const FIRST_CHUNK: usize = 64 << 10;
 /// The size of each further chunk.
 pub const CHUNK: usize = 256 << 10;
+/// The number of chunks that are requested from one peer at a time. A large state takes all of them, so that states
+/// arrive one after another and an interruption leaves few of them incomplete.
+pub const WINDOW: usize = 8;
 
 /// The reply to `FETCH_STATE` for a state that is known to be lost. It is not valid CBOR.
 pub const LOST: &[u8] = &[0xff];

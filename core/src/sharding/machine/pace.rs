@@ -18,9 +18,9 @@ const GROWTH: usize = 4;
 /// A longer stop no longer delays other shards.
 const SLOW_STOP: Duration = Duration::from_millis(250);
 
-/// The unsent bytes may equal those sent in this period, which is then about the time for which a shard pauses.
+/// The bytes in transit may equal those delivered in this period, which is then about the pause of a shard.
 const PERIOD: Duration = Duration::from_secs(2);
-const MIN_BUDGET: usize = 8 << 20;
+const MIN_BUDGET: usize = 2 << 20;
 
 /// The progress of the current series of handoffs.
 #[derive(Debug, Default)]
@@ -30,8 +30,8 @@ pub(super) struct Pace {
     /// The number and the total size of the states that were handed over.
     states: usize,
     bytes: usize,
-    /// The times and sizes of the chunks of the last [`PERIOD`].
-    sent: VecDeque<(Duration, usize)>,
+    /// The times and sizes of the deliveries of the last [`PERIOD`].
+    delivered: VecDeque<(Duration, usize)>,
     /// The number of further shards that may stop in this step.
     room: usize,
     /// The successors that do not fetch their states.
@@ -44,8 +44,8 @@ impl Pace {
         self.bytes = self.bytes.saturating_add(bytes);
     }
 
-    pub(super) fn record_sent(&mut self, now: Duration, bytes: usize) {
-        self.sent.push_back((now, bytes));
+    pub(super) fn record_delivery(&mut self, now: Duration, bytes: usize) {
+        self.delivered.push_back((now, bytes));
     }
 }
 
@@ -60,14 +60,14 @@ impl ShardMachine {
             *pace = Pace::default();
         }
 
-        pace.sent.retain(|(at, _)| now < *at + PERIOD);
-        let mut budget = pace.sent.iter().map(|(_, bytes)| *bytes).fold(0, usize::saturating_add).max(MIN_BUDGET);
+        pace.delivered.retain(|(at, _)| now < *at + PERIOD);
+        let mut budget = pace.delivered.iter().map(|(_, bytes)| *bytes).fold(0, usize::saturating_add).max(MIN_BUDGET);
         pace.stalled.clear();
         for offer in self.states.offers.values() {
             let Some(to) = &offer.to else { continue };
             let active_at = self.partners.read_at(to).unwrap_or_default().max(offer.since);
-            if now < active_at + self.config.handoff_timeout / 10 {
-                budget = budget.saturating_sub(offer.unsent());
+            if now < active_at + self.config.handoff_timeout / 4 {
+                budget = budget.saturating_sub(offer.in_transit());
             } else {
                 pace.stalled.insert(to.clone());
             }

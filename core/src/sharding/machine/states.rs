@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::{ShardMachine, Stage};
 use crate::sharding::frame::{MAX_WHOLE_STATE, Verb, from_payload};
-use crate::sharding::transfer::{CHUNK, FIRST_CHUNK, LOST, Manifest, Position, Query};
+use crate::sharding::transfer::{CHUNK, FIRST_CHUNK, LOST, Manifest, Position, Query, WINDOW};
 
 const NO_STATE: &str = "the previous run left no state";
 
@@ -40,8 +40,8 @@ pub(super) struct Offer {
     pub(super) since: Duration,
     /// The planned successor.
     pub(super) to: Option<Arc<str>>,
-    /// The number of bytes that were requested.
-    sent: usize,
+    /// The number of bytes that are known to have arrived.
+    delivered: usize,
     /// The latest query that was accepted.
     query: Option<Query>,
     /// The peers that have claimed the shard since, and when the latest of them did.
@@ -56,8 +56,8 @@ impl Offer {
         self.state.as_ref().map_or(0, Bytes::len)
     }
 
-    pub(super) fn unsent(&self) -> usize {
-        self.size() - self.sent
+    pub(super) fn in_transit(&self) -> usize {
+        self.size() - self.delivered
     }
 
     /// Returns `true` unless another run may have served between this state's run and that of the query.
@@ -103,7 +103,7 @@ impl ShardMachine {
             epoch: run.held.epoch,
             since: now,
             to,
-            sent: 0,
+            delivered: 0,
             query: None,
             claimants: BTreeSet::new(),
             claimed_at: None,
@@ -141,7 +141,7 @@ impl ShardMachine {
             Verb::READ_STATE => return self.read_state(now, shard, from_payload(payload)?),
             Verb::FETCH_STATE => return self.whole_state(shard),
             Verb::CONFIRM_STATE => self.confirm_state(now, shard, from_payload(payload)?),
-            Verb::DISCARD_STATE => self.forget_state(shard),
+            Verb::DISCARD_STATE => self.finish_transfer(now, shard),
             Verb::REPORT_STATE => {
                 let failure: Option<String> = from_payload(payload)?;
                 self.states.unreported.remove(&shard);
@@ -163,7 +163,7 @@ impl ShardMachine {
             lost: offer.state.clone().err(),
             wants_report: self.losses.is_departing() && offer.size() > 0,
         };
-        offer.sent = 0;
+        offer.delivered = 0;
         // Only participants become readers, which bounds their number.
         offer.query = self.roster.members.contains_key(&*query.reader).then_some(query);
         if offer.query.as_ref().is_some_and(|query| query.waits) {
@@ -183,8 +183,11 @@ impl ShardMachine {
         let offer = self.states.offers.get_mut(&shard).ok_or(NO_STATE)?;
         let rest = offer.size().checked_sub(offset).ok_or("the offset lies beyond the state")?;
         let end = offset + rest.min(length);
-        offer.sent = offer.sent.max(end);
-        self.pace.record_sent(now, end - offset);
+
+        // A request shows that all bytes before the reader's window have arrived.
+        let arrived = end.saturating_sub(offer.delivered + WINDOW * CHUNK);
+        offer.delivered += arrived;
+        self.pace.record_delivery(now, arrived);
         if let Some(query) = &offer.query {
             self.partners.record_read(now, &query.reader);
         }
@@ -206,7 +209,13 @@ impl ShardMachine {
         if self.losses.is_departing() && offer.size() > 0 {
             self.states.unreported.insert(shard, now);
         }
-        self.forget_state(shard);
+        self.finish_transfer(now, shard);
+    }
+
+    fn finish_transfer(&mut self, now: Duration, shard: u32) {
+        if let Some(offer) = self.states.offers.remove(&shard) {
+            self.pace.record_delivery(now, offer.in_transit());
+        }
     }
 
     /// Discards the states that their shards' new owners no longer wait for, and all states once the node has left.

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use annulus_core::sharding::frame::{Verb, to_payload};
-use annulus_core::sharding::transfer::{CHUNK, LOST, Manifest, Position, Query};
+use annulus_core::sharding::transfer::{CHUNK, LOST, Manifest, Position, Query, WINDOW};
 use annulus_core::sharding::{Search, Source, State};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -22,10 +22,6 @@ use super::link::Outgoing;
 use super::{Exchange, Fault, Kind};
 use crate::actors::sharding::run::Run;
 use crate::actors::sharding::table::Table;
-
-/// The number of chunks that are requested from one peer at a time. A large state takes all of them, so that states
-/// arrive one after another and an interruption leaves few of them incomplete.
-const WINDOW: usize = 16;
 
 /// The interval at which a fetch checks whether its peer still exists.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
