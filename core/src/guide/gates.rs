@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::epoch::{Epoch, Stage};
 use crate::kv::StoreKind;
-use crate::migration::gates::{ROLLBACK, Transition};
+use crate::migration::gates::{ROLLBACK, Transition, rollback_blockers};
 use crate::migration::{MigrationStatus, Objection, Rollback, RuntimeMulti};
 
 impl Transition {
@@ -54,18 +54,23 @@ pub(super) fn closed(
     extra_blockers: &[(&str, Objection)],
     transition: Transition,
 ) -> BTreeMap<String, Objection> {
+    if transition == Transition::Rollback {
+        return no_way_back(status).map(|objection| (ROLLBACK.to_owned(), objection)).into_iter().collect();
+    }
+
     let of_stores = status.gates.iter().filter_map(|gate| Some((&*gate.name, gate.objection.as_ref()?)));
     let all = of_stores.chain(extra_blockers.iter().map(|(gate, objection)| (*gate, objection)));
-    let mut closed = all.filter(|(gate, _)| transition.waits_for(gate));
-    if transition != Transition::Rollback {
-        return closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect();
-    }
+    let closed = all.filter(|(gate, _)| transition.waits_for(gate));
+    closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect()
+}
+
+/// Evaluates the `rollback` gate. The gates decide, because `Stale` includes an old store that is only unverified, and
+/// a node whose configuration lists the new store first reports `Safe` for the wrong store.
+fn no_way_back(status: &MigrationStatus) -> Option<Objection> {
     let age_ms = match status.rollback {
-        // Do not trust `Safe` unless the gates are open too. If the configuration lists the new store first, the multi
-        // store mistakes it for the old one and reports a rollback as safe.
-        Rollback::Safe if closed.next().is_none() => return BTreeMap::new(),
         Rollback::Stale { age_ms } => Some(age_ms),
         Rollback::Safe | Rollback::Impossible => None,
     };
-    [(ROLLBACK.to_owned(), Objection::NoWayBack { age_ms })].into()
+    let is_blocked = status.rollback == Rollback::Impossible || rollback_blockers(&status.gates).next().is_some();
+    is_blocked.then_some(Objection::NoWayBack { age_ms })
 }

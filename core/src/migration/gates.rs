@@ -5,6 +5,7 @@ pub(super) mod heartbeats;
 pub(super) mod objection;
 pub(super) mod peers;
 pub(crate) mod rings;
+mod rollback;
 pub mod table;
 pub(super) mod verdict;
 
@@ -58,9 +59,11 @@ impl MultiCore {
 
     /// Returns the gates that a flip waits for if `require_parity` is set.
     pub(super) fn closed_gates(&self, now: Now) -> Vec<Gate> {
-        let (mut gates, is_rollback) =
-            (self.gates_of(Transition::RequireParity, now), self.shared.durable.primary == Side::B);
-        gates.retain(|gate| gate.objection.as_ref().is_some_and(|why| require_parity_waits(why, is_rollback)));
+        let mut gates = self.gates_of(Transition::RequireParity, now);
+        gates.retain(|gate| match self.shared.durable.primary {
+            Side::A => gate.objection.as_ref().is_some_and(require_parity_waits),
+            Side::B => self.blocks_file_rollback(gate, now),
+        });
         gates
     }
 
@@ -108,7 +111,12 @@ fn observer_gate(MultiCore { shared, .. }: &MultiCore, _: Now) -> Option<Gate> {
 fn parity_gate(core: &MultiCore, now: Now) -> Option<Gate> {
     let MultiCore { shared, sweep, .. } = core;
     let gate = core.parity.gate(shared, sweep, sweep.objection(shared, || core.circumstances(now), now), now);
-    Some(match core.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared)) {
+    let mut overruling = core.restore.parity_objection(shared).or_else(|| shared.durable.absences.objection(shared));
+    if shared.durable.primary == Side::B {
+        overruling = core.hidden_loss(overruling.as_ref().or(gate.objection.as_ref())).or(overruling);
+    }
+
+    Some(match overruling {
         Some(objection) => Gate { warning: gate.warning, ..shared.gate(PARITY, Err(objection)) },
         None => gate,
     })
@@ -133,7 +141,10 @@ fn outbox_gate(MultiCore { shared, .. }: &MultiCore, now: Now) -> Gate {
     let outbox = &shared.durable.outbox[shared.other().index()];
     let age = outbox.oldest().map_or(Duration::ZERO, |oldest| now.mono.saturating_duration_since(oldest));
     let store = shared.other_kind();
-    let state = if age > shared.config.request_timeout() {
+    let is_old = !shared.config.tombstone_ttl.is_zero() && age >= shared.config.tombstone_ttl;
+    let state = if is_old && shared.refused(now).is_some() && outbox.waits_for_source() {
+        Err(Objection::Unchecked { reason: format!("old queued writes wait for {}", shared.primary_name()) })
+    } else if age > shared.config.request_timeout() {
         Err(Objection::OutboxWaits { store, keys: outbox.len(), oldest_ms: millis(age) })
     } else if outbox.len() == 0 {
         Ok("empty".to_owned())

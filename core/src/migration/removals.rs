@@ -80,6 +80,8 @@ struct Reading {
     known: Ring,
     /// The writes that were still queued for the primary.
     queued: Option<Ring>,
+    /// Whether the previous read failed.
+    is_retry: bool,
 }
 
 impl Removals {
@@ -125,9 +127,11 @@ impl Removals {
         self.publish(shared);
     }
 
-    /// Returns whether a read that may confirm a removal is in progress. A flip's carry-over waits for such reads.
-    pub(super) fn is_confirming(&self) -> bool {
-        self.checks.values().any(|check| check.reading.is_some())
+    /// Returns whether a flip's carry-over must wait for a read that may confirm a removal. A rollback does not wait
+    /// for retries, because those of several rings can overlap for as long as the new store hangs.
+    pub(super) fn delays_flip(&self) -> bool {
+        let mut readings = self.checks.values().filter_map(|check| check.reading.as_ref());
+        readings.any(|reading| reading.side == Side::A || !reading.is_retry)
     }
 
     pub(super) fn next_deadline(&self, now: Instant) -> Option<Instant> {
@@ -240,7 +244,7 @@ impl Check {
     /// Compares a ring that a watch delivered with the known ring, which readers see. If they differ, requests a read
     /// of the primary to confirm the difference.
     fn examine(&mut self, shared: &mut Shared, key: &Arc<str>, delivered: Ring, now: Now) {
-        self.retry_at = None;
+        let is_retry = self.retry_at.take().is_some();
         let Some(known) = known_ring(shared, key) else { return };
         let side = shared.durable.primary;
         let (mut doubtful, timing) = (false, timing(&shared.config, key));
@@ -284,7 +288,7 @@ impl Check {
         if doubtful {
             let job = Job::Removals(RemovalsJob::Confirm(key.clone()));
             shared.requests.submit(job, side, Task::Get { key: key.clone() });
-            self.reading = Some(Reading { side, delivered, known, queued });
+            self.reading = Some(Reading { side, delivered, known, queued, is_retry });
         }
     }
 

@@ -69,6 +69,9 @@ pub(crate) struct RecordState {
     must_stop: bool,
     /// Whether the secondary lost all its data, and has not been found equal to the primary since.
     refills: bool,
+    /// Whether the old store lost data or was not mirrored to after this node's flip, and has not been found equal to
+    /// the primary since.
+    pub(super) old_store_fell_behind: bool,
 }
 
 impl RecordState {
@@ -161,6 +164,7 @@ impl Repair {
     /// read the old store, it is right again.
     pub(super) fn found_equal(&mut self, shared: &mut Shared, stops: u64) {
         shared.durable.record.refills = false;
+        shared.durable.record.old_store_fell_behind = false;
         self.notes.resume = (shared.durable.primary == Side::A).then_some(stops);
     }
 
@@ -297,6 +301,7 @@ impl Repair {
         let stored = stored.as_ref().and_then(|value| value.downcast_ref::<Record>()).cloned().unwrap_or_default();
         if update.went_back(&stored) {
             shared.durable.record.refills |= !is_primary && stored.ticks(update.store) == 0;
+            shared.durable.record.old_store_fell_behind |= !is_primary && side == Side::A;
             shared.event(MigrationEvent::StoreWentBack { store: update.store });
         }
         let mut written = update.apply(&stored);
@@ -308,7 +313,7 @@ impl Repair {
     }
 
     fn end_round(&mut self, shared: &mut Shared, visit: Visit, all_report: &dyn Fn(&Shared) -> bool, now: Now) {
-        let RecordState { known, must_stop, refills } = &shared.durable.record;
+        let RecordState { known, must_stop, refills, .. } = &shared.durable.record;
         let results = || visit.sides.iter().map(|(_, result)| result.as_ref());
         let limit = results().filter_map(Result::err).min().copied();
         if limit.is_none() && !visit.is_second && results().flatten().any(|written| written != &**known) {

@@ -217,7 +217,7 @@ impl Serialize for Gate {
 pub enum Rollback {
     /// The old store has all the data.
     Safe,
-    /// The old store is missing recent writes. A rollback merges in the rings that this node knows and its
+    /// The old store may be missing recent writes. A rollback merges in the rings that this node knows and its
     /// queued writes. Other application values stay behind until the operator resolves them.
     Stale {
         /// The time since the old store last had all the data, in milliseconds.

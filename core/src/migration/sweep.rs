@@ -304,6 +304,11 @@ impl Sweep {
         self.differing(shared, needs_operator, false).filter(|_| !shared.config.observer)
     }
 
+    /// Returns the objection about the values of which the secondary lacked some part in the last sweep.
+    pub(super) fn missing_values(&self, shared: &Shared) -> Option<Objection> {
+        self.differing(shared, |finding| finding.mismatch.has_missing() && !finding.is_repaired, false)
+    }
+
     fn differing(&self, shared: &Shared, wanted: impl Fn(&Finding) -> bool, repairing: bool) -> Option<Objection> {
         let (keys, such_as) = summarize_names(self.findings()?.select(|one| !one.is_membership && wanted(one)))?;
         Some(Objection::ValuesDiffer {

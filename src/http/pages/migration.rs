@@ -7,7 +7,7 @@ pub(super) mod history;
 use annulus_core::guide::Stage;
 use annulus_core::kv::StoreNames;
 use annulus_core::migration::Phase;
-use annulus_core::migration::gate_table::{PARITY, RESPONSE, blocks_flip};
+use annulus_core::migration::gate_table::{PARITY, RESPONSE, blocks_flip, rollback_blockers};
 use annulus_core::migration::retirement::Retirement;
 use maud::{Markup, html};
 
@@ -337,6 +337,10 @@ fn rollback_status(status: &MigrationStatus, stores: StoreNames, is_guided: bool
                     " has all data. To roll back, "
                     @if is_guided { "run " code { "annulus migrate rollback" } "." }
                     @else { "set it as the primary in the runtime file." }
+                },
+                Rollback::Stale { .. } if rollback_blockers(&status.gates).next().is_none() => {
+                    strong { "▲ Not verified: " } (stores.of(status.secondary))
+                    " is not known to lack data, so you can roll back. Any differences are reported afterwards."
                 },
                 Rollback::Stale { age_ms } => {
                     strong.bad { "▲ Not safe yet: " } (stores.of(status.secondary))

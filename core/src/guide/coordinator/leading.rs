@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use super::Coordinator;
 use crate::clock::Now;
 use crate::guide::last_check::LastCheck;
-use crate::guide::{Chain, Countdown, Epoch, EpochId, Fleet, Leader, Next, Step};
+use crate::guide::{Chain, Countdown, Epoch, EpochId, Fleet, Leader, Next, Stage, Step};
 use crate::kv::Mergeable as _;
-use crate::kv::StoreNames;
+use crate::kv::{StoreKind, StoreNames};
 use crate::migration::{Gate, ParityReport};
 
 /// Interval at which clocks are measured again during the prepare and canary steps, in case they have been adjusted.
@@ -32,6 +32,14 @@ pub struct Proposal {
 }
 
 impl Proposal {
+    /// Returns the new store if the fleet is returning to the old one. The decision must not depend on that store.
+    #[must_use]
+    pub fn abandoned_store(&self) -> Option<StoreKind> {
+        #[rustfmt::skip] let false = crate::mutated("back_decides") else { return None }; // MUTATION
+        let Epoch { stage, goal, to, .. } = self.epoch;
+        (goal <= stage && goal < Stage::Flipped).then_some(to)
+    }
+
     /// Returns whether the caller must compare both stores and call [`Self::compared`] before it issues the decision.
     #[must_use]
     pub const fn needs_comparison(&self) -> bool {

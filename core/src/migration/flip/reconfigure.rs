@@ -57,6 +57,7 @@ impl MultiCore {
     fn switch_mirror(&mut self, on: bool, now: Now) {
         let shared = &mut self.shared;
         shared.durable.mirror = on;
+        shared.durable.record.old_store_fell_behind = on && shared.durable.primary == Side::B;
         self.repair.restart(shared, now);
         self.restart_comparisons(false, now);
         let shared = &mut self.shared;
@@ -104,7 +105,7 @@ impl MultiCore {
     pub(crate) fn step_flip(&mut self, now: Now) {
         // Delay the carry-over while a removal is being confirmed, or it could copy the removed entry to the new
         // primary.
-        if self.shared.carry_over_to.is_none() && self.removals.is_confirming() {
+        if self.shared.carry_over_to.is_none() && self.removals.delays_flip() {
             return;
         }
         let closed = if self.flip.waits_for_gates(&self.shared) { self.closed_gates(now) } else { Vec::new() };
@@ -121,6 +122,7 @@ impl MultiCore {
         let durable = &mut shared.durable;
         durable.primary = swap.to;
         durable.generation += 1;
+        durable.record.old_store_fell_behind = false;
         durable.totals.flips += 1;
         durable.totals.last_flip_took = Some(swap.took);
         durable.safe_at = Some(now.mono);

@@ -5,6 +5,7 @@ use self::Transition::{Abort, Backfill, Finish, Flip, Mirror, RequireParity, Rol
 use super::evidence::Live;
 use super::objection::Objection;
 use super::rings::{RingGates, RingObservation};
+pub use super::rollback::rollback_blockers;
 use crate::clock::Now;
 use crate::migration::{Gate, MultiCore};
 
@@ -156,8 +157,8 @@ gates! {
     MAJORITY = "majority", Coordinator, EVERY_STEP, "The node sees more than half of the participating nodes",
         "Use another node, or override the gate if the missing nodes are dead";
     ROLLBACK = "rollback", Coordinator, &[Rollback],
-        "The old store has all data. This gate is reported, and overridden, in place of the nodes' other gates that \
-        block a rollback", "Run `annulus migrate status` on the named node";
+        "The old store is not known to lack data. This gate is reported, and overridden, in place of the nodes' other \
+        gates that block a rollback", "Run `annulus migrate status` on the named node";
     LEFTOVERS = "leftovers", Leader, &[Seal, Abort],
         "A final comparison finds the same values in both stores. An abort needs it only after a flip",
         "Run `annulus migrate resolve`";
@@ -200,15 +201,11 @@ gates! {
 
 /// Returns whether a flip with `require_parity` waits for an objection of one of its gates. The runtime file cannot
 /// override a gate, so the flip skips the objections that need an override.
-pub(super) const fn require_parity_waits(objection: &Objection, is_rollback: bool) -> bool {
-    match objection {
-        Objection::PrimaryLostEntries { .. }
-        | Objection::MirroringUnknown { .. }
-        | Objection::MembersAmbiguous { .. } => false,
-        // A rollback is the remedy for a failed flip, so it does not wait for the operator.
-        Objection::ValuesDiffer { .. } | Objection::ExtraKeys { .. } => !is_rollback,
-        _ => true,
-    }
+pub(super) const fn require_parity_waits(objection: &Objection) -> bool {
+    !matches!(
+        objection,
+        Objection::PrimaryLostEntries { .. } | Objection::MirroringUnknown { .. } | Objection::MembersAmbiguous { .. }
+    )
 }
 
 impl Transition {

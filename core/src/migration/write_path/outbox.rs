@@ -81,6 +81,8 @@ struct Entry {
     probes: u32,
     /// The store's error, if it rejected the last attempt.
     refusal: Option<Arc<str>>,
+    /// Whether the last attempt was given up before it reached the store.
+    aborted: bool,
     /// The value of the outbox's `acknowledged` counter when this key last failed with an error that looked like an
     /// outage.
     failed_at: Option<u64>,
@@ -160,6 +162,12 @@ impl Outbox {
     pub(crate) fn error(&self) -> Option<&str> {
         let ((_, key), _) = self.oldest.first()?;
         self.outage.as_deref().or_else(|| self.entries.get(key)?.refusal.as_deref())
+    }
+
+    /// Returns whether the store is reachable, and the oldest write only waits to be confirmed by the other store.
+    pub(crate) fn waits_for_source(&self) -> bool {
+        let oldest = self.oldest.first().and_then(|((_, key), _)| self.entries.get(key));
+        self.outage.is_none() && oldest.is_some_and(|entry| entry.aborted)
     }
 
     /// Returns the key's error if it keeps failing while the store acknowledges other keys.
@@ -337,6 +345,7 @@ impl Outbox {
                 alone = entry.fails_alone();
                 outage = !alone;
             }
+            entry.aborted = matches!(error, Some(StoreError::Aborted(_)));
             entry.refusal = error.filter(|_| !outage).map(|error| match alone {
                 true => format!("writes of {key:?} fail while other keys succeed: {error}").into(),
                 false => error.to_string().into(),

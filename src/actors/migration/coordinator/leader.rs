@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::guide::{Chain, NotStarted, Order, Proposal};
+use annulus_core::guide::{Chain, EpochId, NotStarted, Order, Proposal};
 use annulus_core::kv::{CasAction, StoreError, Value};
 
 use super::announce;
+use super::gates::CHECK_INTERVAL;
 use super::order::GuideOrder;
 use super::shared::{GuideShared, STORE_TIMEOUT};
 use crate::actors::protocol::{CompareStores, SetGoal};
@@ -16,10 +17,13 @@ use crate::actors::supervision::ask::ask_once;
 const MAX_ACK_POLLS: u32 = 20;
 const ACK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// Replaces `STORE_TIMEOUT` in a rollback, for requests that the new store may never answer.
+const ROLLBACK_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Sets the fleet's goal and makes this node the leader. Returns the decision chain including the new decision.
 pub(super) async fn begin(shared: Arc<GuideShared>, SetGoal { order, strict }: SetGoal) -> Result<Chain, String> {
     let _turn = shared.turn.lock().await;
-    shared.merge_stored_decisions().await;
+    shared.merge_stored_decisions(if order.back { ROLLBACK_TIMEOUT } else { STORE_TIMEOUT }).await;
     let mut fleet = shared.fleet().await;
     let GuideOrder { goal, back, reason, canary, soak_ms, overrides, releases, check_only } = order;
     let soak_ms = soak_ms.unwrap_or(GuideOrder::SOAK_MS);
@@ -55,7 +59,11 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
     if proposal.needs_comparison() {
         // The comparison can take minutes. Accept orders meanwhile, and check the fleet again afterwards.
         drop(_turn);
-        let compared = ask_once(shared.compare.clone(), CompareStores).await.ok()?;
+        let compared = tokio::select! {
+            biased;
+            compared = ask_once(shared.compare.clone(), CompareStores) => compared.ok()?,
+            () = superseded(&shared, &id) => return None,
+        };
         _turn = shared.turn.try_lock().ok()?;
         let fleet = shared.fleet().await;
         shared.state.lock().confirm_lead().ok().filter(|(current, _)| *current == id)?;
@@ -70,15 +78,26 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
                 "could not record the next migration decision; retrying");
             shared.state.lock().not_recorded(&error);
             // If another node has become the leader, the next tick detects that from the merged decisions.
-            shared.merge_stored_decisions().await;
+            shared.merge_stored_decisions(STORE_TIMEOUT).await;
             None
         }
     }
 }
 
-/// Writes a decision to the first server and to gossip, or only to gossip while that server is unreachable.
+/// Waits until there is a later decision than `id`.
+async fn superseded(shared: &GuideShared, id: &EpochId) {
+    #[rustfmt::skip] let false = annulus_core::mutated("back_superseded") else { return std::future::pending().await }; // MUTATION
+    let is_latest = || shared.state.lock().chain().latest().is_some_and(|(latest, _)| latest == id);
+    while is_latest() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Writes a decision to the first server and to gossip, or only to gossip while that server is unreachable. If a
+/// rollback leaves that server and the write fails in any way, the old store takes its place.
 async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String> {
     let now = shared.env.now();
+    let abandoned = proposal.abandoned_store().map(|store| shared.mirror.config.names().of(store));
     let decision = shared.state.lock().sign(proposal, now);
     let written = decision.clone();
     let write = move |current: Option<&Value>| {
@@ -89,14 +108,24 @@ async fn issue(shared: &GuideShared, proposal: Proposal) -> Result<Chain, String
         }
     };
     let server = &shared.servers[0];
-    let late = StoreError::timeout(server.name(), STORE_TIMEOUT);
-    match tokio::time::timeout(STORE_TIMEOUT, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
+    let is_abandoned = abandoned == Some(server.name());
+    let limit = if is_abandoned { ROLLBACK_TIMEOUT } else { STORE_TIMEOUT };
+    let late = StoreError::timeout(server.name(), limit);
+    match tokio::time::timeout(limit, server.cas(&shared.key, Box::new(write))).await.unwrap_or(Err(late)) {
         Ok(_) => {}
+        Err(StoreError::Aborted(reason)) => return Err(reason),
+        Err(error) if is_abandoned => {
+            tracing::warn!(target: "annulus::migration", %error,
+                "the new store did not record the migration decision; continuing without it");
+            if let Some(old) = shared.servers.get(1) {
+                let chain = Value::new(decision.chain().clone());
+                let _ = tokio::time::timeout(STORE_TIMEOUT, old.join(&shared.key, chain)).await;
+            }
+        }
         Err(error @ (StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))) => {
             tracing::warn!(target: "annulus::migration", %error,
                 "the store is unavailable; writing the migration decision to gossip only");
         }
-        Err(StoreError::Aborted(reason)) => return Err(reason),
         Err(error) => return Err(format!("{} rejected the migration decision: {error}", server.name())),
     }
     shared.state.lock().recorded(&decision, now);

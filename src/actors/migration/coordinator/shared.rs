@@ -142,9 +142,9 @@ impl GuideShared {
         }
     }
 
-    /// Merges the decisions from both stores into the local chain.
-    pub(super) async fn merge_stored_decisions(&self) {
-        let found = self.read_decisions(STORE_TIMEOUT).await;
+    /// Merges the decisions from the stores that respond within `limit` into the local chain.
+    pub(super) async fn merge_stored_decisions(&self, limit: Duration) {
+        let found = self.read_decisions(limit).await;
         let (mut state, now) = (self.state.lock(), self.env.now());
         found.iter().for_each(|chain| state.learn(chain, now));
     }

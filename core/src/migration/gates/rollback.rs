@@ -1,0 +1,80 @@
+//! Selects the gates that hold a rollback back.
+//!
+//! A rollback is the remedy for a new store that has failed, so it never waits for evidence that needs that store. It
+//! waits only while the old store is known to lack data.
+
+use super::objection::Objection;
+use super::table::{MEMBERS, PRIMARY, PROPAGATION, Transition, require_parity_waits};
+use crate::clock::Now;
+use crate::kv::StoreKind;
+use crate::migration::core::MultiCore;
+use crate::migration::status::Gate;
+
+/// Returns those of a flipped node's gates that block a guided rollback.
+pub fn rollback_blockers(gates: &[Gate]) -> impl Iterator<Item = &Gate> {
+    let new_store_fails = gates.iter().any(|gate| gate.name == PRIMARY && !gate.open);
+    gates.iter().filter(move |gate| {
+        gate.objection.as_ref().is_some_and(|why| {
+            let applies =
+                Transition::Rollback.waits_for(&gate.name) || matches!(why, Objection::HeartbeatsStalled { .. });
+            applies && shows_missing_data(why, new_store_fails)
+        })
+    })
+}
+
+/// Returns whether a flipped node's objection shows that the old store lacks data.
+fn shows_missing_data(objection: &Objection, new_store_fails: bool) -> bool {
+    #[rustfmt::skip] let false = crate::mutated("back_waits") else { return true }; // MUTATION
+    #[rustfmt::skip] let false = crate::mutated("back_blind") else { return false }; // MUTATION
+    match objection {
+        // Only the new store can end these.
+        Objection::BackfillRuns { .. }
+        | Objection::BackfillNotVerified
+        | Objection::RestoreRuns { .. }
+        | Objection::Unreadable { .. }
+        // The old store has more, as it does when the new one loses data or misses heartbeats.
+        | Objection::ExtraKeys { .. }
+        | Objection::ExtraInstances { .. }
+        | Objection::ForeignHeartbeats { .. }
+        | Objection::RemovedInSecondary { .. }
+        | Objection::RemovalsPending { .. }
+        | Objection::OwnersDiffer { .. } => false,
+        // A failing store leaves this node with an outdated ring, and delays the writes that are checked against it.
+        Objection::Missing { keys: 0, values: 0, .. }
+        | Objection::HeartbeatsStalled { .. }
+        | Objection::NotMembers { .. }
+        | Objection::MirrorLags { .. } => !new_store_fails,
+        _ => !objection.is_unknown(),
+    }
+}
+
+impl MultiCore {
+    /// Returns whether a gate blocks a rollback by the runtime file, with `require_parity`.
+    pub(super) fn blocks_file_rollback(&self, gate: &Gate, now: Now) -> bool {
+        let leaves_gossip = self.shared.primary_name() == StoreKind::Memberlist;
+        match &gate.objection {
+            _ if leaves_gossip && [MEMBERS, PROPAGATION].contains(&&*gate.name) => false,
+            // The file cannot override a gate, so the rollback does not wait for the operator.
+            None | Some(Objection::ValuesDiffer { .. }) => false,
+            Some(why) => require_parity_waits(why) && shows_missing_data(why, self.shared.refused(now).is_some()),
+        }
+    }
+
+    /// Returns the evidence that the old store lacks values, if `reported`, the objection of a flipped node's `parity`
+    /// gate, would hide it from a rollback.
+    pub(super) fn hidden_loss(&self, reported: Option<&Objection>) -> Option<Objection> {
+        if reported.is_some_and(|why| shows_missing_data(why, true)) {
+            return None;
+        }
+
+        let is_unchecked =
+            self.shared.durable.record.old_store_fell_behind && reported.is_none_or(Objection::is_unknown);
+        let fell_behind = || Objection::Violated {
+            reason: format!(
+                "{} has lost data or missed writes, and the stores have not been found equal since",
+                self.shared.other_name()
+            ),
+        };
+        self.sweep.missing_values(&self.shared).or_else(|| is_unchecked.then(fell_behind))
+    }
+}
