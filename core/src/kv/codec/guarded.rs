@@ -42,6 +42,11 @@ pub(crate) struct KeyCodec {
 }
 
 impl KeyCodec {
+    /// Returns `true` if the key is [registered apart](super::Codecs::register_apart), as a migration's records are.
+    pub(crate) fn is_apart(&self) -> bool {
+        self.route.apart
+    }
+
     fn run<R>(&self, operation: &'static str, f: impl FnOnce(&dyn Codec) -> R) -> Result<R, Panicked> {
         let Some(codec) = self.route.codec.as_deref() else {
             return Err(Panicked { operation, message: "the codec was already dropped".to_owned() });

@@ -151,7 +151,10 @@ impl GossipStore {
                 self.send_sketch(&from, symbols);
             }
             CompactMessage::Store { id, pairs } => {
-                if read_state(pairs, self.config.max_keys).extended().all(|pair| self.merge_acked_pair(now, pair)) {
+                if read_state(pairs, self.config.max_keys_with_reserve())
+                    .extended()
+                    .all(|pair| self.merge_acked_pair(now, pair))
+                {
                     self.send_compact(&from, CompactMessage::Stored { id, unix_millis: now.unix_millis() });
                 }
             }
@@ -356,7 +359,7 @@ impl GossipStore {
     /// not reply if `is_answer` shows that the message is itself a reply.
     fn handle_entries(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
         let mut newer = Vec::new();
-        for pair in read_state(pairs, self.config.max_keys).extended() {
+        for pair in read_state(pairs, self.config.max_keys_with_reserve()).extended() {
             if !is_answer && let Ok(pair) = &pair {
                 newer.extend(self.newer_than(pair));
             }

@@ -217,7 +217,7 @@ impl GossipStore {
         if !self.history_enabled() {
             return;
         }
-        for pair in read_state(pairs.clone(), self.config.max_keys).flatten() {
+        for pair in read_state(pairs.clone(), self.config.max_keys_with_reserve()).flatten() {
             let version = self.contents.current_version(&pair.key);
             self.record(now, Direction::Sent, way, &pair, &self.names_in(&pair), version);
         }

@@ -10,6 +10,13 @@ use crate::kv::store::Entry;
 use crate::wire::compact::Outbound;
 use crate::wire::message::{NodeName, UserBroadcast};
 
+/// The keys beyond `max_keys` that a migration's records may use, so that a migration that has filled the store can
+/// still be aborted. Each node needs one.
+const RESERVED_KEYS: usize = 10_000;
+
+/// Like [`RESERVED_KEYS`], for `max_bytes`.
+const RESERVED_BYTES: usize = 16 << 20;
+
 /// Settings of a gossip store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GossipConfig {
@@ -46,6 +53,16 @@ pub struct GossipConfig {
 }
 
 impl GossipConfig {
+    /// Returns the limit on all keys, including the [reserve](RESERVED_KEYS).
+    pub(super) const fn max_keys_with_reserve(&self) -> usize {
+        self.max_keys.saturating_add(RESERVED_KEYS)
+    }
+
+    /// Returns the limit on all values, including the [reserve](RESERVED_BYTES).
+    pub(super) const fn max_bytes_with_reserve(&self) -> usize {
+        self.max_bytes.saturating_add(RESERVED_BYTES)
+    }
+
     /// Returns the size of a transfer's first page, which even a slow link carries in time.
     pub(super) fn first_page_bytes(&self) -> usize {
         self.page_bytes.min(128 << 10)

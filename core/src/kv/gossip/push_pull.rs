@@ -33,7 +33,7 @@ impl GossipStore {
         self.stats.states += 1;
         self.stats.state_bytes += bytes.len() as u64;
         let origin = if join { Origin::RemoteQuiet } else { Origin::Remote };
-        IncomingState { pairs: read_state(bytes, self.config.max_keys), origin }
+        IncomingState { pairs: read_state(bytes, self.config.max_keys_with_reserve()), origin }
     }
 
     /// Like [`GossipStore::begin_state`], for the pairs of a [transfer](super::transfer). New keys are not broadcast.

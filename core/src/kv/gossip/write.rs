@@ -234,11 +234,16 @@ impl GossipStore {
         let known = state.entries.get(key).map(|stored| stored.size_bound);
         let others = state.bytes.saturating_sub(known.unwrap_or_default());
         drop(state);
-        if known.is_none() && !self.config.max_keys.checked_sub(1).is_some_and(|limit| self.limit_keys(now, limit)) {
+
+        let has_reserve = codec.is_apart();
+        #[rustfmt::skip] let has_reserve = has_reserve && !crate::mutated("back_reserve"); // MUTATION
+        let max_keys = if has_reserve { self.config.max_keys_with_reserve() } else { self.config.max_keys };
+        let max_bytes = if has_reserve { self.config.max_bytes_with_reserve() } else { self.config.max_bytes };
+        if known.is_none() && !max_keys.checked_sub(1).is_some_and(|limit| self.limit_keys(now, limit)) {
             let most = self.config.max_keys;
             return Err(CommitError::NoRoom(format!("the limit of {most} keys is reached, counting deleted keys")));
         }
-        let room = self.config.max_bytes.saturating_sub(others).max(known.unwrap_or_default());
+        let room = max_bytes.saturating_sub(others).max(known.unwrap_or_default());
         Ok(if codec.goes_first() { usize::MAX } else { room })
     }
 }

@@ -96,7 +96,7 @@ impl OlderFetch {
     pub(super) fn add_names(&mut self, now: Instant, store: &GossipStore, names: Vec<String>) {
         let is_needed = |key: &String| is_absent(store, key) && Scope::of_key(&store.codecs, key).is_some();
         self.names.extend(names.into_iter().filter(is_needed));
-        self.names.truncate(store.config.max_keys);
+        self.names.truncate(store.config.max_keys_with_reserve());
         self.progress_at = now;
     }
 
@@ -187,7 +187,7 @@ impl OlderFetch {
 
     fn merge(&mut self, now: Now, store: &mut GossipStore, pairs: Bytes) {
         let mut arrived = BTreeSet::new();
-        for pair in read_state(pairs, store.config.max_keys).extended().flatten() {
+        for pair in read_state(pairs, store.config.max_keys_with_reserve()).extended().flatten() {
             let key = pair.key.clone();
             let was_absent = is_absent(store, &key);
             self.note_scope(&pair);
