@@ -31,6 +31,7 @@ pub(crate) mod backup;
 mod blocking;
 mod bound_store;
 mod builder;
+mod departure;
 mod error;
 mod events;
 mod gossip;

@@ -339,6 +339,20 @@ pub(crate) struct ReserveRequests {
 }
 message!(ReserveRequests => Instant);
 
+/// Requests the change of the migration record that declares a node gone, given the record in the primary.
+pub(crate) struct PlanDeparture {
+    pub(crate) node: String,
+    pub(crate) stored: Option<Value>,
+}
+message!(PlanDeparture => Result<Value, String>);
+
+/// Reports that another node's delete in gossip has discarded this node's `change` of a key.
+pub(crate) struct WriteDiscarded {
+    pub(crate) key: Arc<str>,
+    pub(crate) change: Value,
+}
+message!(WriteDiscarded => ());
+
 /// Waits at most this long for the queued writes (the outbox) to be mirrored to the other store.
 /// `MirrorShared::drained` signals completion.
 pub(crate) struct Drain(pub(crate) Duration);

@@ -2,6 +2,7 @@
 
 pub(crate) mod canary;
 mod confirm;
+mod forget;
 pub(crate) mod guided;
 pub(crate) mod health_check;
 pub(crate) mod log;
@@ -118,6 +119,15 @@ pub(crate) enum MigrateCommand {
         annulus migrate resolve --all --keep consul --dry-run --token-file admin.token\n  \
         annulus migrate resolve annulus/kv/limits --discard --token-file admin.token")]
     Resolve(ResolveArgs),
+    /// Declare that a node that vanished after its flip has stopped for good, so that repair can resume.
+    ///
+    /// The problem `flipped_node_missing` names such nodes. The command changes no value and no ring.
+    #[command(after_help = "Example:\n  annulus migrate forget ingester-3 --token-file admin.token")]
+    Forget {
+        /// The id of the vanished node.
+        #[arg(value_name = "NODE")]
+        id: String,
+    },
     /// Check whether a flip to the other store is safe, and list the blockers. Exits with 1 if it is not safe.
     ///
     /// Use --all or name every node with --node. Members that were not checked, and gates that are unknown, block the
@@ -163,6 +173,7 @@ impl MigrateCommand {
             }
             Self::Resolve(resolve) => resolve.run(target, output).await,
             Self::Preflight { scope, overrides } => preflight::run(target, &scope, &overrides, output).await,
+            Self::Forget { id } => forget::run(&target.client()?, &id, output).await,
             Self::Mirror(lead) => lead.run(target, (Stage::Dual, false), output).await,
             Self::Backfill(lead) => lead.run(target, (Stage::Shadow, false), output).await,
             Self::Flip { canary, check, lead } => lead.flip(target, canary, check.into_check()?, output).await,

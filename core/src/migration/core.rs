@@ -240,6 +240,8 @@ impl MultiCore {
         }
         match input {
             Input::Tick => {}
+            Input::Op { id, .. } if self.repair.is_leaving() => self.ops.refuse(shared, id),
+            Input::RuntimeLoaded(_) if self.repair.is_leaving() => {}
             Input::RuntimeLoaded(runtime) => self.receive_runtime(now, runtime),
             Input::RuntimeInvalid(reason) => shared.event(MigrationEvent::RuntimeRefused { reason }),
             Input::Op { id, key, kind } => self.ops.begin(shared, id, key, kind, now),
@@ -558,7 +560,11 @@ impl MultiCore {
     fn finish_shutdown(&mut self, now: Now) {
         let Some(until) = self.drain_until else { return };
         let left = self.outbox_len();
-        if now.mono < until && !(left == 0 && self.ops.len() == 0) {
+        let is_drained = left == 0 && self.ops.len() == 0;
+        if is_drained {
+            self.repair.leave(&mut self.shared, now);
+        }
+        if now.mono < until && !(is_drained && self.shared.requests.is_idle(Requester::Record)) {
             return;
         }
         self.closed = true;

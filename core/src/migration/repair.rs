@@ -11,6 +11,7 @@
 //! A repair that removes data also needs a report from every node, and a key that this migration has copied. Any other
 //! key may belong to another cluster.
 
+mod departures;
 mod lookout;
 pub(super) mod record;
 
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::lookout::Lookout;
-use self::record::{MAX_COPIED, Notes, Record, RecordUpdate, Report, key_id};
+use self::record::{LEFT, MAX_COPIED, Notes, Record, RecordUpdate, Report, key_id};
 use super::config::side::Side;
 use super::message::{Task, TaskResult};
 use super::requests::job::{Job, Requester};
@@ -94,9 +95,10 @@ impl RecordState {
         }
     }
 
-    /// Returns whether some nodes report, and all of them read `store`.
+    /// Returns whether some nodes report, and all of them read `store`. Of those that have left, only one with the
+    /// latest report counts.
     pub(super) fn shows_all_reading(&self, store: StoreName) -> bool {
-        !self.known.nodes.is_empty() && self.known.all_read(store)
+        self.known.latest_primary() == Some(store) && self.known.all_read(store)
     }
 
     /// Returns whether the node `id` has a report in the record.
@@ -124,6 +126,8 @@ pub(super) struct Repair {
     has_values: bool,
     /// The ids of the keys that this migration has copied, including those that do not fit in the record.
     copied: BTreeSet<u64>,
+    /// Whether the node has begun its last visit, which records that it has left.
+    is_leaving: bool,
 }
 
 #[derive(Debug)]
@@ -151,6 +155,24 @@ impl Repair {
         };
         shared.durable.record.refills = false;
         shared.flip_unrecorded &= reports;
+    }
+
+    /// Records in both stores that this node has left. It must have delivered its outbox, and write nothing more.
+    pub(super) fn leave(&mut self, shared: &mut Shared, now: Now) {
+        if std::mem::replace(&mut self.is_leaving, true) {
+            return;
+        }
+
+        shared.requests.cancel_all(Requester::Record);
+        if shared.durable.mirror && !shared.durable.waiting {
+            self.since = LEFT;
+            self.begin_round(shared, Vec::new(), true, now);
+            shared.send_requests(now, |requester| requester == Requester::Record);
+        }
+    }
+
+    pub(super) const fn is_leaving(&self) -> bool {
+        self.is_leaving
     }
 
     /// Stops repair on all nodes.
@@ -235,6 +257,9 @@ impl Repair {
 
     /// Advances the visit, or starts one that is due. `all_report` tells whether every live node has a report.
     pub(super) fn step(&mut self, shared: &mut Shared, all_report: impl Fn(&Shared) -> bool, now: Now) {
+        if self.is_leaving {
+            return;
+        }
         if let Some(visit) = self.visit.take_if(|_| shared.requests.is_idle(Requester::Record)) {
             self.end_round(shared, visit, &all_report, now);
         }

@@ -137,6 +137,19 @@ impl Overwrite {
         (!Difference::between(Some(&with), Some(&seen), now).is_empty()).then_some(Self { seen, with: Some(with) })
     }
 
+    /// Returns the overwrite that removes the entries of a `discarded` write from `copy`, unless `original` has them
+    /// again. The entries of `original` that they were hiding take their place.
+    #[must_use]
+    pub fn of_discarded(discarded: &Value, original: Option<&Value>, copy: Option<&Value>, now: Now) -> Option<Self> {
+        // An entry that merely looks older than the discarded one belongs to the recreated key.
+        let covered = within(copy, Some(discarded), now);
+        let identical = minus(covered.as_ref(), minus(Some(discarded), copy, now).as_ref(), now);
+
+        let seen = minus(identical.as_ref(), original, now)?;
+        let with = within(original, Some(&seen), now);
+        Some(Self { seen, with })
+    }
+
     /// Adds tombstones for the entries to remove, if the type has them, so that a merge can make the change.
     #[must_use]
     pub fn by_tombstones(self, now: Now) -> Self {

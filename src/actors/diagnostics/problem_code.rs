@@ -111,6 +111,7 @@ impl fmt::Display for ProblemCode {
 pub(crate) const fn migration_code(fault: MigrationFault) -> ProblemCode {
     match fault {
         MigrationFault::FleetOnOtherStore => ProblemCode::FleetOnOtherStore,
+        MigrationFault::FlippedNodeMissing => ProblemCode::FlippedNodeMissing,
         MigrationFault::ForeignInstances => ProblemCode::ForeignInstances,
         MigrationFault::MirrorBehind => ProblemCode::MirrorBehind,
         MigrationFault::OnlyInOtherStore => ProblemCode::OnlyInOtherStore,
@@ -246,6 +247,11 @@ problem_codes! {
         remedy: "Give all nodes the same `multi_kv_config` in the runtime file. Compare the metric \
             `runtime_config_hash` to find the nodes that differ.",
         alert: "AnnulusPhasesDisagree",
+    }
+    FlippedNodeMissing = "flipped_node_missing" {
+        explanation: "A node vanished while it read the new store of a migration. It may only be cut off and still \
+            write there, so the nodes that read the old store neither copy nor repair values.",
+        remedy: "Start or reconnect the node. If it has stopped for good, run `annulus migrate forget NODE`.",
     }
     ForeignInstances = "foreign_instances" {
         explanation: "During a migration, the named instances write heartbeats to this node's secondary store but are \

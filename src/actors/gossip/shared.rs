@@ -24,7 +24,7 @@ use super::{removals, report};
 use crate::actors::diagnostics::events::{EventHub, NodeEvent};
 use crate::actors::diagnostics::lost_broadcasts::UpdateSources;
 use crate::actors::gossip::watch_hub::{NotifyConfig, WatchHub};
-use crate::actors::protocol::{BroadcastUpdates, SendCompact, SetMeta};
+use crate::actors::protocol::{BroadcastUpdates, SendCompact, SetMeta, WriteDiscarded};
 use crate::env::Env;
 
 /// State that survives restarts of the actor.
@@ -47,6 +47,8 @@ pub(crate) struct GossipShared {
     pub(crate) compact_sender: Recipient<SendCompact>,
     /// Changes this node's announcement. Set at startup.
     pub(crate) announce: OnceLock<Recipient<SetMeta>>,
+    /// Set at startup if gossip is one of two stores.
+    pub(crate) mirror: OnceLock<Recipient<WriteDiscarded>>,
     /// Set at startup if the node is durable.
     pub(crate) disk: OnceLock<DiskLink>,
     pub(super) disk_status: Mutex<DiskStatus>,
@@ -91,6 +93,7 @@ impl GossipShared {
             broadcasts,
             compact_sender,
             announce: OnceLock::new(),
+            mirror: OnceLock::new(),
             disk: OnceLock::new(),
             disk_status: Mutex::default(),
             needs_full_encoding: Arc::new(AtomicBool::new(true)),
@@ -150,6 +153,11 @@ impl GossipShared {
                         report::refused(&self.events, &key, &id);
                     }
                     self.events.publish(NodeEvent::EntriesRefused { key: key.to_string(), refused });
+                }
+                Output::Discarded { key, change } => {
+                    if let Some(mirror) = self.mirror.get() {
+                        mirror.do_send(WriteDiscarded { key, change });
+                    }
                 }
                 Output::DeleteHorizon { unix_secs } => {
                     if let Some((membership, horizon)) = self.announce.get().zip(unix_secs.try_into().ok()) {

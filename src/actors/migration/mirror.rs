@@ -5,6 +5,7 @@
 //! execute in their callers' tasks.
 
 mod admission;
+mod discarded;
 pub(crate) mod evidence;
 pub(crate) mod history;
 mod log;
@@ -36,8 +37,8 @@ use crate::actors::diagnostics::problem_code::{ProblemCode, migration_code};
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{
-    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, ReserveRequests, Resolved, RestoreNow,
-    RuntimeReloaded, SharedDecide, UserWrite, WriteIntent, WriteRequest, drillable,
+    CompareStores, CompleteRead, Delivered, Drain, GuidedSettings, ParityResult, PlanDeparture, ReserveRequests,
+    Resolved, RestoreNow, RuntimeReloaded, SharedDecide, UserWrite, WriteIntent, WriteRequest, drillable,
 };
 use crate::actors::supervision::ask::{Deferred, PendingReplies, deferred};
 use crate::actors::supervision::timer::CoreTimer;
@@ -440,6 +441,14 @@ impl Handler<ReserveRequests> for Mirror {
 
     fn handle(&mut self, ReserveRequests { side, requests }: ReserveRequests, _: &mut Self::Context) -> Self::Result {
         MessageResult(self.core.reserve_requests(side, requests as usize, self.shared.env.now()))
+    }
+}
+
+impl Handler<PlanDeparture> for Mirror {
+    type Result = Result<Value, String>;
+
+    fn handle(&mut self, PlanDeparture { node, stored }: PlanDeparture, _: &mut Self::Context) -> Self::Result {
+        self.core.departure(&node, stored.as_ref(), self.shared.env.now())
     }
 }
 

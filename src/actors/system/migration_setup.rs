@@ -82,6 +82,9 @@ pub(super) fn start_mirror(
     };
     let shared = MirrorShared::new(settings, codecs.clone(), sides, links, events.clone());
     let mirror = spawner.spawn("mirror", Mirror::new(shared.clone()));
+    if let Some(gossip) = &shared.gossip {
+        gossip.mirror.get_or_init(|| mirror.clone().recipient());
+    }
     Ok(MirroredStores { store: MultiStore::new(shared.clone(), &mirror), shared, mirror })
 }
 

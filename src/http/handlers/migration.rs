@@ -122,6 +122,27 @@ pub(crate) async fn resolve(call: Call) -> Result<Response, ApiError> {
     }
 }
 
+/// The body of `POST /api/v1/migration/forget`.
+#[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ForgetRequest {
+    node: String,
+}
+
+pub(crate) async fn forget(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    call.node().migration().ok_or_else(single_store_error)?;
+    let ForgetRequest { node } = serde_json::from_slice(&call.body)
+        .map_err(|error| ApiError::bad_request(format!(r#"the body must be JSON such as {{"node": "a"}}: {error}"#)))?;
+
+    match call.node().forget_migrating_node(&node).await {
+        Ok(()) => Ok(json(&serde_json::json!({ "forgotten": node }))),
+        Err(ResolveError::Store(error)) => Err(error.into()),
+        Err(refused) if call.node().is_observer() => Err(ApiError::forbidden(refused.to_string())),
+        Err(refused) => Err(ApiError::conflict(refused.to_string())),
+    }
+}
+
 pub(crate) async fn preflight(call: Call) -> Result<Response, ApiError> {
     Ok(json_with_names(&call.node().preflight().ok_or_else(single_store_error)?, call.node().store_names()))
 }

@@ -137,6 +137,13 @@ pub enum Output {
         /// The names of some recent entries with timestamps in the future.
         ahead: Vec<String>,
     },
+    /// A peer's delete has discarded changes that this node made. The peer may never have seen them.
+    Discarded {
+        /// The key.
+        key: Arc<str>,
+        /// This node's latest changes to the key.
+        change: crate::kv::Value,
+    },
     /// Announce to the members that this node has dropped the keys that were deleted before a time.
     DeleteHorizon {
         /// The time.

@@ -194,7 +194,13 @@ impl GossipStore {
         if let Some(journal) = &mut state.journal {
             journal.committed(now, &next.codec, origin);
         }
+        let liveness = next.liveness;
         replaced = state.put(name.clone(), next);
+        if origin != Origin::Local
+            && let Some(change) = replaced.as_ref().and_then(|replaced| replaced.own_change_lost_to(liveness))
+        {
+            state.outputs.push_back(Output::Discarded { key: name.clone(), change });
+        }
         if origin != Origin::RemoteQuiet {
             let local = origin == Origin::Local;
             let broadcast =

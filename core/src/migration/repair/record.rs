@@ -19,6 +19,10 @@ pub(super) const MAX_COPIED: usize = 4096;
 /// The number of ticks by which a new record in gossip may lag on this node without counting as lost.
 const GOSSIP_LAG: u64 = 2;
 
+/// The value of [`Report::since`] for a node that has left. Earlier versions would drop a new field. They keep this
+/// value, and count the node as present.
+pub(super) const LEFT: i64 = 0;
+
 /// The migration record, which both stores hold. Every number only grows, and a merge takes the greater one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -46,9 +50,16 @@ pub struct Record {
 pub(super) struct Report {
     /// When the report was written, in Unix seconds.
     pub(super) at: i64,
-    /// When the node last started, flipped or began to mirror, in Unix milliseconds.
+    /// When the node last started, flipped or began to mirror, in Unix milliseconds, or [`LEFT`].
     pub(super) since: i64,
     pub(super) primary: StoreName,
+}
+
+impl Report {
+    pub(super) fn has_left(&self) -> bool {
+        #[rustfmt::skip] let false = crate::mutated("back_left") else { return false }; // MUTATION
+        self.since == LEFT
+    }
 }
 
 /// Returns the number that stands for a key in the record.
@@ -63,9 +74,37 @@ impl Record {
         self.stops > self.resumed
     }
 
-    /// Returns whether every node that reports reads `store`.
+    /// Returns the reports of the nodes that have not left.
+    fn present(&self) -> impl Iterator<Item = &Report> {
+        self.nodes.values().filter(|report| !report.has_left())
+    }
+
+    /// Returns whether every node that reports, and has not left, reads `store`.
     pub(super) fn all_read(&self, store: StoreName) -> bool {
-        self.nodes.values().all(|report| report.primary == store)
+        self.present().all(|report| report.primary == store)
+    }
+
+    /// Returns the primary in the latest report, even if its node has left.
+    pub(super) fn latest_primary(&self) -> Option<StoreName> {
+        self.nodes.values().max().map(|report| report.primary)
+    }
+
+    /// Returns whether `node` flips by starting with `primary`. That is the case if it restarts with another primary,
+    /// or follows nodes that had another and have left. Joining nodes that read `primary` is no flip.
+    fn starts_flipped(&self, node: &str, primary: StoreName) -> bool {
+        match self.nodes.get(node).filter(|last| !last.has_left()) {
+            Some(last) => last.primary != primary,
+            None => self.present().next().is_none() && self.nodes.values().any(|left| left.primary != primary),
+        }
+    }
+
+    /// Returns the change that marks a node as having left, or `None` if the node has no report.
+    pub(super) fn departure(&self, node: &str) -> Option<Self> {
+        let last = self.nodes.get(node)?;
+        let report = Report { at: last.at.saturating_add(1), since: LEFT, ..*last };
+        // A comparison that began earlier may have missed the node's last writes, so it must not resume repair.
+        let stops = self.stops.saturating_add(self.is_stopped().into());
+        Some(Self { nodes: [(node.to_owned(), report)].into(), stops, ..Self::default() })
     }
 
     pub(super) fn ticks(&self, store: StoreName) -> u64 {
@@ -181,8 +220,7 @@ impl RecordUpdate {
                 self.known.copied.difference(&stored.copied).take(MAX_COPIED.saturating_sub(stored.copied.len()));
             next.copied = stored.copied.iter().chain(added).copied().collect();
         }
-        // A restart with another primary counts as a flip.
-        let has_flipped = notes.stop || next.nodes.get(&self.node).is_some_and(|last| last.primary != report.primary);
+        let has_flipped = notes.stop || next.starts_flipped(&self.node, report.primary);
         let (is_split, went_back) = (!next.all_read(report.primary), self.went_back(stored));
         if has_flipped || (is_split && !next.is_stopped()) || (went_back && store == report.primary) {
             next.stops = next.stops.max(next.resumed).saturating_add(1);

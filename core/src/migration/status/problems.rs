@@ -14,6 +14,8 @@ use crate::wording::list;
 pub enum MigrationFault {
     /// Other instances use this node's secondary store as their primary.
     FleetOnOtherStore,
+    /// A node that had flipped has vanished, which keeps repair off.
+    FlippedNodeMissing,
     /// Instances write to the secondary store but are not in the primary.
     ForeignInstances,
     /// Writes to the secondary store are late.
@@ -46,8 +48,13 @@ impl MultiCore {
             subject: key.to_string(),
             text,
         });
-        let of_stores =
-            [self.restore_waits(now), self.only_in_other_store(), self.mirror_behind(now), self.values_differ()];
+        let of_stores = [
+            self.restore_waits(now),
+            self.only_in_other_store(),
+            self.mirror_behind(now),
+            self.values_differ(),
+            self.flipped_node_missing(now),
+        ];
         of_stores.into_iter().flatten().chain(of_rings).chain(self.foreign_instances(now)).collect()
     }
 

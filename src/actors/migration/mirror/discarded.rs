@@ -1,0 +1,55 @@
+//! Takes this node's writes out of the secondary after a delete in gossip has discarded them.
+//!
+//! A delete in gossip discards the whole key, but its mirrored copy removes only the entries that the deleting node
+//! saw. Each writer therefore removes its own. An entry that stayed could hide later writes of the same name, because
+//! counters and `MergeMap` generations start again in a recreated key.
+
+use actix::{AsyncContext, Handler, WrapFuture};
+use annulus_core::kv::{StoreError, StoreKind, Value};
+use annulus_core::migration::Side;
+use annulus_core::migration::values::{Overwrite, is_membership};
+
+use super::shared::MirrorShared;
+use super::{Mirror, overwrite};
+use crate::actors::protocol::WriteDiscarded;
+
+/// Maximum attempts, with growing pauses. Afterwards the comparison reports the key.
+const ATTEMPTS: u32 = 10;
+
+impl Handler<WriteDiscarded> for Mirror {
+    type Result = ();
+
+    fn handle(&mut self, WriteDiscarded { key, change }: WriteDiscarded, ctx: &mut Self::Context) {
+        #[rustfmt::skip] let false = annulus_core::mutated("back_discarded") else { return }; // MUTATION
+        // While some node reads the other store, the write may rightly have survived there.
+        let is_final = self.core.fleet_reads(StoreKind::Memberlist.into());
+        if !is_final || is_membership(&change) || !self.shared.codecs.is_mirrored(&key) {
+            return;
+        }
+
+        let view = self.core.view();
+        let shared = self.shared.clone();
+        let work = async move {
+            for attempt in 1..=ATTEMPTS {
+                // The first pause lets gossip deliver a recreation of the key.
+                tokio::time::sleep(shared.config.in_flight * attempt).await;
+                let current = *shared.views.borrow();
+                let still_applies = current.mirror_enabled && current.generation == view.generation;
+                if !still_applies || retract(&shared, view.primary, &key, &change).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        ctx.spawn(work.into_actor(self));
+    }
+}
+
+async fn retract(shared: &MirrorShared, primary: Side, key: &str, change: &Value) -> Result<(), StoreError> {
+    // The primary is read second, so that it has every write that was mirrored into the copy.
+    let copy = shared.read(primary.other(), key).await?;
+    let original = shared.read(primary, key).await?;
+    match Overwrite::of_discarded(change, original.as_ref(), copy.as_ref(), shared.env.now()) {
+        Some(overwrite) => overwrite::run(&*shared.side(primary.other()), key, &overwrite, &shared.env).await,
+        None => Ok(()),
+    }
+}
