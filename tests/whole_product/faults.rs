@@ -104,7 +104,7 @@ pub(crate) fn skew_clocks(world: &mut World) {
     (0..NODES).for_each(|node| world.fleet.cluster.skew(node, world.rng.random_range(0..600)));
 }
 
-fn disaster(world: &mut World, name: &str) -> Result<Duration> {
+pub(crate) fn disaster(world: &mut World, name: &str) -> Result<Duration> {
     world.until("the last fault is over", World::is_calm)?;
     world.note(format!("FAULT {name}"));
     let now = world.now();
@@ -143,4 +143,27 @@ pub(crate) fn crash_all_nodes(world: &mut World) -> Result<()> {
     (0..NODES).for_each(|node| world.kill(node));
     (0..NODES).for_each(|node| world.start_node(node));
     world.until("the fleet is complete", |world| world.fleet.is_complete())
+}
+
+/// Makes the new store fail for all nodes until [`revive_new_store`]. A server refuses requests, or `hangs`. Gossip
+/// loses all its links.
+pub(crate) fn kill_new_store(world: &World, hangs: bool) {
+    world.note(format!("FAULT the new store {}", if hangs { "hangs" } else { "dies" }));
+    world.tell(|oracle| {
+        let now = oracle.now();
+        oracle.count("fault: the new store dies after the flip");
+        oracle.history.faults.push(now..NEVER);
+    });
+
+    if world.setup.new == StoreKind::Memberlist {
+        (0..NODES).for_each(|node| world.fleet.cluster.cut(&[node], &[(node + 1) % NODES]));
+    } else {
+        world.fleet.servers[1].lock().trouble =
+            Trouble { unreachable_from: (0..NODES).collect(), hangs, ..Trouble::default() };
+    }
+}
+
+pub(crate) fn revive_new_store(world: &mut World) -> Result<()> {
+    end(world, Fault::Outage, None);
+    world.until("the fleet has recovered", World::is_calm)
 }

@@ -112,6 +112,8 @@ pub(crate) struct Identity {
 /// What the nodes find when they start.
 pub(crate) struct Deployment {
     pub(crate) stores: [Cell<Stores>; NODES],
+    /// The number in each node's id and in the names of its files. It changes when the node is replaced.
+    pub(crate) ids: [Cell<usize>; NODES],
     pub(crate) runtime_file: RuntimeFile,
     /// The version of the application that the next node starts with. `None` lacks the type that deploys change.
     pub(crate) version: Cell<Option<Version>>,
@@ -133,6 +135,7 @@ impl Fleet {
         let stores = [Stores::Old; NODES].map(Cell::new);
         let deployment = Rc::new(Deployment {
             stores,
+            ids: std::array::from_fn(Cell::new),
             runtime_file: RuntimeFile::new(WIRED),
             version: Cell::new(None),
             persistence: Cell::new(if setup.durable { Persistence::Durable } else { Persistence::Memory }),
@@ -143,13 +146,12 @@ impl Fleet {
         let builder = Cluster::builder(NODES).seed(setup.seed).configure(move |number, config| {
             match found.replacements.borrow().get(&number) {
                 Some(Identity { id, seeds }) => {
-                    config.node.id = format!("node-{id}");
                     config.memberlist.join_members =
                         seeds.iter().map(|seed| format!("10.0.0.{}:7946", seed + 1)).collect();
                     configure(config, setup, &found, *id, Stores::New);
                 }
                 None if number == NEIGHBOUR => configure_neighbour(config, setup),
-                None => configure(config, setup, &found, number, found.stores[number].get()),
+                None => configure(config, setup, &found, found.ids[number].get(), found.stores[number].get()),
             }
         });
         let lease_stores = <[MemoryBackend; 2]>::default();
@@ -180,6 +182,7 @@ impl Fleet {
 
 fn configure(config: &mut Config, setup: Setup, deployment: &Deployment, number: usize, stores: Stores) {
     let path = |name| deployment.runtime_file.directory().join(format!("{name}-{number}")).display().to_string();
+    config.node.id = format!("node-{number}");
     let ring = &mut config.rings[0];
     ring.num_tokens = 4;
     ring.tokens_file_path = path("tokens");

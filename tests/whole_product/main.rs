@@ -12,6 +12,7 @@
 
 mod afterwards;
 mod clients;
+mod departures;
 mod faults;
 mod fleet;
 mod history;
@@ -21,6 +22,7 @@ mod oracle;
 mod power_cut;
 mod real_servers;
 mod restarts;
+mod rollbacks;
 mod server;
 mod stories;
 mod tables;

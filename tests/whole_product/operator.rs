@@ -14,7 +14,7 @@ use crate::history::{Change, RECOVERY, TRANSIT};
 use crate::power_cut::Image;
 use crate::values::{COUNTER, Entries};
 use crate::world::{PATIENCE, World};
-use crate::{SECOND, faults, verdict};
+use crate::{SECOND, faults, rollbacks, verdict};
 
 /// Runs a whole migration.
 pub(crate) fn migrate(world: &mut World) -> Result<()> {
@@ -27,7 +27,9 @@ pub(crate) fn migrate(world: &mut World) -> Result<()> {
     world.audit(0)?;
     world.faults.enabled = faults;
     roll_out(world, Stores::Both)?;
+    maybe_replace_node(world)?;
     mirror(world)?;
+    maybe_replace_node(world)?;
     if world.rng.random_bool(0.15) {
         abort(world)?;
         mirror(world)?;
@@ -37,9 +39,14 @@ pub(crate) fn migrate(world: &mut World) -> Result<()> {
         faults::restore_old_server(world)?;
         pause(world)?;
     }
+    if faults && world.setup.new != StoreKind::Memberlist && world.rng.random_bool(0.5) {
+        rollbacks::flip_to_a_dying_store(world)?;
+    }
     flip(world)?;
+    maybe_replace_node(world)?;
     if world.rng.random_bool(0.4) {
         roll_back(world)?;
+        maybe_replace_node(world)?;
         if method == Method::Guided && world.rng.random_bool(0.4) {
             abort(world)?;
             mirror(world)?;
@@ -60,6 +67,18 @@ pub(crate) fn migrate(world: &mut World) -> Result<()> {
         pause(world)?;
     }
     finish(world)
+}
+
+/// Sometimes replaces a node. The last one stays, because it is the canary and its disk returns after the power cut.
+fn maybe_replace_node(world: &mut World) -> Result<()> {
+    if !world.rng.random_bool(0.2) {
+        return Ok(());
+    }
+
+    let number = world.rng.random_range(0..NODES - 1);
+    let stage = world.node(number).stage().unwrap();
+    world.oracle.lock().count(format!("step: a node is replaced at {stage}"));
+    world.replace(number, false)
 }
 
 /// Waits for anything from no time to many tombstone lifetimes.
@@ -117,7 +136,7 @@ pub(crate) fn mirror(world: &mut World) -> Result<()> {
     pause(world)
 }
 
-fn abort(world: &mut World) -> Result<()> {
+pub(crate) fn abort(world: &mut World) -> Result<()> {
     world.oracle.lock().count("step: abort");
     match world.setup.method {
         Method::Guided => guide(world, GuideOrder::to(Stage::Wired))?,
@@ -145,7 +164,7 @@ pub(crate) fn flip(world: &mut World) -> Result<()> {
     pause(world)
 }
 
-fn roll_back(world: &mut World) -> Result<()> {
+pub(crate) fn roll_back(world: &mut World) -> Result<()> {
     world.oracle.lock().count("step: rollback");
     if world.setup.new == StoreKind::Memberlist && world.node(2).config().memberlist.durable {
         world.before_rollback = Some(Image::of(world, 2)?);
@@ -162,8 +181,11 @@ fn roll_back(world: &mut World) -> Result<()> {
 pub(crate) fn finish(world: &mut World) -> Result<()> {
     if world.setup.method == Method::Guided {
         let began = world.now();
-        guide(world, GuideOrder::to(Stage::Clean))?;
+        guide(world, GuideOrder::to(Stage::Sealed))?;
         world.tell(|oracle| oracle.gate_passed(began));
+        maybe_replace_node(world)?;
+        guide(world, GuideOrder::to(Stage::Clean))?;
+        maybe_replace_node(world)?;
         if world.rng.random_bool(0.3) {
             world.note("the old server is emptied");
             world.fleet.servers[0].lock().restore(Default::default());
@@ -184,7 +206,7 @@ pub(crate) fn finish(world: &mut World) -> Result<()> {
 }
 
 /// Returns the gates that cannot open. If the cause is the second cluster, first checks this cluster's keys.
-fn overrides(world: &mut World) -> Result<&'static [&'static str]> {
+pub(crate) fn overrides(world: &mut World) -> Result<&'static [&'static str]> {
     if world.fleet.servers[0].lock().destroyed {
         world.oracle.lock().count("override: the old server is gone");
         Ok(&["leftovers"])
@@ -199,8 +221,8 @@ fn overrides(world: &mut World) -> Result<&'static [&'static str]> {
 
 /// Gives an order, and repeats it whenever the fleet has stopped short of the goal.
 #[expect(deprecated, reason = "orders the seal without waiting for the flip")]
-fn guide(world: &mut World, mut order: GuideOrder) -> Result<()> {
-    if order.goal != Stage::Dual {
+pub(crate) fn guide(world: &mut World, mut order: GuideOrder) -> Result<()> {
+    if !matches!(order.goal, Stage::Dual | Stage::Clean) {
         order.overrides = overrides(world)?.iter().map(|gate| (gate.to_string(), "checked".into())).collect();
     }
     if order.goal == Stage::Wired && !order.overrides.is_empty() {
@@ -230,7 +252,7 @@ fn blockers(world: &World, overrides: &[&str]) -> Vec<String> {
     Preflight::verdict(&Vec::from_iter(&nodes), overrides).blockers.iter().map(ToString::to_string).collect()
 }
 
-fn await_preflight(world: &mut World) -> Result<()> {
+pub(crate) fn await_preflight(world: &mut World) -> Result<()> {
     let overrides = overrides(world)?;
     wait(world, "preflight is safe", |world| Ok(blockers(world, overrides).is_empty()))
 }
@@ -249,7 +271,7 @@ pub(crate) fn await_parity(world: &mut World) -> Result<()> {
 }
 
 /// Returns this cluster's keys that differ between the stores, or `None` if the comparison fails.
-fn differences(world: &mut World) -> Result<Option<BTreeSet<String>>> {
+pub(crate) fn differences(world: &mut World) -> Result<Option<BTreeSet<String>>> {
     let node = world.node(0).clone();
     let Some(Some(Ok(report))) = world.ask(0, async move { node.parity().await })? else { return Ok(None) };
     let keys = report.values.keys().chain(&report.only_primary.ids).chain(&report.only_secondary.ids);

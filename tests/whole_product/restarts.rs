@@ -66,9 +66,10 @@ pub(crate) fn run(world: &mut World) -> Result<BTreeMap<usize, Identity>> {
     for table in (0..NODES).flat_map(|slot| world.node(slot).shard_tables()) {
         world.fleet.cluster.run(table.stop())?;
     }
+    let identity = |slot: usize| Identity { id: world.fleet.deployment.ids[slot].get(), seeds: (0..NODES).collect() };
     let mut restarts = Restarts {
         tables: [Kind::Unleased, Kind::Leased, Kind::Singleton].map(|kind| Table::new(&world.fleet.cluster, kind)),
-        running: (0..NODES).map(|id| (id, Identity { id, seeds: (0..NODES).collect() })).collect(),
+        running: (0..NODES).map(|slot| (slot, identity(slot))).collect(),
         vacant: Vec::new(),
         next_slot: world.fleet.cluster.nodes().count(),
         last_id: NEIGHBOUR,

@@ -24,6 +24,10 @@ pub(crate) struct Data {
 #[derive(Default)]
 pub(crate) struct Trouble {
     pub(crate) unreachable_from: Vec<usize>,
+    /// Whether the requests of those nodes hang, instead of failing at once.
+    pub(crate) hangs: bool,
+    /// The additional time that a listing takes. Every comparison of the stores begins with listings.
+    pub(crate) listing_delay: Duration,
     /// The nodes that lose half of their replies.
     pub(crate) lossy_to: Vec<usize>,
     /// The data of a lagging replica, which answers the reads that allow it.
@@ -101,6 +105,9 @@ impl Link {
                 let is_up = !server.destroyed && !server.trouble.unreachable_from.contains(&self.node);
                 is_up.then(|| request(&mut server))
             };
+            if reply.is_none() && self.server.lock().trouble.hangs {
+                std::future::pending::<()>().await;
+            }
             if is_reply_late {
                 sleep(if is_reply_lost { 3 * SECOND } else { latency }).await;
             }
@@ -119,10 +126,17 @@ impl Backend for Link {
     }
 
     fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
-        self.call(move |server| {
+        let delay = self.server.lock().trouble.listing_delay;
+        let listing = self.call(move |server| {
             let found =
                 server.values(consistency).range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
             found.map(|(key, stored)| (key.clone(), Some(stored.version))).collect()
+        });
+        Box::pin(async move {
+            if !delay.is_zero() {
+                sleep(delay).await;
+            }
+            listing.await
         })
     }
 

@@ -1,15 +1,15 @@
-//! Short, fixed histories: four in which some copy misses a removal, and one in which a store never returns.
+//! Short, fixed histories: some copy misses a removal, or a store never returns.
 
 use anyhow::Result;
 
 use crate::SECOND;
-use crate::faults::lose_old_server;
-use crate::fleet::{NODES, Setup, Stores, TOMBSTONE_LIFETIME};
+use crate::faults::{disaster, lose_old_server};
+use crate::fleet::{Method, NODES, Setup, Stores, TOMBSTONE_LIFETIME};
 use crate::history::Change;
-use crate::operator::{await_parity, edit_file, finish, flip, mirror, roll_out};
+use crate::operator::{await_parity, differences, edit_file, finish, flip, mirror, roll_back, roll_out};
 use crate::world::World;
 
-const KEY: &str = "app/map/removed";
+pub(crate) const KEY: &str = "app/map/removed";
 
 /// Runs `story`, which must end with all nodes mirroring, and completes the migration from a server to gossip.
 fn migrate_after(story: impl FnOnce(&mut World) -> Result<()>) {
@@ -20,14 +20,31 @@ fn migrate_after(story: impl FnOnce(&mut World) -> Result<()>) {
     }
 }
 
-fn write(world: &World, node: usize, changes: impl IntoIterator<Item = Change>) {
+/// Returns a fleet without clients, which has mirrored the entry `a` of [`KEY`].
+pub(crate) fn mirroring(old: &str, new: &str, method: Method) -> Result<World> {
+    let mut setup = Setup::of(0);
+    setup.old = old.parse().unwrap();
+    setup.new = new.parse().unwrap();
+    setup.method = method;
+    setup.faults = true;
+
+    let mut world = World::start(setup);
+    world.workload = None;
+    (0..NODES).try_for_each(|node| world.redeploy(node, Stores::Both))?;
+    write(&world, 0, [put("a")]);
+    mirror(&mut world)?;
+    await_parity(&mut world)?;
+    Ok(world)
+}
+
+pub(crate) fn write(world: &World, node: usize, changes: impl IntoIterator<Item = Change>) {
     for change in changes {
         world.fleet.cluster.run(world.client(node).write(KEY, change));
         world.fleet.cluster.advance(SECOND / 4);
     }
 }
 
-fn put(name: &str) -> Change {
+pub(crate) fn put(name: &str) -> Change {
     Change::Put(name.into(), 1)
 }
 
@@ -96,4 +113,44 @@ fn an_ungated_flip_sends_old_queued_changes_without_waiting_for_a_lost_store() -
     world.until("the fleet has recovered", World::is_calm)?;
     (0..NODES).try_for_each(|node| world.audit(node))?;
     finish(world)
+}
+
+#[test]
+fn an_entry_that_a_delete_in_gossip_never_saw_does_not_hide_later_writes_after_a_rollback() -> Result<()> {
+    let world = &mut mirroring("alpha", "memberlist", Method::Preflight)?;
+    flip(world)?;
+    world.pass(30 * SECOND)?;
+
+    let keys = ["app/nested/written-before", "app/nested/written-after", "app/nested/recreated"];
+    let [before, after, recreated] = keys;
+    let change = |world: &World, node, key, change| {
+        world.fleet.cluster.run(world.client(node).write(key, change));
+        world.fleet.cluster.advance(SECOND);
+    };
+    for key in keys {
+        change(world, 0, key, put("c"));
+        change(world, 0, key, Change::Remove("c".into()));
+    }
+
+    disaster(world, "a partition")?;
+    world.fleet.cluster.cut(&[0], &[1, 2]);
+    change(world, 2, before, put("c"));
+    change(world, 2, recreated, put("c"));
+    for key in keys {
+        change(world, 0, key, Change::Delete);
+    }
+    change(world, 2, after, put("c"));
+    change(world, 0, recreated, Change::Put("c".into(), 2));
+    world.fleet.cluster.heal();
+    world.pass(TOMBSTONE_LIFETIME)?;
+
+    for key in [before, after] {
+        change(world, 1, key, Change::Put("c".into(), 2));
+    }
+    assert_eq!(differences(world)?, Some([].into()));
+    roll_back(world)?;
+    for key in keys {
+        assert_eq!(world.fleet.cluster.run(world.client(1).read(key)), Some([("c".to_owned(), 2)].into()), "{key}");
+    }
+    Ok(())
 }

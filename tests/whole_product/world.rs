@@ -14,7 +14,7 @@ use crate::SECOND;
 use crate::clients::{Client, Workload};
 use crate::faults::{self, Faults};
 use crate::fleet::{Fleet, LEASE_STORES, NEIGHBOUR, NODES, Neighbour, Setup, Stores};
-use crate::history::{Change, RECOVERY};
+use crate::history::{Change, RECOVERY, TRANSIT};
 use crate::messages::Messages;
 use crate::oracle::{Oracle, SharedOracle};
 use crate::power_cut::Image;
@@ -197,6 +197,43 @@ impl World {
     pub(crate) fn redeploy(&mut self, number: usize, stores: Stores) -> Result<()> {
         self.until("gossip has healed", |world| world.now() >= world.faults.gossip_healed)?;
         self.note(format!("node-{number} restarts with {stores:?}"));
+        self.leave(number)?;
+        self.fleet.deployment.stores[number].set(stores);
+        self.start_node(number);
+        self.until("the fleet is complete", |world| world.fleet.is_complete())
+    }
+
+    /// Replaces a node by one with a new id and no files. The old node leaves gracefully, unless it `crashes`.
+    pub(crate) fn replace(&mut self, number: usize, crashes: bool) -> Result<()> {
+        let faults = std::mem::take(&mut self.faults.enabled);
+        self.until("the last fault is over", Self::is_calm)?;
+        let old = self.node(number).id().to_owned();
+        self.note(format!("{old} is replaced"));
+        if crashes {
+            faults::disaster(self, "a node never returns")?;
+            self.kill(number);
+        } else {
+            self.leave(number)?;
+        }
+
+        self.fleet.cluster.advance(TRANSIT);
+        let ring = self.node((number + 1) % NODES).ring(RING).unwrap();
+        if ring.snapshot().instances().len() == NODES {
+            self.fleet.cluster.run(ring.forget(&old))?;
+            self.fleet.cluster.advance(TRANSIT);
+        }
+
+        let id = &self.fleet.deployment.ids[number];
+        id.set(id.get() + 100);
+        self.owners = None;
+        self.start_node(number);
+        self.until("the fleet is complete", |world| world.fleet.is_complete())?;
+        self.faults.enabled = faults;
+        Ok(())
+    }
+
+    /// Stops a node gracefully, once its clients have their responses.
+    fn leave(&mut self, number: usize) -> Result<()> {
         self.watches[number].take().inspect(|watch| watch.abort());
         for request in std::mem::take(&mut self.requests[number]) {
             self.fleet.cluster.run(async { tokio::time::timeout(PATIENCE, request).await })??;
@@ -207,9 +244,7 @@ impl World {
             self.note(format!("node-{number} could not finish {unfinished:?}"));
             self.tell(|oracle| oracle.process_ended(&node));
         }
-        self.fleet.deployment.stores[number].set(stores);
-        self.start_node(number);
-        self.until("the fleet is complete", |world| world.fleet.is_complete())
+        Ok(())
     }
 
     pub(crate) fn kill(&mut self, number: usize) {

@@ -195,3 +195,30 @@ fn records_obey_the_merge_laws_and_reports_of_departed_nodes_expire() {
     crate::kv::laws::check(&[first, record(&pair), record(&other)], pair.start).unwrap();
     assert!(pair.entries("record").contains("nodes/c") && !pair.entries("record").contains("nodes/a"));
 }
+
+#[test]
+fn a_node_that_left_flipped_may_return_to_the_old_store_without_stopping_repair() {
+    let mut pair = Pair::new();
+    pair.nodes[1].runtime(to(Etcd));
+    pair.run(10);
+    pair.nodes[1].input(Input::Shutdown { drain: millis(5000) });
+    pair.run(120);
+
+    pair.put(Side::A, "k", "yz");
+    pair.nodes[1] = node("b", pair.nodes[0].now);
+    pair.run(120);
+    assert_eq!(pair.entries("k"), "yz/yz");
+}
+
+#[test]
+fn a_fleet_that_leaves_and_is_replaced_on_the_other_store_has_flipped() {
+    let mut pair = Pair::new();
+    pair.nodes.iter_mut().for_each(|node| node.input(Input::Shutdown { drain: millis(5000) }));
+    pair.run(10);
+
+    pair.put(Side::B, "k", "xyz");
+    let config = MultiConfig { own: "c".into(), wait_for_runtime: true, ..pair.nodes[0].core.shared.config.clone() };
+    pair.nodes[0] = Harness::comparing(config, pair.nodes[0].now);
+    pair.nodes[0].runtime(RuntimeMulti { primary: Some(Etcd), mirror_enabled: Some(true) });
+    pair.assert_undecided("xy/xyz");
+}
