@@ -140,7 +140,7 @@ impl Fixture {
         self.input(Input::RuntimeLoaded(RuntimeMulti { primary: Some(StoreKind::Memberlist), mirror_enabled: None }));
         edit(self);
         self.resume(Side::B);
-        assert!(self.watch.side() == Side::B && self.core.removals.is_confirming());
+        assert!(self.watch.side() == Side::B && self.core.removals.delays_flip());
         self.resume(Side::A);
     }
 
