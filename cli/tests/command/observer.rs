@@ -24,6 +24,7 @@ fn commands_identify_an_observer_and_cannot_write_through_it() {
         "partitions lock ingest 3",
         "partitions forget ingest a",
         "migrate restore",
+        "migrate forget gone",
         "migrate flip",
         "migrate abort",
     ] {

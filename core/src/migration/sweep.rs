@@ -188,6 +188,12 @@ impl Sweep {
         self.sweep_by(shared, now.mono + if is_repairing { period } else { period.max(pause(reads)) });
         self.awaited.take_if(|awaited| *awaited <= number);
         (self.last, self.error) = (Some(Last { findings, circumstances, ended: now.mono }), None);
+
+        // An abort's comparison is the last one. It resumes repair only if it began after every node's rollback.
+        if is_equal && shared.durable.primary == Side::A && current.stops != shared.durable.record.stops() {
+            self.requested.extend(current.requested);
+            return Vec::new();
+        }
         current.requested
     }
 
