@@ -263,6 +263,8 @@ async fn guided_migration(client: &mut Client) {
             "annulus migrate log",
         ])
         .await;
+    let refused = client.call("POST /api/v1/migration/forget", "", Some(json!({ "node": "node-2" }))).await;
+    assert!(refused.to_string().contains("node-2 is still a gossip member"), "{refused}");
     client.once(&["annulus migrate abort"]).await;
 }
 
