@@ -20,16 +20,43 @@ pub(crate) fn spawn_on<T: Send + 'static>(
     runtime: &Handle,
     work: impl Future<Output = T> + Send + 'static,
 ) -> JoinHandle<T> {
-    let work: BoxFuture<'static, T> = Box::pin(work);
+    Spawner::on(runtime.clone()).spawn(work)
+}
+
+/// Spawns tasks on behalf of the process that created it, even if it is called from another runtime.
+#[derive(Clone)]
+pub(crate) struct Spawner {
+    runtime: Handle,
     #[cfg(feature = "testing")]
-    let work = behind_current_gate(work);
-    runtime.spawn(work)
+    gate: Option<gate::Gate>,
+}
+
+impl Spawner {
+    pub(crate) fn on(runtime: Handle) -> Self {
+        Self {
+            runtime,
+            #[cfg(feature = "testing")]
+            gate: gate::Gate::current(),
+        }
+    }
+
+    /// Returns a spawner for the current runtime, if there is one.
+    pub(crate) fn current() -> Option<Self> {
+        Handle::try_current().ok().map(Self::on)
+    }
+
+    pub(crate) fn spawn<T: Send + 'static>(self, work: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+        let work: BoxFuture<'static, T> = Box::pin(work);
+        #[cfg(feature = "testing")]
+        let work = behind(self.gate, work);
+        self.runtime.spawn(work)
+    }
 }
 
 /// In a test cluster, makes a task pause and end with the simulated process that spawns it.
 #[cfg(feature = "testing")]
-fn behind_current_gate<T: Send + 'static>(work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
-    let Some(gate) = gate::Gate::current() else { return work };
+fn behind<T: Send + 'static>(gate: Option<gate::Gate>, work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
+    let Some(gate) = gate else { return work };
     Box::pin(async move {
         if let Some(output) = gate.run(work).await {
             return output;

@@ -40,8 +40,8 @@ pub use gossip::{GossipConfig, GossipStore};
 pub use local_cas::cas_here;
 pub use panic_guard::{Panicked, panic_text};
 pub use store::{
-    BoxFuture, CasAction, CasFn, CasOutcome, Decide, Entry, FailedServer, InvalidStoreName, KeyChange, Reads,
-    SharedStore, Store, StoreError, StoreKind, StoreName, StoreNames, ValueSize, Watch,
+    BoxFuture, CasAction, CasFn, CasOutcome, Decide, Entry, FailedServer, InvalidStoreName, KeyChange, Listing, Reads,
+    SharedStore, Store, StoreError, StoreKind, StoreName, StoreNames, ValueSize, Visibility, Watch,
 };
 pub use types::counter::{Counter, Writer};
 pub use types::digest_map::DigestMap;

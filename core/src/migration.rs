@@ -78,6 +78,7 @@ pub use self::config::limits::{KeyCheck, Sizer};
 pub use self::config::side::Side;
 pub use self::config::{MultiConfig, RuntimeMulti};
 pub use self::core::MultiCore;
+pub use self::gates::access::PrefixListing;
 pub(crate) use self::gates::evidence::summarize_names;
 pub(crate) use self::gates::heartbeats::{Evidence, Extra, Track, live_entry};
 pub use self::gates::objection::Objection;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Reads, SharedStore, Store, StoreError, StoreKind,
-    StoreName, Value, ValueSize, Watch, cas_here,
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Listing, Reads, SharedStore, Store, StoreError,
+    StoreKind, StoreName, Value, ValueSize, Watch, cas_here,
 };
 use futures_util::StreamExt as _;
 use tokio::runtime::Handle;
@@ -98,6 +98,11 @@ impl Store for NodeBoundStore {
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
         let prefix = prefix.to_owned();
         self.run(|store| async move { store.list_latest(&prefix).await })
+    }
+
+    fn list_visible(&self, prefix: &str) -> BoxFuture<'_, Result<Listing, StoreError>> {
+        let prefix = prefix.to_owned();
+        self.run(|store| async move { store.list_visible(&prefix).await })
     }
 
     fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {

@@ -9,6 +9,7 @@ mod guard;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::kv::StoreError;
 use futures_core::future::BoxFuture;
 use futures_core::stream::BoxStream;
 
@@ -24,6 +25,9 @@ pub type BackendError = Box<dyn std::error::Error + Send + Sync>;
 /// The future that a backend operation returns.
 pub type BackendFuture<'a, T> = BoxFuture<'a, Result<T, BackendError>>;
 
+/// The results of [`Backend::get_many`]: one for each requested key, in the same order.
+pub type Batch = Vec<Result<Option<Versioned>, BackendError>>;
+
 /// A shared handle to a backend.
 pub type SharedBackend = Arc<dyn Backend>;
 
@@ -35,6 +39,28 @@ pub type Notifications = BoxStream<'static, String>;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Refusal(pub String);
+
+/// Returns whether the server rejected a request. The built-in backends report that as a `StoreError`.
+fn is_refusal(error: &BackendError) -> bool {
+    error.is::<Refusal>()
+        || matches!(error.downcast_ref(), Some(StoreError::Refused { .. } | StoreError::TooLarge { .. }))
+}
+
+/// Reads the keys one by one. Stops at the first error that is not a refusal.
+pub(super) async fn get_each<B: Backend + ?Sized>(
+    backend: &B,
+    keys: &[&str],
+    consistency: Consistency,
+) -> Result<Batch, BackendError> {
+    let mut batch = Vec::with_capacity(keys.len());
+    for key in keys {
+        match backend.get(key, consistency).await {
+            Err(error) if !is_refusal(&error) => return Err(error),
+            read => batch.push(read),
+        }
+    }
+    Ok(batch)
+}
 
 /// A stored value and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,6 +110,9 @@ pub struct Capabilities {
     /// requests. Annulus polls more often if a short heartbeat timeout requires it, but at most every 20 ms. Default:
     /// 1 s.
     pub poll_interval: Duration,
+    /// The maximum number of keys that Annulus passes to [`Backend::get_many`]. Raise it if that method reads them in
+    /// one request. Zero counts as 1. Default: 1.
+    pub max_batch: usize,
 }
 
 impl Default for Capabilities {
@@ -94,6 +123,7 @@ impl Default for Capabilities {
             max_key_size: usize::MAX,
             max_shards: u32::MAX,
             poll_interval: Duration::from_secs(1),
+            max_batch: 1,
         }
     }
 }
@@ -121,6 +151,12 @@ impl Capabilities {
     #[must_use]
     pub const fn max_shards(self, max_shards: u32) -> Self {
         Self { max_shards, ..self }
+    }
+
+    /// Sets the maximum number of keys in a bulk read.
+    #[must_use]
+    pub const fn max_batch(self, max_batch: usize) -> Self {
+        Self { max_batch, ..self }
     }
 
     /// Sets the polling interval.
@@ -153,6 +189,18 @@ pub trait Backend: Send + Sync + 'static {
 
     /// Returns the value and version of `key`, or `None` if the key does not exist.
     fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>>;
+
+    /// Returns the result of [`Backend::get`] for each key, in order. A migration reads all keys this way.
+    ///
+    /// The default calls `get` for each key. Override it with one request to the server, and declare the
+    /// [batch size](Capabilities#structfield.max_batch). Keys may repeat, and any of them may be absent. The reads need
+    /// not be one snapshot.
+    ///
+    /// Return a [`Refusal`], never `None`, for a key that the client may not read. Fail the whole call if the server is
+    /// unavailable or overloaded.
+    fn get_many<'a>(&'a self, keys: &'a [&'a str], consistency: Consistency) -> BackendFuture<'a, Batch> {
+        Box::pin(get_each(self, keys, consistency))
+    }
 
     /// Returns all keys that begin with `prefix`, in any order. The prefix is literal text and may be empty.
     ///
@@ -209,6 +257,10 @@ impl<B: Backend + ?Sized> Backend for Arc<B> {
 
     fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
         (**self).get(key, consistency)
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [&'a str], consistency: Consistency) -> BackendFuture<'a, Batch> {
+        (**self).get_many(keys, consistency)
     }
 
     fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {

@@ -21,7 +21,10 @@
 //! ```
 
 mod backend;
+mod bulk;
 mod client;
+mod connections;
+mod hidden;
 mod http;
 mod raw;
 mod staleness;
@@ -47,6 +50,7 @@ use super::remote::store::{RemoteStore, Settings};
 use super::timed::Latencies;
 use crate::config::{ConsulConfig, Secret};
 use crate::env::Env;
+use crate::task::Spawner;
 
 /// Consul's default limit on the size of a value, in bytes.
 pub const VALUE_LIMIT: usize = 512 * 1024;
@@ -213,14 +217,19 @@ impl ConsulStore {
     /// # Errors
     /// Returns [`StoreError::Unavailable`] if the host, token, timeout or TLS settings are invalid.
     pub fn new(config: ConsulOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
-        Self::new_in(Env::default(), config, codecs)
+        Self::new_in(Env::default(), None, config, codecs)
     }
 
-    /// Like `new`, but uses the clock of `env`.
-    pub(crate) fn new_in(env: Env, config: ConsulOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
+    /// Like `new`, but uses the clock of `env`, and runs its watches through `home`.
+    pub(crate) fn new_in(
+        env: Env,
+        home: Option<Spawner>,
+        config: ConsulOptions,
+        codecs: Arc<Codecs>,
+    ) -> Result<Arc<Self>, StoreError> {
         let settings = config.store_settings();
-        let backend = Arc::new(ConsulBackend::for_store(env.clone(), config, None)?);
-        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs), backend }))
+        let backend = Arc::new(ConsulBackend::for_store(env.clone(), config, None, codecs.clone())?);
+        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs, home), backend }))
     }
 
     /// Returns the certificate files if the store uses TLS.

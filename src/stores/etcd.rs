@@ -46,6 +46,7 @@ use super::remote::delegate::delegate_store;
 use super::remote::store::{RemoteStore, Settings};
 use crate::config::{EtcdConfig, Secret};
 use crate::env::Env;
+use crate::task::Spawner;
 
 /// etcd's default limit on the size of a request, in bytes. Besides the value, a write request contains the key twice
 /// and less than 200 bytes of overhead.
@@ -177,14 +178,19 @@ impl EtcdStore {
     /// # Errors
     /// Returns [`StoreError::Unavailable`] if the settings are invalid.
     pub fn new(config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
-        Self::new_in(Env::default(), config, codecs)
+        Self::new_in(Env::default(), None, config, codecs)
     }
 
-    /// Like `new`, but uses the clock of `env`.
-    pub(crate) fn new_in(env: Env, config: EtcdOptions, codecs: Arc<Codecs>) -> Result<Arc<Self>, StoreError> {
+    /// Like `new`, but uses the clock of `env`, and runs its watches through `home`.
+    pub(crate) fn new_in(
+        env: Env,
+        home: Option<Spawner>,
+        config: EtcdOptions,
+        codecs: Arc<Codecs>,
+    ) -> Result<Arc<Self>, StoreError> {
         let settings = config.store_settings();
         let backend = Arc::new(EtcdBackend::new(config)?);
-        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs), backend }))
+        Ok(Arc::new(Self { store: RemoteStore::new(env, backend.clone(), settings, codecs, home), backend }))
     }
 
     /// Returns the certificate files if the store uses TLS.

@@ -62,7 +62,7 @@ impl Memory {
             max_retry_delay: Duration::ZERO,
             tombstones: Tombstones { keep: true, lifetime: Duration::from_secs(5 * 60) },
         };
-        Arc::new(RemoteStore::new(env, Arc::new(self.0.clone()), settings, codecs))
+        Arc::new(RemoteStore::new(env, Arc::new(self.0.clone()), settings, codecs, None))
     }
 
     /// Starts (`false`) or ends (`true`) a simulated outage. During an outage every operation fails with

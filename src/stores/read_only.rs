@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Reads, SharedStore, Store, StoreError, StoreKind,
-    StoreName, Value, ValueSize, Watch,
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Listing, Reads, SharedStore, Store, StoreError,
+    StoreKind, StoreName, Value, ValueSize, Watch,
 };
 
 use crate::stores::forward::forward;
@@ -47,6 +47,7 @@ impl Store for ReadOnlyStore {
         fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
         fn get_many<'a>(keys: &'a [Arc<str>]) -> BoxFuture<'a, Result<Reads, StoreError>>;
         fn max_batch() -> usize;
+        fn list_visible(prefix: &str) -> BoxFuture<'_, Result<Listing, StoreError>>;
         fn watch_age(now: Now) -> Option<Duration>;
         fn retains_lost_data(key: &str) -> bool;
         fn refuses_writes() -> BoxFuture<'_, Result<Option<String>, StoreError>>;

@@ -15,6 +15,7 @@ mod polling;
 mod reverted;
 #[cfg(any(feature = "consul", feature = "etcd"))]
 pub(super) mod secret_file;
+mod shared_feeds;
 pub(super) mod store;
 #[cfg(test)]
 mod tests;

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, KeyChange, Reads, SharedStore, Store,
+    BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, KeyChange, Listing, Reads, SharedStore, Store,
     StoreError, StoreKind, StoreName, Value, ValueSize, Watch,
 };
 use futures_util::{StreamExt as _, TryFutureExt as _};
@@ -61,12 +61,14 @@ impl RootedStore {
         Box::pin(response.map_err(|error| self.unrooted(error)))
     }
 
+    fn unrooted_keys(&self, keys: &[String]) -> Vec<String> {
+        let keys = keys.iter().filter_map(|key| key.strip_prefix(&*self.root));
+        // Consul's web interface stores a folder as a key, so the root itself can be listed.
+        keys.filter(|key| !key.is_empty()).map(str::to_owned).collect()
+    }
+
     fn listing<'a>(&'a self, listing: Response<'a, Vec<String>>) -> Response<'a, Vec<String>> {
-        Box::pin(listing.map_ok(|keys| {
-            let keys = keys.iter().filter_map(|key| key.strip_prefix(&*self.root));
-            // Consul's web interface stores a folder as a key, so the root itself can be listed.
-            keys.filter(|key| !key.is_empty()).map(str::to_owned).collect()
-        }))
+        Box::pin(listing.map_ok(|keys| self.unrooted_keys(&keys)))
     }
 
     fn changes(&self, watch: Watch) -> Watch {
@@ -117,6 +119,11 @@ impl Store for RootedStore {
 
     fn list_latest(&self, prefix: &str) -> Response<'_, Vec<String>> {
         self.listing(self.inner.list_latest(&self.stored(prefix)))
+    }
+
+    fn list_visible(&self, prefix: &str) -> Response<'_, Listing> {
+        let listing = self.inner.list_visible(&self.stored(prefix));
+        Box::pin(listing.map_ok(|listing| Listing { keys: self.unrooted_keys(&listing.keys), ..listing }))
     }
 
     fn cas(&self, key: &str, f: CasFn) -> Response<'_, CasOutcome> {

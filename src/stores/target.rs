@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 /// A single key, or all keys under a prefix.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Target {
     Key(Arc<str>),
     Prefix(Arc<str>),

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use annulus_core::clock::Now;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Reads, SharedStore, Store, StoreError, StoreKind,
-    StoreName, Value, ValueSize, Watch,
+    BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Listing, Reads, SharedStore, Store, StoreError,
+    StoreKind, StoreName, Value, ValueSize, Watch,
 };
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
@@ -232,6 +232,10 @@ impl Store for TimedStore {
 
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
         self.timed(Operation::List, self.store.list_latest(prefix))
+    }
+
+    fn list_visible(&self, prefix: &str) -> BoxFuture<'_, Result<Listing, StoreError>> {
+        self.timed(Operation::List, self.store.list_visible(prefix))
     }
 
     fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {

@@ -30,6 +30,7 @@ const PARALLEL_ROUNDS: u8 = 50;
 /// Upper bounds on the tested sizes, for backends that declare larger limits or none.
 const MAX_TESTED_VALUE: usize = 2 << 20;
 const MAX_TESTED_KEY: usize = 1024;
+const MAX_TESTED_BATCH: usize = 1024;
 
 /// A rule that a backend broke.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,6 +147,12 @@ const RULES: &[Rule] = &[
         check: |a, b, key| listing(a, b, key).boxed(),
     },
     Rule {
+        name: "bulk_reads",
+        requirement: "`get_many` returns the result of `get` for each key, in order, even if keys are absent or \
+                      repeated. A migration copies and compares these results.",
+        check: |a, b, key| bulk_reads(a, b, key).boxed(),
+    },
+    Rule {
         name: "concurrent_writers",
         requirement: "Of concurrent writes that expect the same version, exactly one succeeds. The comparison and the \
                       write must be one atomic step on the server.",
@@ -214,6 +221,37 @@ async fn read_after_write(a: Client<'_>, b: Client<'_>, key: &str) -> Checked {
             }
         }
         version = Some(written.version);
+    }
+    Ok(())
+}
+
+async fn bulk_reads(a: Client<'_>, b: Client<'_>, prefix: &str) -> Checked {
+    let name = |suffix: &str| format!("{prefix}/{suffix}");
+    let mut stored = std::collections::BTreeMap::new();
+    for (suffix, value) in [("a", &b"first"[..]), ("ab", b""), ("z", b"\xff\0")] {
+        stored.insert(name(suffix), a.put(&name(suffix), value, None).await?);
+    }
+
+    // The last batch is full, and has only absent keys.
+    let size = b.capabilities.max_batch.clamp(1, MAX_TESTED_BATCH);
+    let mixed = ["z", "absent", "a", "ab", "z"].map(name);
+    let absent: Vec<String> = (0..size).map(|number| name(&number.to_string())).collect();
+    let mut batches: Vec<&[String]> = mixed.chunks(size).collect();
+    batches.push(&absent);
+
+    let deadline = b.read_deadline();
+    for keys in batches {
+        let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
+        loop {
+            let found = b.get_many(&keys).await?;
+            let wrong = keys.iter().zip(&found).position(|(&key, found)| found.as_ref() != stored.get(key));
+            let Some(index) = wrong else { break };
+            if Instant::now() >= deadline {
+                let expected = summary(stored.get(keys[index]));
+                return Err(format!("`get_many` returned {} instead of {expected}", summary(found[index].as_ref())));
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
     }
     Ok(())
 }
@@ -428,6 +466,17 @@ struct Client<'a> {
 impl Client<'_> {
     async fn get(self, key: &str) -> Checked<Option<Versioned>> {
         call("get", || self.backend.get(key, Consistency::Linearizable)).await
+    }
+
+    async fn get_many(self, keys: &[&str]) -> Checked<Vec<Option<Versioned>>> {
+        let batch = call("get_many", || self.backend.get_many(keys, Consistency::Linearizable)).await?;
+        if batch.len() != keys.len() {
+            return Err(format!("`get_many` returned {} results for {} keys", batch.len(), keys.len()));
+        }
+        batch
+            .into_iter()
+            .map(|read| read.map_err(|error| format!("`get_many` failed: {}", describe(&*error))))
+            .collect()
     }
 
     async fn list(self, prefix: &str) -> Checked<Vec<(String, Option<u64>)>> {

@@ -33,6 +33,26 @@ pub struct Entry {
 /// The results of a bulk read: one for each requested key, in the same order.
 pub type Reads = Vec<Result<Option<Entry>, StoreError>>;
 
+/// The keys under a prefix that the store's access rules let this client see.
+#[derive(Clone, Debug)]
+pub struct Listing {
+    /// The visible keys, in order.
+    pub keys: Vec<String>,
+    /// Whether there are others.
+    pub visibility: Visibility,
+}
+
+/// Whether a [`Listing`] is complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Visibility {
+    /// There is no sign of hidden keys.
+    Complete,
+    /// The client has no right to the prefix as a whole, so keys may be hidden.
+    Denied,
+    /// The store reported that it omitted keys.
+    Filtered,
+}
+
 /// The result of a compare-and-swap callback.
 #[derive(Clone, Debug)]
 pub enum CasAction {
@@ -77,8 +97,9 @@ pub struct KeyChange {
     /// The key's entry, or `None` if the key does not exist.
     pub entry: Option<Entry>,
     /// Whether the item comes from a successful read. It is `false` if the store is unreachable. For a single-key
-    /// watch, it is also `false` if the stored value fails to decode. `entry` is then the last known entry, which
-    /// consumers should keep using. The next item with `true` signals recovery.
+    /// watch, it is also `false` if the stored value fails to decode. In any watch, it is `false` for a key that access
+    /// rules have hidden. `entry` is then the last known entry, which consumers should keep using. The next item with
+    /// `true` signals recovery.
     pub fresh: bool,
 }
 
@@ -158,6 +179,13 @@ pub trait Store: Send + Sync + 'static {
 
     /// Like [`Store::list`], with the consistency of [`Store::get_latest`].
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>>;
+
+    /// Like [`Store::list_latest`], and also checks whether access rules hide keys. The check may cost a request.
+    #[doc(hidden)]
+    fn list_visible(&self, prefix: &str) -> BoxFuture<'_, Result<Listing, StoreError>> {
+        let keys = self.list_latest(prefix);
+        Box::pin(async move { Ok(Listing { keys: keys.await?, visibility: Visibility::Complete }) })
+    }
 
     /// Runs a compare-and-swap: reads the value, calls `f` and writes the result. Retries if another write intervened.
     ///

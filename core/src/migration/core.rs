@@ -8,6 +8,7 @@ use super::backfill::size_check::Sizes;
 use super::config::MultiConfig;
 use super::config::side::Side;
 use super::flip::Flip;
+use super::gates::access::Access;
 use super::gates::evidence::{EvidenceCache, all_report};
 use super::gates::heartbeats::Heartbeats;
 use super::gates::peers::Peer;
@@ -63,6 +64,7 @@ pub struct MultiCore {
     /// Whether a ring's watch retains entries that the primary lost in a wipe or restore.
     pub(super) retains_lost: bool,
     pub(super) evidence: EvidenceCache,
+    pub(super) access: Access,
     last_pump: Instant,
     /// The deadline for draining the outbox at shutdown.
     drain_until: Option<Instant>,
@@ -108,6 +110,7 @@ impl MultiCore {
             unmirrored: None,
             retains_lost: false,
             evidence: EvidenceCache::default(),
+            access: Access::default(),
             last_pump: now.mono,
             drain_until: None,
             closed: false,
@@ -251,7 +254,8 @@ impl MultiCore {
             Input::OpOnCachedDone { id, delta } => self.ops.on_cached_done(shared, id, delta, now),
             Input::TaskDone { id, result } => {
                 for task in shared.batches.finish(id, result) {
-                    self.task_done(now, task.id, task.result);
+                    let result = task.result.map(|result| self.record_access(result, now));
+                    self.task_done(now, task.id, result);
                     self.dispatch_signals(now);
                 }
             }

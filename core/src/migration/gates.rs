@@ -1,5 +1,6 @@
 //! Evaluates whether this node can safely flip, and whether it could roll back.
 
+pub(super) mod access;
 pub(super) mod evidence;
 pub(super) mod heartbeats;
 pub(super) mod objection;

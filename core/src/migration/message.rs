@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::config::RuntimeMulti;
 use super::config::side::Side;
+use super::gates::access::PrefixListing;
 use super::gates::peers::Peer;
 use super::parity::comparison::ParityReport;
 use super::removals::Corrections;
@@ -65,6 +66,8 @@ pub enum TaskResult {
     Value(Option<Value>),
     /// The keys under the prefix.
     Keys(Vec<String>),
+    /// Like `Keys`, and states whether the store hides other keys.
+    Listing(PrefixListing),
     /// Whether the key exists.
     Exists(bool),
     /// One result for each key of the task, in order.

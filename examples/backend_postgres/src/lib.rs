@@ -17,7 +17,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus::stores::backend::{Backend, BackendError, BackendFuture, Capabilities, Consistency, Refusal, Versioned};
+use annulus::stores::backend::{
+    Backend, BackendError, BackendFuture, Batch, Capabilities, Consistency, Refusal, Versioned,
+};
 use tokio::sync::Mutex;
 use tokio_postgres::config::TargetSessionAttrs;
 use tokio_postgres::error::SqlState;
@@ -38,6 +40,9 @@ const SCHEMA: &str = r#"
     END IF; END $$;
 "#;
 const GET: &str = "SELECT value, version FROM annulus_kv WHERE key = $1 AND value IS NOT NULL";
+const GET_MANY: &str = "
+    SELECT value, version FROM unnest($1::text[]) WITH ORDINALITY AS wanted (name, number)
+    LEFT JOIN annulus_kv ON key = name ORDER BY number";
 const LIST: &str = "SELECT key, version FROM annulus_kv WHERE starts_with(key, $1) AND value IS NOT NULL";
 const CREATE: &str = "
     INSERT INTO annulus_kv AS stored VALUES ($1, $2, 1)
@@ -99,6 +104,7 @@ impl Backend for PostgresBackend {
             .linearizable(true)
             .max_key_size(2048)
             .max_value_size(256 << 20)
+            .max_batch(64)
             .poll_interval(Duration::from_millis(500))
     }
 
@@ -106,6 +112,17 @@ impl Backend for PostgresBackend {
         Box::pin(async move {
             let Some(row) = self.query(GET, &[&key]).await?.pop() else { return Ok(None) };
             Ok(Some(Versioned { value: row.try_get("value")?, version: version(&row)? }))
+        })
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [&'a str], _: Consistency) -> BackendFuture<'a, Batch> {
+        Box::pin(async move {
+            let rows = self.query(GET_MANY, &[&keys]).await?;
+            let reads = rows.iter().map(|row| {
+                let Some(value) = row.try_get("value")? else { return Ok(None) };
+                Ok(Some(Versioned { value, version: version(row)? }))
+            });
+            Ok(reads.collect())
         })
     }
 

@@ -21,7 +21,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use annulus::stores::backend::{
-    Backend, BackendError, BackendFuture, Capabilities, Consistency, Notifications, Refusal, Versioned,
+    Backend, BackendError, BackendFuture, Batch, Capabilities, Consistency, Notifications, Refusal, Versioned,
 };
 use futures_util::StreamExt as _;
 use redis::aio::{ConnectionManager, ConnectionManagerConfig};
@@ -137,7 +137,7 @@ impl Backend for RedisBackend {
     fn capabilities(&self) -> Capabilities {
         // Redis replicates asynchronously, so a failover can lose writes. Declare `linearizable` only for a single
         // server with `appendfsync always`.
-        Capabilities::default().max_value_size(512 << 20)
+        Capabilities::default().max_value_size(512 << 20).max_batch(64)
     }
 
     fn get<'a>(&'a self, key: &'a str, _: Consistency) -> BackendFuture<'a, Option<Versioned>> {
@@ -149,6 +149,23 @@ impl Backend for RedisBackend {
                 self.check(read.query_async(&mut connection).await).await?;
             self.check_role(hello).await?;
             Ok(value.zip(version).map(|(value, version)| Versioned { value, version }))
+        })
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [&'a str], _: Consistency) -> BackendFuture<'a, Batch> {
+        Box::pin(async move {
+            let mut connection = self.connection().await?;
+            let mut read = redis::pipe();
+            read.atomic().cmd("HELLO").cmd("HMGET").arg(VALUES).arg(keys).cmd("HMGET").arg(VERSIONS).arg(keys);
+            let (hello, values, versions): (_, Vec<Option<Vec<u8>>>, Vec<Option<u64>>) =
+                self.check(read.query_async(&mut connection).await).await?;
+            self.check_role(hello).await?;
+
+            let found = values
+                .into_iter()
+                .zip(versions)
+                .map(|(value, version)| Some(Versioned { value: value?, version: version? }));
+            Ok(found.map(Ok).collect())
         })
     }
 

@@ -8,6 +8,7 @@ mod admission;
 mod discarded;
 pub(crate) mod evidence;
 pub(crate) mod history;
+mod listing;
 mod log;
 mod merge;
 mod operation;

@@ -100,7 +100,7 @@ fn consul_store(
         watch_patience: watch_idle_timeout(config, defaults.watch_patience, consul.pause()),
         ..defaults
     };
-    let store = ConsulStore::new_in(env.clone(), settings, codecs.clone())?;
+    let store = ConsulStore::new_in(env.clone(), crate::task::Spawner::current(), settings, codecs.clone())?;
     requests.add_consul(store.times());
     monitors.extend(store.tls_files().map(|tls| Monitor::consul(tls, &config.kv.consul)));
     Ok(store)
@@ -136,7 +136,7 @@ fn etcd_store(
         watch_patience: watch_idle_timeout(config, defaults.watch_patience, Duration::ZERO),
         ..defaults
     };
-    let store = EtcdStore::new_in(env.clone(), settings, codecs.clone())?;
+    let store = EtcdStore::new_in(env.clone(), crate::task::Spawner::current(), settings, codecs.clone())?;
     monitors.extend(store.tls_files().map(|tls| Monitor::etcd(tls, &config.kv.etcd)));
     Ok(store)
 }

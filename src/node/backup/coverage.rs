@@ -67,8 +67,8 @@ impl Stores {
     }
 
     async fn check_listing(&self, prefix: &str) -> Result<(), BackupFailure> {
-        let keys = self.primary.list_latest(prefix).await.map_err(|error| unchecked(&error.to_string()))?;
-        for key in keys {
+        let listing = self.primary.list_visible(prefix).await.map_err(|error| unchecked(&error.to_string()))?;
+        for key in listing.keys {
             let is_internal = key == BEACONS_KEY || key.contains(GUIDE_KEYS) || TableKey::parse(&key).is_some();
             if is_internal || self.node.system.codecs.for_key(&key).is_some() {
                 continue;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use annulus_core::kv::backup::Record;
 use annulus_core::kv::codec::Scope;
-use annulus_core::kv::{StoreError, Value};
+use annulus_core::kv::{StoreError, Value, Visibility};
 use annulus_core::wording::list;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _, future};
@@ -53,7 +53,14 @@ impl Stores {
         let mut keys = BTreeSet::new();
         for scope in scopes {
             let narrower = if scope.name.starts_with(&prefix) { &scope.name } else { &prefix };
-            keys.extend(self.primary.list_latest(narrower).await?);
+            let listing = self.primary.list_visible(narrower).await?;
+            if listing.visibility != Visibility::Complete && !partial {
+                return Err(BackupFailure::Refused(format!(
+                    "this node may not read all keys under {narrower:?}. Add the missing rule to its ACL token, give \
+                     another prefix, or pass --partial to leave the hidden keys out"
+                )));
+            }
+            keys.extend(listing.keys);
         }
         keys.retain(|key| Scope::of_key(&codecs, key).is_some());
         Ok(keys)

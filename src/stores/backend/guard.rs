@@ -6,13 +6,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::kv::StoreError;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    Backend, BackendError, BackendFuture, Capabilities, Consistency, Notifications, Refusal, SharedBackend, Versioned,
+    Backend, BackendError, BackendFuture, Batch, Capabilities, Consistency, Notifications, Refusal, SharedBackend,
+    Versioned, is_refusal,
 };
 use crate::env::{Env, Worker};
 use crate::task;
@@ -108,11 +108,32 @@ impl Backend for Guarded {
     fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
         Box::pin(async move {
             self.check_key(key)?;
-            match self.call("get", key, move |backend, key| async move { backend.get(&key, consistency).await }).await?
-            {
-                Some(Versioned { version: 0, .. }) => Err(invalid("get", &format!("version 0 for key {key:?}"))),
-                found => Ok(found),
+            let get = move |backend: SharedBackend, key: String| async move { backend.get(&key, consistency).await };
+            check_version("get", key, self.call("get", key, get).await?)
+        })
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [&'a str], consistency: Consistency) -> BackendFuture<'a, Batch> {
+        Box::pin(async move {
+            let valid: Vec<String> =
+                keys.iter().filter(|key| self.check_key(key).is_ok()).map(|&key| key.to_owned()).collect();
+            let expected = valid.len();
+            let get_many = move |backend: SharedBackend, _: String| async move {
+                let keys: Vec<&str> = valid.iter().map(String::as_str).collect();
+                let batch = backend.get_many(&keys, consistency).await?;
+                Ok::<Batch, BackendError>(batch.into_iter().map(|read| read.map_err(detach)).collect())
+            };
+            let batch = if expected == 0 { Batch::new() } else { self.call("get_many", "", get_many).await? };
+            if batch.len() != expected {
+                return Err(invalid("get_many", &format!("{} results for {expected} keys", batch.len())));
             }
+
+            let mut batch = batch.into_iter();
+            let reads = keys.iter().filter_map(|key| match self.check_key(key) {
+                Ok(()) => Some(batch.next()?.and_then(|found| check_version("get_many", key, found))),
+                Err(refusal) => Some(Err(refusal.into())),
+            });
+            Ok(reads.collect())
         })
     }
 
@@ -179,6 +200,13 @@ impl Backend for Guarded {
     }
 }
 
+fn check_version(method: &str, key: &str, found: Option<Versioned>) -> Result<Option<Versioned>, BackendError> {
+    match found {
+        Some(Versioned { version: 0, .. }) => Err(invalid(method, &format!("version 0 for key {key:?}"))),
+        found => Ok(found),
+    }
+}
+
 /// Polls `notifications` in a task on the current runtime. The returned stream ends if that task panics.
 fn forward(mut notifications: Notifications) -> Notifications {
     let (sender, mut receiver) = mpsc::channel(MAX_NOTIFICATIONS);
@@ -197,10 +225,8 @@ fn forward(mut notifications: Notifications) -> Notifications {
 
 /// Converts a backend's error into a [`Refusal`] or plain text.
 fn detach(error: BackendError) -> BackendError {
-    // The built-in backends report a rejection as a `StoreError` instead of a `Refusal`.
-    let refused = matches!(error.downcast_ref(), Some(StoreError::Refused { .. } | StoreError::TooLarge { .. }));
     let text = describe(&*error);
-    if refused || error.is::<Refusal>() { Refusal(text).into() } else { text.into() }
+    if is_refusal(&error) { Refusal(text).into() } else { text.into() }
 }
 
 /// Returns an error's message followed by those of its causes, truncated and safe to log.

@@ -5,12 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use annulus_core::kv::{BoxFuture, StoreError};
+use annulus_core::kv::{BoxFuture, Codecs, Listing, StoreError, Visibility};
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
-use super::client::Client;
+use super::bulk::MAX_BATCH;
+use super::client::{Client, Names};
+use super::connections::{Connections, Purpose};
+use super::hidden::hidden_prefix;
 use super::{ConsulOptions, VALUE_LIMIT, watch};
 use crate::env::Env;
-use crate::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
+use crate::stores::backend::{Backend, BackendFuture, Batch, Capabilities, Consistency, Versioned};
 use crate::stores::remote::feed::Feed;
 use crate::stores::remote::store::Remote;
 use crate::stores::target::Target;
@@ -30,6 +35,9 @@ pub struct ConsulBackend {
     env: Env,
     pub(super) client: Client,
     pub(super) options: ConsulOptions,
+    pub(super) connections: Connections,
+    /// The time until which bulk reads avoid the transaction API.
+    pub(super) single_reads_until: Mutex<Option<Instant>>,
     /// Whether writes use the transaction API. Otherwise they use the key-value API, like dskit.
     transactions: bool,
     /// Consul's index at the last read that found no key. Any later write gets a higher index, so this gives a lower
@@ -51,22 +59,45 @@ impl ConsulBackend {
 
     /// Creates a backend that connects to `socket`, if one is given, instead of the address in the options.
     pub(crate) fn through(options: ConsulOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
-        Ok(Self { transactions: true, ..Self::for_store(Env::default(), options, socket)? })
+        Ok(Self { transactions: true, ..Self::for_store(Env::default(), options, socket, Arc::default())? })
     }
 
     /// Creates the backend for a `ConsulStore`. It reads a key's version after writing it, so the returned version may
     /// belong to a later write.
-    pub(super) fn for_store(env: Env, options: ConsulOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
+    pub(super) fn for_store(
+        env: Env,
+        options: ConsulOptions,
+        socket: Option<&Path>,
+        codecs: Arc<Codecs>,
+    ) -> Result<Self, StoreError> {
         let client = Client::new(&options, socket)?;
-        Ok(Self { env, client, options, transactions: false, absent_index: AtomicU64::new(0), times: Arc::default() })
+        let connections = Connections::new(codecs, options.http_client_timeout);
+        Ok(Self {
+            env,
+            client,
+            options,
+            connections,
+            single_reads_until: Mutex::default(),
+            transactions: false,
+            absent_index: AtomicU64::new(0),
+            times: Arc::default(),
+        })
     }
 
-    async fn timed<T>(
+    /// Waits for a connection, then runs `request` and records its duration.
+    pub(super) async fn request<T>(
         &self,
         operation: Operation,
+        purpose: Purpose,
+        key: &str,
         request: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
+        let _connection = self.connections.acquire(purpose, key).await?;
         self.times.of(&self.env, operation, request).await
+    }
+
+    async fn names(&self, prefix: &str, consistency: Consistency) -> Result<Names, StoreError> {
+        self.request(Operation::List, Purpose::Read, prefix, self.client.keys(prefix, consistency)).await
     }
 }
 
@@ -76,12 +107,15 @@ impl Backend for ConsulBackend {
             .linearizable(self.transactions)
             .max_value_size(TRANSACTION_VALUE_LIMIT)
             .max_key_size(TRANSACTION_KEY_LIMIT)
+            .max_batch(MAX_BATCH)
     }
 
     fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
         Box::pin(async move {
             let target = Target::Key(key.into());
-            let reply = self.timed(Operation::Get, self.client.read(&target, consistency, None)).await?;
+            let purpose = if consistency == Consistency::Leader { Purpose::Write } else { Purpose::Read };
+            let reply =
+                self.request(Operation::Get, purpose, key, self.client.read(&target, consistency, None)).await?;
             let found = reply.pairs.into_iter().next().map(Versioned::from);
             if found.is_none() && consistency != Consistency::Stale {
                 self.absent_index.store(reply.index.unwrap_or(0), Ordering::Relaxed);
@@ -90,10 +124,25 @@ impl Backend for ConsulBackend {
         })
     }
 
+    fn get_many<'a>(&'a self, keys: &'a [&'a str], consistency: Consistency) -> BackendFuture<'a, Batch> {
+        Box::pin(async move {
+            let mut batch = Batch::with_capacity(keys.len());
+            for keys in keys.chunks(MAX_BATCH) {
+                batch.extend(self.read_batch(keys, consistency).await?);
+            }
+            Ok(batch)
+        })
+    }
+
     fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
         Box::pin(async move {
-            let (keys, _) = self.timed(Operation::List, self.client.keys(prefix, consistency)).await?;
-            Ok(keys.into_iter().filter(|key| key.starts_with(prefix)).map(|key| (key, None)).collect())
+            let Names { keys, is_filtered, .. } = self.names(prefix, consistency).await?;
+            // A node reads its own keys directly, which reveals a missing rule without another request.
+            let needs_check = keys.is_empty() && !self.connections.is_internal(prefix);
+            if needs_check && (is_filtered || self.denies(prefix, consistency).await?) {
+                return Err(hidden_prefix("list", prefix).into());
+            }
+            Ok(keys.into_iter().map(|key| (key, None)).collect())
         })
     }
 
@@ -101,24 +150,27 @@ impl Backend for ConsulBackend {
         Box::pin(async move {
             if self.transactions {
                 let write = self.client.write_in_transaction(&self.options, key, &value, expected.unwrap_or(0));
-                return Ok(self.timed(Operation::Cas, write).await?);
+                return Ok(self.request(Operation::Cas, Purpose::Write, key, write).await?);
             }
             let Some(at_least) = self.write_lower_bound(key, value, expected).await? else { return Ok(None) };
             // Consul does not return the new index. Reading it may fail, but the write has succeeded.
-            let index = self.timed(Operation::List, self.client.modify_index(key)).await;
+            let index = self.request(Operation::List, Purpose::Write, key, self.client.modify_index(key)).await;
             Ok(Some(index.ok().flatten().unwrap_or(at_least).max(at_least)))
         })
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
-        Box::pin(async move { Ok(self.timed(Operation::Delete, self.client.delete(key)).await?) })
+        Box::pin(
+            async move { Ok(self.request(Operation::Delete, Purpose::Write, key, self.client.delete(key)).await?) },
+        )
     }
 
     fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
         Box::pin(async move {
             // Consul also reports success for a key that does not exist, so rule that out first.
             let exists = self.get(key, Consistency::Leader).await?.is_some();
-            Ok(exists && self.timed(Operation::Delete, self.client.delete_if(key, version)).await?)
+            Ok(exists
+                && self.request(Operation::Delete, Purpose::Write, key, self.client.delete_if(key, version)).await?)
         })
     }
 }
@@ -132,6 +184,24 @@ impl Remote for ConsulBackend {
         // The configured rate limit can delay every query.
         let delay = self.options.watch_rate().map_or(0.0, |rate| rate.per_second.recip());
         Some(Duration::try_from_secs_f64(2.0 * idle_timeout.as_secs_f64() + delay).unwrap_or(Duration::MAX))
+    }
+
+    fn max_batch(&self) -> usize {
+        if self.single_reads_until.lock().is_some_and(|until| Instant::now() < until) { 1 } else { MAX_BATCH }
+    }
+
+    fn list_visible<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Listing> {
+        Box::pin(async move {
+            let Names { keys, is_filtered, .. } = self.names(prefix, consistency).await?;
+            let visibility = if is_filtered {
+                Visibility::Filtered
+            } else if self.denies(prefix, consistency).await? {
+                Visibility::Denied
+            } else {
+                Visibility::Complete
+            };
+            Ok(Listing { keys, visibility })
+        })
     }
 
     fn value_limit(&self, _: &str, _: usize) -> Option<usize> {
@@ -152,7 +222,9 @@ impl Remote for ConsulBackend {
     ) -> BackendFuture<'a, Option<u64>> {
         Box::pin(async move {
             let before = expected.unwrap_or_else(|| self.absent_index.load(Ordering::Relaxed));
-            let written = self.timed(Operation::Cas, self.client.write(key, value, expected.unwrap_or(0))).await?;
+            let written = self
+                .request(Operation::Cas, Purpose::Write, key, self.client.write(key, value, expected.unwrap_or(0)))
+                .await?;
             Ok(written.then_some(before.saturating_add(1)))
         })
     }

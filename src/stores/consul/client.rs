@@ -28,6 +28,8 @@ use crate::stores::target::Target;
 const KEY_BODY_LIMIT: usize = 22 * 1024 * 1024;
 /// Response size limit for all keys under a prefix.
 const PREFIX_BODY_LIMIT: usize = 32 * 1024 * 1024;
+/// Response size limit for a listing. It fits 100,000 names of 1 KiB.
+const LISTING_BODY_LIMIT: usize = 128 * 1024 * 1024;
 /// Response size limit for a transaction with one write. The response omits the value.
 const TRANSACTION_BODY_LIMIT: usize = 64 * 1024;
 /// Maximum number of bytes read from an error response.
@@ -39,6 +41,16 @@ pub(super) struct Reply {
     /// `X-Consul-Index`, if present and numeric.
     pub(super) index: Option<u64>,
     pub(super) pairs: Vec<Pair>,
+}
+
+/// The key names under a prefix.
+#[derive(Debug)]
+pub(super) struct Names {
+    pub(super) keys: Vec<String>,
+    /// The index of the latest change under the prefix.
+    index: Option<u64>,
+    /// Whether Consul reported that ACLs removed names.
+    pub(super) is_filtered: bool,
 }
 
 /// Parameters of a blocking query, which returns when the index exceeds `index` or after `wait`.
@@ -81,11 +93,23 @@ pub(super) struct Client {
 /// One entry of Consul's JSON response. Unused fields are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct RawPair {
+pub(super) struct RawPair {
     key: String,
     /// Base64; null for an empty value.
     value: Option<String>,
     modify_index: u64,
+}
+
+impl RawPair {
+    pub(super) fn decode(self) -> Result<Pair, StoreError> {
+        if self.modify_index == 0 {
+            return Err(malformed("a ModifyIndex is 0"));
+        }
+        let value = BASE64_STANDARD
+            .decode(self.value.unwrap_or_default())
+            .map_err(|error| malformed(&format!("the value is not base64: {error}")))?;
+        Ok(Pair { key: self.key, value, version: self.modify_index })
+    }
 }
 
 impl Client {
@@ -137,32 +161,40 @@ impl Client {
         }
     }
 
-    /// Returns the key names under a prefix and the index of the latest change under it.
-    pub(super) async fn keys(
-        &self,
-        prefix: &str,
-        consistency: Consistency,
-    ) -> Result<(Vec<String>, Option<u64>), StoreError> {
+    /// Returns the key names under a prefix.
+    pub(super) async fn keys(&self, prefix: &str, consistency: Consistency) -> Result<Names, StoreError> {
         let mut url = self.url("list", prefix)?;
         let mut query = vec!["keys".to_owned()];
         query.extend(parameter(consistency).map(str::to_owned));
         append_query(&mut url, &query);
         let response = self.get(&url, consistency).await?;
         let index = index_of(&response);
+        let is_filtered = response.headers().get(ACL_FILTERED_HEADER).is_some_and(|value| value.as_bytes() == b"true");
+        if is_filtered {
+            self.report_hidden(prefix);
+        }
         if response.status() == StatusCode::NOT_FOUND {
-            self.report_hidden(prefix, &response);
-            return self.not_found_index(response, index).await.map(|index| (Vec::new(), Some(index)));
+            let index = Some(self.not_found_index(response, index).await?);
+            return Ok(Names { keys: Vec::new(), index, is_filtered });
         }
         let response = self.check("list", prefix, response).await?;
-        self.report_hidden(prefix, &response);
-        let body = self.body(response, PREFIX_BODY_LIMIT).await?;
-        let keys = serde_json::from_slice(&body).map_err(|error| malformed(&error.to_string()))?;
-        Ok((keys, index))
+        let body = self.body(response, LISTING_BODY_LIMIT).await?;
+        let mut keys: Vec<String> = serde_json::from_slice(&body).map_err(|error| malformed(&error.to_string()))?;
+        keys.retain(|key| key.starts_with(prefix));
+        Ok(Names { keys, index, is_filtered })
+    }
+
+    /// Returns whether a read of `key` is forbidden.
+    pub(super) async fn denies(&self, key: &str, consistency: Consistency) -> Result<bool, StoreError> {
+        match self.read(&Target::Key(key.into()), consistency, None).await {
+            Err(StoreError::Refused { reason, .. }) => Ok(reason.starts_with(StatusCode::FORBIDDEN.as_str())),
+            read => read.map(|_| false),
+        }
     }
 
     /// Returns the `ModifyIndex` of an existing key, without fetching its value if possible.
     pub(super) async fn modify_index(&self, key: &str) -> Result<Option<u64>, StoreError> {
-        if let (keys, Some(index)) = self.keys(key, Consistency::Leader).await?
+        if let Names { keys, index: Some(index), .. } = self.keys(key, Consistency::Leader).await?
             && keys == [key]
         {
             return Ok(Some(index));
@@ -208,15 +240,10 @@ impl Client {
         self.key_url("write", key)?;
         // If a write changes nothing, Consul may leave the key's index unchanged. Setting `Flags` to the expected index
         // makes every write a change.
-        let mut write = serde_json::json!({
+        let write = serde_json::json!({
             "Verb": "cas", "Key": key, "Value": BASE64_STANDARD.encode(value), "Index": index, "Flags": index,
         });
-        for (field, scope) in [("Namespace", &options.namespace), ("Partition", &options.partition)] {
-            if !scope.is_empty() {
-                write[field] = scope.as_str().into();
-            }
-        }
-        let body = serde_json::json!([{ "KV": write }]).to_string().into_bytes();
+        let body = serde_json::json!([kv_operation(options, write)]).to_string().into_bytes();
         let response = self.http.send(Method::PUT, "/v1/txn", body).await.map_err(|failed| self.http.error(failed))?;
         // Consul returns this status for every rollback, including a denied permission.
         if response.status() == StatusCode::CONFLICT {
@@ -325,23 +352,20 @@ impl Client {
         }
     }
 
-    /// Warns, at most once a minute, that ACLs filtered a listing. Hidden keys look absent when the stores are
-    /// compared.
-    fn report_hidden(&self, prefix: &str, response: &HttpResponse) {
-        let hidden = response.headers().get(ACL_FILTERED_HEADER).is_some_and(|value| value.as_bytes() == b"true");
+    /// Warns, at most once a minute, that ACLs filtered a listing.
+    fn report_hidden(&self, prefix: &str) {
         let mut logged = self.hidden_logged.lock();
-        if hidden && logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
+        if logged.is_none_or(|logged| logged.elapsed() >= LOG_INTERVAL) {
             *logged = Some(Instant::now());
             tracing::warn!(
                 prefix,
-                "Consul hides some keys from this node's ACL token, so backfill, parity and preflight checks miss \
-                 them. See docs/security.md for the ACL rules that the token needs"
+                "Consul hides some keys from this node's ACL token. See docs/operations.md for the rules that it needs"
             );
         }
     }
 
     /// Converts any status other than 200 into an error.
-    async fn check(
+    pub(super) async fn check(
         &self,
         operation: &'static str,
         key: &str,
@@ -369,7 +393,7 @@ impl Client {
         }
     }
 
-    async fn body(&self, mut response: HttpResponse, limit: usize) -> Result<Vec<u8>, StoreError> {
+    pub(super) async fn body(&self, mut response: HttpResponse, limit: usize) -> Result<Vec<u8>, StoreError> {
         let too_long =
             || unavailable(format!("the response has more than {limit} bytes, which is the limit of Annulus"));
         if response.length().is_some_and(|length| length > limit as u64) {
@@ -398,7 +422,7 @@ impl Client {
 }
 
 /// Returns the query parameter that selects a consistency mode.
-fn parameter(consistency: Consistency) -> Option<&'static str> {
+pub(super) fn parameter(consistency: Consistency) -> Option<&'static str> {
     match consistency {
         Consistency::Stale => Some("stale"),
         Consistency::Leader => None,
@@ -418,17 +442,17 @@ pub(super) fn parse_pairs(body: &[u8], target: &Target) -> Result<Vec<Pair>, Sto
         }
         _ => {}
     }
-    raw.into_iter()
-        .map(|RawPair { key, value, modify_index }| {
-            if modify_index == 0 {
-                return Err(malformed("a ModifyIndex is 0"));
-            }
-            let value = BASE64_STANDARD
-                .decode(value.unwrap_or_default())
-                .map_err(|error| malformed(&format!("the value is not base64: {error}")))?;
-            Ok(Pair { key, value, version: modify_index })
-        })
-        .collect()
+    raw.into_iter().map(RawPair::decode).collect()
+}
+
+/// Returns a key-value operation of a transaction, in the configured namespace and partition.
+pub(super) fn kv_operation(options: &ConsulOptions, mut fields: serde_json::Value) -> serde_json::Value {
+    for (field, scope) in [("Namespace", &options.namespace), ("Partition", &options.partition)] {
+        if !scope.is_empty() {
+            fields[field] = scope.as_str().into();
+        }
+    }
+    serde_json::json!({ "KV": fields })
 }
 
 /// Returns the field at `pointer` in the response to a transaction.
@@ -452,7 +476,7 @@ fn unavailable(reason: impl Into<String>) -> StoreError {
     StoreError::Unavailable { store: StoreKind::Consul, reason: reason.into() }
 }
 
-fn malformed(what: &str) -> StoreError {
+pub(super) fn malformed(what: &str) -> StoreError {
     unavailable(format!("invalid response: {what}"))
 }
 

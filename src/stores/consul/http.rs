@@ -21,6 +21,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::time::Instant;
 
 use super::ConsulOptions;
+use super::connections::MAX_IDLE;
 use super::token::Token;
 use crate::config::store_address::StoreAddress;
 use crate::connector::{Connector, causes};
@@ -31,7 +32,8 @@ const TOKEN: HeaderName = HeaderName::from_static("x-consul-token");
 type Pool = Arc<legacy::Client<Connector, Full<Bytes>>>;
 
 fn new_pool(connector: &Connector) -> Pool {
-    Arc::new(legacy::Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector.clone()))
+    let mut builder = legacy::Client::builder(TokioExecutor::new());
+    Arc::new(builder.pool_timer(TokioTimer::new()).pool_max_idle_per_host(MAX_IDLE).build(connector.clone()))
 }
 
 /// The HTTP client of one store.

@@ -9,7 +9,9 @@ use tokio::time::Instant;
 
 use super::ConsulBackend;
 use super::client::{Block, Reply};
-use crate::stores::backend::Consistency;
+use super::connections::Purpose;
+use super::hidden::Vanished;
+use crate::stores::backend::{BackendError, Consistency};
 use crate::stores::remote::feed::Feed;
 
 /// Maximum wait of a blocking query.
@@ -110,29 +112,90 @@ impl Delays {
     }
 }
 
+/// One query of a watch.
+struct Query<'a> {
+    backend: &'a ConsulBackend,
+    feed: &'a Feed,
+    consistency: Consistency,
+    patience: Duration,
+}
+
+impl Query<'_> {
+    async fn run(&self, block: Option<Block>, vanished: &mut Vanished) -> Result<Reply, BackendError> {
+        let reply = match block {
+            Some(block) => self.wait_for_change(block).await?,
+            None => self.read().await?,
+        };
+        vanished.check(self.backend, self.feed, &reply.pairs).await?;
+        Ok(reply)
+    }
+
+    async fn read(&self) -> Result<Reply, StoreError> {
+        self.feed.begin_read();
+        let _connection = self.backend.connections.acquire(Purpose::Watch, self.feed.target.name()).await?;
+        self.send(None, self.patience).await
+    }
+
+    /// Sends a blocking query. Without a free connection, polls after the query's wait, at the same cost to Consul.
+    async fn wait_for_change(&self, block: Block) -> Result<Reply, StoreError> {
+        // Consul adds up to 1/16 of the wait as jitter.
+        let limit = self.patience + block.wait + block.wait / 16;
+        let Some(reservation) = self.backend.connections.reserve(&self.feed.target, limit) else {
+            self.feed.sleep(block.wait).await;
+            return self.read().await;
+        };
+
+        let mut blocking = std::pin::pin!(async {
+            let reply = self.send(Some(block), limit).await;
+            reservation.release();
+            reply
+        });
+        loop {
+            tokio::select! {
+                reply = &mut blocking => return reply,
+                () = self.feed.read_needed() => {}
+            }
+            // The blocking query stays open, unless the read for the new readers finds a change.
+            let reply = self.read().await?;
+            if !self.feed.view().is_unchanged(&reply.pairs) {
+                return Ok(reply);
+            }
+            self.feed.start_readers();
+        }
+    }
+
+    async fn send(&self, block: Option<Block>, limit: Duration) -> Result<Reply, StoreError> {
+        let read = self.backend.client.read(&self.feed.target, self.consistency, block);
+        tokio::time::timeout(limit, read).await.unwrap_or_else(|_| Err(StoreError::timeout(StoreKind::Consul, limit)))
+    }
+}
+
 pub(super) async fn run(backend: &ConsulBackend, feed: &Feed, patience: Duration) {
-    let (client, config) = (&backend.client, &backend.options);
+    let config = &backend.options;
     // Let each query block for at most half of `patience`, so that a lost leader is detected within `patience`.
     // Detection can take two queries, because Consul sets the leader headers before a query blocks.
     let wait = (config.http_client_timeout.min(patience) / 2).min(MAX_WAIT);
     let (rate, mut requests) = (config.watch_rate(), TokenBucket::default());
     let mut delays = Delays::new(wait);
     let mut position = WatchPosition::default();
+    let mut vanished = Vanished::default();
+    let mut next_query = Instant::now();
     loop {
-        if let Some(rate) = rate {
-            tokio::time::sleep(requests.acquire(Instant::now().into_std(), rate)).await;
+        // The read for a new reader is exempt from the rate limit, and must not delay later queries.
+        let now = Instant::now();
+        if let Some(rate) = rate.filter(|_| next_query <= now) {
+            next_query = now + requests.acquire(now.into_std(), rate);
         }
+        feed.sleep(next_query.saturating_duration_since(now)).await;
+
         let consistency = match config.read_consistency() {
             Consistency::Stale if position.queries_leader() => Consistency::Leader,
             configured => configured,
         };
-        let block = position.wait_for().map(|index| Block { index, wait });
+        let block = position.wait_for().filter(|_| !feed.needs_read()).map(|index| Block { index, wait });
         let blocked_since = block.is_some().then(Instant::now);
-        // Consul adds up to 1/16 of the wait as jitter.
-        let limit = if block.is_some() { patience + wait + wait / 16 } else { patience };
-        let late = || StoreError::Timeout { store: StoreKind::Consul, after: limit };
-        let answer = tokio::time::timeout(limit, client.read(&feed.target, consistency, block)).await;
-        let Reply { index, pairs } = match answer.unwrap_or_else(|_| Err(late())) {
+        let query = Query { backend, feed, consistency, patience };
+        let Reply { index, pairs } = match query.run(block, &mut vanished).await {
             Ok(reply) => reply,
             Err(error) => {
                 feed.failed(&error);

@@ -1,14 +1,16 @@
 //! etcd as a [`Backend`].
 
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use annulus_core::kv::{BoxFuture, FailedServer, StoreError};
 
+use super::channel::{LOG_IN, is_response_too_large};
 use super::client::Client;
 use super::{EtcdOptions, watch};
 use crate::config::store_address::is_https;
-use crate::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
+use crate::stores::backend::{Backend, BackendFuture, Batch, Capabilities, Consistency, Versioned, get_each};
 use crate::stores::remote::feed::Feed;
 use crate::stores::remote::store::Remote;
 use crate::stores::target::Target;
@@ -17,11 +19,16 @@ use crate::stores::target::Target;
 /// limit depends on this constant.
 const KEY_LIMIT: usize = 1024;
 
+/// The number of keys in a bulk read. By default, etcd accepts 128 operations in a transaction.
+const MAX_BATCH: usize = 64;
+
 /// A linearizable [`Backend`] for etcd. Use it for leases. For rings, `kv.store: etcd` is more efficient, because its
 /// watches do not poll.
 #[derive(Debug)]
 pub struct EtcdBackend {
     pub(super) client: Client,
+    /// The batch size, which is halved whenever it exceeds the server's `--max-txn-ops`.
+    max_batch: AtomicUsize,
 }
 
 impl EtcdBackend {
@@ -39,7 +46,7 @@ impl EtcdBackend {
         if options.endpoints.iter().any(|endpoint| is_https(endpoint)) {
             options.tls.get_or_insert_default();
         }
-        Ok(Self { client: Client::new(&options, socket)? })
+        Ok(Self { client: Client::new(&options, socket)?, max_batch: MAX_BATCH.into() })
     }
 }
 
@@ -48,13 +55,40 @@ impl Backend for EtcdBackend {
         // The limit is computed for an empty value. Subtract a margin, because the request's length prefixes grow with
         // the size of the value.
         let limit = self.client.value_limit(&"k".repeat(KEY_LIMIT), 0).saturating_sub(16);
-        Capabilities::default().linearizable(true).max_value_size(limit).max_key_size(KEY_LIMIT)
+        Capabilities::default().linearizable(true).max_value_size(limit).max_key_size(KEY_LIMIT).max_batch(MAX_BATCH)
     }
 
     fn get<'a>(&'a self, key: &'a str, _: Consistency) -> BackendFuture<'a, Option<Versioned>> {
         Box::pin(async move {
             let reply = self.client.read(&Target::Key(key.into())).await?;
             Ok(reply.pairs.into_iter().next().map(Versioned::from))
+        })
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [&'a str], consistency: Consistency) -> BackendFuture<'a, Batch> {
+        Box::pin(async move {
+            let mut batch = Batch::with_capacity(keys.len());
+            let mut size = self.max_batch();
+            while let Some(part) = keys[batch.len()..].chunks(size).next() {
+                if part.len() == 1 {
+                    batch.extend(get_each(self, part, consistency).await?);
+                    continue;
+                }
+                match self.client.read_many(part).await {
+                    Ok(pairs) => batch.extend(pairs.into_iter().map(|pair| Ok(pair.map(Versioned::from)))),
+                    Err(StoreError::Refused { reason, .. }) if reason.contains("too many operations") => {
+                        size = part.len() / 2;
+                        self.max_batch.fetch_min(size, Ordering::Relaxed);
+                    }
+                    Err(StoreError::Unavailable { reason, .. }) if is_response_too_large(&reason) => {
+                        size = part.len() / 2
+                    }
+                    // One denied or invalid key fails the whole transaction, and etcd does not name it.
+                    Err(StoreError::Refused { operation, .. }) if operation != LOG_IN => size = 1,
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            Ok(batch)
         })
     }
 
@@ -87,6 +121,10 @@ impl Backend for EtcdBackend {
 impl Remote for EtcdBackend {
     fn follow<'a>(&'a self, feed: &'a Feed, idle_timeout: Duration) -> BoxFuture<'a, ()> {
         Box::pin(watch::run(&self.client, feed, idle_timeout))
+    }
+
+    fn max_batch(&self) -> usize {
+        self.max_batch.load(Ordering::Relaxed)
     }
 
     fn value_limit(&self, key: &str, size: usize) -> Option<usize> {

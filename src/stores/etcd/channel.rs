@@ -36,6 +36,9 @@ const RESPONSE_LIMIT: usize = 32 * 1024 * 1024;
 /// Maximum length of an error message, in characters.
 const REASON_LIMIT: usize = 512;
 
+/// The operation that the error of a refused login names.
+pub(super) const LOG_IN: &str = "log-in";
+
 /// An RPC's path, with the operation and key to name in error messages.
 pub(super) struct Rpc<'a> {
     pub(super) operation: &'static str,
@@ -228,8 +231,11 @@ impl RpcClient {
                     self.server(at).set_failure(None);
                     return Ok(answer);
                 }
-                // The whole cluster is full, so this server has not failed and no other would do better.
-                Ok(Err(Failure::Status(status))) if status.message().contains("database space exceeded") => {
+                // The cluster is full, or the response is too large. No other server would do better.
+                Ok(Err(Failure::Status(status)))
+                    if status.message().contains("database space exceeded")
+                        || is_response_too_large(status.message()) =>
+                {
                     return Err(unavailable(describe(&status)));
                 }
                 Ok(Err(Failure::Status(status))) => {
@@ -244,7 +250,7 @@ impl RpcClient {
                     }
                 }
                 Ok(Err(Failure::Login(status))) => match classify(&status) {
-                    ErrorClass::Refusal => return Err(refused(&Rpc { operation: "log-in", ..*call }, &status)),
+                    ErrorClass::Refusal => return Err(refused(&Rpc { operation: LOG_IN, ..*call }, &status)),
                     ErrorClass::Failure => unavailable(describe(&status)),
                 },
                 Ok(Err(Failure::BadToken)) => return Err(malformed("the auth token is not a valid header value")),
@@ -397,6 +403,11 @@ pub(super) fn is_token_error(status: &Status) -> bool {
 /// gRPC layer rejects a request first if it exceeds that limit by more than 512 KiB.
 pub(super) fn is_size_error(message: &str) -> bool {
     ["request is too large", "received message larger than max"].iter().any(|text| message.contains(text))
+}
+
+/// Returns whether an error message reports a response above [`RESPONSE_LIMIT`].
+pub(super) fn is_response_too_large(message: &str) -> bool {
+    message.contains("message length too large")
 }
 
 /// Makes a server without a leader reject the request with "no leader".

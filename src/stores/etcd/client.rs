@@ -25,6 +25,9 @@ use crate::stores::target::Target;
 /// counted separately.
 const REQUEST_OVERHEAD: usize = 128;
 
+/// The number of keys in one page of a listing. Keys of 1 KiB then fit into a response.
+const PAGE_SIZE: i64 = 25_000;
+
 /// A response's position in the store's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
@@ -80,24 +83,62 @@ impl Client {
 
     /// Reads a key or all keys under a prefix.
     pub(super) async fn read(&self, target: &Target) -> Result<Reply, StoreError> {
-        self.range("read", target, false).await
+        self.range(target, false).await
     }
 
     /// Returns the keys under a prefix and their revisions, without values.
     pub(super) async fn keys(&self, prefix: &str) -> Result<Vec<Pair>, StoreError> {
-        Ok(self.range("list", &Target::Prefix(prefix.into()), true).await?.pairs)
+        let target = Target::Prefix(prefix.into());
+        let (key, range_end) = range_of("list", &target)?;
+        let mut request = RangeRequest { key, range_end, limit: PAGE_SIZE, serializable: false, keys_only: true };
+        let call = Rpc { operation: "list", key: prefix, path: path::RANGE, idempotent: true };
+
+        let mut pairs = Vec::new();
+        loop {
+            let page: RangeResponse = self.rpc.unary(&call, request.clone()).await?;
+            let has_more = page.more;
+            #[rustfmt::skip] let has_more = has_more && !annulus_core::mutated("one_page"); // MUTATION
+            let next = page.kvs.last().map(|last| [&last.key[..], &[0]].concat());
+            pairs.extend(checked_range(page, &target)?.pairs);
+            if !has_more {
+                return Ok(pairs);
+            }
+            request.key =
+                next.filter(|next| *next > request.key).ok_or_else(|| malformed("a listing does not advance"))?;
+        }
+    }
+
+    /// Reads several keys in one linearizable transaction.
+    pub(super) async fn read_many(&self, keys: &[&str]) -> Result<Vec<Option<Pair>>, StoreError> {
+        let mut request = TxnRequest::default();
+        for key in keys {
+            let range = RangeRequest { key: key.as_bytes().to_vec(), ..RangeRequest::default() };
+            request.success.push(RequestOp { request_range: Some(range), ..RequestOp::default() });
+        }
+        let key = keys.first().copied().unwrap_or_default();
+        let call = Rpc { operation: "read", key, path: path::TXN, idempotent: true };
+        let TxnResponse { header, responses, .. } = self.rpc.unary(&call, request).await?;
+        if responses.len() != keys.len() {
+            return Err(malformed("a transaction does not have one result for each key"));
+        }
+
+        let pairs = keys.iter().zip(responses).map(|(&key, response)| {
+            let range = response.response_range.ok_or_else(|| malformed("a result is not that of a read"))?;
+            Ok(checked_range(RangeResponse { header, ..range }, &Target::Key(key.into()))?.pairs.pop())
+        });
+        pairs.collect()
     }
 
     /// Returns the revision of the key's last write, without fetching its value. Also serves as a liveness probe.
     pub(super) async fn revision_of(&self, key: &str) -> Result<Option<u64>, StoreError> {
-        let reply = self.range("read", &Target::Key(key.into()), true).await?;
+        let reply = self.range(&Target::Key(key.into()), true).await?;
         Ok(reply.pairs.first().map(|pair| pair.version))
     }
 
-    async fn range(&self, operation: &'static str, target: &Target, keys_only: bool) -> Result<Reply, StoreError> {
-        let (key, range_end) = range_of(operation, target)?;
-        let request = RangeRequest { key, range_end, serializable: false, keys_only };
-        let call = Rpc { operation, key: target.name(), path: path::RANGE, idempotent: true };
+    async fn range(&self, target: &Target, keys_only: bool) -> Result<Reply, StoreError> {
+        let (key, range_end) = range_of("read", target)?;
+        let request = RangeRequest { key, range_end, keys_only, ..RangeRequest::default() };
+        let call = Rpc { operation: "read", key: target.name(), path: path::RANGE, idempotent: true };
         let answer: RangeResponse = self.rpc.unary(&call, request).await?;
         checked_range(answer, target)
     }

@@ -46,6 +46,9 @@ pub(super) struct RangeRequest {
     pub(super) key: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub(super) range_end: Vec<u8>,
+    /// The maximum number of keys in the response, or 0 for all.
+    #[prost(int64, tag = "3")]
+    pub(super) limit: i64,
     /// Always `false`, which makes reads linearizable. `true` would let any member serve possibly stale data.
     #[prost(bool, tag = "7")]
     pub(super) serializable: bool,
@@ -59,6 +62,9 @@ pub(super) struct RangeResponse {
     pub(super) header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
     pub(super) kvs: Vec<KeyValue>,
+    /// Whether the limit left keys out.
+    #[prost(bool, tag = "3")]
+    pub(super) more: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -102,6 +108,8 @@ pub(super) struct Compare {
 
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct RequestOp {
+    #[prost(message, optional, tag = "1")]
+    pub(super) request_range: Option<RangeRequest>,
     #[prost(message, optional, tag = "2")]
     pub(super) request_put: Option<PutRequest>,
     #[prost(message, optional, tag = "3")]
@@ -117,12 +125,20 @@ pub(super) struct TxnRequest {
     pub(super) success: Vec<RequestOp>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, Message)]
 pub(super) struct TxnResponse {
     #[prost(message, optional, tag = "1")]
     pub(super) header: Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
     pub(super) succeeded: bool,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) responses: Vec<ResponseOp>,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(super) struct ResponseOp {
+    #[prost(message, optional, tag = "1")]
+    pub(super) response_range: Option<RangeResponse>,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]

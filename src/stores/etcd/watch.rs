@@ -116,6 +116,7 @@ impl Follower<'_> {
                     self.probe(patience).await?;
                     quiet.as_mut().reset(tokio::time::Instant::now() + patience);
                 }
+                () = self.feed.read_needed() => _ = self.read().await?,
                 () = &mut compare => {
                     self.read().await?;
                     self.backoff.reset();
@@ -144,6 +145,7 @@ impl Follower<'_> {
 
     /// Reads the whole target and delivers any changes. Returns the revision of the read.
     async fn read(&mut self) -> Result<u64, RestartReason> {
+        self.feed.begin_read();
         let reply = self.client.read(&self.feed.target).await.map_err(RestartReason::Store)?;
         if self.place.read(reply.position) {
             self.feed.restored();

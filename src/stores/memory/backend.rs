@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use crate::env::Env;
-use crate::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Notifications, Versioned};
+use crate::stores::backend::{Backend, BackendFuture, Batch, Capabilities, Consistency, Notifications, Versioned};
 use crate::stores::remote::Pair;
 use crate::stores::remote::feed::Feed;
 use crate::stores::remote::store::Remote;
@@ -86,11 +86,15 @@ impl MemoryBackend {
 
 impl Backend for MemoryBackend {
     fn capabilities(&self) -> Capabilities {
-        Capabilities::default().linearizable(true)
+        Capabilities::default().linearizable(true).max_batch(128)
     }
 
     fn get<'a>(&'a self, key: &'a str, _: Consistency) -> BackendFuture<'a, Option<Versioned>> {
         self.run(move |state| state.values.get(key).cloned())
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [&'a str], _: Consistency) -> BackendFuture<'a, Batch> {
+        self.run(move |state| keys.iter().map(|&key| Ok(state.values.get(key).cloned())).collect())
     }
 
     fn list<'a>(&'a self, prefix: &'a str, _: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {

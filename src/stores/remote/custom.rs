@@ -10,6 +10,7 @@ use super::store::{Remote, RemoteStore, Settings};
 use super::{Tombstones, polling};
 use crate::env::Env;
 use crate::stores::backend::{Backend, Guarded, SharedBackend};
+use crate::task::Spawner;
 
 /// The number of compare-and-swap attempts, as in the defaults for Consul and etcd.
 const MAX_ATTEMPTS: u32 = 10;
@@ -49,7 +50,7 @@ pub(crate) fn open(
         max_retry_delay: MAX_RETRY_DELAY,
         tombstones: Tombstones { keep: keep_tombstones, lifetime: left_timeout },
     };
-    Ok(Arc::new(RemoteStore::new(env.clone(), Arc::new(guarded), settings, codecs)))
+    Ok(Arc::new(RemoteStore::new(env.clone(), Arc::new(guarded), settings, codecs, Spawner::current())))
 }
 
 impl Remote for Guarded {

@@ -9,8 +9,8 @@ macro_rules! delegate_store {
 
             use annulus_core::clock::Now;
             use annulus_core::kv::{
-                BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Reads, Store, StoreError, StoreKind, Value,
-                ValueSize, Watch,
+                BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Listing, Reads, Store, StoreError,
+                StoreKind, Value, ValueSize, Watch,
             };
 
             impl Store for $type {
@@ -35,6 +35,7 @@ macro_rules! delegate_store {
                     fn size_of(key: &str, value: &Value) -> Option<ValueSize>;
                     fn get_many<'a>(keys: &'a [Arc<str>]) -> BoxFuture<'a, Result<Reads, StoreError>>;
                     fn max_batch() -> usize;
+                    fn list_visible(prefix: &str) -> BoxFuture<'_, Result<Listing, StoreError>>;
                     fn watch_age(now: Now) -> Option<Duration>;
                     fn retains_lost_data(key: &str) -> bool;
                     fn refuses_writes() -> BoxFuture<'_, Result<Option<String>, StoreError>>;

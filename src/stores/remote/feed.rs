@@ -2,6 +2,9 @@
 //!
 //! One rule decides for all stores when watched data is stale: after a failed request, or when the server has not
 //! confirmed the data for too long. The next confirmation makes it fresh again.
+//!
+//! A feed has any number of readers. A new reader starts from a read that began after it was added, so that it sees its
+//! own earlier writes.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +14,7 @@ use annulus_core::backoff::Backoff;
 use annulus_core::kv::{KeyChange, StoreError, StoreKind, StoreName};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::mailbox::Sender;
 use super::view::WatchView;
@@ -23,20 +26,81 @@ use crate::stores::target::Target;
 /// step, so that it is not mistaken for an outage.
 const SILENCE_STEPS: u32 = 8;
 
-/// Converts the responses for one watch into changes, delivers them, and tracks outages.
+/// Converts the responses for one key or prefix into changes, delivers them, and tracks outages.
 pub(in crate::stores) struct Feed {
     pub(in crate::stores) env: Env,
     pub(in crate::stores) target: Target,
     view: Mutex<WatchView>,
     store: StoreName,
-    reader: Sender,
+    readers: Mutex<Readers>,
+    new_readers: Notify,
     stale: AtomicBool,
     confirmations: Notify,
 }
 
+#[derive(Default)]
+struct Readers {
+    /// The readers that receive changes.
+    active: Vec<Sender>,
+    /// The readers that start with the response to the current read.
+    starting: Vec<Sender>,
+    /// The readers that were added since the current read began.
+    waiting: Vec<Sender>,
+}
+
 impl Feed {
     pub(super) fn new(env: Env, store: StoreName, target: Target, view: WatchView, reader: Sender) -> Self {
-        Self { env, target, view: view.into(), store, reader, stale: false.into(), confirmations: Notify::new() }
+        let readers = Mutex::new(Readers { active: vec![reader], ..Readers::default() });
+        Self {
+            env,
+            target,
+            view: view.into(),
+            store,
+            readers,
+            new_readers: Notify::new(),
+            stale: false.into(),
+            confirmations: Notify::new(),
+        }
+    }
+
+    pub(super) fn add_reader(&self, reader: Sender) {
+        self.readers.lock().waiting.push(reader);
+        self.new_readers.notify_one();
+    }
+
+    /// Returns whether a new reader waits for a read of the whole target.
+    pub(in crate::stores) fn needs_read(&self) -> bool {
+        !self.readers.lock().waiting.is_empty()
+    }
+
+    /// Waits until [`Self::needs_read`] returns `true`.
+    pub(in crate::stores) async fn read_needed(&self) {
+        while !self.needs_read() {
+            self.new_readers.notified().await;
+        }
+    }
+
+    /// Records that a read of the whole target begins. It must not be a query that waits for a change.
+    pub(in crate::stores) fn begin_read(&self) {
+        let readers = &mut *self.readers.lock();
+        readers.starting.append(&mut readers.waiting);
+    }
+
+    /// Sends the current values to the readers that waited for the last read.
+    pub(in crate::stores) fn start_readers(&self) {
+        let view = self.view();
+        let readers = &mut *self.readers.lock();
+        for reader in readers.starting.drain(..) {
+            view.initial(!self.is_stale()).into_iter().for_each(|change| reader.send(change));
+            reader.retains(view.retained());
+            readers.active.push(reader);
+        }
+        readers.active.retain(Sender::is_open);
+    }
+
+    /// Waits for `delay`, or until a new reader needs a read.
+    pub(in crate::stores) async fn sleep(&self, delay: Duration) {
+        let _ = timeout(delay, self.read_needed()).await;
     }
 
     pub(in crate::stores) fn view(&self) -> MutexGuard<'_, WatchView> {
@@ -68,7 +132,7 @@ impl Feed {
     /// Waits before the next request. While the data is fresh, the pause leaves enough time to confirm it again.
     pub(in crate::stores) async fn pause(&self, backoff: &mut Backoff, idle_timeout: Duration) {
         let delay = next_delay(&self.env, backoff);
-        sleep(if self.is_stale() { delay } else { delay.min(idle_timeout / 2) }).await;
+        self.sleep(if self.is_stale() { delay } else { delay.min(idle_timeout / 2) }).await;
     }
 
     /// Records a failed request. The first one marks the last known values as not fresh.
@@ -77,6 +141,7 @@ impl Feed {
             tracing::warn!(target = &**self.target.name(), %error, "watch cannot reach {}; retrying", self.store());
             self.deliver(|view| view.all(false));
         }
+        self.start_readers();
     }
 
     /// Records that the server has reverted to an earlier state, for example after a restore. Call this before passing
@@ -98,6 +163,13 @@ impl Feed {
         }
         let was_stale = self.confirm();
         self.deliver(|view| view.found(pairs, was_stale, self.env.now()));
+        self.start_readers();
+    }
+
+    /// Records whether access rules explain why `key` is missing from the responses.
+    #[cfg(feature = "consul")]
+    pub(in crate::stores) fn set_hidden(&self, key: &str, is_hidden: bool) {
+        self.deliver(|view| view.set_hidden(key, is_hidden));
     }
 
     /// Applies all changes since the last response, of which there may be none. A key without a pair was deleted.
@@ -113,7 +185,8 @@ impl Feed {
 
     /// Records that the data is current. Returns whether it was stale.
     fn confirm(&self) -> bool {
-        self.reader.record_response(self.env.now());
+        let now = self.env.now();
+        self.readers.lock().active.iter().for_each(|reader| reader.record_response(now));
         self.confirmations.notify_one();
         let was_stale = self.stale.swap(false, Ordering::Relaxed);
         if was_stale {
@@ -124,7 +197,11 @@ impl Feed {
 
     fn deliver<C: IntoIterator<Item = KeyChange>>(&self, update: impl FnOnce(&mut WatchView) -> C) {
         let mut view = self.view();
-        update(&mut view).into_iter().for_each(|change| self.reader.send(change));
-        self.reader.retains(view.retained());
+        let changes = update(&mut view);
+        let readers = self.readers.lock();
+        for change in changes {
+            readers.active.iter().for_each(|reader| reader.send(change.clone()));
+        }
+        readers.active.iter().for_each(|reader| reader.retains(view.retained()));
     }
 }

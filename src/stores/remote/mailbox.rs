@@ -15,10 +15,6 @@ use futures_core::Stream;
 use futures_util::task::AtomicWaker;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::runtime::Handle;
-use tokio_util::task::AbortOnDropHandle;
-
-use crate::task;
 
 struct Mailbox {
     slots: Mutex<Slots>,
@@ -76,15 +72,6 @@ impl Watches {
 }
 
 impl Receiver {
-    /// Spawns `feed`, and returns a watch that aborts it when dropped.
-    pub(super) fn fed_by_task(self, runtime: &Handle, feed: impl Future<Output = ()> + Send + 'static) -> Watch {
-        let task = AbortOnDropHandle::new(task::spawn_on(runtime, feed));
-        Box::pin(self.map(move |change| {
-            let _ends_with_the_stream = &task;
-            change
-        }))
-    }
-
     /// Returns a watch that polls `feed` whenever it has no unread change.
     pub(super) fn fed_inline(mut self, feed: impl Future<Output = ()> + Send + 'static) -> Watch {
         let mut feed = Box::pin(feed.fuse());
@@ -114,6 +101,11 @@ impl std::fmt::Debug for Mailbox {
 }
 
 impl Sender {
+    /// Returns `false` once the receiver has been dropped.
+    pub(super) fn is_open(&self) -> bool {
+        Arc::strong_count(&self.0) > 1
+    }
+
     /// Records a response from the store, whether or not it contained changes.
     pub(in crate::stores) fn record_response(&self, now: Now) {
         *self.0.last_response.lock() = now.mono;

@@ -10,7 +10,7 @@ use annulus_core::rate::{Rate, TokenBucket};
 use futures_util::StreamExt as _;
 use futures_util::future::join;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::feed::Feed;
 use super::{Pair, pause};
@@ -71,6 +71,7 @@ async fn poll(backend: &dyn Backend, feed: &Feed, idle_timeout: Duration, change
     let (mut last, mut backoff) = (Snapshot::new(), RETRY_BACKOFF);
     let mut reads = TokenBucket::default();
     loop {
+        feed.begin_read();
         let current = match read(backend, &feed.target, &last).await {
             Ok(current) => current,
             Err(error) => {
@@ -89,8 +90,12 @@ async fn poll(backend: &dyn Backend, feed: &Feed, idle_timeout: Duration, change
         last = current;
         backoff.reset();
         let delay = reads.acquire(Instant::now().into_std(), READ_RATE).min(interval).max(MIN_INTERVAL);
-        sleep(delay).await;
-        let _ = timeout(interval.saturating_sub(delay), changed.notified()).await;
+        feed.sleep(delay).await;
+        tokio::select! {
+            biased;
+            () = changed.notified() => {}
+            () = feed.sleep(interval.saturating_sub(delay)) => {}
+        }
     }
 }
 

@@ -10,23 +10,21 @@ use annulus_core::clock::Now;
 use annulus_core::kv::pair::MAX_VALUE_LEN;
 use annulus_core::kv::undecodable::check_write;
 use annulus_core::kv::{
-    BoxFuture, CasFn, CasOutcome, Codec, Codecs, Decide, Entry, FailedServer, Store, StoreError, StoreKind, StoreName,
-    Value, ValueSize, Watch,
+    BoxFuture, CasFn, CasOutcome, Codec, Codecs, Decide, Entry, FailedServer, Listing, Reads, Store, StoreError,
+    StoreKind, StoreName, Value, ValueSize, Visibility, Watch,
 };
 use annulus_core::migration::values::is_membership;
 use annulus_core::ring::Desc;
-use futures_util::{StreamExt as _, future, stream};
 use parking_lot::Mutex;
-use tokio::runtime::Handle;
 
 use super::feed::Feed;
-use super::mailbox::Watches;
-use super::view::WatchView;
+use super::shared_feeds::SharedFeeds;
 use super::{Decoding, Prepared, StoreEdit, Tombstones, codec_for, pause, stored_size};
 use crate::env::Env;
-use crate::stores::backend::{Backend, BackendError, BackendFuture, Consistency, GuardError, Refusal};
+use crate::stores::backend::{Backend, BackendError, BackendFuture, Consistency, GuardError, Refusal, Versioned};
 use crate::stores::target::Target;
 use crate::stores::write_locks::Writers;
+use crate::task::Spawner;
 
 /// Upper bound of the first delay after a compare-and-swap conflict. It doubles up to [`Settings::max_retry_delay`].
 const INITIAL_CAS_BACKOFF: Duration = Duration::from_millis(20);
@@ -53,6 +51,19 @@ pub(in crate::stores) trait Remote: Backend {
 
     /// See [`Store::refuses_key`].
     fn refuses_key(&self, key: &str) -> Option<String>;
+
+    /// See [`Store::max_batch`].
+    fn max_batch(&self) -> usize {
+        self.capabilities().max_batch
+    }
+
+    /// Like [`Store::list_visible`], with the keys in any order.
+    fn list_visible<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Listing> {
+        Box::pin(async move {
+            let keys = self.list(prefix, consistency).await?.into_iter().map(|(key, _)| key).collect();
+            Ok(Listing { keys, visibility: Visibility::Complete })
+        })
+    }
 
     /// Like [`Backend::write`], but may return a lower bound of the version if that saves a request.
     fn write_lower_bound<'a>(
@@ -99,16 +110,23 @@ pub(in crate::stores) struct RemoteStore {
     backend: Arc<dyn Remote>,
     settings: Settings,
     codecs: Arc<Codecs>,
-    watches: Arc<Watches>,
+    feeds: Arc<SharedFeeds>,
     writers: Writers,
     /// The last decoded value of each ring. The next one shares its unchanged entries, which makes heartbeats cheaper.
     rings: Mutex<BTreeMap<String, Value>>,
 }
 
 impl RemoteStore {
-    pub(in crate::stores) fn new(env: Env, backend: Arc<dyn Remote>, settings: Settings, codecs: Arc<Codecs>) -> Self {
-        let (watches, writers, rings) = Default::default();
-        Self { env, backend, settings, codecs, watches, writers, rings }
+    /// Creates a store. A node passes `home`, so that its watches never depend on the application's runtime.
+    pub(in crate::stores) fn new(
+        env: Env,
+        backend: Arc<dyn Remote>,
+        settings: Settings,
+        codecs: Arc<Codecs>,
+        home: Option<Spawner>,
+    ) -> Self {
+        let feeds = Arc::new(SharedFeeds::new(env.clone(), backend.clone(), settings, codecs.clone(), home));
+        Self { env, backend, settings, codecs, feeds, writers: Writers::default(), rings: Mutex::default() }
     }
 
     fn decode(&self, codec: &dyn Codec, key: &str, bytes: &[u8], decoding: Decoding) -> Result<Value, StoreError> {
@@ -167,9 +185,39 @@ impl RemoteStore {
         Box::pin(async move {
             let codec = codec_for(&self.codecs, &key)?;
             let found = self.backend.get(&key, self.consistency(weakest)).await;
-            let Some(found) = found.map_err(|error| self.error("read", &key, &error))? else { return Ok(None) };
-            Ok(Some(Entry { value: self.decode(&*codec, &key, &found.value, decoding)?, version: found.version }))
+            self.entry(&*codec, &key, found.map_err(|error| self.error("read", &key, &error))?, decoding)
         })
+    }
+
+    fn entry(
+        &self,
+        codec: &dyn Codec,
+        key: &str,
+        found: Option<Versioned>,
+        decoding: Decoding,
+    ) -> Result<Option<Entry>, StoreError> {
+        let Some(found) = found else { return Ok(None) };
+        Ok(Some(Entry { value: self.decode(codec, key, &found.value, decoding)?, version: found.version }))
+    }
+
+    /// Reads keys with one call of the backend.
+    async fn read_batch(&self, keys: &[Arc<str>]) -> Result<Reads, StoreError> {
+        let keys: Vec<&str> = keys.iter().map(|key| &**key).collect();
+        let batch = self.backend.get_many(&keys, self.consistency(Consistency::Leader)).await;
+        let reads: Reads = match batch {
+            Err(error) => keys.iter().map(|key| Err(self.error("read", key, &error))).collect(),
+            Ok(batch) => {
+                let reads = keys.iter().zip(batch).map(|(key, found)| {
+                    let codec = codec_for(&self.codecs, key)?;
+                    let found = found.map_err(|error| self.error("read", key, &error))?;
+                    self.entry(&*codec, key, found, Decoding::Partial)
+                });
+                reads.collect()
+            }
+        };
+
+        let outage = reads.iter().filter_map(|read| read.as_ref().err()).find(|error| error.is_outage()).cloned();
+        outage.map_or(Ok(reads), Err)
     }
 
     fn keys(&self, prefix: &str, weakest: Consistency) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
@@ -177,10 +225,7 @@ impl RemoteStore {
         Box::pin(async move {
             let listed = self.backend.list(&prefix, self.consistency(weakest)).await;
             let listed = listed.map_err(|error| self.error("list", &prefix, &error))?;
-            let mut keys: Vec<String> = listed.into_iter().map(|(key, _)| key).collect();
-            keys.sort_unstable();
-            keys.dedup();
-            Ok(keys)
+            Ok(sorted(listed.into_iter().map(|(key, _)| key).collect()))
         })
     }
 
@@ -218,27 +263,12 @@ impl RemoteStore {
         }
         Err(StoreError::Conflict { key, attempts })
     }
+}
 
-    /// Returns a watch that starts when it is first polled.
-    fn watch(&self, target: Target) -> Watch {
-        let Settings { name, tombstones, watch_idle_timeout, .. } = self.settings;
-        let view = WatchView::new(name, target.clone(), self.codecs.clone(), tombstones.lifetime);
-        let (env, backend, watches) = (self.env.clone(), self.backend.clone(), self.watches.clone());
-        let creator = Handle::try_current();
-        let start = async move {
-            let (sender, receiver) = watches.open(env.now());
-            let feed = Feed::new(env, name, target, view, sender);
-            let Some(max_silence) = backend.max_silence(watch_idle_timeout) else {
-                return receiver.fed_inline(async move { backend.follow(&feed, watch_idle_timeout).await });
-            };
-            // The reader may poll from a thread without a runtime.
-            let runtime = Handle::try_current().or(creator).unwrap_or_else(|_| Handle::current());
-            receiver.fed_by_task(&runtime, async move {
-                future::join(backend.follow(&feed, watch_idle_timeout), feed.expire_after(max_silence)).await;
-            })
-        };
-        Box::pin(stream::once(start).flatten())
-    }
+fn sorted(mut keys: Vec<String>) -> Vec<String> {
+    keys.sort_unstable();
+    keys.dedup();
+    keys
 }
 
 impl Store for RemoteStore {
@@ -262,6 +292,20 @@ impl Store for RemoteStore {
         self.read(key, Consistency::Leader, Decoding::Partial)
     }
 
+    fn get_many<'a>(&'a self, keys: &'a [Arc<str>]) -> BoxFuture<'a, Result<Reads, StoreError>> {
+        Box::pin(async move {
+            let mut reads = Vec::with_capacity(keys.len());
+            for batch in keys.chunks(self.max_batch()) {
+                reads.extend(self.read_batch(batch).await?);
+            }
+            Ok(reads)
+        })
+    }
+
+    fn max_batch(&self) -> usize {
+        self.backend.max_batch().max(1)
+    }
+
     fn get_bytes(&self, key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>> {
         let key = key.to_owned();
         Box::pin(async move {
@@ -272,6 +316,15 @@ impl Store for RemoteStore {
 
     fn list_latest(&self, prefix: &str) -> BoxFuture<'_, Result<Vec<String>, StoreError>> {
         self.keys(prefix, Consistency::Leader)
+    }
+
+    fn list_visible(&self, prefix: &str) -> BoxFuture<'_, Result<Listing, StoreError>> {
+        let prefix = prefix.to_owned();
+        Box::pin(async move {
+            let listing = self.backend.list_visible(&prefix, self.consistency(Consistency::Leader)).await;
+            let listing = listing.map_err(|error| self.error("list", &prefix, &error))?;
+            Ok(Listing { keys: sorted(listing.keys), ..listing })
+        })
     }
 
     fn cas(&self, key: &str, f: CasFn) -> BoxFuture<'_, Result<CasOutcome, StoreError>> {
@@ -312,11 +365,11 @@ impl Store for RemoteStore {
     }
 
     fn watch_key(&self, key: &str) -> Watch {
-        self.watch(Target::Key(key.into()))
+        self.feeds.clone().watch(Target::Key(key.into()))
     }
 
     fn watch_prefix(&self, prefix: &str) -> Watch {
-        self.watch(Target::Prefix(prefix.into()))
+        self.feeds.clone().watch(Target::Prefix(prefix.into()))
     }
 
     fn refuses_key(&self, key: &str) -> Option<String> {
@@ -333,11 +386,11 @@ impl Store for RemoteStore {
     }
 
     fn watch_age(&self, now: Now) -> Option<Duration> {
-        self.backend.watch_age(now).or_else(|| self.watches.age(now))
+        self.backend.watch_age(now).or_else(|| self.feeds.watches.age(now))
     }
 
     fn retains_lost_data(&self, key: &str) -> bool {
-        self.watches.retain_lost(key)
+        self.feeds.watches.retain_lost(key)
     }
 
     fn failed_servers(&self) -> Vec<FailedServer> {

@@ -41,6 +41,8 @@ struct KeyState {
     announced: bool,
     /// Whether the stored value fails to decode. If so, `entry` is the last value that did decode.
     unreadable: bool,
+    /// Whether access rules hide the key. If so, `entry` is the last value that was visible.
+    hidden: bool,
 }
 
 impl WatchView {
@@ -66,8 +68,23 @@ impl WatchView {
     /// Returns whether a full response has the same keys and versions as the previous one.
     #[cfg(feature = "consul")]
     pub(in crate::stores) fn is_unchanged(&self, pairs: &[Pair]) -> bool {
-        self.keys.values().filter(|shown| shown.index != 0).count() == pairs.len()
+        self.keys.values().filter(|shown| shown.index != 0 && !shown.hidden).count() == pairs.len()
             && pairs.iter().all(|pair| self.keys.get(pair.key.as_str()).is_some_and(|it| it.index == pair.version))
+    }
+
+    /// Returns the keys that a full response would report as deleted, or that are hidden.
+    #[cfg(feature = "consul")]
+    pub(in crate::stores) fn missing_from(&self, pairs: &[Pair]) -> Vec<Arc<str>> {
+        let present: std::collections::BTreeSet<&str> = pairs.iter().map(|pair| pair.key.as_str()).collect();
+        self.keys.keys().filter(|key| !present.contains(&***key)).cloned().collect()
+    }
+
+    /// Marks a key as hidden or not. Returns the change to deliver when the key becomes hidden.
+    #[cfg(feature = "consul")]
+    pub(super) fn set_hidden(&mut self, key: &str, is_hidden: bool) -> Option<KeyChange> {
+        let shown = self.keys.get_mut(key)?;
+        let was_hidden = std::mem::replace(&mut shown.hidden, is_hidden);
+        (is_hidden && !was_hidden).then(|| KeyChange { key: key.into(), entry: shown.entry.clone(), fresh: false })
     }
 
     /// Returns the key of a single-key watch while it retains entries that the store lost.
@@ -126,6 +143,10 @@ impl WatchView {
 
     fn take(&mut self, key: &Arc<str>, pair: Option<Pair>, was_unreachable: bool, now: Now) -> Option<KeyChange> {
         let shown = self.keys.get_mut(key)?;
+        if shown.hidden && pair.is_none() {
+            return None;
+        }
+        let was_unreachable = std::mem::take(&mut shown.hidden) || was_unreachable;
         let (was_unreadable, before) = (shown.unreadable, shown.found.clone());
         let changed = shown.update(self.store, key, pair, &self.codecs);
         if before
@@ -163,7 +184,23 @@ impl WatchView {
         }
         let unreadable = matches!(self.target, Target::Key(_)) && self.keys.values().any(|shown| shown.unreadable);
         let fresh = fresh && !unreadable;
-        self.keys.iter().map(|(key, shown)| KeyChange { key: key.clone(), entry: shown.entry.clone(), fresh }).collect()
+        self.keys
+            .iter()
+            .map(|(key, shown)| KeyChange {
+                key: key.clone(),
+                entry: shown.entry.clone(),
+                fresh: fresh && !shown.hidden,
+            })
+            .collect()
+    }
+
+    /// Returns the first changes for a new reader.
+    pub(super) fn initial(&self, fresh: bool) -> Vec<KeyChange> {
+        let mut changes = self.all(fresh);
+        if fresh && matches!(self.target, Target::Prefix(_)) {
+            changes.retain(|change| change.entry.is_some());
+        }
+        changes
     }
 }
 

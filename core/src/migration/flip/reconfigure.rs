@@ -83,9 +83,14 @@ impl MultiCore {
         let shared = &mut self.shared;
         let came = prefixes.iter().any(|prefix| !shared.config.prefixes.contains(prefix));
         shared.config.prefixes = prefixes;
-        if !came {
-            return;
+        if came {
+            self.include_new_keys(now);
         }
+    }
+
+    /// Restarts the backfill, comparison and size check, because their listings lacked keys.
+    pub(crate) fn include_new_keys(&mut self, now: Now) {
+        let shared = &mut self.shared;
         self.sizes.restart(shared);
         if shared.durable.mirror {
             self.backfill.start(shared, now);

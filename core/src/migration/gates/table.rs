@@ -121,6 +121,9 @@ gates! {
     PREFIX = "prefix", Stores(MultiCore::prefix_gate), &[Flip],
         "The node has a ring or codec for every key under `kv.prefix` in the primary",
         "Check that the keys are unused or mirrored by their writers, then override the gate";
+    ACCESS = "access", Stores(MultiCore::access_gate), &[Flip, RequireParity],
+        "The node may read every registered prefix in the primary. An unused `annulus/kv/` only gives a warning",
+        "[Extend the ACL token](operations.md#hidden-keys), then run `annulus migrate parity`";
     PROPAGATION = "propagation", Stores(super::propagation_gate), &[Mirror, Backfill, Flip, RequireParity, Soak, Seal],
         "Each of the last ten beacons arrived within 5 s and within a quarter of the heartbeat timeout",
         "Check the network and the clocks";

@@ -18,6 +18,8 @@ pub enum MigrationFault {
     FlippedNodeMissing,
     /// Instances write to the secondary store but are not in the primary.
     ForeignInstances,
+    /// A store's access rules hide keys from this node.
+    KeysHidden,
     /// Writes to the secondary store are late.
     MirrorBehind,
     /// The secondary store has keys that the primary lacks.
@@ -55,7 +57,13 @@ impl MultiCore {
             self.values_differ(),
             self.flipped_node_missing(now),
         ];
-        of_stores.into_iter().flatten().chain(of_rings).chain(self.foreign_instances(now)).collect()
+        of_stores
+            .into_iter()
+            .flatten()
+            .chain(of_rings)
+            .chain(self.foreign_instances(now))
+            .chain(self.keys_hidden())
+            .collect()
     }
 
     /// Reports the instances that write only to the secondary, unless an outage of the primary explains them.

@@ -499,5 +499,5 @@ impl Entry {
 
 /// Returns whether the error affects the whole store rather than one key.
 pub(crate) const fn is_outage(error: &StoreError) -> bool {
-    matches!(error, StoreError::Unavailable { .. } | StoreError::Timeout { .. } | StoreError::Closed(_))
+    error.is_outage()
 }

@@ -8,7 +8,7 @@ use annulus_core::migration::{Record, RecordUpdate, Side, Task, TaskResult};
 use parking_lot::Mutex;
 
 use super::shared::MirrorShared;
-use super::{merge, overwrite};
+use super::{listing, merge, overwrite};
 
 /// Runs `task` on the store `side`, within `limit`. A batch of copies limits each of its steps instead.
 pub(super) async fn run(
@@ -62,13 +62,7 @@ async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskRe
             TaskResult::Each(values.into_iter().map(|value| value.map(TaskResult::Value)).collect())
         }
         Task::Exists { key } => TaskResult::Exists(shared.read(side, &key).await?.is_some()),
-        Task::List { prefix } => {
-            let mut keys = store.list_latest(&prefix).await?;
-            // Keep only keys that have a codec, because only those are mirrored. For example, listing the ring key
-            // `ring` as a prefix also returns an unrelated `ring.bak`.
-            keys.retain(|key| shared.codecs.is_mirrored(key));
-            TaskResult::Keys(keys)
-        }
+        Task::List { prefix } => listing::run(shared, side, prefix).await?,
     })
 }
 
