@@ -2,7 +2,9 @@
 
 mod backend_servers;
 mod backends;
+mod bulk_reads;
 mod changing_types;
+mod consul_acls;
 mod consul_load;
 mod consul_malformed_responses;
 mod consul_outage;
@@ -19,4 +21,5 @@ mod removals;
 mod restores;
 mod root;
 mod settings;
+mod shared_watches;
 mod write_confirmation;

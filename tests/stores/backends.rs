@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::kv::{CasOutcome, LwwMap, StoreError, StoreName, Value};
-use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Notifications, Refusal, Versioned};
+use annulus::stores::backend::{
+    Backend, BackendFuture, Batch, Capabilities, Consistency, Notifications, Refusal, Versioned,
+};
 use annulus::testing::{Cluster, MemoryBackend, RING, check_backend};
 use annulus::{Node, Operation, key_hash};
 use annulus_testkit::checks::problems::{problem, wait_for_problem, wait_until_cleared};
@@ -26,6 +28,8 @@ enum Fault {
     BlocksWithoutALock,
     IgnoresCaseInListings,
     TruncatesValues,
+    OmitsAbsentKeys,
+    SortsBatches,
     SilentWatch,
     PanickingWatch,
     FloodingWatch,
@@ -85,7 +89,7 @@ impl Faulty {
 
 impl Backend for Faulty {
     fn capabilities(&self) -> Capabilities {
-        Capabilities::default().linearizable(true).max_key_size(100).max_value_size(20_000)
+        Capabilities::default().linearizable(true).max_key_size(100).max_value_size(20_000).max_batch(8)
     }
 
     fn get<'a>(&'a self, key: &'a str, _: Consistency) -> BackendFuture<'a, Option<Versioned>> {
@@ -96,6 +100,18 @@ impl Backend for Faulty {
                 Fault::CorruptValues => Versioned { value: vec![0xff; 9], ..stored },
                 _ => stored,
             }))
+        })
+    }
+
+    fn get_many<'a>(&'a self, keys: &'a [&'a str], consistency: Consistency) -> BackendFuture<'a, Batch> {
+        Box::pin(async move {
+            let mut keys = keys.to_vec();
+            match self.fault() {
+                Fault::OmitsAbsentKeys => keys.retain(|key| self.version(key).is_some()),
+                Fault::SortsBatches => keys.sort_unstable(),
+                _ => {}
+            }
+            Ok(futures_util::future::join_all(keys.into_iter().map(|key| self.get(key, consistency))).await)
         })
     }
 
@@ -186,7 +202,7 @@ async fn correct_backends_conform_and_are_left_empty() {
 
 #[tokio::test(start_paused = true)]
 async fn the_suite_names_exactly_the_rules_that_a_fault_breaks() {
-    let cases: [(Fault, &[&str], &str); 8] = [
+    let cases: [(Fault, &[&str], &str); 10] = [
         (
             Fault::AcceptsStaleWrites,
             &["stale_writes", "delete_and_recreate", "concurrent_writers"],
@@ -197,6 +213,8 @@ async fn the_suite_names_exactly_the_rules_that_a_fault_breaks() {
         (Fault::BlocksWithoutALock, &["concurrent_writers"], "both succeeded"),
         (Fault::IgnoresCaseInListings, &["listing"], "case-sensitive"),
         (Fault::TruncatesValues, &["limits"], "10000 bytes"),
+        (Fault::OmitsAbsentKeys, &["bulk_reads"], "4 results for 5 keys"),
+        (Fault::SortsBatches, &["bulk_reads"], "instead of"),
         (Fault::SilentWatch, &["notifications"], "did not yield"),
         (Fault::PanickingWatch, &["notifications"], "injected panic"),
     ];
@@ -206,6 +224,25 @@ async fn the_suite_names_exactly_the_rules_that_a_fault_breaks() {
         let broken: Vec<_> = error.violations.iter().map(|violation| violation.rule).collect();
         assert_eq!(broken, rules, "{fault:?}: {error}");
         assert!(error.to_string().contains(text), "{fault:?}: {error}");
+    }
+}
+
+#[test]
+fn a_node_checks_the_keys_and_results_of_a_bulk_read() {
+    let backend = Faulty::default();
+    let cluster = cluster(1, backend.clone());
+    let node = cluster.node(0);
+    cluster.run(set(node, "a", "entry")).unwrap();
+    let keys: [Arc<str>; 3] = ["suite/".repeat(20).into(), "suite/absent".into(), "suite/a".into()];
+    let reads = cluster.run(node.store().get_many(&keys)).unwrap();
+    assert!(matches!(reads[..], [Err(StoreError::Refused { .. }), Ok(None), Ok(Some(_))]), "{reads:?}");
+
+    for (fault, text) in
+        [(Fault::OmitsAbsentKeys, "for 2 keys"), (Fault::ZeroVersions, "version 0"), (Fault::Panics, "injected panic")]
+    {
+        backend.set(fault);
+        let error = cluster.run(node.store().get_many(&keys)).unwrap_err();
+        assert!(error.to_string().contains(text), "{error}");
     }
 }
 

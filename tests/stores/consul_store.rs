@@ -450,8 +450,11 @@ async fn reads_use_the_configured_consistency_but_cas_and_latest_reads_use_the_l
         let expected = [
             format!("GET /v1/kv/{key}?raw&{parameter}"),
             format!("GET /v1/kv/{key}?keys&{parameter}"),
+            // A read confirms that no ACL emptied the listing.
+            format!("GET /v1/kv/{key}?raw&{parameter}"),
             format!("GET /v1/kv/{key}?raw&{confirmed}").trim_end_matches('&').to_owned(),
             format!("GET /v1/kv/{key}?keys&{confirmed}").trim_end_matches('&').to_owned(),
+            format!("GET /v1/kv/{key}?raw&{confirmed}").trim_end_matches('&').to_owned(),
             format!("GET /v1/kv/{key}?raw"),
             format!("PUT /v1/kv/{key}?cas=0"),
             format!("GET /v1/kv/{key}?keys"),

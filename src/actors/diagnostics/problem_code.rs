@@ -113,6 +113,7 @@ pub(crate) const fn migration_code(fault: MigrationFault) -> ProblemCode {
         MigrationFault::FleetOnOtherStore => ProblemCode::FleetOnOtherStore,
         MigrationFault::FlippedNodeMissing => ProblemCode::FlippedNodeMissing,
         MigrationFault::ForeignInstances => ProblemCode::ForeignInstances,
+        MigrationFault::KeysHidden => ProblemCode::KeysHidden,
         MigrationFault::MirrorBehind => ProblemCode::MirrorBehind,
         MigrationFault::OnlyInOtherStore => ProblemCode::OnlyInOtherStore,
         MigrationFault::RestoreWaits => ProblemCode::RestoreWaits,
@@ -327,6 +328,12 @@ problem_codes! {
         remedy: "Compare the nodes' clocks. The problem clears when the key's timestamp is no longer in the future, or \
             the key is gone.",
         alert: "AnnulusClockSkew",
+    }
+    KeysHidden = "keys_hidden" {
+        explanation: "During a migration, the node's ACL token may not read all keys under a registered prefix. Any \
+            hidden values are not copied, compared or restored.",
+        remedy: "[Extend the token](operations.md#hidden-keys), then run `annulus migrate parity`. A fleet that has \
+            only rings can migrate regardless.",
     }
     LeaseStoreRefused = "lease_store_refused" {
         explanation: "This node started with a lease store that does not hold the current leases of a [shard \

@@ -79,6 +79,7 @@ impl Connections {
     }
 
     fn allowance(&self, key: &str) -> &Allowance {
+        #[rustfmt::skip] let false = annulus_core::mutated("one_lane") else { return &self.values }; // MUTATION
         if self.is_internal(key) { &self.internal } else { &self.values }
     }
 

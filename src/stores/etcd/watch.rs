@@ -116,7 +116,9 @@ impl Follower<'_> {
                     self.probe(patience).await?;
                     quiet.as_mut().reset(tokio::time::Instant::now() + patience);
                 }
-                () = self.feed.read_needed() => _ = self.read().await?,
+                () = self.feed.read_needed() => {
+                    self.read().await?;
+                }
                 () = &mut compare => {
                     self.read().await?;
                     self.backoff.reset();
