@@ -72,6 +72,19 @@ async fn manage(consul: &Consul, path: &str, body: serde_json::Value) -> serde_j
     serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
 }
 
+/// Starts a node that registers `suite/`, under which Consul has a key that the node may not read.
+async fn start_with_hidden_value(server: &Server, runtime: &RuntimeFile) -> Fleet {
+    let mut map = Map::new();
+    map.insert(annulus::clock::Now::read(), "entry", 1);
+    server.open(MANAGEMENT, store_suite::codecs()).join("suite/key", Value::new(map)).await.unwrap();
+
+    let mut fleet = server.fleet(runtime);
+    let node = fleet.builder(1).codec("suite/", Arc::new(Map::codec())).start().await.unwrap();
+    fleet.nodes.push(node.clone());
+    wait_for_problem(&node, "keys_hidden").await;
+    fleet
+}
+
 fn access_gate(node: &Node) -> Option<Gate> {
     node.migration().unwrap().gates.iter().find(|gate| gate.name == "access").cloned()
 }
@@ -151,14 +164,9 @@ async fn a_fleet_with_only_rings_flips_with_a_warning() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flip_waits_until_hidden_values_are_visible_and_copied() {
     let Some(server) = Server::start(&["collectors/", "annulus/kv/"]).await else { return };
-    let mut map = Map::new();
-    map.insert(annulus::clock::Now::read(), "entry", 1);
-    server.open(MANAGEMENT, store_suite::codecs()).join("suite/key", Value::new(map)).await.unwrap();
     let runtime = RuntimeFile::new(MIRROR);
-    let mut fleet = server.fleet(&runtime);
-    let node = fleet.builder(1).codec("suite/", Arc::new(Map::codec())).start().await.unwrap();
-    fleet.nodes.push(node.clone());
-    wait_for_problem(&node, "keys_hidden").await;
+    let fleet = start_with_hidden_value(&server, &runtime).await;
+    let node = fleet.nodes[0].clone();
 
     runtime.write(FLIPPED);
     let status = || node.migration().unwrap();
@@ -176,5 +184,18 @@ async fn a_flip_waits_until_hidden_values_are_visible_and_copied() {
     fleet.primary(StoreKind::Memberlist).await;
     assert!(node.store().get("suite/key").await.unwrap().is_some());
     wait_until_cleared(&node, "keys_hidden").await;
+    fleet.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_waits_for_hidden_values() {
+    let Some(server) = Server::start(&["collectors/"]).await else { return };
+    let runtime = RuntimeFile::new(FLIPPED);
+    let fleet = start_with_hidden_value(&server, &runtime).await;
+    let store = fleet.nodes[0].store();
+    store.get("suite/key").await.unwrap_err();
+
+    server.permit(&["collectors/", "suite/"]).await;
+    until("the value is restored", async || matches!(store.get("suite/key").await, Ok(Some(_)))).await;
     fleet.stop().await;
 }

@@ -254,7 +254,7 @@ impl MultiCore {
             Input::OpOnCachedDone { id, delta } => self.ops.on_cached_done(shared, id, delta, now),
             Input::TaskDone { id, result } => {
                 for task in shared.batches.finish(id, result) {
-                    let result = task.result.map(|result| self.record_access(result, now));
+                    let result = task.result.and_then(|result| self.record_access(result, now));
                     self.task_done(now, task.id, result);
                     self.dispatch_signals(now);
                 }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::ACCESS;
 use super::objection::Objection;
 use crate::clock::Now;
-use crate::kv::{Listing, Visibility};
+use crate::kv::{Listing, StoreError, Visibility};
 use crate::migration::status::MAX_LISTED_KEYS;
 use crate::migration::{Gate, MigrationFault, MigrationProblem, MultiCore, Side, TaskResult};
 use crate::wording::list;
@@ -36,20 +36,28 @@ pub(crate) struct Access {
 
 impl MultiCore {
     /// Records whether a listing was complete, and reduces it to its keys. Returns other results unchanged.
-    pub(crate) fn record_access(&mut self, result: TaskResult, now: Now) -> TaskResult {
-        let TaskResult::Listing(PrefixListing { side, prefix, is_built_in, listing }) = result else { return result };
+    ///
+    /// During a restore, fails if a used prefix is completely hidden, so that its values do not count as restored.
+    pub(crate) fn record_access(&mut self, result: TaskResult, now: Now) -> Result<TaskResult, StoreError> {
+        let TaskResult::Listing(PrefixListing { side, prefix, is_built_in, listing }) = result else {
+            return Ok(result);
+        };
         if !is_built_in || !listing.keys.is_empty() || listing.visibility == Visibility::Filtered {
             self.access.used.insert(prefix.clone());
         }
 
         let hidden = &mut self.access.hidden[side.index()];
         if listing.visibility != Visibility::Complete {
-            hidden.insert(prefix);
+            hidden.insert(prefix.clone());
+            if self.restore.is_running() && listing.keys.is_empty() && self.access.used.contains(&prefix) {
+                let reason = "this node may not read the keys under this prefix";
+                return Err(StoreError::refused(self.shared.config.name(side), "list", prefix, reason));
+            }
         } else if hidden.remove(&prefix) {
-            #[rustfmt::skip] let false = crate::mutated("access_restart") else { return TaskResult::Keys(listing.keys) }; // MUTATION
+            #[rustfmt::skip] let false = crate::mutated("access_restart") else { return Ok(TaskResult::Keys(listing.keys)) }; // MUTATION
             self.include_new_keys(now);
         }
-        TaskResult::Keys(listing.keys)
+        Ok(TaskResult::Keys(listing.keys))
     }
 
     /// Returns `None` unless a store hides keys. Only a used prefix of the primary keeps the gate from opening.
