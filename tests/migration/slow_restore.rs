@@ -16,14 +16,13 @@ use tokio::task::JoinHandle;
 type Map = LwwMap<u32>;
 
 const PREFIX: &str = "values/";
-const KEYS: usize = 400;
+const KEYS: usize = 128;
 const FIRST: &str = "000";
-const LAST: &str = "399";
+const LAST: &str = "127";
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// The time for which a slow store delays a read. A node runs 16 reads at once, so [`KEYS`] take 100 seconds.
+/// The time for which a slow store delays a read. A node runs 16 reads at once, so [`KEYS`] take 32 seconds.
 const READ_TIME: Duration = Duration::from_secs(4);
-const HALFWAY: Duration = Duration::from_secs(50);
 
 /// A store without bulk reads, whose reads of values can be slowed.
 #[derive(Clone, Default)]
@@ -153,6 +152,11 @@ impl Fleet {
         self.cluster.until("all nodes are ready", || self.cluster.nodes().all(|node| node.ready().is_ok()));
     }
 
+    fn wait_until_halfway(&self) {
+        let restored = || self.cluster.node(0).migration().unwrap().restore.as_ref().map(|restore| restore.joined);
+        self.cluster.until("half of the keys are restored", || restored() >= Some(KEYS / 2));
+    }
+
     fn wait_until_restored(&self) {
         let is_restored = || self.cluster.nodes().all(|node| node.migration().unwrap().restore.is_none());
         self.cluster.until("the restore has ended", is_restored);
@@ -172,7 +176,7 @@ fn readiness_and_operations_wait_for_a_restore_of_twenty_minutes() {
     value.insert(fleet.cluster.node(0).now(), "kept", 1);
     fleet.kill_all();
 
-    let copies = 11 * KEYS;
+    let copies = 4_800 - KEYS;
     fleet.cluster.run(async {
         let bytes = Map::codec().encode(&Value::new(value)).unwrap();
         for number in 0..copies {
@@ -184,7 +188,7 @@ fn readiness_and_operations_wait_for_a_restore_of_twenty_minutes() {
     let removal = fleet.remove_entry(LAST);
     let watch = fleet.watch();
     let node = fleet.cluster.node(0).clone();
-    let delete = fleet.cluster.spawn(0, async move { node.kv::<Map>(PREFIX).delete("398").await.is_ok() });
+    let delete = fleet.cluster.spawn(0, async move { node.kv::<Map>(PREFIX).delete("126").await.is_ok() });
 
     for _ in 0..19 {
         fleet.cluster.advance(MINUTE);
@@ -193,7 +197,7 @@ fn readiness_and_operations_wait_for_a_restore_of_twenty_minutes() {
     assert!(!removal.is_finished() && !watch.is_finished() && !delete.is_finished());
     assert_eq!(fleet.export_status(), 503);
 
-    assert_eq!(fleet.entries(0, "397"), Ok(Some(2)));
+    assert_eq!(fleet.entries(0, "125"), Ok(Some(2)));
     fleet.set_slow(false);
     for task in [removal, watch, delete] {
         assert!(fleet.cluster.run(task).unwrap());
@@ -210,12 +214,12 @@ fn a_new_node_completes_the_restore_of_a_peer_that_dies_halfway() {
     // The ring in the old store now looks abandoned.
     fleet.cluster.advance(10 * MINUTE);
     fleet.cluster.restart(0);
-    fleet.cluster.advance(HALFWAY);
+    fleet.wait_until_halfway();
 
     let new = fleet.cluster.add();
     fleet.cluster.advance(READ_TIME);
     fleet.cluster.kill(0);
-    fleet.cluster.advance(HALFWAY);
+    fleet.cluster.advance(3 * READ_TIME);
     fleet.assert_restoring(new);
     assert_eq!(fleet.listed(new), Some(KEYS));
 }
@@ -225,7 +229,7 @@ fn unrestored_values_are_errors_on_every_node_while_the_old_store_is_down() {
     let mut fleet = Fleet::crashed(|_| ());
     fleet.set_slow(true);
     fleet.cluster.restart(0);
-    fleet.cluster.advance(HALFWAY);
+    fleet.wait_until_halfway();
     fleet.old.store.set_available(false);
     fleet.set_slow(false);
     fleet.wait_until_ready();
@@ -297,7 +301,7 @@ fn a_disk_with_half_of_a_restore_does_not_count_as_complete() {
     std::fs::remove_dir_all(fleet.runtime.directory().join("0")).unwrap();
     fleet.set_slow(true);
     fleet.cluster.restart(0);
-    fleet.cluster.advance(HALFWAY);
+    fleet.wait_until_halfway();
     fleet.assert_restoring(0);
 
     fleet.cluster.kill(0);

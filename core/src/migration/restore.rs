@@ -69,6 +69,8 @@ struct Run {
     /// rejected.
     until: Option<Instant>,
     is_overdue: bool,
+    /// Whether a read of this node's instance failed, so that the other rings are not worth the wait.
+    skips_instances: bool,
     /// The prefixes that are being copied.
     prefixes: BTreeSet<String>,
     /// Rings from the secondary that wait to be written after all other keys.
@@ -102,6 +104,7 @@ impl Run {
             stage,
             until: None,
             is_overdue: false,
+            skips_instances: false,
             prefixes: BTreeSet::new(),
             rings: BTreeMap::new(),
             found: BTreeSet::new(),
@@ -110,6 +113,14 @@ impl Run {
             refusals: 0,
             last_error: None,
         }
+    }
+
+    /// Returns when the restore becomes overdue. A ring's write may be waiting for the backoff after the secondary's
+    /// failure, and without the ring this node would generate new tokens.
+    fn overdue_at(&self, shared: &Shared) -> Option<Instant> {
+        let until = self.until.filter(|_| !self.requested && !self.is_overdue)?;
+        let is_queued = |key: &String| shared.requests.is_open(&Job::Restore(RestoreJob::Write(key.as_str().into())));
+        Some(if shared.config.rings.keys().any(is_queued) { until + shared.settle_time() } else { until })
     }
 
     /// Postpones the deadline, unless it has passed or the restore has none.
@@ -175,7 +186,7 @@ impl Run {
                 shared.durable.coverage = Coverage::All;
                 let own = shared.config.own.as_str();
                 let lacks = value.downcast_ref::<Desc>().is_some_and(|ring| !ring.instances.contains_key(own));
-                if !(lacks && shared.config.joins.contains(&*key)) {
+                if self.skips_instances || !(lacks && shared.config.joins.contains(&*key)) {
                     return;
                 }
                 RestoreJob::Instance(key.clone())
@@ -293,7 +304,7 @@ impl Restore {
 
     pub(super) fn next_deadline(&self, shared: &Shared, now: Instant) -> Option<Instant> {
         let run = self.run.as_ref()?;
-        let release = run.until.filter(|_| !run.is_overdue);
+        let release = run.overdue_at(shared);
         [release, run.rings_due(shared)].into_iter().flatten().filter(|at| *at > now).min()
     }
 
@@ -305,7 +316,7 @@ impl Restore {
         }
 
         let Some(run) = self.run.as_mut() else { return };
-        if !run.requested && !run.is_overdue && run.until.is_some_and(|until| until <= now.mono) {
+        if run.overdue_at(shared).is_some_and(|at| at <= now.mono) {
             run.is_overdue = true;
             if shared.durable.restore_stage == RestoreStage::Holding {
                 shared.durable.restore_stage = RestoreStage::Copying;
@@ -362,7 +373,13 @@ impl Restore {
         }
 
         match (job, result) {
-            (job @ RestoreJob::Instance(_), Err(_)) => shared.requests.cancel(&Job::Restore(job)),
+            (RestoreJob::Instance(_), Err(error)) if is_outage(&error) => {
+                run.skips_instances = true;
+                for key in &shared.config.joins {
+                    shared.requests.cancel(&Job::Restore(RestoreJob::Instance(key.as_str().into())));
+                }
+            }
+            (RestoreJob::Instance(_), Err(_)) => {}
             // Gossip has joined, but its catch-up on values has stalled. Rings must not wait for that without a limit.
             (RestoreJob::PrimaryKeys(_), Err(error @ StoreError::Unavailable { .. })) => {
                 run.last_error = Some(error.to_string());
