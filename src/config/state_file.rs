@@ -31,7 +31,8 @@ fn write(temporary: &Path, bytes: &[u8]) -> io::Result<()> {
     out.sync_all()
 }
 
-fn sync_directory(file: &Path) -> io::Result<()> {
+/// Makes the creation or renaming of `file` survive a power cut.
+pub(crate) fn sync_directory(file: &Path) -> io::Result<()> {
     match file.parent() {
         Some(directory) if cfg!(unix) => {
             let directory = if directory.as_os_str().is_empty() { Path::new(".") } else { directory };

@@ -132,8 +132,8 @@ impl ValueFile {
         fill(&Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend)?)?;
 
         fs::rename(&temporary, path)?;
-        if self.syncs && cfg!(unix) {
-            File::open(directory)?.sync_all()?;
+        if self.syncs {
+            crate::config::state_file::sync_directory(path)?;
         }
         Ok(())
     }

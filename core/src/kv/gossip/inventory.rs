@@ -16,7 +16,7 @@ use crate::kv::codec::{Codec as _, Scope};
 /// How long keys must be missing to count as lost. A node that has just met a peer may resume catching up.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// How long a node waits for the peers that it used to have. If it has no seeds, they must find it first.
+/// How long a node waits for the peers of its previous run. If it has no seeds, they must find it first.
 const PEER_WAIT: Duration = Duration::from_secs(60);
 
 /// The age at which the time in an unchanged record is renewed, in milliseconds.

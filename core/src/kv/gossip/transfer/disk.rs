@@ -153,7 +153,7 @@ impl Disk {
         let has_changes = || self.next_idle_write <= now.mono || store.journal(|journal| !journal.changed.is_empty());
         let is_awaited = !self.waiters.is_empty() && self.failure.is_none();
         let should_write = is_awaited || (is_due && has_changes());
-        // Loading goes first while the disk fails, because a disk that is full can still be read.
+
         let read = replicas.values().find_map(|replica| match &replica.saved.phase {
             Phase::Loading(loading) if is_due || !replica.saved.is_unreadable => {
                 let keys = Selection { scope: replica.scope.clone(), codecs: store.codecs.clone() };
@@ -161,7 +161,10 @@ impl Disk {
             }
             _ => None,
         });
-        if should_write && (self.failure.is_none() || read.is_none()) {
+
+        // A disk that is full can still be read.
+        let loads_first = self.failure.is_some() && read.is_some();
+        if should_write && !loads_first {
             return self.next_write(now, store, replicas).or(read);
         }
         read
@@ -178,7 +181,7 @@ impl Disk {
             let replica = Scope::of_key(&store.codecs, key).and_then(|scope| replicas.get(&scope));
             replica.is_some_and(|replica| replica.saved.phase == Phase::Writing)
         };
-        // The others repeat their requests.
+        // A caller whose key is still loading gets no response, and asks again.
         let mut waiters = std::mem::take(&mut self.waiters);
         waiters.retain(|waiter| waiter.key.as_deref().is_none_or(is_writable));
         if batch.records.is_empty() && waiters.is_empty() {
