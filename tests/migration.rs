@@ -9,6 +9,7 @@ mod guided_gates;
 mod guided_observer;
 mod hazards;
 mod keys;
+mod load;
 mod network_faults;
 mod observer;
 mod own_writes;
