@@ -133,8 +133,8 @@ fn backfill_verifies_when_an_oversized_key_is_deleted_mid_run() {
     serve(&mut bench, &held, &[]);
     bench.runtime(mirror(true));
     // The secondary responds for one key, which turns out to be too large, but not for the other.
-    let mut tasks = bench.tasks();
-    while let Some((id, side, task)) = tasks.pop() {
+    let mut tasks = std::collections::VecDeque::from(bench.tasks());
+    while let Some((id, side, task)) = tasks.pop_front() {
         let answer = match task {
             Task::List { .. } => Ok(TaskResult::Keys(held.map(|(key, _)| key.to_owned()).to_vec())),
             Task::Get { key } if side == Side::A => {
