@@ -4,7 +4,7 @@
 //! waits only while the old store is known to lack data.
 
 use super::objection::Objection;
-use super::table::{MEMBERS, PRIMARY, PROPAGATION, Transition, require_parity_waits};
+use super::table::{ACCESS, MEMBERS, PRIMARY, PROPAGATION, Transition, require_parity_waits};
 use crate::clock::Now;
 use crate::kv::StoreKind;
 use crate::migration::core::MultiCore;
@@ -52,8 +52,9 @@ impl MultiCore {
     /// Returns whether a gate blocks a rollback by the runtime file, with `require_parity`.
     pub(super) fn blocks_file_rollback(&self, gate: &Gate, now: Now) -> bool {
         let leaves_gossip = self.shared.primary_name() == StoreKind::Memberlist;
+        let concerns_new_store = gate.name == ACCESS || (leaves_gossip && [MEMBERS, PROPAGATION].contains(&&*gate.name));
         match &gate.objection {
-            _ if leaves_gossip && [MEMBERS, PROPAGATION].contains(&&*gate.name) => false,
+            _ if concerns_new_store => false,
             // The file cannot override a gate, so the rollback does not wait for the operator.
             None | Some(Objection::ValuesDiffer { .. }) => false,
             Some(why) => require_parity_waits(why) && shows_missing_data(why, self.shared.refused(now).is_some()),

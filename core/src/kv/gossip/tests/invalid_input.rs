@@ -46,7 +46,7 @@ fn keys_beyond_the_limit_are_refused_and_counted() {
     let mut other = store();
     (1..=3).for_each(|number| drop(insert(&mut other, now, &format!("app/{number}"), "c", 1)));
     full.handle(now, Input::RemoteState { bytes: other.local_state(), join: false });
-    assert_eq!((full.stats().invalid_pair, full.list("").len()), (1, 2));
+    assert_eq!((full.stats().dropped, full.list("").len()), (2, 2));
 }
 
 /// A codec that mimics dskit's protobuf codecs, whose values are Snappy blocks. An empty block is one byte long.
