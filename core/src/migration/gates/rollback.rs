@@ -52,7 +52,8 @@ impl MultiCore {
     /// Returns whether a gate blocks a rollback by the runtime file, with `require_parity`.
     pub(super) fn blocks_file_rollback(&self, gate: &Gate, now: Now) -> bool {
         let leaves_gossip = self.shared.primary_name() == StoreKind::Memberlist;
-        let concerns_new_store = gate.name == ACCESS || (leaves_gossip && [MEMBERS, PROPAGATION].contains(&&*gate.name));
+        let concerns_new_store =
+            gate.name == ACCESS || (leaves_gossip && [MEMBERS, PROPAGATION].contains(&&*gate.name));
         match &gate.objection {
             _ if concerns_new_store => false,
             // The file cannot override a gate, so the rollback does not wait for the operator.
