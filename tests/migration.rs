@@ -3,11 +3,13 @@
 mod backend_servers;
 mod consul_to_gossip;
 mod custom_stores;
+mod going_back;
 mod guided_crashes;
 mod guided_gates;
 mod guided_observer;
 mod hazards;
 mod keys;
+mod load;
 mod network_faults;
 mod observer;
 mod own_writes;

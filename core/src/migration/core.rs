@@ -8,6 +8,7 @@ use super::backfill::size_check::Sizes;
 use super::config::MultiConfig;
 use super::config::side::Side;
 use super::flip::Flip;
+use super::gates::access::Access;
 use super::gates::evidence::{EvidenceCache, all_report};
 use super::gates::heartbeats::Heartbeats;
 use super::gates::peers::Peer;
@@ -63,6 +64,7 @@ pub struct MultiCore {
     /// Whether a ring's watch retains entries that the primary lost in a wipe or restore.
     pub(super) retains_lost: bool,
     pub(super) evidence: EvidenceCache,
+    pub(super) access: Access,
     last_pump: Instant,
     /// The deadline for draining the outbox at shutdown.
     drain_until: Option<Instant>,
@@ -108,6 +110,7 @@ impl MultiCore {
             unmirrored: None,
             retains_lost: false,
             evidence: EvidenceCache::default(),
+            access: Access::default(),
             last_pump: now.mono,
             drain_until: None,
             closed: false,
@@ -240,6 +243,8 @@ impl MultiCore {
         }
         match input {
             Input::Tick => {}
+            Input::Op { id, .. } if self.repair.is_leaving() => self.ops.refuse(shared, id),
+            Input::RuntimeLoaded(_) if self.repair.is_leaving() => {}
             Input::RuntimeLoaded(runtime) => self.receive_runtime(now, runtime),
             Input::RuntimeInvalid(reason) => shared.event(MigrationEvent::RuntimeRefused { reason }),
             Input::Op { id, key, kind } => self.ops.begin(shared, id, key, kind, now),
@@ -249,7 +254,8 @@ impl MultiCore {
             Input::OpOnCachedDone { id, delta } => self.ops.on_cached_done(shared, id, delta, now),
             Input::TaskDone { id, result } => {
                 for task in shared.batches.finish(id, result) {
-                    self.task_done(now, task.id, task.result);
+                    let result = task.result.and_then(|result| self.record_access(result, now));
+                    self.task_done(now, task.id, result);
                     self.dispatch_signals(now);
                 }
             }
@@ -558,7 +564,11 @@ impl MultiCore {
     fn finish_shutdown(&mut self, now: Now) {
         let Some(until) = self.drain_until else { return };
         let left = self.outbox_len();
-        if now.mono < until && !(left == 0 && self.ops.len() == 0) {
+        let is_drained = left == 0 && self.ops.len() == 0;
+        if is_drained {
+            self.repair.leave(&mut self.shared, now);
+        }
+        if now.mono < until && !(is_drained && self.shared.requests.is_idle(Requester::Record)) {
             return;
         }
         self.closed = true;

@@ -11,6 +11,7 @@
 //! A repair that removes data also needs a report from every node, and a key that this migration has copied. Any other
 //! key may belong to another cluster.
 
+mod departures;
 mod lookout;
 pub(super) mod record;
 
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::lookout::Lookout;
-use self::record::{MAX_COPIED, Notes, Record, RecordUpdate, Report, key_id};
+use self::record::{LEFT, MAX_COPIED, Notes, Record, RecordUpdate, Report, key_id};
 use super::config::side::Side;
 use super::message::{Task, TaskResult};
 use super::requests::job::{Job, Requester};
@@ -69,6 +70,9 @@ pub(crate) struct RecordState {
     must_stop: bool,
     /// Whether the secondary lost all its data, and has not been found equal to the primary since.
     refills: bool,
+    /// Whether the old store lost data or was not mirrored to after this node's flip, and has not been found equal to
+    /// the primary since.
+    pub(super) old_store_fell_behind: bool,
 }
 
 impl RecordState {
@@ -91,9 +95,10 @@ impl RecordState {
         }
     }
 
-    /// Returns whether some nodes report, and all of them read `store`.
+    /// Returns whether some nodes report, and all of them read `store`. Of those that have left, only one with the
+    /// latest report counts.
     pub(super) fn shows_all_reading(&self, store: StoreName) -> bool {
-        !self.known.nodes.is_empty() && self.known.all_read(store)
+        self.known.latest_primary() == Some(store) && self.known.all_read(store)
     }
 
     /// Returns whether the node `id` has a report in the record.
@@ -121,6 +126,8 @@ pub(super) struct Repair {
     has_values: bool,
     /// The ids of the keys that this migration has copied, including those that do not fit in the record.
     copied: BTreeSet<u64>,
+    /// Whether the node has begun its last visit, which records that it has left.
+    is_leaving: bool,
 }
 
 #[derive(Debug)]
@@ -150,6 +157,24 @@ impl Repair {
         shared.flip_unrecorded &= reports;
     }
 
+    /// Records in both stores that this node has left. It must have delivered its outbox, and write nothing more.
+    pub(super) fn leave(&mut self, shared: &mut Shared, now: Now) {
+        if std::mem::replace(&mut self.is_leaving, true) {
+            return;
+        }
+
+        shared.requests.cancel_all(Requester::Record);
+        if shared.durable.mirror && !shared.durable.waiting {
+            self.since = LEFT;
+            self.begin_round(shared, Vec::new(), true, now);
+            shared.send_requests(now, |requester| requester == Requester::Record);
+        }
+    }
+
+    pub(super) const fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
     /// Stops repair on all nodes.
     pub(super) fn stop(&mut self, shared: &mut Shared, now: Now) {
         shared.requests.cancel_all(Requester::Repair);
@@ -161,6 +186,7 @@ impl Repair {
     /// read the old store, it is right again.
     pub(super) fn found_equal(&mut self, shared: &mut Shared, stops: u64) {
         shared.durable.record.refills = false;
+        shared.durable.record.old_store_fell_behind = false;
         self.notes.resume = (shared.durable.primary == Side::A).then_some(stops);
     }
 
@@ -231,6 +257,9 @@ impl Repair {
 
     /// Advances the visit, or starts one that is due. `all_report` tells whether every live node has a report.
     pub(super) fn step(&mut self, shared: &mut Shared, all_report: impl Fn(&Shared) -> bool, now: Now) {
+        if self.is_leaving {
+            return;
+        }
         if let Some(visit) = self.visit.take_if(|_| shared.requests.is_idle(Requester::Record)) {
             self.end_round(shared, visit, &all_report, now);
         }
@@ -297,6 +326,7 @@ impl Repair {
         let stored = stored.as_ref().and_then(|value| value.downcast_ref::<Record>()).cloned().unwrap_or_default();
         if update.went_back(&stored) {
             shared.durable.record.refills |= !is_primary && stored.ticks(update.store) == 0;
+            shared.durable.record.old_store_fell_behind |= !is_primary && side == Side::A;
             shared.event(MigrationEvent::StoreWentBack { store: update.store });
         }
         let mut written = update.apply(&stored);
@@ -308,7 +338,7 @@ impl Repair {
     }
 
     fn end_round(&mut self, shared: &mut Shared, visit: Visit, all_report: &dyn Fn(&Shared) -> bool, now: Now) {
-        let RecordState { known, must_stop, refills } = &shared.durable.record;
+        let RecordState { known, must_stop, refills, .. } = &shared.durable.record;
         let results = || visit.sides.iter().map(|(_, result)| result.as_ref());
         let limit = results().filter_map(Result::err).min().copied();
         if limit.is_none() && !visit.is_second && results().flatten().any(|written| written != &**known) {

@@ -188,6 +188,12 @@ impl Sweep {
         self.sweep_by(shared, now.mono + if is_repairing { period } else { period.max(pause(reads)) });
         self.awaited.take_if(|awaited| *awaited <= number);
         (self.last, self.error) = (Some(Last { findings, circumstances, ended: now.mono }), None);
+
+        // An abort's comparison is the last one. It resumes repair only if it began after every node's rollback.
+        if is_equal && shared.durable.primary == Side::A && current.stops != shared.durable.record.stops() {
+            self.requested.extend(current.requested);
+            return Vec::new();
+        }
         current.requested
     }
 
@@ -302,6 +308,11 @@ impl Sweep {
         };
         // An observer cannot know whether the fleet is repairing.
         self.differing(shared, needs_operator, false).filter(|_| !shared.config.observer)
+    }
+
+    /// Returns the objection about the values of which the secondary lacked some part in the last sweep.
+    pub(super) fn missing_values(&self, shared: &Shared) -> Option<Objection> {
+        self.differing(shared, |finding| finding.mismatch.has_missing() && !finding.is_repaired, false)
     }
 
     fn differing(&self, shared: &Shared, wanted: impl Fn(&Finding) -> bool, repairing: bool) -> Option<Objection> {

@@ -111,7 +111,9 @@ impl fmt::Display for ProblemCode {
 pub(crate) const fn migration_code(fault: MigrationFault) -> ProblemCode {
     match fault {
         MigrationFault::FleetOnOtherStore => ProblemCode::FleetOnOtherStore,
+        MigrationFault::FlippedNodeMissing => ProblemCode::FlippedNodeMissing,
         MigrationFault::ForeignInstances => ProblemCode::ForeignInstances,
+        MigrationFault::KeysHidden => ProblemCode::KeysHidden,
         MigrationFault::MirrorBehind => ProblemCode::MirrorBehind,
         MigrationFault::OnlyInOtherStore => ProblemCode::OnlyInOtherStore,
         MigrationFault::RestoreWaits => ProblemCode::RestoreWaits,
@@ -247,6 +249,11 @@ problem_codes! {
             `runtime_config_hash` to find the nodes that differ.",
         alert: "AnnulusPhasesDisagree",
     }
+    FlippedNodeMissing = "flipped_node_missing" {
+        explanation: "A node vanished while it read the new store of a migration. It may only be cut off and still \
+            write there, so the nodes that read the old store neither copy nor repair values.",
+        remedy: "Start or reconnect the node. If it has stopped for good, run `annulus migrate forget NODE`.",
+    }
     ForeignInstances = "foreign_instances" {
         explanation: "During a migration, the named instances write heartbeats to this node's secondary store but are \
             not in its primary store. A flip would give them a part of the ring, so it is blocked. The problem ends \
@@ -321,6 +328,12 @@ problem_codes! {
         remedy: "Compare the nodes' clocks. The problem clears when the key's timestamp is no longer in the future, or \
             the key is gone.",
         alert: "AnnulusClockSkew",
+    }
+    KeysHidden = "keys_hidden" {
+        explanation: "During a migration, the node's ACL token may not read all keys under a registered prefix. Any \
+            hidden values are not copied, compared or restored.",
+        remedy: "[Extend the token](operations.md#hidden-keys), then run `annulus migrate parity`. A fleet that has \
+            only rings can migrate regardless.",
     }
     LeaseStoreRefused = "lease_store_refused" {
         explanation: "This node started with a lease store that does not hold the current leases of a [shard \

@@ -57,6 +57,7 @@ impl MultiCore {
     fn switch_mirror(&mut self, on: bool, now: Now) {
         let shared = &mut self.shared;
         shared.durable.mirror = on;
+        shared.durable.record.old_store_fell_behind = on && shared.durable.primary == Side::B;
         self.repair.restart(shared, now);
         self.restart_comparisons(false, now);
         let shared = &mut self.shared;
@@ -82,9 +83,14 @@ impl MultiCore {
         let shared = &mut self.shared;
         let came = prefixes.iter().any(|prefix| !shared.config.prefixes.contains(prefix));
         shared.config.prefixes = prefixes;
-        if !came {
-            return;
+        if came {
+            self.include_new_keys(now);
         }
+    }
+
+    /// Restarts the backfill, comparison and size check, because their listings lacked keys.
+    pub(crate) fn include_new_keys(&mut self, now: Now) {
+        let shared = &mut self.shared;
         self.sizes.restart(shared);
         if shared.durable.mirror {
             self.backfill.start(shared, now);
@@ -104,7 +110,7 @@ impl MultiCore {
     pub(crate) fn step_flip(&mut self, now: Now) {
         // Delay the carry-over while a removal is being confirmed, or it could copy the removed entry to the new
         // primary.
-        if self.shared.carry_over_to.is_none() && self.removals.is_confirming() {
+        if self.shared.carry_over_to.is_none() && self.removals.delays_flip() {
             return;
         }
         let closed = if self.flip.waits_for_gates(&self.shared) { self.closed_gates(now) } else { Vec::new() };
@@ -121,6 +127,7 @@ impl MultiCore {
         let durable = &mut shared.durable;
         durable.primary = swap.to;
         durable.generation += 1;
+        durable.record.old_store_fell_behind = false;
         durable.totals.flips += 1;
         durable.totals.last_flip_took = Some(swap.took);
         durable.safe_at = Some(now.mono);

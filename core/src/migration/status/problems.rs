@@ -14,8 +14,12 @@ use crate::wording::list;
 pub enum MigrationFault {
     /// Other instances use this node's secondary store as their primary.
     FleetOnOtherStore,
+    /// A node that had flipped has vanished, which keeps repair off.
+    FlippedNodeMissing,
     /// Instances write to the secondary store but are not in the primary.
     ForeignInstances,
+    /// A store's access rules hide keys from this node.
+    KeysHidden,
     /// Writes to the secondary store are late.
     MirrorBehind,
     /// The secondary store has keys that the primary lacks.
@@ -46,9 +50,20 @@ impl MultiCore {
             subject: key.to_string(),
             text,
         });
-        let of_stores =
-            [self.restore_waits(now), self.only_in_other_store(), self.mirror_behind(now), self.values_differ()];
-        of_stores.into_iter().flatten().chain(of_rings).chain(self.foreign_instances(now)).collect()
+        let of_stores = [
+            self.restore_waits(now),
+            self.only_in_other_store(),
+            self.mirror_behind(now),
+            self.values_differ(),
+            self.flipped_node_missing(now),
+        ];
+        of_stores
+            .into_iter()
+            .flatten()
+            .chain(of_rings)
+            .chain(self.foreign_instances(now))
+            .chain(self.keys_hidden())
+            .collect()
     }
 
     /// Reports the instances that write only to the secondary, unless an outage of the primary explains them.
