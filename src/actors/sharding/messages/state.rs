@@ -118,7 +118,7 @@ impl Ticket {
     }
 
     /// Frees the copy that was kept for a failed load, and reports a state that the run does not decode.
-    pub(super) fn adopt_state(&self) {
+    pub(crate) fn adopt_state(&self) {
         let Some((exchange, slot)) = self.table.messages.get().zip(self.run.state.get()) else { return };
         self.table.machine.lock().forget_state(self.run.shard);
         let mut state = slot.lock();
