@@ -173,10 +173,12 @@ pub mod migration {
     pub use annulus_core::migration::retirement::{Retirement, StoreUse};
     pub use annulus_core::migration::{
         BackfillStatus, Blocker, FlipVerdict, Gate, GateState, LargeValue, MigrationStatus, Objection, ParityReport,
-        ParitySummary, PendingFlip, Phase, RestoreStatus, Rollback, ValueParity,
+        ParitySummary, PendingFlip, Phase, Progress, RestoreStatus, Rollback, ValueParity,
     };
     pub use annulus_core::ring::parity::{Fields, Heartbeats, Ids, RingParity, Sides};
 
+    pub use crate::actors::migration::mirror::progress::MigrationProgress;
+    pub use crate::node::inventory::{Capacity, Inventory};
     pub use crate::node::resolve::{Keep, Resolution, ResolveError, StoreChange};
 }
 

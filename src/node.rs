@@ -36,6 +36,7 @@ mod error;
 mod events;
 mod gossip;
 mod guide;
+pub(crate) mod inventory;
 mod metrics;
 mod migration;
 mod partition_ring;

@@ -10,6 +10,7 @@ mod guided_observer;
 mod hazards;
 mod keys;
 mod load;
+mod long_work;
 mod network_faults;
 mod observer;
 mod own_writes;

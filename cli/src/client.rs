@@ -74,6 +74,13 @@ pub(crate) struct NodeError {
     pub(crate) message: String,
 }
 
+impl NodeError {
+    /// Returns whether `error` is a node's response with this status.
+    pub(crate) fn has_status(error: &anyhow::Error, status: StatusCode) -> bool {
+        error.downcast_ref::<Self>().is_some_and(|error| error.status == status)
+    }
+}
+
 impl Display for NodeError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let hint =
@@ -250,6 +257,16 @@ impl Client {
         path: &str,
         body: Option<String>,
     ) -> anyhow::Result<ApiResponse<T>> {
+        timeout(RESPONSE_TIMEOUT, self.request_untimed(method, path, body)).await.map_err(|_| self.timeout_error())?
+    }
+
+    /// Like [`request`](Self::request), for a caller that limits the wait itself.
+    pub(crate) async fn request_untimed<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<String>,
+    ) -> anyhow::Result<ApiResponse<T>> {
         let text = self.read(method, path, body).await?;
         let json = envelope::parse(&text).with_context(|| {
             format!("{} did not answer with JSON; is it an annulus node, with its API at this path?", self.url)
@@ -263,17 +280,15 @@ impl Client {
 
     /// Like [`get`](Self::get), but returns the body as text.
     pub(crate) async fn text(&self, path: &str) -> anyhow::Result<String> {
-        Ok(String::from_utf8_lossy(&self.read(Method::GET, path, None).await?).into_owned())
+        let body = timeout(RESPONSE_TIMEOUT, self.read(Method::GET, path, None)).await;
+        Ok(String::from_utf8_lossy(&body.map_err(|_| self.timeout_error())??).into_owned())
     }
 
     /// Sends a request and reads the whole response body.
     async fn read(&self, method: Method, path: &str, body: Option<String>) -> anyhow::Result<Vec<u8>> {
-        let answered = async {
-            let response = self.send(method, path, body).await?;
-            let body = read_body(response, MAX_LINE).await.map_err(|error| self.explain(&error))?;
-            body.with_context(|| format!("the response of {} is larger than the limit of {MAX_LINE} bytes", self.url))
-        };
-        timeout(RESPONSE_TIMEOUT, answered).await.map_err(|_| self.timeout_error())?
+        let response = self.send(method, path, body).await?;
+        let body = read_body(response, MAX_LINE).await.map_err(|error| self.explain(&error))?;
+        body.with_context(|| format!("the response of {} is larger than the limit of {MAX_LINE} bytes", self.url))
     }
 
     /// Opens a stream of server-sent events.

@@ -34,6 +34,7 @@ mod gates;
 mod last_check;
 mod leader;
 mod participants;
+mod progress;
 mod summary;
 #[cfg(test)]
 mod tests;
@@ -43,7 +44,8 @@ pub use self::ack::{Ack, Fleet, compare_nodes};
 pub use self::advance::{Next, advance, retarget};
 pub use self::chain::{Break, Chain};
 pub use self::coordinator::{
-    Adopted, Coordinator, CoordinatorConfig, Decision, MirrorSettings, NotStarted, Order, Proposal, check_sequence,
+    Adopted, Coordinator, CoordinatorConfig, Decision, MirrorSettings, NotStarted, Order, Proposal,
+    check_not_rolling_back, check_sequence, starts_another,
 };
 pub use self::epoch::{Epoch, EpochId, Stage, Step, UnknownStage};
 pub use self::follower::{Follower, FollowerState};

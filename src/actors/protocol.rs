@@ -317,7 +317,10 @@ pub(crate) struct SetGoal {
 message!(SetGoal => Result<(), String>);
 
 /// Runs a full comparison of both stores.
-pub(crate) struct CompareStores;
+pub(crate) struct CompareStores {
+    /// Whether the report names every differing key, rather than the first few.
+    pub(crate) all_keys: bool,
+}
 message!(CompareStores => ParityResult);
 
 /// The result of a comparison, or the reason why it failed.

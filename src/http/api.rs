@@ -135,7 +135,11 @@ impl Api {
         } else {
             self.body(head, found.route, body).await?
         };
+        let is_long = found.route.is_long();
         let call = Call::new(self.shared.clone(), head.clone(), path, found.names()?, body)?;
+        if is_long {
+            return handler(call).await;
+        }
         let late = |_| ApiError::new(StatusCode::GATEWAY_TIMEOUT, "the request timed out");
         timeout(HANDLER_TIMEOUT, handler(call)).await.map_err(late)?
     }

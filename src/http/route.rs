@@ -45,6 +45,8 @@ enum Kind {
     Login,
     /// Like `Standard`, but accepts a larger body.
     Import,
+    /// Like `Standard`, but the handler has no deadline. It fails by itself when its work stops advancing.
+    Long,
 }
 
 macro_rules! kind {
@@ -56,6 +58,9 @@ macro_rules! kind {
     };
     (import) => {
         Kind::Import
+    };
+    (long) => {
+        Kind::Long
     };
     (login) => {
         Kind::Login
@@ -140,7 +145,9 @@ pub static ROUTES: &[Route] = routes! {
     }
     "/api/v1/migration" "migration status" { GET migration::status }
     "/api/v1/migration/history" "migration steps and mirror lag since the node started" { GET migration::history }
-    "/api/v1/migration/parity" "compare the two stores" { GET migration::parity }
+    "/api/v1/migration/parity" "compare the two stores" { GET migration::parity } long
+    "/api/v1/migration/inventory" "the amount of data to migrate, and whether it fits" { GET migration::inventory } long
+    "/api/v1/migration/progress" "progress of the work on all keys" { GET migration::progress }
     "/api/v1/migration/preflight" "whether a flip is safe, and its blockers" { GET migration::preflight }
     "/api/v1/migration/retirement" "remaining uses of the old store" { GET migration::retirement }
     "/api/v1/migration/restore" "copy missing data from the secondary store to the primary" { POST migration::restore }
@@ -238,6 +245,11 @@ impl Route {
     /// Returns `true` if the route accepts a form from unauthenticated clients.
     pub(super) fn is_login(&self) -> bool {
         self.kind == Kind::Login
+    }
+
+    pub(super) fn is_long(&self) -> bool {
+        #[rustfmt::skip] let false = annulus_core::mutated("route_deadline") else { return false }; // MUTATION
+        self.kind == Kind::Long
     }
 
     pub(super) fn is_import(&self) -> bool {

@@ -114,6 +114,9 @@ pub enum CompareError {
     /// The node has shut down.
     #[error("the node has ended")]
     Closed,
+    /// The comparison made no progress for two minutes.
+    #[error("the comparison made no progress for two minutes; check the stores with `annulus migrate status`")]
+    Stalled,
 }
 
 /// The error returned by [`Node::drill`](super::Node::drill) when no actor has the given name.

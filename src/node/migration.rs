@@ -14,9 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{CompareError, Exit, Node, wait};
 use crate::actors::migration::mirror::history::MigrationHistory;
+use crate::actors::migration::mirror::progress::MigrationProgress;
 use crate::actors::protocol::{CompareStores, RestoreNow};
 use crate::actors::ring::watcher::shadow::ShadowStatus;
 use crate::actors::supervision::ask::{AskError, ask_once};
+use crate::task;
 
 /// One node's readiness to flip, that is, to switch its reads to the other store.
 ///
@@ -196,14 +198,40 @@ impl Node {
     /// Runs a full comparison of both stores. It lists and reads their keys, and reads the primary store twice. Returns
     /// `None` if `kv.store` is not `multi`.
     ///
+    /// There is no deadline while the comparison makes [progress](Node::migration_progress).
+    ///
     /// # Errors
-    /// Returns [`CompareError`] if a store cannot be read or the comparison is interrupted.
+    /// Returns [`CompareError`] if a store cannot be read, or the comparison stalls or is interrupted.
     pub async fn parity(&self) -> Option<Result<Arc<ParityReport>, CompareError>> {
-        Some(match ask_once(self.system.mirror_actor.clone()?, CompareStores).await {
-            Ok(compared) => compared.map_err(CompareError::Unreadable),
-            Err(AskError::Died) => Err(CompareError::Interrupted),
-            Err(AskError::Closed) => Err(CompareError::Closed),
+        self.compare(CompareStores { all_keys: false }).await
+    }
+
+    /// Like [`Node::parity`], but the report names every differing value rather than the first twenty, so that one
+    /// comparison is enough to [resolve](Node::resolve) them all.
+    ///
+    /// # Errors
+    /// Fails like [`Node::parity`].
+    pub async fn parity_with_all_keys(&self) -> Option<Result<Arc<ParityReport>, CompareError>> {
+        self.compare(CompareStores { all_keys: true }).await
+    }
+
+    async fn compare(&self, request: CompareStores) -> Option<Result<Arc<ParityReport>, CompareError>> {
+        let shared = self.system.mirror.clone()?;
+        let actor = self.system.mirror_actor.clone()?;
+        let work = async move { shared.unless_stalled(ask_once(actor, request)).await };
+
+        Some(match task::spawn_on(&self.system.handle, work).await {
+            Ok(Some(Ok(compared))) => compared.map_err(CompareError::Unreadable),
+            Ok(Some(Err(AskError::Died))) => Err(CompareError::Interrupted),
+            Ok(None) => Err(CompareError::Stalled),
+            Ok(Some(Err(AskError::Closed))) | Err(_) => Err(CompareError::Closed),
         })
+    }
+
+    /// Returns the progress of this node's work on all keys, or `None` if `kv.store` is not `multi`.
+    #[must_use]
+    pub fn migration_progress(&self) -> Option<MigrationProgress> {
+        self.system.mirror.as_ref().map(|shared| shared.all_progress())
     }
 
     /// Merges the keys and instances of the secondary store into the primary store.

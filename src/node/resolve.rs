@@ -8,6 +8,7 @@ use annulus_core::migration::values::{Difference, Overwrite, is_membership};
 use serde::{Deserialize, Serialize};
 
 use super::Node;
+use crate::actors::gossip::catch_up::Keys;
 use crate::actors::migration::mirror::overwrite;
 use crate::actors::migration::mirror::shared::MirrorShared;
 use crate::actors::protocol::Resolved;
@@ -15,6 +16,10 @@ use crate::task;
 
 /// How long a difference must last, so that a write that is being mirrored is not taken for one.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
+
+/// The requests to each store for reading a key twice, and those for changing it.
+const READ_REQUESTS: u32 = 2;
+const WRITE_REQUESTS: u32 = 2;
 
 /// The version of a value to keep in both stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,9 +74,11 @@ impl Node {
     /// are written during the call are kept, except that in gossip the deletion of a key, or a change that the value's
     /// type cannot merge, also discards the writes that have not reached this node yet.
     ///
+    /// A call takes at least half a second, so resolve many keys concurrently. `kv.multi.request_rate` limits the load.
+    ///
     /// # Errors
     /// Returns [`ResolveError`] if the node has one store or is an observer, `keep` names another store, the key does
-    /// not hold an application value, or a store fails.
+    /// not hold an application value, a restore is incomplete, or a store fails.
     pub async fn resolve(&self, key: &str, keep: Keep) -> Result<Resolution, ResolveError> {
         if self.is_observer() {
             return Err(ResolveError::Refused("this node is an observer (node.observer); use another node".to_owned()));
@@ -119,6 +126,15 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
     if !shared.codecs.is_mirrored(key) {
         return refuse(format!("this node does not migrate {key:?}; give the key with its prefix and without kv.root"));
     }
+    if !shared.is_restored(Keys::Prefix("")) {
+        return refuse("a restore is still copying keys; `annulus migrate status` shows its progress".to_owned());
+    }
+
+    // Wait for the whole budget first, so that the values do not age between the reads and the write.
+    for side in [Side::A, Side::B] {
+        shared.pace(side, READ_REQUESTS + if writes { WRITE_REQUESTS } else { 0 }).await;
+    }
+
     let (one, other) = (shared.read(first, key).await?, shared.read(first.other(), key).await?);
     if one.is_none() && other.is_none() {
         return refuse(format!("neither store has the key {key:?}"));

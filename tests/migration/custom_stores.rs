@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn name(text: &str) -> StoreName {
+pub(super) fn name(text: &str) -> StoreName {
     text.parse().unwrap()
 }
 

@@ -2,12 +2,15 @@
 
 pub(crate) mod canary;
 mod confirm;
+mod estimate;
 mod forget;
 pub(crate) mod guided;
 pub(crate) mod health_check;
 pub(crate) mod log;
 pub(crate) mod plan;
+mod position;
 pub(crate) mod preflight;
+mod progress;
 pub(crate) mod promql;
 pub(crate) mod resolve;
 mod retirement;
@@ -18,7 +21,7 @@ use std::process::ExitCode;
 use annulus::http::types::{GuidedMove, Migration, Progress, RestoreBegun, ShadowStatus};
 use annulus::kv::StoreName;
 use annulus::migration::{BackfillStatus, LargeValue, MigrationStatus, ParityReport, PendingFlip, Stage};
-use annulus::migration::{Fields, Heartbeats, Ids, Retirement, RingParity, Sides};
+use annulus::migration::{Fields, Heartbeats, Ids, MigrationProgress, Retirement, RingParity, Sides};
 use annulus_core::migration::gate_table;
 use annulus_core::migration::retirement::final_step;
 use annulus_core::wording::{and_more, percent, rounded_millis};
@@ -131,7 +134,7 @@ pub(crate) enum MigrateCommand {
     /// Check whether a flip to the other store is safe, and list the blockers. Exits with 1 if it is not safe.
     ///
     /// Use --all or name every node with --node. Members that were not checked, and gates that are unknown, block the
-    /// flip unless you override them.
+    /// flip unless you override them. After a flip, the other store is the old one.
     #[command(after_help = "Example:\n  annulus migrate preflight --all")]
     Preflight {
         #[command(flatten)]
@@ -154,13 +157,14 @@ impl MigrateCommand {
                 };
                 let retirement = retirement.as_ref();
                 let json = WithRetirement { output: with_next_steps(&client, &answer, output).await, retirement };
-                output.print(&json, || status(&answer, retirement, &leases))?;
+                let work = progress::fetch(&client).await.unwrap_or_default();
+                output.print(&json, || status(&answer, &work, retirement, &leases))?;
                 Ok(ExitCode::SUCCESS)
             }
             Self::Plan { goal } => guided::plan(&target.client()?, goal, output).await,
             Self::Parity => {
                 let client = target.client()?;
-                let report: ApiResponse<Parity> = client.get(PARITY).await?;
+                let report: ApiResponse<Parity> = progress::get(&client, PARITY).await?;
                 output.print(&with_next_steps(&client, &report, output).await, || parity(&report))?;
                 Ok(if report.compared.equal && report.is_complete() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
             }
@@ -193,7 +197,12 @@ fn old_store(answer: &ApiResponse<Migration>) -> Option<StoreName> {
     Some(answer.store_name(if answer.stage < Some(Stage::Flipped) { status.primary } else { status.secondary }))
 }
 
-fn status(answer: &ApiResponse<Migration>, retirement: Option<&Retirement>, leases: &[String]) -> String {
+fn status(
+    answer: &ApiResponse<Migration>,
+    work: &MigrationProgress,
+    retirement: Option<&Retirement>,
+    leases: &[String],
+) -> String {
     let mut rows = match (&answer.progress, &answer.guided) {
         // After the seal the old store is expected to go stale, so its lag and parity are not shown.
         (Progress::Multi(_), Some(guided)) if guided.over => completed_rows(guided, answer),
@@ -213,6 +222,9 @@ fn status(answer: &ApiResponse<Migration>, retirement: Option<&Retirement>, leas
             rows
         }
     };
+    if let Some(running) = work.comparison {
+        rows.add("comparing now", format!("{} of {}", running.done, count(running.total, "key")));
+    }
     leases.iter().for_each(|table| rows.add("leases", table));
     if let Some(retirement) = retirement {
         rows.add("old store", retirement);
@@ -361,6 +373,9 @@ struct Parity {
     /// The differing keys that hold a ring or a shard table.
     #[serde(default)]
     membership_keys: Vec<String>,
+    /// Whether the lists name every key other than rings.
+    #[serde(default)]
+    all_keys: bool,
 }
 
 impl Parity {

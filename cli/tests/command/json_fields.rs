@@ -259,6 +259,8 @@ async fn guided_migration(client: &mut Client) {
             "GET /api/v1/migration/guide",
             "GET /api/v1/migration/log",
             "GET /api/v1/migration/retirement",
+            "GET /api/v1/migration/inventory",
+            "GET /api/v1/migration/progress",
             "annulus migrate status",
             "annulus migrate log",
         ])

@@ -124,7 +124,7 @@ async fn named_keys_are_listed_planned_kept_and_discarded() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_covers_more_keys_than_one_comparison_names_and_skips_membership_and_unreadable_keys() {
+async fn all_covers_more_keys_than_a_parity_report_names_and_skips_membership_and_unreadable_keys() {
     let stores = Stores::start(|config| config.rings = vec![RingConfig::named("ring")]).await;
     let has_ring = async || stores.backends[OLD].get("collectors/ring", Consistency::Leader).await.unwrap().is_some();
     until("the ring is stored", has_ring).await;
@@ -135,9 +135,9 @@ async fn all_covers_more_keys_than_one_comparison_names_and_skips_membership_and
     for key in &keys {
         stores.put(NEW, key, "x").await;
     }
-    stores.resolve("--all", 1, &["NOT LISTED: up to 25 more keys"]);
-    stores.resolve("map/9", 1, &["NOT LISTED: up to 1 more key "]);
-    stores.resolve("--all --keep new --dry-run", 0, &["would change 20 keys", "NOT SHOWN: up to 25 more keys"]);
+    assert_eq!(stores.resolve("--all", 1, &[]).matches("only in new").count(), 45);
+    stores.resolve("map/9", 1, &["map/9: only in new"]);
+    assert!(!stores.resolve("--all --keep new --dry-run", 0, &["would change 45 keys"]).contains("NOT SHOWN"));
     stores.resolve("--all --keep new", 0, &["changed 45 keys"]);
     for key in &keys {
         assert_eq!(stores.entries(key).await, ["x", "x"], "{key}");
@@ -210,7 +210,14 @@ async fn preflight_and_dry_runs_compare_the_stores_like_the_step() {
     let run = |command: &str, code| {
         stores.migrate(&format!("{command} --token-file {}", stores.token.path().display()), code).concat()
     };
+    assert!(run("plan", 0).contains("data: 0 keys, 0 B\nwhether the data fits new in total is unknown"));
     run("flip", 0);
+    until("every gate is open", async || stores.node.preflight().unwrap().safe).await;
+    assert!(run("preflight", 0).contains("the way back to old"));
+    until("the node has reported its gates", async || !run("seal --dry-run", 0).contains("is blocked")).await;
+    run("seal --dry-run --exit-code", 0);
+    run("rollback --dry-run --exit-code", 0);
+    run("seal --exit-code", 2);
     run("rollback", 0);
     until("every gate is open", async || stores.node.preflight().unwrap().safe).await;
     assert!(!run("abort --dry-run", 0).contains("is blocked"));
@@ -231,5 +238,12 @@ async fn preflight_and_dry_runs_compare_the_stores_like_the_step() {
         let text = run(&format!("{command} --override parity=test --override agreement=test"), 0);
         assert!(!text.contains("is blocked"), "{command}: {text}");
     }
+
+    stores.put(OLD, "map/b", "x").await;
+    stores.migrate("parity", 1);
+    until("the rollback is blocked", async || run("rollback --dry-run", 0).contains("is blocked")).await;
+    run("rollback --dry-run --exit-code", 1);
+    run("rollback --dry-run --exit-code --override rollback=test", 0);
+    run("seal --dry-run --exit-code", 1);
     stores.node.stop().await;
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::coordinator::starts_another;
 use super::epoch::{Epoch, EpochId, Stage, Step};
 use super::follower::Follower;
 use super::gates::{closed, reached, reached_under};
@@ -158,10 +159,10 @@ impl Ack {
             transition.map(|way| closed(status, extra_blockers, way)).unwrap_or_default()
         };
         let no_way_back = |stage| stage == Stage::Flipped && !held(Some(Transition::Rollback)).is_empty();
+        // Report blockers before a migration starts, so that the operator can plan it.
+        let first_step = ack.stage.toward(Stage::Clean).and_then(|next| Transition::between(ack.stage, next));
         let Some(persisted) = follower.persisted() else {
-            // Report blockers before the migration starts, so that the operator can plan it.
-            let next = ack.stage.toward(Stage::Clean);
-            ack.closed = held(next.and_then(|next| Transition::between(ack.stage, next)));
+            ack.closed = held(first_step);
             ack.no_way_back = no_way_back(ack.stage);
             return ack;
         };
@@ -181,6 +182,7 @@ impl Ack {
         };
         ack.closed = held(match follower.is_canary(own) {
             true => Some(Transition::Soak),
+            false if starts_another(epoch, stores, Stage::Dual) => first_step,
             false => next.and_then(|next| Transition::between(ack.stage, next)),
         });
         ack.no_way_back = epoch.step == Step::Rest && no_way_back(ack.stage);

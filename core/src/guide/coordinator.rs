@@ -9,10 +9,10 @@ mod order;
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 pub use self::leading::{Decision, Proposal};
-pub use self::order::{NotStarted, Order, check_sequence};
+pub use self::order::{NotStarted, Order, check_not_rolling_back, check_sequence, starts_another};
 use super::ack::{Ack, Fleet, compare_nodes};
 use super::chain::Chain;
 use super::epoch::{Epoch, EpochId, Stage};
@@ -20,11 +20,17 @@ use super::follower::{Follower, FollowerState};
 use super::gates::reached_under;
 use super::leader::{Leader, Patience};
 use super::participants::Participants;
+use super::progress::annotate;
 use crate::clock::Now;
 use crate::kv::{Mergeable as _, StoreKind, StoreNames};
 use crate::migration::gates::{GATES, MAJORITY, Rule, Source, Transition};
-use crate::migration::{Gate, MigrationStatus, Objection, RuntimeMulti};
+use crate::migration::{Gate, MigrationStatus, Objection, Progress, RuntimeMulti};
 use crate::swim::Member;
+
+/// The interval between acknowledgements that only update the text of blockers. It grows with the fleet, to limit gossip.
+const REFRESH_PER_MEMBER: Duration = Duration::from_millis(50);
+const MIN_REFRESH: Duration = Duration::from_secs(2);
+const MAX_REFRESH: Duration = Duration::from_secs(20);
 
 /// The fixed settings of a [`Coordinator`].
 #[derive(Clone, Debug)]
@@ -80,6 +86,11 @@ pub struct Coordinator {
     loaded: bool,
     /// This node's last acknowledgement.
     ack: Option<Ack>,
+    /// When `ack` last changed.
+    acknowledged: Option<Instant>,
+    refresh_interval: Duration,
+    /// The progress of this node's running comparison.
+    comparison: Option<Progress>,
     /// The closed gates from outside the multi store, as of the last acknowledgement.
     extra_blockers: Option<BTreeMap<String, Objection>>,
     /// Whether this node is leaving, and so writes no more acknowledgements.
@@ -109,6 +120,9 @@ impl Coordinator {
             file: None,
             loaded: false,
             ack: None,
+            acknowledged: None,
+            refresh_interval: MIN_REFRESH,
+            comparison: None,
             extra_blockers: None,
             leaving: false,
             participants: Participants::default(),
@@ -215,31 +229,49 @@ impl Coordinator {
         self.loaded && !self.leaving && !status.waiting_for_runtime
     }
 
-    /// Updates this node's acknowledgement and returns whether it must be published. The counts and durations inside
-    /// blockers vary constantly, so they do not count as a change. `extra_blockers` lists the closed gates that are not
+    /// Records the progress of this node's running comparison, for the next acknowledgement.
+    pub const fn set_comparison(&mut self, progress: Option<Progress>) {
+        self.comparison = progress;
+    }
+
+    /// Updates this node's acknowledgement and returns whether it must be published. The texts of blockers vary
+    /// constantly, so they are published only every few seconds. `extra_blockers` lists the closed gates that are not
     /// part of `status`.
     pub fn acknowledge(&mut self, status: &MigrationStatus, extra_blockers: &[(&str, Objection)], now: Now) -> bool {
         if !self.acknowledges(status) {
             return false;
         }
         self.extra_blockers = Some(extra_blockers.iter().map(|(gate, why)| ((*gate).into(), why.clone())).collect());
-        let ack = Ack {
+        let mut ack = Ack {
             leads: self.leads,
             version: self.config.version.to_owned(),
             unix_ms: now.unix_millis(),
             ..Ack::of(&self.follower, &self.config.own, status, extra_blockers, self.config.stores)
         };
+        if let Some(progress) = self.comparison {
+            ack.closed.values_mut().for_each(|objection| annotate(objection, progress));
+        }
+
         let is_equivalent = |last: &Ack| {
             let newer = Ack { closed: last.closed.clone(), unix_ms: last.unix_ms, ..ack.clone() };
             *last == newer
                 && last.closed.keys().eq(ack.closed.keys())
                 && last.closed.values().map(discriminant).eq(ack.closed.values().map(discriminant))
         };
-        let has_changed = !self.ack.as_ref().is_some_and(is_equivalent);
-        if has_changed {
-            self.ack = Some(ack);
+        if let Some(last) = self.ack.as_ref().filter(|last| is_equivalent(last)) {
+            #[rustfmt::skip] let false = crate::mutated("stale_text") else { return false }; // MUTATION
+            let is_recent = self.acknowledged.is_some_and(|at| now.mono < at + self.refresh_interval);
+            let texts = |ack: &Ack| ack.closed.values().map(Objection::to_string).collect::<Vec<_>>();
+            if is_recent || texts(last) == texts(&ack) {
+                return false;
+            }
+            // A new timestamp would restart a canary's soak.
+            ack.unix_ms = last.unix_ms;
         }
-        has_changed
+
+        self.ack = Some(ack);
+        self.acknowledged = Some(now.mono);
+        true
     }
 
     /// Returns the gates that a guided flip waits for on this node, in addition to those of the multi store.
@@ -278,6 +310,8 @@ impl Coordinator {
     /// Updates the participants from `members`, which is sorted by name.
     pub fn observe(&mut self, members: &Arc<[Arc<Member>]>, now: Instant) {
         self.participants.update(members, now);
+        let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
+        self.refresh_interval = REFRESH_PER_MEMBER.saturating_mul(count).clamp(MIN_REFRESH, MAX_REFRESH);
     }
 
     /// Like [`Self::observe`], and returns the fleet without acknowledgements. The caller fills them in and passes the

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::ack::{Ack, Fleet};
 use super::advance::{Next, advance};
 use super::epoch::{Epoch, EpochId, Step};
+use super::progress::{Counts, Work, keys_done};
 use super::summary::summarize;
 use crate::kv::StoreNames;
 use crate::migration::{Objection, millis};
@@ -17,7 +18,8 @@ const MAX_CANARY_UNHEALTHY: Duration = Duration::from_secs(15);
 /// Timeouts for the steps of a guided migration. After a timeout the fleet stays in, or returns to, its current stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Patience {
-    /// Time for all nodes to report that they can proceed, including any backfill. Default: 10 min.
+    /// Time for all nodes to report that they can proceed. It counts from the last progress of a backfill, restore or
+    /// comparison that blocks the step. Default: 10 min.
     pub prepare: Duration,
     /// Time for all nodes to enter the stage. Default: 1 min.
     pub commit: Duration,
@@ -54,6 +56,9 @@ struct StepTimers {
     id: EpochId,
     step: Step,
     since: Instant,
+    counts: Counts,
+    /// When the work that blocks the step last advanced, or else when the step began.
+    progressed: Instant,
     /// The timestamp of each canary's latest acknowledgement. It comes from the canary's clock, so it is used only to
     /// detect a new acknowledgement.
     ack_times: Vec<Option<i64>>,
@@ -86,6 +91,7 @@ impl Leader {
             return Next::Wait(vec![reason]);
         }
         let timers = self.0.insert(StepTimers::after(before, (id, latest), now));
+        timers.update_progress(latest, fleet, now);
         timers.update_canaries((id, latest), fleet, patience, now);
         let soak = Duration::from_millis(latest.soak_ms);
         let soaked = now.saturating_duration_since(timers.changed) > soak;
@@ -104,6 +110,13 @@ impl Leader {
                 Next::Issue(Box::new(Epoch { reason: format!("timed out waiting for: {waited}"), ..*epoch }))
             }
             next => next,
+        }
+    }
+
+    /// Records how many keys the leader's final comparison has finished.
+    pub(super) fn record_final_comparison(&mut self, done: usize, now: Instant) {
+        if let Some(timers) = &mut self.0 {
+            timers.record(Work::FinalComparison, done, now);
         }
     }
 
@@ -129,18 +142,18 @@ impl Leader {
 impl StepTimers {
     /// Returns the timers for the latest decision, given the previous timers.
     fn after(before: Option<Self>, (id, latest): (&EpochId, &Epoch), now: Instant) -> Self {
-        let since = match before {
+        let reissued = match before {
             Some(same) if same.id == *id => return same,
             // A canary commit is reissued when a canary loses its state. Keep the start time so that repeated reissues
             // still time out.
-            Some(before) if before.step == latest.step && before.is_canary() => before.since,
-            _ => now,
+            before => before.filter(|before| before.step == latest.step && before.is_canary()),
         };
-        let (id, step) = (id.clone(), latest.step.clone());
         Self {
-            id,
-            step,
-            since,
+            id: id.clone(),
+            step: latest.step.clone(),
+            since: reissued.as_ref().map_or(now, |before| before.since),
+            progressed: reissued.as_ref().map_or(now, |before| before.progressed),
+            counts: reissued.map(|before| before.counts).unwrap_or_default(),
             ack_times: Vec::new(),
             changed: now,
             arrived: false,
@@ -152,6 +165,23 @@ impl StepTimers {
     /// Returns whether the step is a canary commit.
     const fn is_canary(&self) -> bool {
         matches!(self.step, Step::Commit { only: Some(_), .. })
+    }
+
+    /// Records the progress that the nodes report with their blockers.
+    fn update_progress(&mut self, latest: &Epoch, fleet: &Fleet, now: Instant) {
+        for (node, ack) in &fleet.nodes {
+            for (gate, objection) in ack.iter().flat_map(|ack| ack.blocking_gates(latest)) {
+                if let Some(done) = keys_done(objection) {
+                    self.record(Work::Gate { node: node.clone(), gate: gate.clone() }, done, now);
+                }
+            }
+        }
+    }
+
+    fn record(&mut self, work: Work, done: usize, now: Instant) {
+        if self.counts.record(work, done) {
+            self.progressed = now;
+        }
     }
 
     /// Updates the canaries' health timers.
@@ -167,8 +197,8 @@ impl StepTimers {
             (self.arrived, self.unhealthy_since) = (true, None);
         }
         // Every flip starts a new backfill and store comparison, which keep their gates closed for a while. Ignore
-        // these two blockers when judging a canary's health, until the commit timeout has passed.
-        let settles = now.saturating_duration_since(self.since) <= patience.commit;
+        // these two blockers when judging a canary's health, until the commit timeout has passed without progress.
+        let settles = now.saturating_duration_since(self.progressed) <= patience.commit;
         let is_expected =
             |why: &Objection| matches!(why, Objection::BackfillRuns { .. } | Objection::NotCompared { .. });
         let is_healthy =
@@ -179,18 +209,20 @@ impl StepTimers {
 
     /// Returns how long after its start the step times out.
     fn timeout(&self, soak: Duration, patience: Patience) -> Duration {
+        let after = |at: Instant, limit| at.saturating_duration_since(self.since).saturating_add(limit);
         match &self.step {
-            Step::Prepare { .. } => patience.prepare,
+            Step::Prepare { .. } => after(self.progressed, patience.prepare),
             _ if !self.is_canary() => patience.commit,
             // A canary commit times out at the earliest of three limits: a canary stays unhealthy, the step stays
             // blocked, or the soak overruns. The first two tolerate a briefly unhealthy canary and a new node that has
             // not answered yet. The last stops a flapping canary from keeping the fleet split forever.
             _ => {
-                let after = |at: Instant, limit| at.saturating_duration_since(self.since).saturating_add(limit);
                 let to_arrive = if self.arrived { Duration::ZERO } else { patience.commit };
                 let unhealthy_since = self.unhealthy_since.map(|at| after(at, MAX_CANARY_UNHEALTHY).max(to_arrive));
-                let blocked = self.waits.map(|at| after(at, patience.prepare).max(patience.commit));
-                unhealthy_since.into_iter().chain(blocked).fold(soak.saturating_add(patience.prepare), Duration::min)
+                let blocked =
+                    self.waits.map(|at| after(at.max(self.progressed), patience.prepare).max(patience.commit));
+                let overrun = after(self.progressed, soak.saturating_add(patience.prepare));
+                unhealthy_since.into_iter().chain(blocked).fold(overrun, Duration::min)
             }
         }
     }

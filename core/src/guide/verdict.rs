@@ -36,8 +36,11 @@ impl StepCheck<'_> {
                 ack.closed.extend(ack.no_way_back.then(|| (ROLLBACK.into(), Objection::NoWayBack { age_ms: None })));
             }
         }
-        let is_settled =
-            |epoch: &&Epoch| !epoch.is_released() && matches!(epoch.step, Step::Rest | Step::Prepare { .. });
+        let is_settled = |epoch: &&Epoch| {
+            !epoch.is_released()
+                && epoch.stage != Stage::Clean
+                && matches!(epoch.step, Step::Rest | Step::Prepare { .. })
+        };
         StepCheck { fleet: &fleet, ..*self }.verdict(latest.filter(is_settled).map(Epoch::id).as_ref(), way)
     }
 

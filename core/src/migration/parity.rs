@@ -8,6 +8,7 @@
 //!
 //! With mirroring on, the backfill recopies each ring that a comparison finds incomplete in the secondary.
 
+mod all_keys;
 pub(super) mod comparison;
 mod gate;
 pub(super) mod missing;

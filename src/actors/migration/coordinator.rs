@@ -128,6 +128,7 @@ impl Guide {
         let GuideShared { own, members, mirror, .. } = &*self.shared;
         let rings = self.shared.rings();
         let besides = gates::closed_gates(own, rings, &members.load(), mirror, state.follower().is_canary(own));
+        state.set_comparison(*mirror.progress.borrow());
         state.acknowledge(&status, &besides, self.shared.env.now())
     }
 }

@@ -13,6 +13,7 @@ mod log;
 mod merge;
 mod operation;
 pub(crate) mod overwrite;
+pub(crate) mod progress;
 pub(crate) mod shared;
 mod task;
 
@@ -65,6 +66,8 @@ pub(crate) struct Mirror {
     status_at: Option<Instant>,
     /// Callers waiting for a full comparison of the stores.
     parity: PendingReplies<ParityResult>,
+    /// The callers in `parity` that need the names of all differing keys.
+    wants_all_keys: BTreeSet<u64>,
     /// The members last passed to the core.
     members: Option<Arc<Members>>,
     /// The mirror setting last announced to the other members.
@@ -104,6 +107,7 @@ impl Mirror {
             timer: CoreTimer::default(),
             status_at: None,
             parity: PendingReplies::default(),
+            wants_all_keys: BTreeSet::new(),
             members: None,
             announced: None,
             announced_central: None,
@@ -146,7 +150,12 @@ impl Mirror {
                     // The caller may read the gates next.
                     self.publish_status();
                     for id in ids {
-                        self.parity.complete(id, result.clone());
+                        let mut result = result.clone();
+                        if self.wants_all_keys.remove(&id) {
+                            result =
+                                result.map(|report| Arc::new(self.core.name_all_keys(Arc::unwrap_or_clone(report))));
+                        }
+                        self.parity.complete(id, result);
                     }
                 }
                 Output::Drained => {
@@ -413,8 +422,9 @@ impl Handler<GuidedSettings> for Mirror {
 impl Handler<CompareStores> for Mirror {
     type Result = Deferred<ParityResult>;
 
-    fn handle(&mut self, _: CompareStores, ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, CompareStores { all_keys }: CompareStores, ctx: &mut Self::Context) -> Self::Result {
         let (id, answer) = self.parity.register();
+        self.wants_all_keys.extend(all_keys.then_some(id));
         self.input(Input::ParityRequested { id }, ctx);
         self.parity.remove_abandoned();
         answer

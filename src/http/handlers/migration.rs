@@ -12,7 +12,7 @@ use crate::http::error::ApiError;
 use crate::http::response::{Response, json, json_with_names};
 use crate::http::types::{GuideOrder, GuideStatus, Migration, ParityReport, Progress, RestoreBegun, Solo, StoreKind};
 use crate::node::resolve::{Keep, ResolveError};
-use crate::node::{GuideError, Node};
+use crate::node::{CompareError, GuideError, Node};
 
 /// Maximum number of keys listed as not compared.
 const MAX_LISTED: usize = 20;
@@ -42,11 +42,29 @@ pub(crate) async fn retirement(call: Call) -> Result<Response, ApiError> {
     Ok(json(&call.node().retirement().await.ok_or_else(single_store_error)?))
 }
 
+pub(crate) async fn progress(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    Ok(json(&call.node().migration_progress().ok_or_else(single_store_error)?))
+}
+
+pub(crate) async fn inventory(call: Call) -> Result<Response, ApiError> {
+    call.allow_only(&[])?;
+    Ok(json(&call.node().inventory().await.ok_or_else(single_store_error)??))
+}
+
 pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
-    let report = call.node().parity().await.ok_or_else(single_store_error)?;
-    let unread = |reason| ApiError::unavailable(format!("the stores cannot be compared: {reason}"));
-    let compared = report.map_err(unread)?;
+    let all_keys = call.flag("all_keys")?;
+    let compared = if all_keys { call.node().parity_with_all_keys().await } else { call.node().parity().await };
+    let compared = compared.ok_or_else(single_store_error)?.map_err(|error| match error {
+        CompareError::Stalled => ApiError::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
+        _ => ApiError::unavailable(format!("the stores cannot be compared: {error}")),
+    })?;
+
     let mut report = serde_json::json!(*compared);
+    if all_keys {
+        // Earlier releases ignore the parameter.
+        report["all_keys"] = true.into();
+    }
     let membership = membership_keys(call.node(), &compared);
     if !membership.is_empty() {
         report["membership_keys"] = membership.into();
@@ -54,7 +72,7 @@ pub(crate) async fn parity(call: Call) -> Result<Response, ApiError> {
     match call.node().unmirrored_keys().await.ok_or_else(single_store_error)? {
         Ok(keys) if keys.is_empty() => {}
         Ok(keys) => {
-            let ids = &keys[..keys.len().min(MAX_LISTED)];
+            let ids = if all_keys { &keys[..] } else { &keys[..keys.len().min(MAX_LISTED)] };
             report["not_compared"] = serde_json::json!({ "count": keys.len(), "ids": ids });
         }
         Err(error) => report["not_compared_error"] = error.to_string().into(),

@@ -66,7 +66,7 @@ pub(in crate::http) async fn status(call: Call) -> Result<Response, ApiError> {
                         @if let Some(own) = call.node().preflight() { (gates(&own, &fleet, &blockers, stores)) }
                     }
                     div {
-                        (card("mirror", "Mirror status", &figures(&status)))
+                        (card("mirror", "Mirror status", &figures(&status, call.node())))
                         (card("rollback", "Rollback", &rollback_status(&status, stores, call.node().guided_move().is_some())))
                     }
                 }
@@ -277,7 +277,7 @@ fn gates(own: &Preflight, fleet: &Fleet, blockers: &Blockers, stores: StoreNames
     card("gates", "Gates", &body)
 }
 
-fn figures(status: &MigrationStatus) -> Markup {
+fn figures(status: &MigrationStatus, node: &Node) -> Markup {
     html! {
         dl {
             @if status.gates.iter().any(annulus_core::migration::Gate::marks_observer) {
@@ -293,6 +293,10 @@ fn figures(status: &MigrationStatus) -> Markup {
                 }
                 dt { "Mirror lag" }
                 dd { (exact_millis(status.mirror_lag_ms)) }
+            }
+            @if let Some(running) = node.migration_progress().and_then(|progress| progress.comparison) {
+                dt { "Comparing now" }
+                dd { (running.done) " of " (count(running.total, "key")) }
             }
             dt { "Store comparison" }
             dd {

@@ -21,7 +21,9 @@ use serde::{Deserialize, Serialize};
 use super::canary::{CanarySelector, select};
 use super::confirm::{confirm, is_interactive};
 use super::health_check::Check;
-use super::plan::{MigrationPlan, current_stage, manual_steps};
+use super::plan::{MigrationPlan, manual_steps};
+use super::position::Position;
+use super::preflight::gate_warnings;
 use super::remaining_steps;
 use super::retirement::{self, WithRetirement};
 use crate::client::{ApiResponse, Client, NodeArgs};
@@ -36,6 +38,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Interval at which an unchanged progress line is printed again with the time left.
 const REPRINT_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Minimum interval between progress lines that differ only in their numbers.
+const COUNT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Consecutive polls without a leader after which the leader is considered gone.
 const MAX_LEADERLESS_POLLS: u32 = 30;
@@ -54,6 +59,9 @@ pub(crate) struct LeadArgs {
     /// Show the plan without changing anything.
     #[arg(long)]
     dry_run: bool,
+    /// Make the dry run exit with 1 if its first step is blocked, or the data does not fit the new store.
+    #[arg(long, requires = "dry_run")]
+    exit_code: bool,
     /// Wait until this time before starting, for example 2027-01-31T02:00:00Z. The command must keep running.
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_rfc3339)]
     at: Option<SystemTime>,
@@ -151,7 +159,7 @@ impl LeadArgs {
         let mut strict = false;
         if goal >= Stage::Sealed {
             let status: ApiResponse<Status> = client.get(PATH).await?;
-            let stage = current_stage(&status);
+            let stage = Position::read(&client, &status, goal).await?.stage;
             // Reject an order that skips a required stage. This is the only such check for dry runs and for nodes of
             // earlier releases. Newer nodes repeat it when they make the decision.
             check_sequence(stage, goal).map_err(anyhow::Error::msg)?;
@@ -181,7 +189,10 @@ impl LeadArgs {
         };
         if self.dry_run {
             let checked = check.map_or(Duration::ZERO, |mut check| check.remaining());
-            return MigrationPlan::build(&client, order, checked).await?.print(output);
+            let plan = MigrationPlan::build(&client, order, checked).await?;
+            let code = plan.print(output)?;
+            #[rustfmt::skip] let false = annulus_core::mutated("exit_code") else { return Ok(code) }; // MUTATION
+            return Ok(if self.exit_code && !plan.safe { ExitCode::FAILURE } else { code });
         }
         if let Some(at) = self.at {
             let wait = at
@@ -260,6 +271,7 @@ async fn follow(
     mut check: Option<Check>,
     output: Format,
 ) -> anyhow::Result<ExitCode> {
+    let mut has_warned = false;
     let (mut shown, mut alone, mut called_back, mut heard) = (String::new(), 0, false, None);
     let (bar, mut shown_at) = (bar(output), Instant::now());
     loop {
@@ -283,12 +295,22 @@ async fn follow(
             answer => answer?,
         };
         heard = Some(Instant::now());
+        // Some warnings arise during the backfill and end with the flip.
+        let is_at_shadow = status.epoch.as_ref().is_some_and(|epoch| epoch.stage == Stage::Shadow);
+        if goal == Some(Stage::Flipped) && is_at_shadow && !has_warned {
+            for warning in gate_warnings(client).await.unwrap_or_default() {
+                bar.suspend(|| print_stderr(&format!("annulus: warning: {}", escape(&warning))));
+                has_warned = true;
+            }
+        }
         let line = progress(&status);
         let left = status.countdown.filter(|_| !status.waits.is_empty()).map(time_left).unwrap_or_default();
         // Without a terminal there is no bar to show the countdown, so the line is repeated.
         let repeats = bar.is_hidden() && !left.is_empty() && shown_at.elapsed() >= REPRINT_INTERVAL;
+        let words = |line: &str| line.replace(char::is_numeric, "");
+        let is_new = line != shown && (words(&line) != words(&shown) || shown_at.elapsed() >= COUNT_INTERVAL);
         // JSON output has only the final status.
-        if matches!(output, Format::Text) && (line != shown || repeats) {
+        if matches!(output, Format::Text) && (is_new || repeats) {
             bar.suspend(|| print_text(&format!("{}{left}", escape(&line))))?;
             (shown, shown_at) = (line, Instant::now());
         }
@@ -359,7 +381,7 @@ fn time_left(countdown: Countdown) -> String {
     match (countdown.soak_ms, countdown.steady_ms) {
         (Some(soak), _) => format!("; the soak ends in {}", seconds(soak)),
         (None, Some(steady)) => format!("; the ring is steady in {}, the step times out in {timeout}", seconds(steady)),
-        (None, None) => format!("; the step times out in {timeout}"),
+        (None, None) => format!("; the step times out in {timeout} without progress"),
     }
 }
 
@@ -421,7 +443,8 @@ fn text(status: &GuideStatus, names: StoreNames) -> String {
 /// Prints the plan for reaching `goal`.
 pub(crate) async fn plan(client: &Client, goal: Stage, output: Format) -> anyhow::Result<ExitCode> {
     let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
-    let order = GuideOrder { back: goal < current_stage(&status), ..GuideOrder::to(goal) };
+    let stage = Position::read(client, &status, goal).await?.stage;
+    let order = GuideOrder { back: goal < stage, ..GuideOrder::to(goal) };
     MigrationPlan::build(client, order, Duration::ZERO).await?.print(output)
 }
 

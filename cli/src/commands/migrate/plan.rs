@@ -2,18 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use annulus::config::{StoreKind, TokenStrategy, format_duration, parse_duration};
-use annulus::http::types::{GuideLog, GuideOrder, GuideStatus, Migration, Preflight, Progress, Rings, StoreKeys};
+use annulus::http::types::{GuideLog, GuideOrder, GuideStatus, Preflight, Rings, StoreKeys};
 use annulus::kv::StoreNames;
 use annulus::migration::{Blocker, FlipVerdict, Objection, ParityReport, Retirement, Stage};
-use annulus_core::guide::{LastCheck, StepCheck};
+use annulus_core::guide::{LastCheck, StepCheck, check_not_rolling_back, retarget};
 use annulus_core::migration::gate_table::{RESPONSE, ROLLBACK, STEADY};
 use annulus_core::wording::{list, percent};
 use serde::{Deserialize, Serialize};
 
-use super::{preflight, retirement};
+use super::estimate::Estimate;
+use super::position::Position;
+use super::{preflight, progress, retirement};
 use crate::client::{ApiResponse, Client};
 use crate::output::{Format, escape};
 
@@ -23,12 +25,6 @@ const TOKEN_BYTES: u64 = 5;
 /// Approximate encoded size of an instance without its tokens: names, address and timestamps.
 const INSTANCE_BYTES: u64 = 80;
 
-/// Estimated duration of a step: three decisions, each acknowledged by every node.
-const STEP_DURATION: Duration = Duration::from_secs(3);
-
-/// How long the stores must be equal before the new store counts as complete.
-const PARITY_DURATION: Duration = Duration::from_secs(10);
-
 /// A preview of how the fleet would carry out a migration order.
 #[derive(Debug, Serialize)]
 pub(crate) struct MigrationPlan {
@@ -36,10 +32,18 @@ pub(crate) struct MigrationPlan {
     way: Vec<Stage>,
     /// Whether the goal can be reached from the current stage.
     possible: bool,
+    /// Whether the goal is possible, nothing blocks the first step, and the data is not known to be too large.
+    pub(super) safe: bool,
+    /// The reason why the node would refuse the order while another is in progress.
+    refusal: Option<String>,
+    #[serde(flatten)]
+    estimate: Estimate,
     #[serde(flatten)]
     verdict: FlipVerdict,
     /// The error of the final comparison, if it failed without blocking the step.
     parity_error: Option<String>,
+    /// The warnings of the queried node's gates.
+    warnings: Vec<String>,
     /// The nodes that must agree to each step.
     nodes: BTreeSet<String>,
     /// The nodes that would flip first.
@@ -81,22 +85,6 @@ pub(crate) struct MigrationPlan {
     store_names: StoreNames,
 }
 
-/// Returns the fleet's current stage. Before the first decision and after an abort, the runtime file determines it.
-pub(crate) fn current_stage(status: &GuideStatus) -> Stage {
-    let own = status.fleet.nodes.get(&status.node).and_then(Option::as_ref);
-    match (&status.epoch, own) {
-        (Some(epoch), Some(own)) if epoch.is_released() => {
-            let does = |stage: &Stage| {
-                let runtime = stage.runtime(epoch.from, epoch.to);
-                (runtime.primary, runtime.mirror_enabled) == (Some(own.primary), Some(own.mirror))
-            };
-            Stage::ALL.into_iter().find(does).unwrap_or(epoch.stage)
-        }
-        (Some(epoch), _) => epoch.stage,
-        (None, own) => own.map_or(Stage::Wired, |own| own.stage),
-    }
-}
-
 /// Returns instructions for editing the runtime file of members that do not take part in guided migrations, or an empty
 /// string if there are no such members.
 pub(crate) fn manual_steps(
@@ -128,18 +116,6 @@ fn objections(guide: &GuideStatus, blockers: &[Blocker]) -> BTreeMap<String, BTr
         }
     }
     found
-}
-
-/// Estimates how long the steps take if no gate blocks them.
-fn duration(steps: &[Stage], order: &GuideOrder) -> Duration {
-    let waits = |stage: &Stage| match stage {
-        Stage::Shadow if !order.back => PARITY_DURATION,
-        Stage::Flipped if !order.canary.is_empty() => {
-            Duration::from_millis(order.soak_ms.unwrap_or(GuideOrder::SOAK_MS))
-        }
-        _ => Duration::ZERO,
-    };
-    steps.iter().map(|stage| STEP_DURATION + waits(stage)).sum()
 }
 
 /// Returns a warning that `cas` is not a lock in gossip, unless the node's store is known to have no application keys.
@@ -200,10 +176,10 @@ impl MigrationPlan {
         if let Some(reason) = guide.fleet.misnamed(&order.canary, &order.overrides) {
             anyhow::bail!("{}", escape(&reason));
         }
-        let migration: ApiResponse<Migration> = client.get("/api/v1/migration").await?;
+        let Position { stage, stores, running, status } = Position::read(client, &guide, goal).await?;
         let rings: ApiResponse<Rings> = client.get("/api/v1/rings").await?;
         let settings: ApiResponse<Settings> = client.get("/config").await?;
-        let mut at = current_stage(&guide);
+        let mut at = stage;
         let mut way = vec![at];
         while let Some(next) = at.toward(goal).filter(|next| order.back == (*next < at)) {
             way.push(next);
@@ -215,22 +191,19 @@ impl MigrationPlan {
         let period =
             |ring: &RingSettings| parse_duration(&ring.heartbeat_period).unwrap_or(Duration::ZERO).as_secs_f64();
         let rates = sizes.iter().zip(&settings.rings).map(|(size, ring)| *size as f64 / period(ring).max(1.0));
-        let Progress::Multi(status) = &migration.progress else { anyhow::bail!("this node has one store") };
-        let stores = match &guide.epoch {
-            Some(epoch) => (epoch.from, epoch.to),
-            None if way[0] < Stage::Flipped => (status.primary, status.secondary),
-            None => (status.secondary, status.primary),
-        };
         let store_names = guide.store_names();
         let by_hand = Some(manual_steps(&guide, stores, at, store_names)).filter(|text| !text.is_empty());
         let check = StepCheck { fleet: &guide.fleet, stores, names: store_names, overrides: &order.overrides };
-        let (mut verdict, mut parity_error) = (check.preview(guide.epoch.as_ref(), &way), None);
+        let (mut verdict, mut parity_error) = (check.preview(running.as_ref(), &way), None);
         let log: ApiResponse<GuideLog> = client.get("/api/v1/migration/log").await?;
+        let mut comparison_took = None;
         // Like the leader, compare the stores once nothing else blocks.
         if let Some(last) =
             LastCheck::of(&log.epochs.clone().into(), &way, &order.overrides).filter(|_| verdict.is_safe())
         {
-            let compared = client.get::<ParityReport>(super::PARITY).await;
+            let started = Instant::now();
+            let compared = progress::get::<ParityReport>(client, super::PARITY).await;
+            comparison_took = Some(started.elapsed());
             let unfinished = compared.as_ref().err().and_then(preflight::unfinished_comparison);
             let compared = compared.map_err(|error| format!("{error:#}"));
             let node: ApiResponse<Preflight> = client.get(preflight::PATH).await?;
@@ -238,6 +211,14 @@ impl MigrationPlan {
             verdict.blockers.extend(blocker.or(unfinished));
             parity_error = compared.err().filter(|_| verdict.is_safe());
         }
+
+        let measures = !order.back && stage < Stage::Flipped;
+        let estimate = if measures { Estimate::fetch(client).await } else { Estimate::default() };
+        let takes = estimate.duration(&way[1..], &order, comparison_took, status.backfill.verified);
+        let refusal = running.as_ref().and_then(|latest| {
+            retarget((&latest.id(), latest), goal, store_names).and_then(|_| check_not_rolling_back(latest, goal)).err()
+        });
+
         let flips = !order.back && way[1..].contains(&Stage::Flipped) && !order.overrides.contains_key(STEADY);
         let draw_anew = settings.rings.iter().filter(|ring| !order.back && ring.regenerates_tokens());
         let to_gossip = !order.back && store_names.of(stores.1) == StoreKind::Memberlist;
@@ -246,17 +227,21 @@ impl MigrationPlan {
             cas_warning: if to_gossip { cas_warning(client).await } else { None },
             steady_for: flips.then(|| settings.migration.steady_for.clone()),
             new_tokens_at_restart: draw_anew.map(|ring| ring.name.clone()).collect(),
-            takes_s: duration(&way[1..], &order).saturating_add(checked).as_secs_f64().round() as u64,
+            takes_s: takes.saturating_add(checked).as_secs_f64().round() as u64,
             next_steps: guide.next_steps.clone(),
             possible: at == goal,
+            safe: at == goal && refusal.is_none() && verdict.is_safe() && !estimate.is_too_large(),
+            refusal,
             nodes: guide.fleet.nodes.keys().cloned().collect(),
             others: guide.fleet.others.clone(),
             objections: objections(&guide, &verdict.blockers),
             verdict,
             parity_error,
+            warnings: preflight::gate_warnings(client).await?,
             silent: guide.fleet.nodes.iter().filter(|(_, ack)| ack.is_none()).map(|(node, _)| node.clone()).collect(),
             minority: guide.fleet.minority(&order.overrides),
-            keys: status.backfill.keys,
+            keys: estimate.inventory.as_ref().map_or(status.backfill.keys, |inventory| inventory.keys),
+            estimate,
             bytes: sizes.iter().sum(),
             bytes_per_s: rates.sum::<f64>() as u64,
             owners_moved: status.parity.map(|parity| parity.ownership_delta),
@@ -280,9 +265,13 @@ impl MigrationPlan {
         if !self.possible {
             text += "the target stage cannot be reached from the current stage\n";
         }
+        if let Some(refusal) = &self.refusal {
+            text += &format!("{}\n", escape(refusal));
+        }
         for stage in self.way.iter().skip(1) {
             text += &format!("  {stage:<8} {}\n", self.describe_stage(*stage));
         }
+        text += &self.estimate.text();
         if !self.canary.is_empty() {
             let first = self.canary.iter().cloned().collect::<Vec<_>>().join(", ");
             text += &format!("canaries, which flip first: {}\n", escape(&first));
@@ -310,17 +299,19 @@ impl MigrationPlan {
                 escape(ring)
             );
         }
-        if let Some(warning) = &self.cas_warning {
+        for warning in self.warnings.iter().chain(&self.cas_warning) {
             text += &format!("warning: {}\n", escape(warning));
         }
         if let Some(steady_for) = &self.steady_for {
             text += &format!("the flip waits until the ring has not changed for {}\n", escape(steady_for));
         }
         text.extend(self.retirement.as_ref().map(retirement::text));
+        let unmeasured = if self.estimate.inventory_error.is_some() { "an unknown time for the data and " } else { "" };
         let limits = annulus::migration::Patience::default();
         text + &format!(
-            "would take about {}, plus any time spent waiting for gates\n\
-             a step is rolled back unless all nodes agree to it within {} and complete it within {}\n",
+            "would take about {}, plus {unmeasured}any time spent waiting for gates\n\
+             a step is rolled back unless all nodes agree to it within {} of its last progress, and complete it \
+             within {}\n",
             format_duration(Duration::from_secs(self.takes_s)),
             format_duration(limits.prepare),
             format_duration(limits.commit)

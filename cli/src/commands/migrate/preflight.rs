@@ -3,13 +3,14 @@
 use std::process::ExitCode;
 
 use annulus::http::types::Preflight;
-use annulus::migration::{Blocker, FlipVerdict, Gate, GateState, ParityReport};
+use annulus::migration::{Blocker, FlipVerdict, Gate, GateState, ParityReport, Phase, Stage};
 use annulus_core::migration::gate_table::{OTHERS, PARITY, RESPONSE, blocks_flip, check_override};
 use anyhow::Context as _;
 use serde::Serialize;
 
 use super::guided::with_next_steps;
-use crate::client::{ApiResponse, FleetArgs, NodeArgs, NodeError};
+use super::progress;
+use crate::client::{ApiResponse, Client, FleetArgs, NodeArgs, NodeError};
 use crate::output::table::Table;
 use crate::output::{Format, cell, escape, rollback, stage};
 
@@ -22,6 +23,8 @@ pub(super) const EARLIER_COMPARISON: &str = "the gate parity rests on an earlier
 #[derive(Serialize)]
 struct FleetReport {
     safe: bool,
+    /// Whether all nodes have flipped, so that the verdict is about a return to the old store.
+    back: bool,
     /// Every blocker as one message.
     in_the_way: Vec<String>,
     warnings: Vec<String>,
@@ -64,7 +67,7 @@ pub(crate) async fn run(
     // Like a guided flip, compare the stores on one node once nothing else blocks.
     if verdict.is_safe() && silent.is_empty() && !overridden.contains(&PARITY) {
         let writer = nodes.iter().position(|node| !node.gates.iter().any(Gate::marks_observer)).unwrap_or_default();
-        not_compared = answered[writer].get::<ParityReport>(super::PARITY).await.err();
+        not_compared = progress::get::<ParityReport>(answered[writer], super::PARITY).await.err();
         nodes[writer] = answered[writer].get(PATH).await?;
         verdict = Preflight::verdict(&results(&nodes), &overridden);
         verdict.blockers.extend(not_compared.as_ref().and_then(unfinished_comparison));
@@ -74,7 +77,8 @@ pub(crate) async fn run(
     warnings.extend(not_compared.filter(|_| verdict.is_safe()).map(|error| format!("{EARLIER_COMPARISON}: {error:#}")));
     warnings.extend(verdict.overridden.iter().map(ToString::to_string));
     let in_the_way = verdict.blockers.iter().map(message).collect();
-    let fleet = FleetReport { safe: verdict.is_safe(), in_the_way, warnings, verdict, nodes };
+    let back = !nodes.is_empty() && nodes.iter().all(|node| has_flipped(node));
+    let fleet = FleetReport { safe: verdict.is_safe(), back, in_the_way, warnings, verdict, nodes };
     let first = answered.first().copied().or(clients.first()).context("no node was named")?;
     output.print(&with_next_steps(first, &fleet, output).await, || text(&fleet))?;
     Ok(if fleet.safe { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -89,6 +93,10 @@ pub(super) fn unfinished_comparison(error: &anyhow::Error) -> Option<Blocker> {
         Some(401 | 403 | 404 | 503) => None,
         _ => Some(Blocker::of_fleet(PARITY, GateState::Unknown, format!("the comparison did not finish: {error:#}"))),
     }
+}
+
+fn has_flipped(node: &Preflight) -> bool {
+    node.stage.map_or(node.phase == Phase::Flipped, |stage| stage >= Stage::Flipped)
 }
 
 fn results(nodes: &[ApiResponse<Preflight>]) -> Vec<&Preflight> {
@@ -110,6 +118,12 @@ fn warnings(nodes: &[&Preflight]) -> Vec<String> {
     gates.filter_map(|(name, gate)| Some(format!("{name}: {}", warning(gate)?))).collect()
 }
 
+/// Returns the warnings of one node's gates, such as a prefix that it may not read.
+pub(super) async fn gate_warnings(client: &Client) -> anyhow::Result<Vec<String>> {
+    let node: ApiResponse<Preflight> = client.get(PATH).await?;
+    Ok(node.gates.iter().filter_map(|gate| gate.warning.clone()).collect())
+}
+
 fn text(fleet: &FleetReport) -> String {
     let mut table = Table::new(&["NODE", "STAGE", "PRIMARY", "WOULD FLIP TO", "GATES", "ROLLBACK"]);
     for node in &fleet.nodes {
@@ -128,6 +142,13 @@ fn text(fleet: &FleetReport) -> String {
         ]);
     }
     let mut text = table.into_text();
+    if let Some(node) = fleet.nodes.first().filter(|_| fleet.back) {
+        text += &format!(
+            "\nThe nodes have flipped, so this verdict is about the way back to {}. To check a guided step, run\n\
+             `annulus migrate seal` or `annulus migrate rollback` with --dry-run --exit-code.\n",
+            node.store_name(node.to)
+        );
+    }
     text.push_str(if fleet.safe { "\nsafe: nothing blocks the flip\n" } else { "\nNOT SAFE YET:\n" });
     for (blocker, reason) in fleet.verdict.blockers.iter().zip(&fleet.in_the_way) {
         text.push_str(&format!("  {} [{}: {}]\n", escape(reason), escape(&blocker.gate), blocker.state));

@@ -2,25 +2,36 @@
 
 mod differences;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use annulus::config::StoreName;
 use annulus::migration::Resolution;
 use annulus_core::plural::count;
 use anyhow::ensure;
 use clap::builder::NonEmptyStringValueParser;
-use reqwest::Method;
+use futures_util::{StreamExt as _, stream};
+use reqwest::{Method, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
 use self::differences::Differences;
 use super::confirm::{confirm, is_interactive};
-use crate::client::{ApiResponse, Client, NodeArgs};
+use super::progress::{STALL_LIMIT, stall_error};
+use crate::client::{ApiResponse, Client, NodeArgs, NodeError};
 use crate::output::log::print_stderr;
 use crate::output::{Format, escape, print_text};
 
 const PATH: &str = "/api/v1/migration/resolve";
+
+/// The node observes each key for half a second, so this many keys use all of its default request rate.
+const CONCURRENT_KEYS: usize = 16;
+
+/// The retries of a key when a store becomes unavailable after the comparison. The backoff doubles each time.
+const RETRIES: u32 = 6;
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ResolveArgs {
@@ -101,40 +112,51 @@ impl Resolver<'_> {
 
     async fn resolve(&mut self, selection: &Selection) -> anyhow::Result<()> {
         match selection {
-            Selection::Named(keys) => self.each(keys).await,
+            Selection::Named(keys) => self.each(keys, 0).await,
             Selection::All(found) if self.report.dry_run => {
                 self.report.not_planned = found.total() - found.readable().count();
-                self.each(&found.readable().cloned().collect()).await
+                self.each(&found.readable().cloned().collect(), RETRIES).await
             }
             Selection::All(found) => self.all(found.clone()).await,
         }
     }
 
-    /// Resolves the listed keys and compares again, because a comparison names only the first keys. Never changes more
-    /// keys than the first comparison counted, so it ends even while writers cause new differences.
+    /// Resolves the listed keys. A node of an earlier release names only the first keys, and must then compare again.
+    /// Never changes more keys than the first comparison counted, so it ends even while writers cause new differences.
     async fn all(&mut self, mut found: Differences) -> anyhow::Result<()> {
         let (limit, mut tried) = (found.total(), BTreeSet::new());
-        let mut has_more = true;
-        while has_more {
+        loop {
             let untried = found.readable().filter(|key| !tried.contains(*key));
             let batch: BTreeSet<String> = untried.take(limit - tried.len()).cloned().collect();
             if batch.is_empty() {
                 break;
             }
-            self.each(&batch).await?;
+            self.each(&batch, RETRIES).await?;
+            if found.unlisted == 0 {
+                batch.iter().filter(|key| !self.report.failed.contains_key(*key)).for_each(|key| found.remove(key));
+                break;
+            }
             tried.extend(batch);
-            has_more = found.unlisted > 0;
             found = Differences::read(self.client, &BTreeSet::new()).await?;
         }
         self.report.remaining = Some(found);
         Ok(())
     }
 
-    async fn each(&mut self, keys: &BTreeSet<String>) -> anyhow::Result<()> {
-        let (dry_run, mut last_error) = (self.report.dry_run, None);
-        for key in keys {
-            let body = json!({ "key": key, "keep": self.keep, "discard": self.keep.is_none(), "dry_run": dry_run });
-            match self.client.request::<Resolution>(Method::POST, PATH, Some(body.to_string())).await {
+    async fn each(&mut self, keys: &BTreeSet<String>, retries: u32) -> anyhow::Result<()> {
+        let Self { client, keep, .. } = *self;
+        let dry_run = self.report.dry_run;
+        let is_stopping = Cell::new(false);
+        let requests = keys.iter().take_while(|_| !is_stopping.get()).map(|key| async move {
+            let body = json!({ "key": key, "keep": keep, "discard": keep.is_none(), "dry_run": dry_run });
+            (key, send(client, body.to_string(), retries).await)
+        });
+        let mut responses = stream::iter(requests).buffered(CONCURRENT_KEYS);
+
+        let mut outcome = Ok(());
+        let mut last_error = None;
+        while let Some((key, response)) = responses.next().await {
+            match response {
                 Ok(resolution) => {
                     if self.output == Format::Text {
                         print_text(&describe(&resolution, dry_run))?;
@@ -146,12 +168,30 @@ impl Resolver<'_> {
                     let error = format!("{error:#}");
                     self.report.failed.insert(key.clone(), error.clone());
                     // The same error for two keys, such as a missing token or an outage, would recur for all others.
-                    ensure!(last_error.as_ref() != Some(&error), "stopped at {}: {error}", escape(key));
+                    // Requests in flight may still change their keys, so their results are collected.
+                    if last_error.as_ref() == Some(&error) && !is_stopping.replace(true) {
+                        outcome = Err(anyhow::anyhow!("stopped at {}: {error}", escape(key)));
+                    }
                     last_error = Some(error);
                 }
             }
         }
-        Ok(())
+        outcome
+    }
+}
+
+/// Resolves one key.
+async fn send(client: &Client, body: String, retries: u32) -> anyhow::Result<ApiResponse<Resolution>> {
+    let mut failures = 0;
+    loop {
+        let request = client.request_untimed(Method::POST, PATH, Some(body.clone()));
+        match tokio::time::timeout(STALL_LIMIT, request).await.map_err(|_| stall_error(client))? {
+            Err(error) if NodeError::has_status(&error, StatusCode::SERVICE_UNAVAILABLE) && failures < retries => {}
+            response => return response,
+        }
+
+        tokio::time::sleep(FIRST_BACKOFF * 2_u32.pow(failures)).await;
+        failures += 1;
     }
 }
 
@@ -164,7 +204,7 @@ struct Report {
     failed: BTreeMap<String, String>,
     /// The number of differing keys that a dry run of `--all` leaves out.
     not_planned: usize,
-    /// The last comparison, after `--all` has made its changes.
+    /// The keys of the last comparison that `--all` did not resolve.
     remaining: Option<Differences>,
 }
 

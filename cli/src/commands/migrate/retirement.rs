@@ -24,7 +24,7 @@ pub(super) struct WithRetirement<'a, T> {
 pub(super) async fn fetch(client: &Client, old: StoreName) -> Retirement {
     let reason = match client.get::<Retirement>("/api/v1/migration/retirement").await {
         Ok(retirement) => return Retirement::clone(&retirement),
-        Err(error) if error.downcast_ref::<NodeError>().is_some_and(|error| error.status == StatusCode::NOT_FOUND) => {
+        Err(error) if NodeError::has_status(&error, StatusCode::NOT_FOUND) => {
             "this node does not report leases; query a node of a later release".to_owned()
         }
         Err(error) => format!("the node did not list the uses: {error:#}"),

@@ -13,10 +13,12 @@ use crate::guide::last_check::LastCheck;
 use crate::guide::{Chain, Countdown, Epoch, EpochId, Fleet, Leader, Next, Stage, Step};
 use crate::kv::Mergeable as _;
 use crate::kv::{StoreKind, StoreNames};
-use crate::migration::{Gate, ParityReport};
+use crate::migration::{Gate, ParityReport, Progress};
 
 /// Interval at which clocks are measured again during the prepare and canary steps, in case they have been adjusted.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+const FINAL_COMPARISON: &str = "a final comparison of both stores";
 
 /// A decision that this node intends to issue.
 #[derive(Clone, Debug)]
@@ -140,12 +142,18 @@ impl Coordinator {
             Next::Issue(epoch) => {
                 let check = LastCheck::before(&self.chain, latest, &epoch);
                 if check.is_some() {
-                    self.waits = vec!["a final comparison of both stores".to_owned()];
+                    self.waits = vec![FINAL_COMPARISON.to_owned()];
                 }
                 return Some(Proposal { follows: id.clone(), epoch: *epoch, starts: false, check });
             }
         }
         None
+    }
+
+    /// Records the progress of the comparison that a [`Proposal`] needs.
+    pub fn record_final_comparison(&mut self, progress: Progress, now: Instant) {
+        self.waits = vec![format!("{FINAL_COMPARISON}: {}", progress.describe())];
+        self.leader.record_final_comparison(progress.done, now);
     }
 
     /// Adds this node's name and the time to a proposal.

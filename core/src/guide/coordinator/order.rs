@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Coordinator, Proposal};
 use crate::guide::{Ack, Epoch, EpochId, Fleet, Stage, Step, reached, retarget, summarize};
+use crate::kv::StoreKind;
 use crate::migration::MigrationStatus;
 
 /// An operator's request to move the fleet to a stage.
@@ -57,6 +58,26 @@ pub fn check_sequence(stage: Stage, goal: Stage) -> Result<(), String> {
     Ok(())
 }
 
+/// Checks that an order for `goal` does not seal a fleet that is leaving the stage `flipped` for the old store.
+///
+/// # Errors
+/// Returns a message that names the command to run first.
+pub fn check_not_rolling_back(latest: &Epoch, goal: Stage) -> Result<(), String> {
+    if goal >= Stage::Sealed && latest.stage >= Stage::Flipped && latest.goal < Stage::Flipped {
+        return Err("the fleet is rolling back to the old store. Run `annulus migrate flip` first".to_owned());
+    }
+    Ok(())
+}
+
+/// Returns whether `latest` finished a migration, and an order for `goal` starts another on a node with these `stores`:
+/// between other stores, or in the opposite direction.
+#[must_use]
+pub fn starts_another(latest: &Epoch, stores: (StoreKind, StoreKind), goal: Stage) -> bool {
+    let is_same = stores == (latest.from, latest.to);
+    let is_opposite = stores == (latest.to, latest.from);
+    latest.stage == Stage::Clean && !is_same && (!is_opposite || goal < Stage::Sealed)
+}
+
 impl Coordinator {
     /// Returns a proposal for the decision that carries out `order`. The caller may issue it only if
     /// [`Proposal::check_start`] succeeds.
@@ -84,9 +105,7 @@ impl Coordinator {
         }
         if strict {
             check_sequence(stage, goal)?;
-            if goal >= Stage::Sealed && running.is_some_and(|latest| latest.goal < Stage::Flipped) {
-                return Err("the fleet is rolling back to the old store. Run `annulus migrate flip` first".to_owned());
-            }
+            running.map_or(Ok(()), |latest| check_not_rolling_back(latest, goal))?;
         }
         let canary = Some(canary).filter(|canary| !canary.is_empty());
         let epoch = Epoch { reason, canary, soak_ms, overrides, releases, ..epoch };
@@ -101,8 +120,7 @@ impl Coordinator {
         };
         let (has_stores, from, to) = (self.has_stores_of(latest), latest.from, latest.to);
         match latest.stage {
-            // The previous migration is complete. Start one between other stores, or in the opposite direction.
-            Stage::Clean if !has_stores || (self.config.stores == (to, from) && goal < Stage::Sealed) => Ok(None),
+            _ if starts_another(latest, self.config.stores, goal) => Ok(None),
             _ if has_stores => Ok(Some(latest)),
             stage => Err(format!(
                 "the migration from {from} to {to} is still at {stage}, and this node is configured with different \

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::migration::RuntimeMulti;
+use crate::migration::{Progress, RuntimeMulti};
 
 /// Returns a coordinator that has read `epoch` from the stores.
 fn following(epoch: Epoch) -> Coordinator {
@@ -99,4 +99,22 @@ fn the_soak_counts_down_once_the_canaries_have_flipped() {
         assert!(coordinator.step((&id, &epoch), &fleet, now).is_none());
         assert_eq!(coordinator.countdown(now).unwrap().soak_ms, left.map(|seconds| seconds * 1000));
     }
+}
+
+#[test]
+fn work_that_keeps_starting_over_still_times_out() {
+    let epoch = Epoch { step: Step::Prepare { next: Stage::Shadow }, ..rest(Stage::Dual, Stage::Shadow) };
+    let mut coordinator = following(epoch.clone());
+    let mut report = ack(coordinator.follower(), Stage::Dual);
+    let start = Now::read().mono;
+    coordinator.take_lead();
+
+    let ended = (0..500).find(|minute| {
+        let mut objection = Objection::NotCompared { age_ms: None, error: Some("status 503; retrying".to_owned()) };
+        progress::annotate(&mut objection, Progress::new(minute % 20, 100));
+        report.closed.insert("parity".to_owned(), objection);
+        let fleet = Fleet { nodes: [("a".to_owned(), Some(report.clone()))].into(), ..Fleet::default() };
+        coordinator.step((&epoch.id(), &epoch), &fleet, start + Duration::from_secs(60 * *minute as u64)).is_some()
+    });
+    assert_eq!(ended, Some(90), "four runs of twenty minutes, and the timeout");
 }

@@ -18,6 +18,7 @@ use crate::migration::requests::job::{Job, Requester, SizesJob};
 use crate::migration::shared::{Shared, Signal};
 use crate::migration::status::event::MigrationEvent;
 use crate::migration::status::{Gate, LargeValue, format_large_values};
+use crate::migration::sweep::findings::Progress;
 use crate::migration::write_path::outbox::is_outage;
 
 /// Interval between checks. A check reads every key, so a remote primary is checked less often.
@@ -227,6 +228,13 @@ impl Sizes {
         (values > 0).then(|| Objection::TooLarge { store, values, such_as: format_large_values(&over) })
     }
 
+    /// Describes how far the running check has come, once it has read a key.
+    fn progress(&self, shared: &Shared) -> Option<String> {
+        let total = self.run.as_ref()?.keys.len();
+        let done = total.saturating_sub(shared.requests.len(Requester::Sizes));
+        (done > 0).then(|| Progress::new(done, total).describe())
+    }
+
     /// Evaluates the `size` gate, which exists only if the secondary has a limit.
     pub(crate) fn gate(&self, shared: &Shared) -> Option<Gate> {
         let other = shared.other();
@@ -239,7 +247,9 @@ impl Sizes {
         let warning = (!near.is_empty()).then(|| format!("near the limit of {name}: {}", format_large_values(&near)));
         let state = match (over, &self.error, self.checked) {
             (Some(over), ..) => Err(over),
-            (None, error, false) => Err(Objection::SizesUnknown { store, error: error.clone() }),
+            (None, error, false) => {
+                Err(Objection::SizesUnknown { store, error: error.clone().or_else(|| self.progress(shared)) })
+            }
             (None, _, true) => Ok(format!("every value fits {name}")),
         };
         Some(Gate { warning, ..shared.gate(SIZE, state) })

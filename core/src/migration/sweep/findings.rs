@@ -3,15 +3,34 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::migration::parity::comparison::{ParityReport, ValueParity};
 
-/// How far a comparison of all keys has come.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// How far work on all keys, such as a comparison, has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct Progress {
-    /// The number of keys that are compared.
+    /// The number of keys that are finished.
     pub done: usize,
-    /// The number of keys to compare. Zero until both stores are listed.
+    /// The number of all keys. Zero until they are listed.
     pub total: usize,
+}
+
+impl Progress {
+    /// The end of the text in a blocker, by which the leader of a guided migration finds the count.
+    pub(crate) const SUFFIX: &str = " keys checked";
+
+    /// Creates the progress of work that has finished `done` of `total` keys.
+    #[must_use]
+    pub const fn new(done: usize, total: usize) -> Self {
+        Self { done, total }
+    }
+
+    /// Formats the progress for a blocker's text.
+    pub(crate) fn describe(self) -> String {
+        format!("{} of {}{}", self.done, self.total, Self::SUFFIX)
+    }
 }
 
 /// The keys that one sweep found, and their lasting differences.

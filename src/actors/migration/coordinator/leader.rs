@@ -1,5 +1,6 @@
 //! The migration leader's I/O: reads the fleet's state for the coordinator and writes its decisions to both stores.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::announce;
 use super::gates::CHECK_INTERVAL;
 use super::order::GuideOrder;
 use super::shared::{GuideShared, STORE_TIMEOUT};
-use crate::actors::protocol::{CompareStores, SetGoal};
+use crate::actors::protocol::{CompareStores, ParityResult, SetGoal};
 use crate::actors::supervision::ask::ask_once;
 
 /// Number of polls for the nodes' first acknowledgements, and the interval between them: ten seconds in total.
@@ -59,11 +60,7 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
     if proposal.needs_comparison() {
         // The comparison can take minutes. Accept orders meanwhile, and check the fleet again afterwards.
         drop(_turn);
-        let compared = tokio::select! {
-            biased;
-            compared = ask_once(shared.compare.clone(), CompareStores) => compared.ok()?,
-            () = superseded(&shared, &id) => return None,
-        };
+        let compared = compare(&shared, &id).await?;
         _turn = shared.turn.try_lock().ok()?;
         let fleet = shared.fleet().await;
         shared.state.lock().confirm_lead().ok().filter(|(current, _)| *current == id)?;
@@ -84,12 +81,24 @@ pub(super) async fn advance(shared: Arc<GuideShared>) -> Option<Chain> {
     }
 }
 
-/// Waits until there is a later decision than `id`.
-async fn superseded(shared: &GuideShared, id: &EpochId) {
-    #[rustfmt::skip] let false = annulus_core::mutated("back_superseded") else { return std::future::pending().await }; // MUTATION
-    let is_latest = || shared.state.lock().chain().latest().is_some_and(|(latest, _)| latest == id);
-    while is_latest() {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+/// Runs the final comparison for the decision `id`. Returns `None` as soon as another decision replaces it, so that a
+/// rollback does not wait for the comparison.
+async fn compare(shared: &GuideShared, id: &EpochId) -> Option<ParityResult> {
+    let request = ask_once(shared.compare.clone(), CompareStores { all_keys: false });
+    let mut compared = pin!(shared.mirror.unless_stalled(request));
+    loop {
+        match tokio::time::timeout(CHECK_INTERVAL, &mut compared).await {
+            Ok(Some(result)) => return result.ok(),
+            Ok(None) => return Some(Err("the comparison stopped making progress".to_owned())),
+            Err(_) => {}
+        }
+
+        let mut state = shared.state.lock();
+        #[rustfmt::skip] let id = &if annulus_core::mutated("back_superseded") { state.chain().latest()?.0.clone() } else { id.clone() }; // MUTATION
+        state.chain().latest().filter(|(latest, _)| *latest == id)?;
+        if let Some(progress) = *shared.mirror.progress.borrow() {
+            state.record_final_comparison(progress, shared.env.instant());
+        }
     }
 }
 

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::history::HistoryRecorder;
+use super::progress::InventoryState;
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::gossip::propagation::Propagation;
 use crate::actors::gossip::shared::GossipShared;
@@ -46,6 +47,7 @@ pub(crate) struct MirrorShared {
     /// The actor, which keeps the request budget.
     pub(super) budget: OnceLock<WeakRecipient<ReserveRequests>>,
     pub(crate) history: HistoryRecorder,
+    pub(crate) inventory: InventoryState,
     pub(crate) events: EventHub,
     pub(crate) durable: Mutex<Option<Durable>>,
     /// See [`MultiCore::held_reads`].
@@ -90,6 +92,7 @@ impl MirrorShared {
             progress: watch::Sender::default(),
             budget: OnceLock::new(),
             history: HistoryRecorder::default(),
+            inventory: InventoryState::default(),
             config,
             codecs,
             sides,

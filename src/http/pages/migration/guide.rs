@@ -109,7 +109,7 @@ fn countdown(left: Countdown) -> Markup {
             }
             @match left.soak_ms {
                 Some(ms) => { "The soak time ends in " (rounded_millis(ms)) "." },
-                None => { "The step times out in " (rounded_millis(left.timeout_ms)) "." },
+                None => { "The step times out in " (rounded_millis(left.timeout_ms)) " without progress." },
             }
         }
     }

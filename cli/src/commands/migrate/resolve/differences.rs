@@ -7,7 +7,7 @@ use annulus_core::plural::{count, counted};
 use serde::Serialize;
 
 use crate::client::{ApiResponse, Client};
-use crate::commands::migrate::{PARITY, Parity};
+use crate::commands::migrate::{PARITY, Parity, progress};
 use crate::output::escape;
 
 /// The result of one comparison.
@@ -16,7 +16,7 @@ pub(super) struct Differences {
     primary: String,
     secondary: String,
     keys: BTreeMap<String, Difference>,
-    /// The number of further keys that the node counted but did not name. It can include rings.
+    /// The number of further keys that a node of an earlier release counted but did not name. It can include rings.
     pub(super) unlisted: usize,
 }
 
@@ -34,13 +34,15 @@ enum Difference {
 impl Differences {
     /// Compares the stores. Unless `named` is empty, the result covers only those keys.
     pub(super) async fn read(client: &Client, named: &BTreeSet<String>) -> anyhow::Result<Self> {
-        let parity: ApiResponse<Parity> = client.get(PARITY).await?;
+        let parity: ApiResponse<Parity> = progress::get(client, &format!("{PARITY}?all_keys=true")).await?;
         let report = &parity.compared;
         let entries = report.values.iter().map(|(key, entries)| (key.clone(), Difference::Entries(entries.clone())));
         let (mut keys, mut unlisted): (BTreeMap<_, _>, usize) = (entries.collect(), 0);
         let mut add = |Ids { count, ids }: &Ids, difference: Difference| {
             keys.extend(ids.iter().map(|key| (key.clone(), difference.clone())));
-            unlisted = unlisted.saturating_add(count.saturating_sub(ids.len()));
+            if !parity.all_keys {
+                unlisted = unlisted.saturating_add(count.saturating_sub(ids.len()));
+            }
         };
         add(&report.only_primary, Difference::OnlyPrimary);
         add(&report.only_secondary, Difference::OnlySecondary);
@@ -57,6 +59,11 @@ impl Differences {
         }
         let [primary, secondary] = [report.primary, report.secondary].map(|store| parity.store_name(store).to_string());
         Ok(Self { primary, secondary, keys, unlisted })
+    }
+
+    /// Removes a key that has been resolved.
+    pub(super) fn remove(&mut self, key: &str) {
+        self.keys.remove(key);
     }
 
     /// Returns the number of keys, including the unlisted ones.
