@@ -96,7 +96,7 @@ fn background_requests_stay_within_the_rate() {
     assert_eq!(fleet.copied(), 400);
     let requests = fleet.new.state().requests.clone();
     let within_ten_seconds =
-        |start: Instant| requests.iter().filter(|at| (start..start + 10 * SECOND).contains(*at)).count();
+        |start: tokio::time::Instant| requests.iter().filter(|at| (start..start + 10 * SECOND).contains(*at)).count();
     let busiest = requests.iter().copied().map(within_ten_seconds).max().unwrap();
     assert!((120..=220).contains(&busiest), "{busiest} requests in ten seconds");
 }
