@@ -576,10 +576,11 @@ async fn a_collected_tombstone_is_not_mistaken_for_a_restore() {
     assert_eq!(&*next(&mut watch).await.key, "p/a");
     proxy.set(listing(5, &[("p/a", 5)]));
     blocks_on(5).await;
-    proxy.set(listing(12, &[("p/a", 5), ("p/b", 12)]));
+    // When these two keys vanish, the watch checks them in a transaction, which the proxy passes on to Consul.
+    proxy.set(listing(12, &[("p/a", 5), ("p/b", 12), ("p/b2", 12)]));
     assert_eq!(&*next(&mut watch).await.key, "p/b", "the unchanged key is not delivered again");
 
-    // A listing with a lower index indicates a restore, so the watch must keep the key that is missing from it.
+    // A listing with a lower index indicates a restore, so the watch must keep the keys that are missing from it.
     proxy.set(listing(6, &[("p/a", 6)]));
     blocks_on(6).await;
     proxy.set(listing(13, &[("p/a", 6), ("p/c", 13)]));

@@ -186,7 +186,9 @@ pub(super) async fn run(backend: &ConsulBackend, feed: &Feed, patience: Duration
         if let Some(rate) = rate.filter(|_| next_query <= now) {
             next_query = now + requests.acquire(now.into_std(), rate);
         }
-        feed.sleep(next_query.saturating_duration_since(now)).await;
+        if next_query > now {
+            feed.sleep(next_query - now).await;
+        }
 
         let consistency = match config.read_consistency() {
             Consistency::Stale if position.queries_leader() => Consistency::Leader,
