@@ -1,11 +1,12 @@
-//! Fixed histories in which a flipped node goes away before the migration is aborted.
+//! Fixed histories in which a node goes away for good during a migration.
 
-use annulus::migration::Keep;
+use annulus::migration::{Keep, Stage};
+use annulus::node::GuideOrder;
 use anyhow::Result;
 
 use crate::SECOND;
 use crate::fleet::Method;
-use crate::operator::{abort, differences, flip, mirror, roll_back};
+use crate::operator::{abort, differences, flip, guide, mirror, roll_back};
 use crate::stories::{KEY, mirroring, put, write};
 use crate::world::World;
 
@@ -57,4 +58,18 @@ fn a_flipped_node_that_vanished_keeps_repair_off_until_it_is_forgotten_and_the_s
     world.pass(20 * SECOND)?;
     assert!(next_attempt_repairs(world, "c")?);
     Ok(())
+}
+
+#[test]
+fn a_node_that_is_replaced_at_each_stage_follows_the_fleet_and_has_its_values() -> Result<()> {
+    let world = &mut mirroring("alpha", "memberlist", Method::Guided)?;
+    for stage in [Stage::Dual, Stage::Shadow, Stage::Flipped, Stage::Sealed, Stage::Clean] {
+        guide(world, GuideOrder::to(stage))?;
+        write(world, 1, [put(stage.as_str())]);
+        world.replace(1, false)?;
+
+        assert_eq!(world.node(1).stage(), Some(stage));
+        assert!(world.fleet.cluster.run(world.client(1).read(KEY)).unwrap().contains_key(stage.as_str()));
+    }
+    world.audit(1)
 }
