@@ -2,7 +2,6 @@
 
 mod activity;
 mod counters;
-mod freezable;
 mod handoff;
 mod identity;
 mod journal;

@@ -1,6 +1,8 @@
 //! Fault injection between nodes, and between a node and its store.
 
 pub mod firewall;
+#[cfg(feature = "virtual-time")]
+pub mod freezable;
 pub mod lossy;
 pub mod proxy;
 pub mod relay;

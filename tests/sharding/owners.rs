@@ -6,9 +6,9 @@ use std::time::Duration;
 use annulus::sharding::ShardingBuilder;
 use annulus::testing::{Cluster, MemoryBackend};
 use annulus_core::test_support::seeds::{repetitions, seeds};
+use annulus_testkit::faults::freezable::Freezable;
 
 use super::counters::SECOND;
-use super::freezable::Freezable;
 use super::journal::{Append, Do, Table, actors, builder, keys, keys_on, problem, start};
 
 const LEASE: Duration = Duration::from_secs(10);

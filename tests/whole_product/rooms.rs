@@ -5,7 +5,6 @@ mod episodes;
 mod fleet;
 mod oracle;
 mod room;
-mod store;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;

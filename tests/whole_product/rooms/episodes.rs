@@ -1,6 +1,5 @@
 //! The situations that a fleet goes through.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -52,12 +51,12 @@ fn isolation(fleet: &mut Fleet, victim: usize) -> Allowed {
     fleet.begin(format!("node-{victim} is cut off for {time:?}, also from the leases: {loses_store}"));
     let shards = fleet.shards_on(victim);
     fleet.cluster.cut(&[victim], &fleet.others(victim));
-    fleet.frozen.send_replace(loses_store.then_some(victim).into_iter().collect());
+    fleet.stores[victim].set_frozen(loses_store);
     fleet.cluster.advance(time);
 
     fleet.log("the network heals");
     fleet.cluster.heal();
-    fleet.frozen.send_replace(BTreeSet::new());
+    fleet.stores[victim].set_frozen(false);
     fleet.cluster.complete();
     Allowed::loss_of(shards)
 }
@@ -78,9 +77,9 @@ fn frozen_store(fleet: &mut Fleet, victim: usize) -> Allowed {
     }
     let time = SECOND * [4, 8, fleet.rng.random_range(5..40_u32)][fleet.rng.random_range(0..3)];
     fleet.begin(format!("the lease store freezes for {time:?}"));
-    fleet.frozen.send_replace(fleet.owners.iter().copied().collect());
+    fleet.stores.iter().for_each(|store| store.set_frozen(true));
     fleet.cluster.advance(time);
-    fleet.frozen.send_replace(BTreeSet::new());
+    fleet.stores.iter().for_each(|store| store.set_frozen(false));
     Allowed { failed_calls: time > 4 * SECOND, ..Allowed::default() }
 }
 

@@ -5,16 +5,16 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use annulus::sharding::{ShardRouter, Sharding};
-use annulus::testing::{Cluster, MemoryBackend, RING};
+use annulus::testing::{Cluster, RING};
+use annulus_testkit::faults::freezable::Freezable;
 use futures_util::future::join_all;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::episodes::Episode;
 use super::room::{Atomic, Behaviour, Do, Room, World};
-use super::store::Client;
 use super::{SECOND, SHARDS};
 
 /// The node that runs the clients and no shards.
@@ -25,8 +25,8 @@ pub(super) struct Fleet {
     pub(super) world: World,
     pub(super) rng: StdRng,
     pub(super) has_leases: bool,
-    /// The nodes that the lease store does not respond to.
-    pub(super) frozen: watch::Sender<BTreeSet<usize>>,
+    /// Each node's client of the lease store.
+    pub(super) stores: Vec<Freezable>,
     /// The nodes that run shards between episodes.
     pub(super) owners: Vec<usize>,
     /// Whether an episode has had a reason to report a loss.
@@ -40,17 +40,17 @@ impl Fleet {
         let owners = [3, 3, 3, 4, 5, 6][rng.random_range(0..6)];
         let has_leases = seed % 2 == 1;
         let stops_in_minority = rng.random_bool(0.3);
-        let frozen = watch::Sender::default();
+        let store = Freezable::default();
+        let stores: Vec<_> = (0..=owners).map(|_| store.client()).collect();
 
         let builder = Cluster::builder(owners + 1).seed(seed).service({
-            let store = MemoryBackend::default();
-            let frozen = frozen.clone();
+            let stores = stores.clone();
             let world = world.clone();
             move |node, host| {
                 let number = host.number();
                 let mut table = Sharding::builder(&node.ring(RING).unwrap(), "rooms", SHARDS);
                 if has_leases {
-                    table = table.leases(Client { number, store: store.clone(), frozen: frozen.clone() }, 10 * SECOND);
+                    table = table.leases(stores[number].clone(), 10 * SECOND);
                 }
                 if stops_in_minority {
                     table = table.stop_in_minority();
@@ -71,7 +71,7 @@ impl Fleet {
         cluster.delay(&[0, 2, 4, 6], &[1, 3, 5], delay);
 
         let fleet =
-            Self { cluster, world, rng, has_leases, frozen, owners: (1..=owners).collect(), may_report_loss: false };
+            Self { cluster, world, rng, has_leases, stores, owners: (1..=owners).collect(), may_report_loss: false };
         fleet.log(format!(
             "{owners} owners, leases: {has_leases}, stop_in_minority: {stops_in_minority}, delay: {delay:?}"
         ));

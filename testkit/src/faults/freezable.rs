@@ -5,24 +5,26 @@ use annulus::testing::MemoryBackend;
 use tokio::sync::watch;
 
 /// Holds all requests while it is frozen.
-#[derive(Clone, Default)]
-pub(super) struct Freezable {
+#[derive(Clone, Debug, Default)]
+pub struct Freezable {
     store: MemoryBackend,
     frozen: watch::Sender<bool>,
 }
 
 impl Freezable {
-    pub(super) fn set_frozen(&self, frozen: bool) {
+    /// Holds or releases the requests of this client and its clones.
+    pub fn set_frozen(&self, frozen: bool) {
         self.frozen.send_replace(frozen);
     }
 
     /// Returns a client of the same data that freezes independently.
-    pub(super) fn client(&self) -> Self {
+    #[must_use]
+    pub fn client(&self) -> Self {
         Self { store: self.store.clone(), frozen: watch::Sender::new(false) }
     }
 
     async fn thawed(&self) -> &MemoryBackend {
-        self.frozen.subscribe().wait_for(|frozen| !frozen).await.unwrap();
+        self.frozen.subscribe().wait_for(|frozen| !frozen).await.expect("this client has the sender");
         &self.store
     }
 }
@@ -45,7 +47,7 @@ impl Backend for Freezable {
         let server = self.clone();
         let key = key.to_owned();
         let write = tokio::spawn(async move { server.thawed().await.write(&key, value, expected).await });
-        Box::pin(async move { write.await.unwrap() })
+        Box::pin(async move { write.await? })
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
