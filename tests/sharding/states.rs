@@ -122,16 +122,17 @@ fn a_drain_or_leave_continues_after_a_cut() {
 fn a_state_outlives_a_successor_that_crashes_while_fetching_it() {
     for leases in [false, true] {
         let (mut cluster, tables) = fleet::<3>(leases);
-        let before = [1, 2].map(|number| keys_on(&tables[0], number));
+        let large = keys_on(&tables[0], 0);
         burden(&cluster, &tables[0], 20);
         let old = tables[0].clone();
         let drain = cluster.spawn(0, async move { old.drain().await });
         cluster.advance(2 * SECOND);
-        let victim = (1..=2).find(|number| keys_on(&tables[0], *number).len() > before[number - 1].len()).unwrap();
+        let victim = (1..=2).find(|number| keys_on(&tables[0], *number).contains(&large[0])).unwrap();
+        let served = keys_on(&tables[0], victim).into_iter().filter(|key| !large.contains(key));
         cluster.kill(victim);
 
         cluster.run(drain).unwrap().unwrap();
-        let own: Vec<_> = before[victim - 1].iter().map(|key| tables[0].shard_of(*key)).collect();
+        let own: Vec<_> = served.map(|key| tables[0].shard_of(key)).collect();
         assert_eq!(emptied(&cluster, &tables[0]), own);
         assert_eq!(named(&losses(&cluster, 3 - victim)), own);
     }
