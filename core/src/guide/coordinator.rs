@@ -27,7 +27,7 @@ use crate::migration::gates::{GATES, MAJORITY, Rule, Source, Transition};
 use crate::migration::{Gate, MigrationStatus, Objection, Progress, RuntimeMulti};
 use crate::swim::Member;
 
-/// The interval between acknowledgements that only update the text of blockers. It grows with the fleet, to limit gossip.
+/// The interval between acknowledgements that only update texts. It grows with the fleet, to limit gossip.
 const REFRESH_PER_MEMBER: Duration = Duration::from_millis(50);
 const MIN_REFRESH: Duration = Duration::from_secs(2);
 const MAX_REFRESH: Duration = Duration::from_secs(20);

@@ -92,7 +92,8 @@ impl Estimate {
         text + &match fits {
             Some(true) => format!("\nthe data fits {to}: {limits}\n"),
             Some(false) => format!(
-                "\nthe data DOES NOT FIT {to}: {limits}. Raise memberlist.max_keys or memberlist.max_bytes on all nodes\n"
+                "\nthe data DOES NOT FIT {to}: {limits}. Raise memberlist.max_keys or memberlist.max_bytes on all \
+                 nodes\n"
             ),
             None => format!("\nwhether the data fits {to} in total is unknown: {limits}\n"),
         }
