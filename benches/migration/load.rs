@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use annulus::JSON_PREFIX;
-use annulus_testkit::cluster::fleet::RING;
+use annulus_testkit::cluster::fleet::RING_KEY;
 
 /// The class of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,10 +20,9 @@ impl Class {
         let key = match path.rsplit('/').next() {
             Some("txn") => "transaction",
             _ if path.contains(JSON_PREFIX) => "value",
-            _ if path.contains("/answers/") => "acknowledgement",
             Some("decisions") => "decisions",
             Some("record") => "record",
-            Some(RING) => "ring",
+            _ if path.ends_with(RING_KEY) => "ring",
             _ => "other",
         };
         Self { key, request }
