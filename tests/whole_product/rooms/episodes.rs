@@ -208,9 +208,12 @@ fn new_type(fleet: &mut Fleet, victim: usize) -> Allowed {
 
 fn undecodable_state(fleet: &mut Fleet, victim: usize) -> Allowed {
     let shard = fleet.shards_on(victim)[0];
-    fleet.log(format!("shard {shard} has no fallback"));
+    fleet.begin(format!("node-{victim} leaves, and shard {shard} cannot decode its state"));
+    fleet.world.lock().behaviour.has_new_type = true;
     fleet.world.lock().behaviour.lacks_fallback = Some(shard);
-    Allowed { shards: vec![shard], ..new_type(fleet, victim) }
+    let leave_report = Some(fleet.leave(victim));
+    fleet.restart(victim);
+    Allowed { shards: vec![shard], leave_report, ..Allowed::default() }
 }
 
 fn awkward_messages(fleet: &mut Fleet, victim: usize) -> Allowed {
