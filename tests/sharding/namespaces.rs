@@ -200,7 +200,7 @@ fn states_move_to_and_from_the_previous_release() {
 #[ignore = "scripts/soak states"]
 fn benchmark_of_drains() {
     in_network(|| {
-        let [mut caller, _other, mut host] = fleet(None);
+        let [mut caller, mut other, mut host] = fleet(None);
         let mut drain = |host: &mut Host| {
             let began = Instant::now();
             assert_eq!(host.order(Order::Drain).unfinished, [""; 0]);
@@ -211,7 +211,8 @@ fn benchmark_of_drains() {
         };
 
         let small: Samples = (0..15).map(|_| drain(&mut host) * 1e3).collect();
-        println!("drain of small states: {}", small.with_unit("ms"));
+        let pauses: Samples = other.order(Order::Report).pauses.iter().map(|pause| pause.as_secs_f64() * 1e3).collect();
+        println!("drain of small states: {}; pause of a shard: {}", small.with_unit("ms"), pauses.with_unit("ms"));
 
         fill_and_throttle(&mut host);
         let ideal = LARGE as f64 * 8.0 / (MBIT_PER_SECOND * 1e6);

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use actix::{Actor, Context, Handler, Message};
 use annulus::sharding::{LeaseStore, OwnedShard, ShardMessage, ShardRouter, Sharding, StopShard};
 use annulus::{Config, Node};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 pub(super) const SHARDS: u32 = 64;
@@ -19,6 +20,11 @@ const CALL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Precedes each response, because the test harness writes to the same output.
 pub(super) const MARK: &str = "response: ";
+
+/// The entry of a state that holds the time of its handover.
+const STOPPED_AT: &str = "stopped at";
+
+static PAUSES: Mutex<Vec<Duration>> = Mutex::new(Vec::new());
 
 /// The first line of input.
 #[derive(Serialize, Deserialize)]
@@ -54,6 +60,8 @@ pub(super) struct Report {
     pub(super) calls: BTreeMap<u32, u64>,
     pub(super) failed_calls: usize,
     pub(super) longest_call: Duration,
+    /// The times from the previous owner's stop to each load on this node.
+    pub(super) pauses: Vec<Duration>,
     /// The shards whose count has not risen between two calls.
     pub(super) emptied: BTreeSet<u32>,
 }
@@ -65,7 +73,11 @@ struct Words {
 
 impl Words {
     async fn load(shard: OwnedShard) -> Result<Self, Infallible> {
-        Ok(Self { counts: shard.take_state().unwrap_or_default(), shard })
+        let mut counts: BTreeMap<String, u64> = shard.take_state().unwrap_or_default();
+        if let Some(micros) = counts.remove(STOPPED_AT) {
+            PAUSES.lock().push(UNIX_EPOCH.elapsed().unwrap().saturating_sub(Duration::from_micros(micros)));
+        }
+        Ok(Self { shard, counts })
     }
 }
 
@@ -98,6 +110,7 @@ impl Handler<StopShard> for Words {
     type Result = ();
 
     fn handle(&mut self, _: StopShard, _: &mut Context<Self>) {
+        self.counts.insert(STOPPED_AT.to_owned(), UNIX_EPOCH.elapsed().unwrap().as_micros() as u64);
         self.shard.hand_over(&self.counts).unwrap();
     }
 }
@@ -184,6 +197,7 @@ pub(super) async fn run() {
             Order::Leave => unfinished = node.leave().await.unfinished,
         }
         let problems = node.problems().into_iter().map(|problem| (problem.code.to_string(), problem.text)).collect();
-        report = Report { owners: owners(&table), problems, unfinished, ..calls.borrow().clone() };
+        let pauses = PAUSES.lock().clone();
+        report = Report { owners: owners(&table), pauses, problems, unfinished, ..calls.borrow().clone() };
     }
 }

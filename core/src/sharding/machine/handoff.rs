@@ -165,7 +165,8 @@ impl ShardMachine {
             && is_sole_owner
             && !self.awaits_probes()
             && (self.leases.is_none() || self.has_turn(now, &target));
-        (must_leave || (is_due && self.admit_stop(now, shard, &target))).then_some(StopReason::Handoff(target))
+        let may_stop = if is_due { self.admit_stop(now, shard, &target) } else { must_leave };
+        may_stop.then_some(StopReason::Handoff(target))
     }
 
     /// Handles a task that ignores its cancellation. With leases, abandons the session, so that other nodes can take

@@ -94,7 +94,9 @@ impl ShardMachine {
         let waiting_since = self.slots[shard as usize].waiting_since.max(pace.last_stop.filter(|_| claim.notes.paces));
         let is_urgent =
             self.leases.is_none() && waiting_since.is_some_and(|since| now >= since + self.config.agreement_timeout());
-        let is_admitted = is_urgent || (pace.room > 0 && !pace.stalled.contains(&target.id));
+        // A leave must still have room for the slowest stop, which takes half of the timeout, and for its fetch.
+        let is_late = self.leaving_since.is_some_and(|since| now >= since + self.config.handoff_timeout * 9 / 20);
+        let is_admitted = is_urgent || is_late || (pace.room > 0 && !pace.stalled.contains(&target.id));
         if is_admitted {
             pace.room = pace.room.saturating_sub(1);
             pace.stops += 1;
