@@ -331,7 +331,7 @@ impl Restore {
                 // The primary has a ring, and a restore writes rings last, so the other keys are already restored.
                 Stage::CheckingRings { found: true } => {}
                 Stage::CheckingRings { .. } if run.rings_are_new(shared, now) => {
-                    shared.durable.coverage = Coverage::All
+                    shared.durable.coverage = Coverage::All;
                 }
                 _ => {
                     run.until.get_or_insert(now.mono + shared.config.restore_timeout);

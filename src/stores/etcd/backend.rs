@@ -81,7 +81,7 @@ impl Backend for EtcdBackend {
                         self.max_batch.fetch_min(size, Ordering::Relaxed);
                     }
                     Err(StoreError::Unavailable { reason, .. }) if is_response_too_large(&reason) => {
-                        size = part.len() / 2
+                        size = part.len() / 2;
                     }
                     // One denied or invalid key fails the whole transaction, and etcd does not name it.
                     Err(StoreError::Refused { operation, .. }) if operation != LOG_IN => size = 1,

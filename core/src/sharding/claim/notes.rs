@@ -197,6 +197,8 @@ impl From<Notes> for Vec<u32> {
 
 #[cfg(test)]
 mod tests {
+    #![allow(clippy::unwrap_used)]
+
     use rand::rngs::StdRng;
     use rand::{RngExt as _, SeedableRng as _};
 
