@@ -221,7 +221,8 @@ fn awkward_messages(fleet: &mut Fleet, victim: usize) -> Allowed {
     local_only_types(fleet, victim)
 }
 
-pub(super) fn large_messages(fleet: &mut Fleet, victim: usize) -> Allowed {
+pub(super) fn large_messages(fleet: &mut Fleet, _: usize) -> Allowed {
+    let victim = fleet.owners.iter().copied().find(|owner| fleet.shards_on(*owner).len() > 1).unwrap();
     fleet.begin(format!("node-{victim} gets large messages"));
     let shards = fleet.shards_on(victim);
     let table = fleet.table(GATEWAY);
