@@ -217,10 +217,20 @@ impl Roster {
 
     /// Returns `true` if at least half as many participants agree on the view as the last stable membership had.
     pub(super) fn has_quorum(&self) -> bool {
+        self.has_half(|member| member.disagrees_since.is_none())
+    }
+
+    /// Like [`Roster::has_quorum`], but also counts the members that have sent a claim since they began to disagree.
+    /// Those are in reach, and may merely be slower to notice a failure.
+    pub(super) fn hears_quorum(&self) -> bool {
+        self.has_half(|member| member.disagrees_since.is_none_or(|since| member.changed_at > since))
+    }
+
+    fn has_half(&self, counts: impl Fn(&Member) -> bool) -> bool {
         #[rustfmt::skip] let false = crate::mutated("silence") else { return true }; // MUTATION
-        let agreeing = self.live().filter(|member| member.disagrees_since.is_none()).count() + 1;
+        let counted = self.live().filter(|member| counts(member)).count() + 1;
         let stable = self.stable.len() + 1;
-        2 * agreeing >= stable
+        2 * counted >= stable
     }
 
     /// Returns the sessions that this node should watch: those of the members just before `own` in id order, wrapping

@@ -45,7 +45,7 @@ impl ShardMachine {
 
     /// Updates [`Contact`] after the shards of this step have started. `has_started` is set if any did.
     pub(super) fn update_contact(&mut self, now: Duration, has_started: bool) {
-        let has_support = self.roster.has_quorum() && self.roster.has_met_peers;
+        let has_support = self.roster.hears_quorum() && self.roster.has_met_peers;
         if self.minority || (has_started && !has_support) {
             self.contact = Contact::Isolated;
         }
