@@ -85,6 +85,8 @@ fn frozen_store(fleet: &mut Fleet, victim: usize) -> Allowed {
 
 fn slow_leave(fleet: &mut Fleet, victim: usize) -> Allowed {
     fleet.begin(format!("node-{victim} leaves over a slow link"));
+    // A shard pauses for about 6 s on this link, so a call that waits for two shards in turn can miss its deadline.
+    fleet.world.lock().behaviour.posts_directly = true;
     slow_down(fleet, victim, 14.min(2 * fleet.shards_on(victim).len()));
     let allowed = restart_cleanly(fleet, victim);
     fleet.cluster.limit_bandwidth(victim, 0);

@@ -188,7 +188,8 @@ async fn post(world: World, table: ShardRouter, route: Vec<u32>, pause: Duration
 async fn send_posts(world: World, table: ShardRouter, seed: u64, in_progress: mpsc::Sender<()>) {
     let mut rng = StdRng::seed_from_u64(seed);
     loop {
-        let route = (0..rng.random_range(1..=2)).map(|_| rng.random_range(0..SHARDS)).collect();
+        let most_hops = if world.lock().behaviour.posts_directly { 1 } else { 2 };
+        let route = (0..rng.random_range(1..=most_hops)).map(|_| rng.random_range(0..SHARDS)).collect();
         let call = post(world.clone(), table.clone(), route, SECOND / 20);
         let in_progress = in_progress.clone();
         actix::spawn(async move {

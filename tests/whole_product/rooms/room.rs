@@ -32,13 +32,15 @@ pub(super) struct Record {
     began: Option<Instant>,
 }
 
-/// The variations of the rooms' code in the current episode.
+/// The variations of the rooms and their clients in the current episode.
 #[derive(Default)]
 pub(super) struct Behaviour {
     /// The extra bytes that shards hand over once.
     pub(super) padding: BTreeMap<u32, usize>,
     /// The shards that every stopping shard tells.
     pub(super) farewells: Vec<u32>,
+    /// Whether clients post only directly, not through another shard.
+    pub(super) posts_directly: bool,
     /// The time that a stop takes after the handover.
     pub(super) stop_time: Duration,
     /// The shard whose load never ends.
