@@ -118,7 +118,7 @@ fn soak_a_large_node_leaves_over_a_slow_link() {
 
         let report = settle(&mut caller, 2);
         assert_intact("large leave", &report);
-        assert_eq!(report.failed_calls, 0);
+        assert_eq!(report.last_error, None);
     });
 }
 
@@ -161,7 +161,7 @@ fn soak_a_node_behind_a_firewall_gets_no_shards() {
         assert_eq!(blocked.order(Order::Leave).unfinished, [""; 0]);
         let report = settle(&mut caller, 3);
         assert_intact("firewall", &report);
-        assert_eq!(report.failed_calls, 0);
+        assert_eq!(report.last_error, None);
     });
 }
 
@@ -192,7 +192,7 @@ fn states_move_to_and_from_the_previous_release() {
 
         let report = settle(&mut new, 1);
         assert_intact("previous release", &report);
-        assert_eq!(report.failed_calls, 0);
+        assert_eq!(report.last_error, None);
     });
 }
 
@@ -221,6 +221,6 @@ fn benchmark_of_drains() {
 
         let report = caller.order(Order::Report);
         assert_intact("all drains", &report);
-        assert_eq!(report.failed_calls, 0);
+        assert_eq!(report.last_error, None);
     });
 }

@@ -59,6 +59,7 @@ pub(super) struct Report {
     /// The number of successful calls to each shard.
     pub(super) calls: BTreeMap<u32, u64>,
     pub(super) failed_calls: usize,
+    pub(super) last_error: Option<String>,
     pub(super) longest_call: Duration,
     /// The times from the previous owner's stop to each load on this node.
     pub(super) pauses: Vec<Duration>,
@@ -124,7 +125,7 @@ async fn call(table: ShardRouter, shard: u32, report: Rc<RefCell<Report>>) {
 
         let mut report = report.borrow_mut();
         report.longest_call = report.longest_call.max(began.elapsed());
-        let Ok(reply) = reply else {
+        let Ok(reply) = reply.map_err(|error| report.last_error = Some(error.to_string())) else {
             report.failed_calls += 1;
             continue;
         };

@@ -1,4 +1,4 @@
-//! The connection that carries a table's requests to one peer. Chunks of states use a second one.
+//! The connection that carries a table's requests to one peer. Large states use a second one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -40,14 +40,14 @@ const PING: Request<'static> = Request { id: 0, verb: Verb::PING, shard: 0, time
 #[derive(Default)]
 pub(super) struct Links {
     messages: LinkMap,
-    chunks: LinkMap,
+    states: LinkMap,
 }
 
 type LinkMap = Mutex<BTreeMap<Arc<str>, Arc<Link>>>;
 
 impl Links {
     fn carrying(&self, verb: Verb) -> &LinkMap {
-        if verb == Verb::READ_STATE { &self.chunks } else { &self.messages }
+        if matches!(verb, Verb::READ_STATE | Verb::FETCH_STATE) { &self.states } else { &self.messages }
     }
 }
 
