@@ -81,8 +81,12 @@ impl Losses {
 impl ShardMachine {
     /// Records that a shard has lost its state or some of its updates. The next step reports it.
     pub fn record_loss(&mut self, shard: u32, cause: &str) {
+        let mut text: String = cause.chars().take(MAX_CAUSE_LENGTH).collect();
+        if self.was_isolated() {
+            text += &format!(" ({} had no majority, so another node may still have the state)", self.config.own.id);
+        }
+
         let losses = &mut self.losses;
-        let text: String = cause.chars().take(MAX_CAUSE_LENGTH).collect();
         let known = losses.causes.iter().position(|known| known.text == text).and_then(|at| losses.causes.remove(at));
         let mut cause = known.unwrap_or(Cause { text, ..Cause::default() });
         cause.shards.insert(shard, self.now);

@@ -4,8 +4,8 @@
 //! during the move.
 //!
 //! A state is outdated once a later run has served without it. A run that has begun to read a state serves only after
-//! confirming it, or after a handoff timeout without progress, by which time the state has expired. If that run ends
-//! earlier, the state is therefore still current, and the run after it may have it.
+//! confirming it, or after waiting for a handoff timeout. If that run ends within a handoff timeout of the handover, an
+//! unconfirmed state is therefore still current, and the run after it may have it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -197,6 +197,12 @@ impl ShardMachine {
     /// Returns a state in the form that release 0.1.2 reads.
     fn whole_state(&mut self, shard: u32) -> Result<Bytes, String> {
         let offer = self.states.offers.get(&shard).ok_or(NO_STATE)?;
+        // The request does not name its sender, but a claimant of a later release must be another node.
+        let is_later = |id: &str| self.roster.members.get(id).is_some_and(|member| member.claim.notes.paces);
+        if offer.claimants.iter().any(|id| is_later(id) && !offer.readers.contains(&**id)) {
+            return Err(NO_STATE.to_owned());
+        }
+
         let state = offer.state.clone().ok().filter(|state| state.len() <= MAX_WHOLE_STATE);
         if offer.size() > MAX_WHOLE_STATE {
             self.record_loss(shard, "the state exceeds 16 MiB, the limit of the next owner's release");
@@ -233,6 +239,11 @@ impl ShardMachine {
             if slot.is_held() {
                 continue;
             }
+            if now >= offer.since + timeout {
+                // A reader may have given up by now, and served without the state.
+                offer.readers.clear();
+            }
+
             let holder = slot.holder.as_ref().and_then(|holder| self.roster.members.get(&holder.id));
             if holder.is_some_and(|holder| offer.claimants.insert(holder.peer.id.clone())) {
                 offer.claimed_at = Some(now);
