@@ -115,10 +115,7 @@ impl Sharding {
                 }
             }
         };
-        let mut builder = Self::builder(ring, name, 1).leases(store, lease);
-        // The job saves nothing when it stops, so it may use the whole lease.
-        builder.stop_before_lapse = false;
-        builder.start(until_stopped).await
+        Self::builder(ring, name, 1).leases(store, lease).start(until_stopped).await
     }
 }
 

@@ -42,7 +42,6 @@ pub struct ShardingBuilder {
     leases: Option<(LeaseStore, Duration)>,
     handoff_timeout: Duration,
     stop_in_minority: bool,
-    pub(super) stop_before_lapse: bool,
     limits: WaitLimits,
     stuck: StuckPolicy,
     #[cfg(feature = "messages")]
@@ -59,7 +58,6 @@ impl ShardingBuilder {
             leases: None,
             handoff_timeout: Duration::from_secs(30),
             stop_in_minority: false,
-            stop_before_lapse: true,
             limits: WaitLimits { time: Duration::from_secs(10), count: 10_000 },
             stuck: StuckPolicy::DEFAULT,
             #[cfg(feature = "messages")]
@@ -75,8 +73,8 @@ impl ShardingBuilder {
     /// Protects every shard with a lease in `store`, so that it never has two owners and has a fencing token.
     ///
     /// `duration` is between 1 s and 1 h, and 10 s suits most services. A shorter lease speeds up failover, but stops
-    /// all shards after a shorter outage of the store: 46 % of the lease can be enough. They then have a tenth of the
-    /// lease to stop. Store requests time out after a quarter of the lease.
+    /// all shards after a shorter outage of the store: 56 % of the lease, or 46 % with a message port, and up to 25
+    /// points less if requests get lost. Store requests time out after a quarter of the lease.
     pub fn leases(self, store: impl Into<LeaseStore>, duration: Duration) -> Self {
         Self { leases: Some((store.into(), duration)), ..self }
     }
@@ -211,13 +209,19 @@ impl ShardingBuilder {
             epoch_base: registry.config.kv.lease_epoch_base,
             handoff_timeout: self.handoff_timeout,
             stop_in_minority: self.stop_in_minority,
-            stop_before_lapse: self.stop_before_lapse,
+            stop_before_lapse: false,
             stuck: self.stuck,
             message_port: None,
         };
         #[cfg(feature = "messages")]
-        let (incarnation, config) =
-            (config.incarnation, Config { message_port: listener.as_ref().map(|listener| listener.port), ..config });
+        let incarnation = config.incarnation;
+        #[cfg(feature = "messages")]
+        let config = Config {
+            message_port: listener.as_ref().map(|listener| listener.port),
+            // Only a table with a message port can keep the states of stopped shards.
+            stop_before_lapse: listener.is_some(),
+            ..config
+        };
         let (table, tickets) = Table::new(registry, ring.clone(), config, backends, self.limits);
         #[cfg(feature = "messages")]
         Exchange::start(&table, registry, self.messages, listener, incarnation);
