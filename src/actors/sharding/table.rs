@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use annulus_core::sharding::{
-    Config, Input, Origin, Sample, ShardMachine, ShardTable, ShardingEvent, ShardingStatus, StopReason, Summary,
+    Config, Input, LOSS_REPORTED_FOR, Origin, Sample, ShardMachine, ShardTable, ShardingEvent, ShardingStatus,
+    StopReason, Summary,
 };
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
@@ -24,9 +25,6 @@ use crate::stores::backend::Guarded;
 
 /// The number of events buffered for a subscriber.
 const EVENT_BUFFER: usize = 64;
-
-/// How long a panic is reported as a problem.
-const PANIC_REPORTED_FOR: Duration = Duration::from_secs(600);
 
 /// The clock that a table's state machine uses, and the time at which this node's lease expires.
 pub(crate) struct LeaseClock {
@@ -205,7 +203,7 @@ impl Table {
         let description = format!("panicked{place}: {panic}");
 
         let text = format!("shard table {}: shard {shard} {description}", self.name);
-        self.problems.raise_for(PANIC_REPORTED_FOR, ProblemCode::ShardPanicked, &self.subject, Severity::Warning, text);
+        self.problems.raise_for(LOSS_REPORTED_FOR, ProblemCode::ShardPanicked, &self.subject, Severity::Warning, text);
         description
     }
 

@@ -1,6 +1,7 @@
 //! Single scenarios with calls to and between rooms.
 
-use annulus::sharding::MessageErrorKind;
+use annulus::sharding::{MessageErrorKind, OwnedShard, Sharding};
+use annulus::testing::{Cluster, RING};
 use tokio::time::sleep;
 
 use super::episodes::{farewells, large_messages, local_only_types, mutual_asks};
@@ -101,7 +102,29 @@ fn a_handler_that_finishes_after_the_handover_does_not_count_as_done() {
     fleet.cluster.run(fleet.table(GATEWAY).tell_shard(shard, Do::Post(7).after(13 * SECOND))).unwrap();
     let report = fleet.leave(1);
     assert_eq!(ask(&fleet, shard, Do::List), Ok(vec![]));
-    assert!(report.contains(&format!("shard {shard}: it stopped with 1 unfinished tell")), "{report:?}");
+    assert!(report.contains(&format!("shard {shard}: it stopped with unfinished tells")), "{report:?}");
+}
+
+#[test]
+fn the_handler_of_a_task_that_finishes_after_the_handover_is_reported() {
+    let mut cluster = Cluster::new(1);
+    let load = |shard: OwnedShard| {
+        let task = async move {
+            shard.stopping().await;
+            shard.hand_over(&0).unwrap();
+            sleep(3 * SECOND).await;
+        };
+        std::future::ready(Ok::<_, String>(((), task)))
+    };
+    let handler = |(), _: Do| async {
+        sleep(13 * SECOND).await;
+        Reply::Ok(Vec::new())
+    };
+    let tasks = Sharding::builder(&cluster.node(0).ring(RING).unwrap(), "tasks", 1).tasks(load).handle(handler);
+    let table = cluster.run(tasks.start()).unwrap();
+    cluster.run(table.tell_shard(0, Do::List)).unwrap();
+    let report = cluster.leave(0).concat();
+    assert!(report.contains("shard 0: a handler ended after hand_over"), "{report:?}");
 }
 
 #[test]

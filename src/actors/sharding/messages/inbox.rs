@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 
-use annulus_core::plural::count;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
@@ -100,6 +99,10 @@ impl Inbox {
             self.unfinished_tells -= usize::from(handling.is_tell);
             if handling.is_exclusive {
                 Handling::default().set();
+                if self.run.has_handed_over() {
+                    let cause = "a handler ended after hand_over, so the state may lack its changes";
+                    self.table.report_loss(self.run.shard, cause);
+                }
             }
             self.run.meter.advance();
         }
@@ -140,11 +143,16 @@ impl Inbox {
         poll_fn(|cx| Scope::enter(&mut scope, || poll(cx))).await;
     }
 
-    fn close(&mut self) {
-        let lost = self.mailbox.clear();
-        if lost > 0 {
-            self.table.report_loss(self.run.shard, format!("it stopped with {}", count(lost, "unhandled tell")));
+    /// Only the log gets the count, so that the losses of all shards share one cause.
+    fn report_tells(&self, count: usize, cause: &str) {
+        if count > 0 {
+            tracing::warn!(table = %self.table.name, shard = self.run.shard, count, cause, "a shard lost tells");
+            self.table.report_loss(self.run.shard, cause);
         }
+    }
+
+    fn close(&mut self) {
+        self.report_tells(self.mailbox.clear(), "it stopped with unhandled tells");
         self.stage = Stage::Closed;
         self.drained.cancel();
     }
@@ -153,9 +161,6 @@ impl Inbox {
 impl Drop for Inbox {
     fn drop(&mut self) {
         self.close();
-        if self.unfinished_tells > 0 {
-            let tells = count(self.unfinished_tells, "unfinished tell");
-            self.table.report_loss(self.run.shard, format!("it stopped with {tells}"));
-        }
+        self.report_tells(self.unfinished_tells, "it stopped with unfinished tells");
     }
 }
