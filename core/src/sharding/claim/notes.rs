@@ -44,6 +44,7 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
     |notes| &mut notes.port.blocked,
     |notes| &mut notes.port.pins,
     |notes| &mut notes.paces,
+    |notes| &mut notes.leaving,
 ];
 
 /// Facts about a participant. A release that does not know a field publishes its default.
@@ -67,6 +68,8 @@ pub(in crate::sharding) struct Notes {
     pub(in crate::sharding) wrong_store: bool,
     /// The participant moves states in chunks and a few at a time, and waits for as long as a handoff makes progress.
     pub(in crate::sharding) paces: bool,
+    /// The participant has a message port and is leaving, as opposed to being drained.
+    pub(in crate::sharding) leaving: bool,
     pub(in crate::sharding) stores: StoreUse,
     /// The [`query_id`]s of the renewals that the participant requests from its witnesses.
     pub(in crate::sharding) queries: BTreeSet<u32>,

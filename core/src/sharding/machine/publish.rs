@@ -134,6 +134,7 @@ impl ShardMachine {
             unclean: unclean.collect(),
             current: true,
             paces: self.config.message_port.is_some(),
+            leaving: self.config.message_port.is_some() && self.leaving_since.is_some(),
             recovering: self.is_recovering(),
             failing: self.is_failing(),
             isolated: self.was_isolated(),

@@ -226,9 +226,9 @@ impl ShardMachine {
 
     /// Discards the states that their shards' new owners no longer wait for, and all states once the node has left.
     pub(super) fn expire_states(&mut self, now: Duration) {
-        // The stop of the last instance ends the table as planned.
+        // A stop of all instances ends the table as planned.
         let mut peers = self.roster.members.values().filter(|member| member.peer.id != self.config.own.id);
-        if self.stage == Stage::Left && peers.all(|peer| peer.claim.left) {
+        if self.stage == Stage::Left && peers.all(|peer| peer.claim.left || peer.claim.notes.leaving) {
             self.states.offers.clear();
         }
 
