@@ -67,7 +67,7 @@ fn isolated_owners_do_not_replace_the_runs_of_the_majority() {
 
 #[test]
 fn with_stop_in_minority_an_isolated_owner_takes_nothing_over() {
-    for seed in seeds(0..repetitions(2, 100)) {
+    for seed in seeds(0..repetitions(3, 100)) {
         assert_eq!(isolate::<6>(seed, 1, ShardingBuilder::stop_in_minority), 0);
     }
 }
