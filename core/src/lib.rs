@@ -48,4 +48,3 @@ pub mod test_support;
 pub mod text;
 pub mod wire;
 pub mod wording;
-#[doc(hidden)] #[rustfmt::skip] pub fn mutated(name: &str) -> bool { static M: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| std::env::var("MUTATE").unwrap_or_default()); *M == name } // MUTATION

@@ -248,7 +248,6 @@ impl Route {
     }
 
     pub(super) fn is_long(&self) -> bool {
-        #[rustfmt::skip] let false = annulus_core::mutated("route_deadline") else { return false }; // MUTATION
         self.kind == Kind::Long
     }
 

@@ -107,7 +107,6 @@ async fn measure(shared: &MirrorShared, gossip: Capacity, rate: u32) -> Result<I
     let to = shared.config.name(primary.other());
     let capacity = (to == StoreKind::Memberlist).then_some(gossip);
     let is_within = capacity.map(|capacity| keys <= capacity.keys && bytes <= capacity.bytes);
-    #[rustfmt::skip] let is_within = if annulus_core::mutated("always_fits") { Some(true) } else { is_within }; // MUTATION
     let fits = is_within.filter(|is_within| !is_within || unreadable == 0);
 
     let rate = (to.is_remote() && rate > 0).then_some(rate);

@@ -259,7 +259,6 @@ impl Coordinator {
                 && last.closed.values().map(discriminant).eq(ack.closed.values().map(discriminant))
         };
         if let Some(last) = self.ack.as_ref().filter(|last| is_equivalent(last)) {
-            #[rustfmt::skip] let false = crate::mutated("stale_text") else { return false }; // MUTATION
             let is_recent = self.acknowledged.is_some_and(|at| now.mono < at + self.refresh_interval);
             let texts = |ack: &Ack| ack.closed.values().map(Objection::to_string).collect::<Vec<_>>();
             if is_recent || texts(last) == texts(&ack) {

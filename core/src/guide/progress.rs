@@ -60,8 +60,6 @@ impl Counts {
         let count = self.0.entry(work).or_default();
         let before = std::mem::replace(&mut count.done, done);
         count.restarts = count.restarts.saturating_add(u32::from(done < before));
-        #[rustfmt::skip] let false = crate::mutated("step_deadline") else { return false }; // MUTATION
-        #[rustfmt::skip] let false = crate::mutated("endless_restarts") else { return done > before }; // MUTATION
         done > before && count.restarts <= MAX_RESTARTS
     }
 }

@@ -391,7 +391,6 @@ impl Backfill {
                 let write_error = || shared.durable.outbox[shared.other().index()].error().map(str::to_owned);
                 let store_error = || read_error().or_else(write_error).map(|error| format!("an error ({error})"));
                 let waits_for = self.run.as_ref().and_then(Run::describe_errors).or_else(store_error);
-                #[rustfmt::skip] let waits_for = waits_for.filter(|_| !crate::mutated("mute")); // MUTATION
                 Err(Objection::BackfillRuns { store, done: status.done, keys: status.keys, waits_for })
             }
             (false, false) if status.too_large > 0 => Err(Objection::BackfillLeftOut { store, keys: status.too_large }),

@@ -149,7 +149,6 @@ impl MultiConfig {
     /// Returns the limit on background requests a second to the store on `side`, if it has one.
     #[must_use]
     pub fn request_rate_of(&self, side: Side) -> Option<u32> {
-        #[rustfmt::skip] let false = crate::mutated("unpaced") else { return None }; // MUTATION
         (self.request_rate > 0 && self.name(side).is_remote()).then_some(self.request_rate)
     }
 

@@ -358,7 +358,6 @@ impl Repair {
             if limit.is_none() && !*must_stop && shared.durable.mirror {
                 self.lookout = Lookout::start(shared, now);
             }
-            #[rustfmt::skip] let _ = self.lookout.take_if(|_| crate::mutated("visits")); // MUTATION
             if self.lookout.is_none() {
                 self.visit_within(shared, shared.config.parity_period, now);
             }

@@ -165,7 +165,6 @@ impl Requests {
     pub(super) fn timeout_factor(&self, id: TaskId) -> u32 {
         let request = self.in_flight.get(&id).and_then(|job| self.queues.get(&job.requester())?.open.get(job));
         let listing = request.filter(|request| matches!(request.task, Task::List { .. }));
-        #[rustfmt::skip] let listing = listing.filter(|_| !crate::mutated("rigid")); // MUTATION
         listing.map_or(1, |listing| 2_u32.saturating_pow(listing.tries).min(MAX_TIMEOUT_FACTOR))
     }
 
@@ -268,7 +267,6 @@ impl Queue {
             self.batch_limit = self.batch_limit.map(|limit| limit.saturating_add(1));
         }
         let limit = self.batch_limit.map_or(max_batch, |limit| limit.min(max_batch));
-        #[rustfmt::skip] let limit = if crate::mutated("single") { 1 } else if crate::mutated("rigid") { max_batch } else { limit }; // MUTATION
         let is_read = |request: &&Request| request.side == side && matches!(request.task, Task::Get { .. });
         self.last_batch = self.ready_requests().take(limit).take_while(is_read).count().max(1);
         self.last_batch

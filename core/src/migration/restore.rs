@@ -125,7 +125,6 @@ impl Run {
 
     /// Postpones the deadline, unless it has passed or the restore has none.
     fn record_progress(&mut self, shared: &Shared, now: Now) {
-        #[rustfmt::skip] let false = crate::mutated("restore_progress") else { return }; // MUTATION
         if let Some(until) = self.until.as_mut().filter(|_| !self.is_overdue) {
             *until = now.mono + shared.config.restore_timeout;
         }

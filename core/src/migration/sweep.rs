@@ -234,7 +234,6 @@ impl Sweep {
 
     /// Handles an error that the request queue retries. A lasting one is reported, while the sweep keeps its place.
     fn on_outage(&mut self, shared: &mut Shared, job: &SweepJob, side: Side, error: String, now: Now) {
-        #[rustfmt::skip] let false = crate::mutated("discard") else { return self.fail(shared, side, error, now) }; // MUTATION
         let failures = shared.requests.outage(Requester::Sweep).map_or(0, |outage| outage.failures);
         let is_listing = matches!(job, SweepJob::List(..));
         if failures >= MAX_FAILURES {

@@ -209,7 +209,6 @@ impl Roster {
         let is_silent = |member: &Member| {
             member.disagrees_since.is_some_and(|since| now >= since.max(member.changed_at) + SILENCE_LIMIT)
         };
-        #[rustfmt::skip] let is_silent = |member: &Member| is_silent(member) && !crate::mutated("silence"); // MUTATION
         let live = self.live().filter(|member| !is_silent(member)).count() + 1;
         let stable = self.stable.len() + 1;
         (2 * live < stable).then_some((live, stable))
@@ -227,7 +226,6 @@ impl Roster {
     }
 
     fn has_half(&self, counts: impl Fn(&Member) -> bool) -> bool {
-        #[rustfmt::skip] let false = crate::mutated("silence") else { return true }; // MUTATION
         let counted = self.live().filter(|member| counts(member)).count() + 1;
         let stable = self.stable.len() + 1;
         2 * counted >= stable

@@ -119,7 +119,6 @@ impl Run {
 
     /// Gives a closing shard its stop signal, without waiting for its requests and messages.
     pub(super) fn hurry(&self) {
-        #[rustfmt::skip] let false = annulus_core::mutated("hurry") else { return }; // MUTATION
         self.hurried.cancel();
         self.stopping.cancel();
     }

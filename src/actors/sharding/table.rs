@@ -198,7 +198,6 @@ impl Table {
         let message = super::messages::scope::Scope::take_panicked();
         #[cfg(not(feature = "messages"))]
         let message: Option<&str> = None;
-        #[rustfmt::skip] let message = message.filter(|_| !annulus_core::mutated("panic")); // MUTATION
         let place = message.map(|name| format!(" while handling the message {name:?}")).unwrap_or_default();
         let description = format!("panicked{place}: {panic}");
 

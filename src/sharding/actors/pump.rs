@@ -82,7 +82,6 @@ impl<A: Actor<Context = Context<A>>> Future for Running<A> {
         let stopped = this.actor.poll_unpin(cx);
 
         // Inside a handler, `ctx.handle()` is the handle of the pump, so the actor can cancel it.
-        #[rustfmt::skip] let _kept = annulus_core::mutated("pump").then(|| this.shared.clone()); // MUTATION
         if Rc::strong_count(&this.shared) == 1 {
             this.actor.ctx().spawn(Pump(this.shared.clone()));
             cx.waker().wake_by_ref();

@@ -80,7 +80,6 @@ impl ConsulBackend {
             match findings.get(key) {
                 Some(Finding::Present(found)) => batch.push(Ok(Some(found.clone()))),
                 Some(Finding::Absent) => batch.push(Ok(None)),
-                #[rustfmt::skip] Some(Finding::Denied) if annulus_core::mutated("denied_absent") => batch.push(Ok(None)), // MUTATION
                 Some(Finding::Denied) => {
                     batch.push(Err(StoreError::refused(StoreKind::Consul, "read", key, "Permission denied").into()));
                 }

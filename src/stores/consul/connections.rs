@@ -79,7 +79,6 @@ impl Connections {
     }
 
     fn allowance(&self, key: &str) -> &Allowance {
-        #[rustfmt::skip] let false = annulus_core::mutated("one_lane") else { return &self.values }; // MUTATION
         if self.is_internal(key) { &self.internal } else { &self.values }
     }
 
@@ -91,7 +90,6 @@ impl Connections {
             Purpose::Write => &allowance.writes,
             Purpose::Watch => &allowance.polls,
         };
-        #[rustfmt::skip] let () = if annulus_core::mutated("unlimited_reads") { permits.add_permits(1) }; // MUTATION
         let permit = timeout(self.timeout, permits.acquire()).await.ok().and_then(Result::ok);
         permit.ok_or_else(|| StoreError::timeout(StoreKind::Consul, self.timeout))
     }
@@ -102,7 +100,6 @@ impl Connections {
         let now = Instant::now();
         let mut blocking = allowance.blocking.lock();
         blocking.retain(|until| *until > now);
-        #[rustfmt::skip] let () = if annulus_core::mutated("unlimited_watches") { blocking.clear() }; // MUTATION
         if blocking.len() >= allowance.max_blocking {
             return None;
         }

@@ -31,7 +31,6 @@ pub(super) fn hidden_prefix(operation: &'static str, prefix: &str) -> StoreError
 impl ConsulBackend {
     /// Returns whether the token lacks a rule for `prefix` as a whole. The empty prefix cannot be checked.
     pub(super) async fn denies(&self, prefix: &str, consistency: Consistency) -> Result<bool, StoreError> {
-        #[rustfmt::skip] let false = annulus_core::mutated("no_probe") else { return Ok(false) }; // MUTATION
         if prefix.is_empty() {
             return Ok(false);
         }
@@ -53,7 +52,6 @@ impl Vanished {
         feed: &Feed,
         pairs: &[Pair],
     ) -> Result<(), BackendError> {
-        #[rustfmt::skip] let false = annulus_core::mutated("no_probe") else { return Ok(()) }; // MUTATION
         let Target::Prefix(prefix) = &feed.target else { return Ok(()) };
         let consistency = backend.options.read_consistency();
         let missing = BTreeSet::from_iter(feed.view().missing_from(pairs));

@@ -97,7 +97,6 @@ impl Client {
         loop {
             let page: RangeResponse = self.rpc.unary(&call, request.clone()).await?;
             let has_more = page.more;
-            #[rustfmt::skip] let has_more = has_more && !annulus_core::mutated("one_page"); // MUTATION
             let next = page.kvs.last().map(|last| [&last.key[..], &[0]].concat());
             pairs.extend(checked_range(page, &target)?.pairs);
             if !has_more {

@@ -62,7 +62,6 @@ impl SharedFeeds {
         };
 
         let mut all = self.running.lock();
-        #[rustfmt::skip] let () = if annulus_core::mutated("unshared") { all.clear() }; // MUTATION
         if let Some(running) = all.get(&target).and_then(Weak::upgrade)
             && let Some(feed) = running.feed.upgrade()
         {

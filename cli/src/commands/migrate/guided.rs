@@ -191,7 +191,6 @@ impl LeadArgs {
             let checked = check.map_or(Duration::ZERO, |mut check| check.remaining());
             let plan = MigrationPlan::build(&client, order, checked).await?;
             let code = plan.print(output)?;
-            #[rustfmt::skip] let false = annulus_core::mutated("exit_code") else { return Ok(code) }; // MUTATION
             return Ok(if self.exit_code && !plan.safe { ExitCode::FAILURE } else { code });
         }
         if let Some(at) = self.at {

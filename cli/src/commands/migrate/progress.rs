@@ -19,7 +19,6 @@ pub(super) const STALL_LIMIT: Duration = MigrationProgress::STALL_LIMIT.saturati
 
 /// Requests `path`, and shows the node's progress on standard error meanwhile.
 pub(super) async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> anyhow::Result<ApiResponse<T>> {
-    #[rustfmt::skip] let false = annulus_core::mutated("command_deadline") else { return client.get(path).await }; // MUTATION
     tokio::select! {
         response = client.request_untimed(Method::GET, path, None) => response,
         () = show_until_stalled(client) => Err(stall_error(client)),

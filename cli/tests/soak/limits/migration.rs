@@ -61,9 +61,7 @@ async fn a_migration_from_consul_near_the_key_limit_loses_nothing() {
 async fn a_migration_from_etcd_near_the_key_limit_loses_nothing() {
     let Some(mut etcd) = Etcd::start() else { return };
     let data = data_set();
-    #[rustfmt::skip] let data = if annulus_core::mutated("soak_key") { DataSet::new(1_999, 100) } else { data }; // MUTATION
     seed_etcd(&data, &etcd);
-    #[rustfmt::skip] let data = data_set(); // MUTATION
     let settings = format!("endpoints: ['{}']", etcd.host());
     migrate(&data, "etcd", &settings, || etcd.stop()).await;
 }

@@ -37,7 +37,6 @@ impl Proposal {
     /// Returns the new store if the fleet is returning to the old one. The decision must not depend on that store.
     #[must_use]
     pub fn abandoned_store(&self) -> Option<StoreKind> {
-        #[rustfmt::skip] let false = crate::mutated("back_decides") else { return None }; // MUTATION
         let Epoch { stage, goal, to, .. } = self.epoch;
         (goal <= stage && goal < Stage::Flipped).then_some(to)
     }

@@ -242,7 +242,6 @@ impl GossipStore {
         drop(state);
 
         let has_reserve = codec.is_apart();
-        #[rustfmt::skip] let has_reserve = has_reserve && !crate::mutated("back_reserve"); // MUTATION
         let max_keys = if has_reserve { self.config.max_keys_with_reserve() } else { self.config.max_keys };
         let max_bytes = if has_reserve { self.config.max_bytes_with_reserve() } else { self.config.max_bytes };
         if known.is_none() && !max_keys.checked_sub(1).is_some_and(|limit| self.limit_keys(now, limit)) {

@@ -54,7 +54,6 @@ impl MultiCore {
                 return Err(StoreError::refused(self.shared.config.name(side), "list", prefix, reason));
             }
         } else if hidden.remove(&prefix) {
-            #[rustfmt::skip] let false = crate::mutated("access_restart") else { return Ok(TaskResult::Keys(listing.keys)) }; // MUTATION
             self.include_new_keys(now);
         }
         Ok(TaskResult::Keys(listing.keys))

@@ -24,8 +24,6 @@ pub fn rollback_blockers(gates: &[Gate]) -> impl Iterator<Item = &Gate> {
 
 /// Returns whether a flipped node's objection shows that the old store lacks data.
 fn shows_missing_data(objection: &Objection, new_store_fails: bool) -> bool {
-    #[rustfmt::skip] let false = crate::mutated("back_waits") else { return true }; // MUTATION
-    #[rustfmt::skip] let false = crate::mutated("back_blind") else { return false }; // MUTATION
     match objection {
         // Only the new store can end these.
         Objection::BackfillRuns { .. }

@@ -10,7 +10,6 @@ impl MultiCore {
     #[must_use]
     pub fn name_all_keys(&self, mut report: ParityReport) -> ParityReport {
         let Some(findings) = self.sweep.findings() else { return report };
-        #[rustfmt::skip] let false = crate::mutated("twenty_keys") else { return report }; // MUTATION
         let keys = |mismatch: Mismatch| {
             findings.select(move |finding| finding.mismatch == mismatch).filter(|key| !findings.rings.contains(*key))
         };

@@ -57,7 +57,6 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn has_left(&self) -> bool {
-        #[rustfmt::skip] let false = crate::mutated("back_left") else { return false }; // MUTATION
         self.since == LEFT
     }
 }

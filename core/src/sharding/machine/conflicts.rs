@@ -79,7 +79,6 @@ impl ShardMachine {
         }
 
         let may_outbid = !self.was_isolated() && self.rules.has(Rule::Outbid);
-        #[rustfmt::skip] let may_outbid = may_outbid && !crate::mutated("outbid"); // MUTATION
         let mut superseded = Vec::new();
         for (slot, bid) in self.slots.iter_mut().zip(bids) {
             let holder = bid.filter(|bid| bid.member.live).map(|bid| &bid.member.peer);
@@ -127,7 +126,6 @@ impl ShardMachine {
     /// Returns `true` if a shard's last owner seems dead, but may still have its lease and hand the state to a peer. An
     /// isolated node that reaches the lease store must not take the shard in the middle of that move.
     pub(super) fn is_state_out_of_reach(&self, shard: u32) -> bool {
-        #[rustfmt::skip] let false = crate::mutated("defer") else { return false }; // MUTATION
         let last = self.slots[shard as usize].last.as_ref().filter(|(peer, _)| peer.id != self.config.own.id);
         last.and_then(|(peer, _)| self.roster.members.get(&peer.id)).is_some_and(|Member { live, claim, .. }| {
             let has_session = claim.session.is_some_and(|session| !self.roster.revoked.contains(&session.id));

@@ -28,7 +28,6 @@ pub(super) struct Suspension {
 impl ShardMachine {
     /// Returns when the shards must begin to stop, and when they must no longer wait for their requests.
     pub(super) fn suspension_times(&self) -> Option<[Duration; 2]> {
-        #[rustfmt::skip] let false = crate::mutated("suspend") else { return None }; // MUTATION
         let stop_time = self.config.lease.filter(|_| self.config.stop_before_lapse)? / STOP_DIVISOR;
         let (_, until) = self.leases.as_ref()?.session()?;
         Some([stop_time, stop_time / 2].map(|time| until.saturating_sub(time)))

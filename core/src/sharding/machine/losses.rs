@@ -102,7 +102,6 @@ impl ShardMachine {
     /// Returns the losses to send to peers, preferably each to its shard's new owner.
     #[must_use]
     pub fn unshared_losses(&self) -> Vec<SharedLoss> {
-        #[rustfmt::skip] let false = crate::mutated("no-share") else { return Vec::new() }; // MUTATION
         let mut losses = Vec::new();
         for cause in &self.losses.causes {
             for &shard in &cause.unshared {

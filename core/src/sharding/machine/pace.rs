@@ -86,7 +86,6 @@ impl ShardMachine {
         if self.config.message_port.is_none() || claim.message_port().is_none() {
             return true;
         }
-        #[rustfmt::skip] let false = (crate::mutated("no-pace") || crate::mutated("old")) else { return true }; // MUTATION
 
         // Without leases, a successor starts a shard by itself after the handoff timeout. Each release restarts that
         // time, except in release 0.1.2.

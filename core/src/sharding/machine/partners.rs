@@ -86,7 +86,6 @@ impl ShardMachine {
             partner.is_closed = false;
 
             let held = member.claim.held.len();
-            #[rustfmt::skip] let false = crate::mutated("no-progress") else { continue }; // MUTATION
             if partner.held.replace(held).is_none_or(|before| held < before) && member.claim.notes.paces {
                 let awaited = self.slots.iter_mut().filter(|slot| slot.run.is_none());
                 for slot in awaited.filter(|slot| slot.holder.as_ref() == Some(&member.peer)) {
@@ -97,7 +96,6 @@ impl ShardMachine {
     }
 
     fn is_missing(&self, member: &Member) -> bool {
-        #[rustfmt::skip] let false = crate::mutated("no-missing") else { return false }; // MUTATION
         let may_return =
             |partner: &Partner| !partner.is_closed && self.now < partner.live_at + self.config.handoff_timeout;
         !member.live

@@ -67,7 +67,6 @@ impl Ports {
 
 impl ShardMachine {
     pub(super) fn update_ports(&mut self, now: Duration) {
-        #[rustfmt::skip] let false = crate::mutated("probe") else { return }; // MUTATION
         if let Some(port) = self.config.message_port.filter(|_| self.takes_part()) {
             self.send_probes(now);
             self.assess_port(now, port);

@@ -141,7 +141,6 @@ impl ShardMachine {
             port: self.port_notes(),
             ..self.store_notes()
         };
-        #[rustfmt::skip] let notes = Notes { paces: notes.paces && !crate::mutated("old"), ..notes }; // MUTATION
         Claim {
             incarnation: self.config.incarnation,
             sequence: self.publisher.claim.as_ref().map_or(0, |claim| claim.sequence),

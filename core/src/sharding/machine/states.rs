@@ -62,7 +62,6 @@ impl Offer {
 
     /// Returns `true` unless another run may have served between this state's run and that of the query.
     fn is_current(&self, own: &str, query: &Query) -> bool {
-        #[rustfmt::skip] let false = crate::mutated("stale") else { return true }; // MUTATION
         let follows = query.previous.as_ref().is_some_and(|id| id == own || self.readers.contains(id));
         if query.is_takeover {
             return follows && query.epoch <= self.epoch.saturating_add(1);

@@ -94,7 +94,6 @@ async fn compare(shared: &GuideShared, id: &EpochId) -> Option<ParityResult> {
         }
 
         let mut state = shared.state.lock();
-        #[rustfmt::skip] let id = &if annulus_core::mutated("back_superseded") { state.chain().latest()?.0.clone() } else { id.clone() }; // MUTATION
         state.chain().latest().filter(|(latest, _)| *latest == id)?;
         if let Some(progress) = *shared.mirror.progress.borrow() {
             state.record_final_comparison(progress, shared.env.instant());

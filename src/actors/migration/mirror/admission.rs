@@ -35,7 +35,6 @@ impl Mirror {
         let members = members.load();
         let mut live = members.list.iter().filter(|member| member.is_live() && !member.is_observer());
         let may_lack = live.all(|member| Trailer::of(&member.announced).is_some_and(|trailer| trailer.may_lack_values));
-        #[rustfmt::skip] let may_lack = may_lack && !annulus_core::mutated("restore_peers"); // MUTATION
         self.core.set_peers_may_lack_values(may_lack);
     }
 }
@@ -77,7 +76,6 @@ impl MirrorShared {
     }
 
     fn covers(&self, coverage: &Coverage, keys: Keys<'_>) -> bool {
-        #[rustfmt::skip] let false = annulus_core::mutated("restore_admit") else { return true }; // MUTATION
         let is_covered = |scope: &Scope| coverage.includes(&scope.name) || !self.codecs.is_mirrored(&scope.name);
         *coverage == Coverage::All || keys.scopes(&self.codecs).iter().all(is_covered)
     }

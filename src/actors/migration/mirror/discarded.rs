@@ -20,7 +20,6 @@ impl Handler<WriteDiscarded> for Mirror {
     type Result = ();
 
     fn handle(&mut self, WriteDiscarded { key, change }: WriteDiscarded, ctx: &mut Self::Context) {
-        #[rustfmt::skip] let false = annulus_core::mutated("back_discarded") else { return }; // MUTATION
         // While some node reads the other store, the write may rightly have survived there.
         let is_final = self.core.fleet_reads(StoreKind::Memberlist.into());
         if !is_final || is_membership(&change) || !self.shared.codecs.is_mirrored(&key) {

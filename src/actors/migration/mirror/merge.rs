@@ -71,7 +71,6 @@ pub(super) async fn copy_many(
         shared.within_timeout(side, write.merge_valid(&source)).await
     });
     let results = join_all(merges).await;
-    #[rustfmt::skip] let false = annulus_core::mutated("unchecked") else { return results }; // MUTATION
     if !results.iter().any(|result| matches!(result, Ok(TaskResult::Created))) {
         return results;
     }

@@ -62,7 +62,6 @@ impl MirrorShared {
                 return Some(result);
             }
             let current = self.all_progress();
-            #[rustfmt::skip] let current = if annulus_core::mutated("parity_deadline") { last } else { current }; // MUTATION
             idle = if current == last { idle + CHECK_INTERVAL } else { Duration::ZERO };
             last = current;
         }

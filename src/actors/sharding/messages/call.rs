@@ -219,7 +219,6 @@ impl<'a> Call<'a> {
 
     /// Returns `true` if the sender is a stopping shard of this table, which must not wait for shards in transit.
     fn defers_tells(&self) -> bool {
-        #[rustfmt::skip] let false = annulus_core::mutated("defer") else { return false }; // MUTATION
         let Some(Scope { run, mailbox, handling }) = &self.sender else { return false };
         let is_loop = handling.is_tell && handling.depth >= TELL_LOOP_DEPTH;
         (is_loop || !mailbox.is_open())

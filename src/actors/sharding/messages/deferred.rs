@@ -38,7 +38,6 @@ impl Deferred {
         let deadline = table.machine.lock().leave_deadline().unwrap_or_default();
         let time = deadline.saturating_sub(table.clock.now());
         let _ = timeout(time, self.0.subscribe().wait_for(BTreeMap::is_empty)).await;
-        #[rustfmt::skip] let false = annulus_core::mutated("flush") else { return }; // MUTATION
         for &shard in self.0.borrow().keys() {
             table.report_loss(shard, format!("{LOSS}: the leave reached handoff_timeout"));
         }

@@ -93,7 +93,6 @@ impl Unsent {
     /// A request counts twice, because its caller keeps the message in case the shard moves. Small requests may always
     /// use a quarter of the limit.
     fn admits(&self, bytes: usize, limit: usize) -> bool {
-        #[rustfmt::skip] let bytes = if annulus_core::mutated("small") { usize::MAX } else { bytes }; // MUTATION
         2 * (self.small + self.large) < limit || (bytes <= SMALL_BYTES && 2 * self.small < limit / 4)
     }
 }

@@ -86,7 +86,6 @@ impl Mailbox {
         pack: impl FnOnce(M) -> Box<dyn Job>,
     ) -> Result<u64, (M, Fault)> {
         let mut state = self.state.lock();
-        #[rustfmt::skip] let depth = if annulus_core::mutated("depth") { 0 } else { depth }; // MUTATION
         let may_be_awaited = || depth > 0 && self.calls.load(Ordering::Relaxed) > 0 && state.has_shallower_than(depth);
         if !self.is_open() || (state.is_draining && !may_be_awaited()) {
             return Err((message, Fault::IN_TRANSIT));

@@ -40,7 +40,6 @@ pub(super) struct LocalCheck(AtomicU32);
 impl LocalCheck {
     #[inline]
     pub(super) fn run<T: Serialize + DeserializeOwned>(&self, table: &Table, name: &str, value: &T, noun: &str) {
-        #[rustfmt::skip] let false = annulus_core::mutated("portable") else { return }; // MUTATION
         if !cfg!(debug_assertions) || self.0.load(Ordering::Relaxed) >= CHECKED_VALUES {
             return;
         }

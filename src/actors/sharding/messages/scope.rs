@@ -115,7 +115,6 @@ impl<A: Actor, F: ActorFuture<A> + Unpin> ActorFuture<A> for Scoped<F> {
         }
         let result = ready!(Scope::enter(scope, || Pin::new(future).poll(actor, context, cx)));
         *is_late = scope.as_ref().is_some_and(|scope| scope.run.has_handed_over());
-        #[rustfmt::skip] let () = *is_late &= !annulus_core::mutated("late"); // MUTATION
         if *is_late { Poll::Pending } else { Poll::Ready(result) }
     }
 }

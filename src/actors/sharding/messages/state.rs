@@ -70,7 +70,6 @@ impl Run {
 
         let decoded = from_payload(&bytes).map_err(StateError::Encoding);
         state.undecoded = decoded.as_ref().err().map(ToString::to_string);
-        #[rustfmt::skip] let false = annulus_core::mutated("no-fallback") else { return decoded }; // MUTATION
         match decoded {
             Ok(_) => state.settled.cancel(),
             Err(_) => state.received = Some(Ok(bytes)),
@@ -155,7 +154,6 @@ impl Ticket {
             return;
         }
 
-        #[rustfmt::skip] let () = state.is_final &= !annulus_core::mutated("no-unclean"); // MUTATION
         let left = match error.filter(|_| !state.is_final) {
             None => state.handed_over.take().unwrap_or(Ok(Bytes::new())),
             Some(error) => {
