@@ -46,7 +46,6 @@ impl Size {
 
 /// The consecutive windows of one migration.
 struct Run {
-    idle_wired: Load,
     backfill: Load,
     idle_mirroring: Load,
     restart: Load,
@@ -69,8 +68,8 @@ const FIGURES: [(&str, Figure); 6] = [
     ("Requests, one restart", |run| run.restart.requests()),
     ("Requests, whole run", |run| run.whole(Load::requests)),
     ("Consul's CPU, whole run, s", |run| run.whole(|load| load.cpu_seconds)),
-    ("Added requests/s, idle before the flip", |run| run.idle_mirroring.rate() - run.idle_wired.rate()),
-    ("Added requests/s, idle after the flip", |run| run.idle_flipped.rate() - run.idle_wired.rate()),
+    ("Requests/s, idle before the flip", |run| run.idle_mirroring.rate()),
+    ("Requests/s, idle after the flip", |run| run.idle_flipped.rate()),
 ];
 
 pub(crate) async fn main(consul: &Path) -> Result<()> {
@@ -131,7 +130,7 @@ async fn measure(consul: &Path, program: &str, size: Size) -> Result<Run> {
     };
 
     sleep(IDLE_SAMPLE).await;
-    let idle_wired = end_window("idle, wired")?;
+    end_window("idle, wired")?;
 
     agents[0].migrate(program, "backfill", STEP_TIMEOUT).await;
     sleep(SETTLE).await;
@@ -158,7 +157,7 @@ async fn measure(consul: &Path, program: &str, size: Size) -> Result<Run> {
     for agent in &agents {
         data.assert_keys(agent).await;
     }
-    Ok(Run { idle_wired, backfill, idle_mirroring, restart, flip, idle_flipped, finish })
+    Ok(Run { backfill, idle_mirroring, restart, flip, idle_flipped, finish })
 }
 
 async fn start_agent(program: &str, number: usize, consul: SocketAddr, seed: Option<&Agent>) -> Result<Agent> {

@@ -156,9 +156,10 @@ impl Backfill {
         let Some(run) = &mut self.run else { return };
         if !awaits_permit {
             for key in run.intake.take_copies(shared, now.mono) {
-                if let Some(KeyState::Waiting { is_asked, .. }) = run.key_mut(&key).map(|progress| &mut progress.state)
+                if let Some(KeyState::Waiting { is_requested, .. }) =
+                    run.key_mut(&key).map(|progress| &mut progress.state)
                 {
-                    *is_asked = true;
+                    *is_requested = true;
                     shared.signal(Signal::CopyWanted(key));
                 }
             }
@@ -338,7 +339,7 @@ impl Backfill {
             run.sending(key, wanted);
             shared.enqueue(other, key, &delta, Reason::Owed, now);
         } else if let Some(progress) = run.key_mut(key) {
-            progress.state = KeyState::Waiting { value: wanted, delta, is_asked: false };
+            progress.state = KeyState::Waiting { value: wanted, delta, is_requested: false };
             run.intake.to_copy.insert(key.clone());
         }
     }
@@ -346,7 +347,7 @@ impl Backfill {
     /// Sends or drops the missing part of an application value.
     pub(super) fn decided(&mut self, shared: &mut Shared, key: &Arc<str>, permit: Permit, now: Now) {
         let Some(run) = self.run.as_mut() else { return };
-        let Some(KeyState::Waiting { value, delta, is_asked: true }) = run.key(key).map(|progress| &progress.state)
+        let Some(KeyState::Waiting { value, delta, is_requested: true }) = run.key(key).map(|progress| &progress.state)
         else {
             return;
         };

@@ -73,6 +73,8 @@ pub(crate) struct RecordState {
     /// Whether the old store lost data or was not mirrored to after this node's flip, and has not been found equal to
     /// the primary since.
     pub(super) old_store_fell_behind: bool,
+    /// How often this node has found that a store lost data.
+    pub(super) losses: u64,
 }
 
 impl RecordState {
@@ -326,6 +328,7 @@ impl Repair {
         let stored = stored.as_ref().and_then(|value| value.downcast_ref::<Record>()).cloned().unwrap_or_default();
         if update.went_back(&stored) {
             shared.durable.record.refills |= !is_primary && stored.ticks(update.store) == 0;
+            shared.durable.record.losses += 1;
             shared.durable.record.old_store_fell_behind |= !is_primary && side == Side::A;
             shared.event(MigrationEvent::StoreWentBack { store: update.store });
         }

@@ -65,6 +65,8 @@ struct Current {
     run: Run,
     circumstances: Circumstances,
     stops: u64,
+    /// The number of known losses at the start. After a further one, the keys read so far prove nothing.
+    losses: u64,
     requested: Vec<u64>,
     /// Whether all keys have been read. A visit to the record then shows whether the circumstances have changed.
     is_read: bool,
@@ -155,6 +157,7 @@ impl Sweep {
                 run: Run::start(shared, circumstances.all_report, heard_since, self.findings()),
                 circumstances,
                 stops: shared.durable.record.stops(),
+                losses: shared.durable.record.losses,
                 requested: std::mem::take(&mut self.requested),
                 is_read: false,
             });
@@ -168,7 +171,10 @@ impl Sweep {
         let Some(current) = self.current.as_mut().filter(|_| shared.requests.is_idle(Requester::Sweep)) else { return };
         if !std::mem::replace(&mut current.is_read, true) {
             let findings = &current.run.findings;
-            if findings.unreadable.is_empty() && findings.differing.values().all(|finding| finding.is_membership) {
+            if current.losses == shared.durable.record.losses
+                && findings.unreadable.is_empty()
+                && findings.differing.values().all(|finding| finding.is_membership)
+            {
                 repair.found_equal(shared, current.stops);
             }
             repair.request(Request::SweepEnd(self.started), now);

@@ -81,7 +81,10 @@ impl SharedFeeds {
                 future::join(backend.follow(&feed, idle_timeout), feed.expire_after(max_silence)).await;
             })),
         });
-        all.retain(|_, running| running.strong_count() > 0);
+        // A scan for every new watch would take quadratic time.
+        if all.len().is_power_of_two() {
+            all.retain(|_, running| running.strong_count() > 0);
+        }
         all.insert(target, Arc::downgrade(&running));
         running.stream(receiver)
     }

@@ -70,7 +70,7 @@ pub(super) enum KeyState {
     Checking(Value),
     /// Waiting for permission to send `delta`, the missing part of the primary's application value. Only a
     /// permission that was asked for after this read counts.
-    Waiting { value: Value, delta: Value, is_asked: bool },
+    Waiting { value: Value, delta: Value, is_requested: bool },
     /// The missing data is in the outbox.
     Sending(Value),
 }

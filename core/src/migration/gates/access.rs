@@ -37,7 +37,7 @@ pub(crate) struct Access {
 impl MultiCore {
     /// Records whether a listing was complete, and reduces it to its keys. Returns other results unchanged.
     ///
-    /// During a restore, fails if a used prefix is completely hidden, so that its values do not count as restored.
+    /// During a restore, fails if a used prefix has hidden keys, so that its values do not count as restored.
     pub(crate) fn record_access(&mut self, result: TaskResult, now: Now) -> Result<TaskResult, StoreError> {
         let TaskResult::Listing(PrefixListing { side, prefix, is_built_in, listing }) = result else {
             return Ok(result);
@@ -49,7 +49,7 @@ impl MultiCore {
         let hidden = &mut self.access.hidden[side.index()];
         if listing.visibility != Visibility::Complete {
             hidden.insert(prefix.clone());
-            if self.restore.is_running() && listing.keys.is_empty() && self.access.used.contains(&prefix) {
+            if self.restore.is_running() && self.access.used.contains(&prefix) {
                 let reason = "this node may not read the keys under this prefix";
                 return Err(StoreError::refused(self.shared.config.name(side), "list", prefix, reason));
             }

@@ -67,8 +67,9 @@ impl MultiCore {
             return None;
         }
 
-        let is_unchecked =
-            self.shared.durable.record.old_store_fell_behind && reported.is_none_or(Objection::is_unknown);
+        // These two mean that the new store is the one that lacks keys.
+        let old_store_has_more = matches!(reported, Some(Objection::ExtraKeys { .. } | Objection::RestoreRuns { .. }));
+        let is_unchecked = self.shared.durable.record.old_store_fell_behind && !old_store_has_more;
         let fell_behind = || Objection::Violated {
             reason: format!(
                 "{} has lost data or missed writes, and the stores have not been found equal since",

@@ -1,7 +1,7 @@
 //! Saves an idle node its routine visits to the record while other nodes make them.
 //!
 //! Every visit leaves its result in gossip, where a read costs no request. A node that finds a new visit there, and no
-//! other news, would learn nothing from a visit of its own. The fleet's routine visits thus do not grow with its size.
+//! other change, would learn nothing from a visit of its own. The fleet's routine visits thus do not grow with its size.
 
 use std::time::{Duration, Instant};
 
@@ -29,7 +29,7 @@ impl Lookout {
     pub(super) fn start(shared: &mut Shared, now: Now) -> Option<Self> {
         let gossip = [Side::A, Side::B].into_iter().find(|side| shared.config.name(*side) == StoreKind::Memberlist)?;
         let has_peers = shared.durable.record.known.nodes.len() > 1;
-        has_peers.then(|| Self { gossip, until: now.mono + MAX_ABSENCE, due: Some(next_look(shared, now)) })
+        has_peers.then(|| Self { gossip, until: now.mono + MAX_ABSENCE, due: Some(next_poll(shared, now)) })
     }
 
     /// Reads the record in gossip if that is due.
@@ -50,13 +50,13 @@ impl Lookout {
         let after = &shared.durable.record.known;
         let server = shared.config.name(self.gossip.other());
         let was_visited = after.ticks(server) > before.ticks(server);
-        let has_news = after.digest() != before.digest() || after.is_stopped() != before.is_stopped();
-        self.due = Some(next_look(shared, now));
-        !was_visited || has_news || self.until <= now.mono
+        let has_changed = after.digest() != before.digest() || after.is_stopped() != before.is_stopped();
+        self.due = Some(next_poll(shared, now));
+        !was_visited || has_changed || self.until <= now.mono
     }
 }
 
 /// The jitter keeps nodes from looking, and then visiting, all at once.
-fn next_look(shared: &mut Shared, now: Now) -> Instant {
+fn next_poll(shared: &mut Shared, now: Now) -> Instant {
     now.mono + shared.backoff.jitter(shared.config.parity_period)
 }
