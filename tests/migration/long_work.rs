@@ -137,6 +137,7 @@ fn the_parity_route_outlasts_twenty_minutes_and_names_every_key() {
 }
 
 #[test]
+#[ignore = "takes minutes; run by scripts/soak slow"]
 fn a_guided_flip_waits_for_slow_work_and_takes_about_the_expected_time() {
     let fleet = Fleet::start(2, |_| {});
     *fleet.old.latency.lock() = SLOW;
@@ -149,6 +150,7 @@ fn a_guided_flip_waits_for_slow_work_and_takes_about_the_expected_time() {
 
     // One comparison after the backfill, the leader's, and the canary's backfill and comparison.
     let expected = Duration::from_millis(inventory.copy_ms + 4 * inventory.compare_ms);
+    println!("SOAK slow: the flip took {took:.0?}, and the plan expected {expected:.0?}");
     assert!((0.7..1.3).contains(&took.div_duration_f64(expected)), "took {took:?}, expected {expected:?}");
 }
 
