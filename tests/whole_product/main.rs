@@ -87,6 +87,13 @@ fn an_unanswered_increment_does_not_replace_those_after_the_flip() {
     assert!(passed);
 }
 
+/// In this seed, the whole fleet crashes twice. The second time, two nodes start empty before the third loads its disk.
+#[test]
+fn an_earlier_load_of_a_disk_does_not_look_outdated_to_nodes_that_started_empty() {
+    let (_, passed) = run(1909);
+    assert!(passed);
+}
+
 /// Returns the oracle's counts, and whether the seed passed.
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);

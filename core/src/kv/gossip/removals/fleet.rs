@@ -47,6 +47,8 @@ pub(in crate::kv::gossip) struct FleetView {
     current: Fleet,
     /// When this node first saw a member list.
     pub(super) started: i64,
+    /// Whether this node has seen an earlier version or another program, which may have had values for any time.
+    has_met_older: bool,
     /// The latest horizon of deleted keys that a live member announces.
     pub(super) announced_horizon: i64,
     /// The result of [`GossipStore::kept_since`] when the fleet last changed.
@@ -100,6 +102,7 @@ impl FleetView {
             self.absent.retain(|_, absence| Some(absence.since) != oldest);
         }
 
+        self.has_met_older |= fleet.has_earlier_version || fleet.has_foreign;
         self.current = fleet;
         returned
     }
@@ -129,6 +132,12 @@ impl GossipStore {
     /// Returns a Unix time in seconds such that a copy from before it may hold values whose removal is forgotten.
     pub(in crate::kv::gossip) fn kept_since(&self, now: Now) -> i64 {
         self.config.kept_since(now, &self.contents.lock())
+    }
+
+    /// Returns the Unix time in seconds at which this copy began, or 0 if it has met a member that keeps no such record.
+    pub(in crate::kv::gossip) fn history_start(&self) -> i64 {
+        let fleet = &self.contents.lock().fleet;
+        if fleet.has_met_older { 0 } else { fleet.started }
     }
 
     /// Reports the members. Call it at the start, and after every change.

@@ -59,6 +59,7 @@ impl Exchange {
         // Times in the future would make every disk outdated, and displace the real loads.
         let latest = now.unix_secs().saturating_add_unsigned(store.config.max_clock_skew.as_secs());
         self.lineage.loads.retain(|load| load.at <= latest);
+        self.lineage.begin_by(store.history_start().min(now.unix_secs()));
         self.lineage.forget_before(store.kept_since(now), SPREAD_SECS);
         self.lineage.kept_since = self.lineage.kept_since.min(now.unix_secs());
     }

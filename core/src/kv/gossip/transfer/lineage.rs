@@ -28,6 +28,9 @@ pub(super) struct Lineage {
     /// The latest loads of disks that may have missed removals, oldest first.
     #[prost(message, repeated, tag = "3")]
     pub(super) loads: Vec<Load>,
+    /// When the oldest copy that this one has met was created, if that is known.
+    #[prost(int64, optional, tag = "4")]
+    pub(super) began: Option<i64>,
 }
 
 /// A node merged its disk into the copy.
@@ -54,9 +57,17 @@ impl Lineage {
         let outdated = self.outdated_in(other).chain(other.outdated_in(self)).cloned().collect();
 
         self.kept_since = self.kept_since.max(other.kept_since);
+        if let Some(began) = other.began {
+            self.begin_by(began);
+        }
         self.add_marks(other.marks.keys().map(|id| (*id, 0)));
         self.add_loads(other.valid_loads().cloned());
         outdated
+    }
+
+    /// Records that the copy's history reaches back to `time`.
+    pub(super) fn begin_by(&mut self, time: i64) {
+        self.began = Some(self.began.map_or(time, |began| began.min(time)));
     }
 
     /// Records that the removals from before `time` may have been forgotten.
@@ -101,10 +112,13 @@ impl Lineage {
 
     /// Returns the loads of `other` that are new to this copy, and older than the removals that it remembers.
     fn outdated_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Load> {
+        // Keys bring the horizon of their removals with them, and can arrive before their lineage. A horizon from before
+        // this copy's history says nothing about the loads.
+        let has_forgotten = self.began.is_none_or(|began| began <= self.kept_since);
         let forgotten_before = self.loads.first().filter(|_| self.loads.len() >= MAX_LOADS);
         other
             .valid_loads()
             .filter(move |load| Some(*load) > forgotten_before && !self.loads.contains(load))
-            .filter(|load| load.contact < self.kept_since)
+            .filter(move |load| has_forgotten && load.contact < self.kept_since)
     }
 }

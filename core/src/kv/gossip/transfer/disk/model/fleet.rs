@@ -184,7 +184,11 @@ impl Fleet {
         let node = |_| Node {
             disk: Disk::default(),
             keys: Keys { has_others: true, value: (change == Change::Removal).then_some(0), ..Keys::default() },
-            lineage: Lineage { marks: (0..NODES as u64).map(|id| (id, 1)).collect(), ..Lineage::default() },
+            lineage: Lineage {
+                marks: (0..NODES as u64).map(|id| (id, 1)).collect(),
+                began: Some(0),
+                ..Lineage::default()
+            },
             phase: Phase::Source,
             has_loaded: false,
         };
@@ -236,6 +240,7 @@ impl Fleet {
     pub(super) fn begin_new(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.disk = Disk { time: self.now, contact: self.now, ..Disk::default() };
+        node.lineage.begin_by(self.now);
         node.phase = Phase::CatchingUp;
         self.advance_mark(at);
     }
