@@ -1,6 +1,7 @@
-//! Tests delete requests that get no response from the store.
+//! Tests deletes and writes that get no response from the store.
 
 use super::*;
+use crate::kv::{Counter, Writer};
 
 fn unanswered() -> StoreError {
     StoreError::Timeout { store: StoreKind::Consul, after: secs(20) }
@@ -144,4 +145,53 @@ fn cancelled_delete_hanging_on_the_old_primary_is_checked_there() {
     let id = asked(&bench).unwrap();
     bench.task_done(id, Ok(TaskResult::Exists(false)));
     assert!(deletes_in_b(&bench));
+}
+
+fn increment() -> Value {
+    let mut counter = Counter::default();
+    counter.increment(&Writer::new("node"), 1);
+    Value::new(counter)
+}
+
+/// Returns a core that flipped after an unanswered increment, and its request that checks the old primary. A second
+/// update of the key is waiting.
+fn update_behind_an_unanswered_increment() -> (Harness, TaskId) {
+    let mut bench = Harness::dual();
+    bench.op(OpKind::Cas);
+    bench.input(Input::Intent { id: ID, delta: increment() });
+    bench.done(Side::A, Err(unanswered()));
+    bench.runtime(to(StoreKind::Memberlist));
+    let survey = bench.tasks()[0].0;
+    bench.task_done(survey, Ok(TaskResult::Keys(vec![])));
+    assert_eq!(bench.view().primary, Side::B);
+
+    bench.op(OpKind::Cas);
+    assert_eq!(bench.runs_on(), None, "the update would not see the first increment");
+    bench.wait(secs(1));
+    let mut tasks = bench.tasks().into_iter();
+    let (check, ..) = tasks.find(|(_, side, task)| *side == Side::A && matches!(task, Task::Get { .. })).unwrap();
+    (bench, check)
+}
+
+#[test]
+fn update_after_a_flip_waits_until_an_unanswered_write_is_mirrored() {
+    let (mut bench, check) = update_behind_an_unanswered_increment();
+    bench.task_done(check, Ok(TaskResult::Value(Some(increment()))));
+    assert_eq!(bench.runs_on(), None);
+
+    let [(mirrored, Side::B, Task::Merge { .. })] = bench.tasks()[..] else { panic!("{:?}", bench.out) };
+    bench.task_done(mirrored, Ok(TaskResult::Done));
+    assert_eq!(bench.runs_on(), Some(Side::B));
+}
+
+#[test]
+fn update_after_a_flip_gives_up_an_unanswered_write_if_the_old_store_is_silent() {
+    let (mut bench, check) = update_behind_an_unanswered_increment();
+    bench.wait(secs(4));
+    assert_eq!(bench.runs_on(), None);
+    bench.wait(secs(1));
+    assert_eq!(bench.runs_on(), Some(Side::B), "a dead old store must not fail the update");
+
+    bench.task_done(check, Ok(TaskResult::Value(Some(increment()))));
+    assert!(bench.tasks().is_empty(), "the late copy could replace the update: {:?}", bench.out);
 }
