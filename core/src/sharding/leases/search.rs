@@ -16,6 +16,20 @@ pub(super) enum Search {
     Mark(NoTable),
     /// The other table again. The one that was read before the mark could have been a copy.
     Marked(NoTable),
+    /// The home store again, before a refusal. A move between the two reads can make them contradict each other.
+    HomeAgain {
+        earlier: NoTable,
+        refusal: Refusal,
+    },
+}
+
+impl Search {
+    const fn side(&self, home: Side) -> Side {
+        match self {
+            Self::Home | Self::HomeAgain { .. } => home,
+            Self::Other(_) | Self::Mark(_) | Self::Marked(_) => home.other(),
+        }
+    }
 }
 
 /// The result of a read that found no table.
@@ -39,8 +53,8 @@ impl From<Response> for NoTable {
 
 impl Leases {
     pub(super) fn search(&mut self, floor: u64, search: Search) {
-        let side = if search == Search::Home { self.home } else { self.home.other() };
-        self.send(side, if matches!(search, Search::Mark(_)) { Lane::Mark } else { Lane::Table }, Operation::Read);
+        let lane = if matches!(search, Search::Mark(_)) { Lane::Mark } else { Lane::Table };
+        self.send(search.side(self.home), lane, Operation::Read);
         self.transaction = Transaction::Reading { floor, search };
     }
 
@@ -50,18 +64,13 @@ impl Leases {
                 self.search(floor, Search::Mark(home));
             }
             (search, Response::Found(Record(Content::Table(table)), version)) => {
-                let side = if search == Search::Home { self.home } else { self.home.other() };
-                self.accept_table(now, side, table, Some(version), floor);
+                self.accept_table(now, search.side(self.home), table, Some(version), floor);
             }
-            (Search::Home, response) => {
-                let home = NoTable::from(response);
-                self.located &= !matches!(home, NoTable::Closed(..));
-                if self.has_two_stores && (home != NoTable::Absent || self.rules.has(Rule::BothEmpty)) {
-                    self.search(floor, Search::Other(home));
-                } else {
-                    self.end_search(now, floor, home, NoTable::Absent);
-                }
-            }
+            (Search::Home, response) => self.search_other_store(now, floor, response.into()),
+            (Search::HomeAgain { earlier, refusal }, response) => match NoTable::from(response) {
+                home if home == earlier => self.refuse(now, refusal),
+                home => self.search_other_store(now, floor, home),
+            },
             (Search::Mark(home), Response::Found(..)) => self.search(floor, Search::Marked(home)),
             (Search::Mark(home), Response::Absent) => self.end_search(now, floor, home, NoTable::Unmarked),
             (Search::Other(home) | Search::Mark(home) | Search::Marked(home), response) => {
@@ -70,30 +79,41 @@ impl Leases {
         }
     }
 
+    fn search_other_store(&mut self, now: Duration, floor: u64, home: NoTable) {
+        self.located &= !matches!(home, NoTable::Closed(..));
+        if self.has_two_stores && (home != NoTable::Absent || self.rules.has(Rule::BothEmpty)) {
+            self.search(floor, Search::Other(home));
+        } else {
+            self.end_search(now, floor, home, NoTable::Absent);
+        }
+    }
+
     fn end_search(&mut self, now: Duration, floor: u64, home: NoTable, other: NoTable) {
-        match (home, other) {
+        let refusal = match (&home, &other) {
             (NoTable::Failed(error), _) | (_, NoTable::Failed(error)) => {
                 // A session in the redirected store alone would attract shards that this node cannot start.
                 if !self.located && self.twin().is_none() {
                     self.delete_session(self.home);
                 }
-                self.fail_transaction(now, error);
+                return self.fail_transaction(now, error.clone());
             }
             (NoTable::Absent, NoTable::Absent) => {
                 let table = LeaseTable::empty(self.table.epochs.len(), self.epoch_base);
-                self.accept_table(now, self.home, table, None, floor);
+                return self.accept_table(now, self.home, table, None, floor);
             }
             (NoTable::Closed(home, home_version), NoTable::Closed(other, other_version)) => {
-                if !(self.activate(&other, self.home, home.id, home_version)
-                    || self.activate(&home, self.home.other(), other.id, other_version))
+                if self.activate(other, self.home, home.id, *home_version)
+                    || self.activate(home, self.home.other(), other.id, *other_version)
                 {
-                    self.refuse(now, Refusal::Closed);
+                    return;
                 }
+                Refusal::Closed
             }
-            (_, NoTable::Unmarked) => self.refuse(now, Refusal::Unmarked),
-            (NoTable::Absent, _) if self.located => self.refuse(now, Refusal::Outdated),
-            _ => self.refuse(now, Refusal::Closed),
-        }
+            (_, NoTable::Unmarked) => Refusal::Unmarked,
+            (NoTable::Absent, _) if self.located => Refusal::Outdated,
+            _ => Refusal::Closed,
+        };
+        self.search(floor, Search::HomeAgain { earlier: home, refusal });
     }
 
     fn accept_table(&mut self, now: Duration, side: Side, table: LeaseTable, version: Option<u64>, floor: u64) {

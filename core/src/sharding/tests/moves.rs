@@ -294,6 +294,12 @@ fn moves_are_safe_and_finish_with_faults_at_each_step() {
     assert_total!(total.len() == STEPS * FAULTS, "a fault never struck at some step: {total:?}");
 }
 
+/// In this seed, the table moves on while a node is between its reads of the two stores.
+#[test]
+fn a_move_between_two_reads_causes_no_refusal() {
+    faulty_moves(324, None).unwrap();
+}
+
 #[test]
 fn moves_and_cancellations_without_faults_stop_no_shard() {
     holds(calm_moves);
