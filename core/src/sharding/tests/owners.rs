@@ -14,6 +14,13 @@ fn all_starts_follow_a_release(world: &World) -> bool {
     world.nodes.iter().flat_map(|node| &node.starts).all(|(_, origin)| matches!(origin, Origin::Released(_)))
 }
 
+/// Returns the number of shards that the placement gives a node if all nodes accept shards.
+fn share_of(world: &World, node: usize) -> usize {
+    let instances: Vec<_> = world.nodes.iter().map(|node| (&*node.id, 1)).collect();
+    let targets = place(&world.config.name, world.config.shards, &instances);
+    targets.into_iter().filter(|target| *target == Some(node)).count()
+}
+
 /// Cuts off the first `count` nodes until both sides run all shards, and lets the fleet settle again.
 fn split(world: &mut World, count: usize) {
     let duration = ms(20_000) + world.random(20_000);
@@ -146,7 +153,7 @@ fn a_node_that_is_blocked_in_either_direction_gets_no_shards() {
         world.check_settled().unwrap();
 
         world.advance(ms(15_000));
-        assert!(!world.history.held_by(newcomer).is_empty(), "seed {seed}");
+        assert_eq!(world.history.held_by(newcomer).len(), share_of(&world, newcomer), "seed {seed}");
         assert!((0..=newcomer).all(|node| world.summary(node).problem.is_none()), "seed {seed}");
         world.history.check(world.now).unwrap();
     }
