@@ -376,6 +376,8 @@ fn alone(seeds: &[SeedStatus], had_peers: bool, readiness: ReadyWithoutSeeds, se
     let failed = || seeds.iter().filter(|seed| seed.reason.is_some());
     let why = if failed().next().is_some() {
         format!("seeds failed ({})", reasons(failed(), |seed| Some(seed.seed.clone())))
+    } else if had_peers {
+        "all have left or failed".to_owned()
     } else {
         "the seeds point only to this node".to_owned()
     };

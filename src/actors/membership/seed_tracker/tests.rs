@@ -118,7 +118,7 @@ fn readiness_follows_the_setting_also_when_a_node_loses_the_others() {
         assert!(world.problems().is_empty(), "{readiness:?}");
         world.members(&[("me", OWN)]);
         assert_eq!(world.problems(), [later]);
-        assert!(world.text("alone").contains("any more"));
+        assert!(world.text("alone").contains("any more: all have left or failed"));
     }
 }
 

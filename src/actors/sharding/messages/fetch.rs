@@ -104,7 +104,7 @@ impl Fetch<'_> {
         }
 
         let Some(previous) = &query.previous else { return Ok(State::Ok(Bytes::new()).into()) };
-        let cause = if query.is_takeover { "did not stop the shard in order" } else { "left no state" };
+        let cause = if query.is_takeover { "did not hand the shard over" } else { "left no state" };
         Err(failure.unwrap_or_else(|| Fault::new(Kind::Unavailable, format!("instance {previous} {cause}"))))
     }
 
