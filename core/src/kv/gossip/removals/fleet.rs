@@ -47,7 +47,7 @@ pub(in crate::kv::gossip) struct FleetView {
     current: Fleet,
     /// When this node first saw a member list.
     pub(super) started: i64,
-    /// Whether this node has seen an earlier version or another program, which may have had values for any time.
+    /// Whether this node has seen an earlier version or another program, whose values may be of any age.
     has_met_older: bool,
     /// The latest horizon of deleted keys that a live member announces.
     pub(super) announced_horizon: i64,
@@ -134,7 +134,7 @@ impl GossipStore {
         self.config.kept_since(now, &self.contents.lock())
     }
 
-    /// Returns the Unix time in seconds at which this copy began, or 0 if it has met a member that keeps no such record.
+    /// Returns when this copy began, in Unix seconds, or 0 if it has met a member that keeps no such record.
     pub(in crate::kv::gossip) fn history_start(&self) -> i64 {
         let fleet = &self.contents.lock().fleet;
         if fleet.has_met_older { 0 } else { fleet.started }

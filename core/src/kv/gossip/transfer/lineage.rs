@@ -112,8 +112,8 @@ impl Lineage {
 
     /// Returns the loads of `other` that are new to this copy, and older than the removals that it remembers.
     fn outdated_in<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a Load> {
-        // Keys bring the horizon of their removals with them, and can arrive before their lineage. A horizon from before
-        // this copy's history says nothing about the loads.
+        // Keys bring the horizon of their removals with them, and can arrive before their lineage. A horizon from
+        // before this copy's history says nothing about the loads.
         let has_forgotten = self.began.is_none_or(|began| began <= self.kept_since);
         let forgotten_before = self.loads.first().filter(|_| self.loads.len() >= MAX_LOADS);
         other
