@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use annulus::clock::Now;
 use annulus::config::StoreKind;
 use annulus::kv::{CasAction, CasOutcome, Codecs, Store, StoreError, Value};
 use annulus::ring::{Desc, RingCodec};
 use annulus::stores::consul::{ConsulOptions, ConsulStore};
 use annulus_testkit::checks::store_scenarios::{codecs, read, set};
-use annulus_testkit::cluster::fleet::{Fleet, RING_KEY};
+use annulus_testkit::cluster::fleet::{Fleet, RING_KEY, until};
 use annulus_testkit::faults::proxy::{Fault, FaultProxy};
 use annulus_testkit::servers::consul::Consul;
 
@@ -88,6 +89,9 @@ async fn a_heartbeat_costs_one_read_and_one_write_and_other_edits_return_the_exa
     })
     .await;
     fleet.wait_for_heartbeats().await;
+    // A heartbeat writes nothing in the second of the last write, and several can fall into the second of the startup.
+    let started = Now::read().unix_secs();
+    until("the next second has begun", async || Now::read().unix_secs() > started).await;
     let before = requests(&proxy).len();
     fleet.wait_for_heartbeats().await;
     let seen = requests(&proxy).split_off(before);
