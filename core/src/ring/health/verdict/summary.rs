@@ -158,9 +158,11 @@ fn impact(verdict: &RingVerdict, snapshot: &Snapshot) -> String {
     let failure = if verdict.dead_instances > 0 { "one more failure" } else { "one failure" };
     match (unwritable > 0.0, unreadable > 0.0) {
         _ if unwritable.min(unreadable) >= 1.0 => "All writes and reads fail.".to_owned(),
-        (true, true) => format!("{} of writes and {} of reads fail.", percent(unwritable), percent(unreadable)),
-        (true, false) => format!("Reads work, but {} of writes fail.", percent(unwritable)),
-        (false, true) => format!("Writes work, but {} of reads fail.", percent(unreadable)),
+        (true, true) => {
+            format!("Ring lookups fail for {} of writes and {} of reads.", percent(unwritable), percent(unreadable))
+        }
+        (true, false) => format!("Reads work, but ring lookups fail for {} of writes.", percent(unwritable)),
+        (false, true) => format!("Writes work, but ring lookups fail for {} of reads.", percent(unreadable)),
         _ if snapshot.counts().with_tokens == 0 => "A partition ring places the keys.".to_owned(),
         _ if at_risk >= 1.0 => format!("Writes work; {failure} stops 100 % of them."),
         _ if at_risk > 0.0 => format!("Writes work; {failure} stops up to {} of them.", percent(at_risk)),

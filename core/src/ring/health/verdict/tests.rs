@@ -91,7 +91,8 @@ fn partial_failures_state_their_share() {
     let summary = "n3 has been dead for 100 s. Writes work; one more failure stops up to 25 % of them.";
     ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
     ring.kill(4, 100);
-    let summary = "n3 and n4 have been dead for at least 100 s. 25 % of writes and 25 % of reads fail.";
+    let summary =
+        "n3 and n4 have been dead for at least 100 s. Ring lookups fail for 25 % of writes and 25 % of reads.";
     ring.expect(Health::Failing, &[RingFault::Failing], summary);
 }
 
@@ -101,11 +102,8 @@ fn many_dead_instances_are_counted_and_listed_in_part() {
     (4..=1000).for_each(|number| ring.kill(number, 86_400));
     let (verdict, faults) = ring.check();
     assert_eq!((verdict.health, verdict.dead_instances, verdict.dead.len()), (Health::Failing, 997, 100));
-    assert!(
-        verdict
-            .summary
-            .ends_with("994 more have been dead for at least 24 h. 99.7 % of writes and 99.7 % of reads fail.")
-    );
+    let end = "994 more have been dead for at least 24 h. Ring lookups fail for 99.7 % of writes and 99.7 % of reads.";
+    assert!(verdict.summary.ends_with(end), "{}", verdict.summary);
     assert!(faults[0].1.ends_with("`annulus ring forget --unhealthy r`"), "{faults:?}");
 }
 
@@ -114,8 +112,8 @@ fn one_replica_is_healthy_until_an_instance_dies() {
     let mut ring = Scenario::new(4, 1);
     ring.expect(Health::Healthy, &[], "All 4 instances are alive. Writes work; one failure stops up to 25 % of them.");
     ring.kill(2, -7200);
-    let summary =
-        "n2 counts as dead, because its heartbeat has an invalid time. 25 % of writes and 25 % of reads fail.";
+    let summary = "n2 counts as dead, because its heartbeat has an invalid time. Ring lookups fail for 25 % of writes \
+                   and 25 % of reads.";
     ring.expect(Health::Failing, &[RingFault::Failing], summary);
 }
 
