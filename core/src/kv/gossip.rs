@@ -2,7 +2,8 @@
 //!
 //! This is a state machine without I/O. Pass received broadcasts and push/pull state to [`GossipStore::handle`], and
 //! read outgoing broadcasts and key changes from [`GossipStore::poll_output`]. Operations are plain method calls,
-//! because exactly one actor owns the store.
+//! and writes need exclusive access. A node keeps the store behind a mutex: the gossip actor locks it to merge data
+//! from peers, and local writers lock it on their own threads.
 //!
 //! Values change only by [`join`](crate::kv::Mergeable::join). A compare-and-swap is converted to the delta between the
 //! callback's input and output, with removed entries as tombstones, and that delta is merged. Replicas that have seen
@@ -212,7 +213,7 @@ impl GossipStore {
     }
 
     /// Runs a compare-and-swap. The callback receives the current value including tombstones, or `None` for a missing
-    /// or deleted key. It runs exactly once, because a single actor owns the store and no write can intervene.
+    /// or deleted key. It runs exactly once, because no write can intervene while the store is borrowed mutably.
     ///
     /// # Errors
     /// Returns [`StoreError::NoCodec`], [`StoreError::Aborted`], [`StoreError::Type`], [`StoreError::Panicked`] or

@@ -1,4 +1,4 @@
-//! The gossip store's data, kept where it outlives the owning actor.
+//! The gossip store's data, kept where it outlives the gossip actor.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -24,7 +24,7 @@ use crate::kv::value::Value;
 
 /// A live handle to all data of a gossip store. Cheap to clone.
 ///
-/// A supervisor keeps a handle and passes it to [`GossipStore::resume`](super::GossipStore::resume) if the owning actor
+/// A supervisor keeps a handle and passes it to [`GossipStore::resume`](super::GossipStore::resume) if the gossip actor
 /// dies. The data includes outputs that have not been polled. Two stores must not use the same contents at once:
 /// changes would stay atomic, but outputs could go to either store.
 #[derive(Clone, Default)]
