@@ -10,7 +10,8 @@
 //! One restart or flip changes the circumstances several times. A sweep of many keys is therefore postponed until they
 //! have settled, unless a caller or a flip waits for it. The gate stays unknown meanwhile.
 //!
-//! An outage pauses a sweep. If the store lost data meanwhile, the visit that ends the sweep changes the circumstances.
+//! An outage pauses a sweep. Every sweep ends with a visit to the migration record. If the store lost data during the
+//! outage, that visit changes the circumstances, so the sweep's result is outdated.
 
 pub(super) mod findings;
 mod run;
@@ -32,7 +33,8 @@ use crate::kv::StoreError;
 
 /// The pause between repeated sweeps for each key and node, which limits a fleet to 100 keys a second in each store.
 const PAUSE_PER_READ: Duration = Duration::from_millis(10);
-/// The number of keys whose bulk reads take as many requests as a sweep's listings and its visit to the record.
+/// The fixed cost of a sweep, which lists the keys and reads the migration record. It is expressed as the number of
+/// keys that bulk reads would fetch with as many requests.
 const OVERHEAD_IN_KEYS: usize = 500;
 /// The number of consecutive failed reads that the `parity` gate reports as an outage.
 const FAILURES_OF_AN_OUTAGE: u32 = 3;
@@ -54,15 +56,16 @@ pub(super) struct Sweep {
     /// The number of sweeps started.
     started: u64,
     due: Option<Instant>,
-    /// Since when the next sweep has been postponed.
+    /// The time at which the next sweep was first found due. Its postponement is measured from this time.
     postponed_since: Option<Instant>,
-    /// When the circumstances were last checked.
+    /// The time at which `begin` last received the fleet's state (`Circumstances`). That state is slow to compute, so
+    /// it is polled only once per `SETTLE_TIME` while no sweep is due.
     checked_at: Option<Instant>,
-    /// The IDs of the requests for a thorough comparison that wait for the next sweep.
+    /// The IDs of pending requests for a thorough comparison. The next sweep provides their result.
     requested: Vec<u64>,
-    /// The number of the sweep that the gate waits for, until that sweep has ended or failed.
+    /// The sequence number of a sweep that must end or fail before the `parity` gate can open.
     awaited: Option<u64>,
-    /// The store at which the latest sweep failed or is paused, and its error.
+    /// The store whose error failed or paused the latest sweep, and the text of that error.
     error: Option<(Side, String)>,
     /// Whether the node flipped with mirroring off, and the old store may hold values that the new one lacks.
     follows_flip: bool,
@@ -73,10 +76,12 @@ struct Current {
     run: Run,
     circumstances: Circumstances,
     stops: u64,
-    /// The number of known losses at the start. After a further one, the keys read so far prove nothing.
+    /// The number of data losses that were recorded when the sweep began. If a store loses data again, the keys read
+    /// so far no longer show that the stores are equal.
     losses: u64,
     requested: Vec<u64>,
-    /// Whether all keys have been read. A visit to the record then shows whether the circumstances have changed.
+    /// Whether all keys have been read. The node then reads the migration record, to check whether the circumstances
+    /// changed during the sweep.
     is_read: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Selects the gates that hold a rollback back.
+//! Selects the gates that block a rollback.
 //!
 //! A rollback is the remedy for a new store that has failed, so it never waits for evidence that needs that store. It
 //! waits only while the old store is known to lack data.
@@ -25,19 +25,21 @@ pub fn rollback_blockers(gates: &[Gate]) -> impl Iterator<Item = &Gate> {
 /// Returns whether a flipped node's objection shows that the old store lacks data.
 fn shows_missing_data(objection: &Objection, new_store_fails: bool) -> bool {
     match objection {
-        // Only the new store can end these.
+        // These objections cannot clear without a working new store, so a rollback must not wait for them.
         Objection::BackfillRuns { .. }
         | Objection::BackfillNotVerified
         | Objection::RestoreRuns { .. }
         | Objection::Unreadable { .. }
-        // The old store has more, as it does when the new one loses data or misses heartbeats.
+        // These objections arise when the old store has data that the new store lacks, for example because the new
+        // store lost data or missed heartbeats. They do not show that a rollback would lose data.
         | Objection::ExtraKeys { .. }
         | Objection::ExtraInstances { .. }
         | Objection::ForeignHeartbeats { .. }
         | Objection::RemovedInSecondary { .. }
         | Objection::RemovalsPending { .. }
         | Objection::OwnersDiffer { .. } => false,
-        // A failing store leaves this node with an outdated ring, and delays the writes that are checked against it.
+        // A failing new store can cause these objections by itself: this node's ring becomes outdated, and mirrored
+        // writes are delayed by their check against that store. They count only while the new store accepts writes.
         Objection::Missing { keys: 0, values: 0, .. }
         | Objection::HeartbeatsStalled { .. }
         | Objection::NotMembers { .. }
@@ -60,14 +62,17 @@ impl MultiCore {
         }
     }
 
-    /// Returns the evidence that the old store lacks values, if `reported`, the objection of a flipped node's `parity`
-    /// gate, would hide it from a rollback.
+    /// Returns an objection that shows that the old store lacks values, to replace `reported`.
+    ///
+    /// `reported` is the current objection of a flipped node's `parity` gate. A gate has only one objection, so one
+    /// that a rollback ignores could hide the loss. Returns `None` if `reported` already blocks a rollback, or if no
+    /// loss is known.
     pub(super) fn hidden_loss(&self, reported: Option<&Objection>) -> Option<Objection> {
         if reported.is_some_and(|why| shows_missing_data(why, true)) {
             return None;
         }
 
-        // These two mean that the new store is the one that lacks keys.
+        // These two objections mean that the new store lacks keys, rather than the old store.
         let old_store_has_more = matches!(reported, Some(Objection::ExtraKeys { .. } | Objection::RestoreRuns { .. }));
         let is_unchecked = self.shared.durable.record.old_store_fell_behind && !old_store_has_more;
         let fell_behind = || Objection::Violated {

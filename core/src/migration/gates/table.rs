@@ -32,24 +32,25 @@ const EVERY_STEP: &[Transition] = &[Mirror, Backfill, Flip, Soak, Seal, Finish, 
 
 type InstanceCheck = fn(&MultiCore, &[Live<'_>], Now) -> Result<String, Objection>;
 
-/// Where a gate applies, and the function that evaluates it.
+/// The component that evaluates a gate. Some variants hold the function that does so.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Source {
-    /// On every node for which the function returns a gate.
+    /// The multi store evaluates the gate. The function returns `None` if the gate does not apply to this node.
     Stores(fn(&MultiCore, Now) -> Option<Gate>),
-    /// On every node except observers.
+    /// The multi store evaluates the gate, which concerns this node's writes. Observers do not write, so they omit it.
     Writes(fn(&MultiCore, Now) -> Gate),
-    /// On every node for which the first function returns `true`. The check may visit every instance, so it is cached.
+    /// The multi store checks the live instances. The first function returns whether the gate applies to this node.
+    /// The second evaluates the gate, and its result is cached because it may visit every instance.
     Instances(fn(&MultiCore) -> bool, InstanceCheck),
-    /// Wherever the reports of all nodes are combined.
+    /// The code that combines the reports of all nodes evaluates the gate.
     Fleet,
-    /// On each ring of a node with `migration.enabled`.
+    /// A node with `migration.enabled` evaluates the gate once for each of its rings.
     Ring(fn(&mut RingGates, &RingObservation<'_>, Now) -> Option<Objection>),
-    /// In the coordinator of a node with `migration.enabled`.
+    /// The migration coordinator evaluates the gate. It runs on nodes with `migration.enabled`.
     Coordinator,
-    /// On the leader of a guided step, which gathers the evidence itself.
+    /// The leader of a guided step gathers the evidence and evaluates the gate.
     Leader,
-    /// In `annulus inspect`.
+    /// The command `annulus inspect` evaluates the gate.
     Inspect,
 }
 
@@ -214,7 +215,8 @@ pub(super) const fn require_parity_waits(objection: &Objection) -> bool {
 }
 
 impl Transition {
-    /// Returns whether this step waits for a node's gate. It does if only a newer version knows the gate.
+    /// Returns whether this step waits for a node's gate. An unknown gate, which a newer version may report, blocks
+    /// every step.
     pub(crate) fn waits_for(self, gate: &str) -> bool {
         let rule = GATES.iter().find(|rule| rule.name == gate && !rule.is_of_inspect());
         rule.is_none_or(|rule| rule.blocks.contains(&self))

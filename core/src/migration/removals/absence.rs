@@ -10,10 +10,12 @@ use crate::migration::config::side::Side;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
     pub(super) heartbeat_timeout: Duration,
-    /// How long stores keep tombstones. Single-store nodes also keep entries lost in a snapshot restore for this long.
-    /// Zero means forever.
+    /// The lifetime of a ring tombstone (`memberlist.left_ingesters_timeout`). Zero means that tombstones never expire.
+    ///
+    /// If a store loses an entry, as in a snapshot restore, readers still see the entry for this long, but at least for
+    /// `heartbeat_timeout`. Nodes with a single store retain lost entries in a similar way.
     pub(super) tombstone_ttl: Duration,
-    /// How long to wait for an answer from a store.
+    /// The timeout of a request to a store.
     pub(super) request_timeout: Duration,
 }
 
@@ -41,11 +43,11 @@ pub(super) struct Absence {
     pub(super) side: Side,
     /// The newest version of the entry seen in either store.
     pub(super) last: Entry,
-    /// Until when readers still see the entry, or `None` if it is hidden.
+    /// The time until which readers still see the entry, or `None` if it is hidden.
     pub(super) shown_until: Option<Instant>,
     cause: Cause,
     other: OtherStore,
-    /// When the absence or a newer heartbeat was last noticed, or a tombstone was last written.
+    /// The time of the latest activity: the node noticed the absence, saw a newer heartbeat, or issued a tombstone.
     quiet_since: Instant,
 }
 
