@@ -1,10 +1,13 @@
 //! Enforces the two promises of `docs/upgrades.md` against the baselines in `tests/releases/`.
 //!
-//! Commands and flags are checked in `cli/src/compatibility.rs`, and JSON in `cli/tests/command/json_fields.rs`.
+//! Commands and flags are checked in `cli/src/compatibility.rs`, JSON in `cli/tests/command/json_fields.rs`, and
+//! backups in `cli/tests/command/backup.rs`.
 
 mod api;
 mod backends;
 mod data;
+mod disks;
 mod frames;
 mod names;
 mod rustdoc;
+mod transfers;

@@ -102,12 +102,12 @@ fn configure(config: &mut Config, (kind, host): (StoreKind, &str), folder: &Path
     })];
 }
 
-fn with_value_types(builder: NodeBuilder) -> NodeBuilder {
+pub(super) fn with_value_types(builder: NodeBuilder) -> NodeBuilder {
     let builder = builder.values::<LwwMap<u32>>("map/").values::<LwwSet>("set/").values::<Counter>("counter/");
     builder.values::<LwwRegister<String>>("register/").values::<MergeMap<Counter>>("nested/")
 }
 
-fn document() -> Value {
+pub(super) fn document() -> Value {
     json!({ "text": "grüß", "list": [1, -2, 0.5, null, true] })
 }
 

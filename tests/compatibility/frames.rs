@@ -1,9 +1,10 @@
-//! Checks the messages that only Annulus nodes exchange: the frames of actor messages, and compact gossip.
+//! Checks the messages that only Annulus nodes exchange: actor messages, shard states, compact gossip and metadata.
 //!
 //! Each fact is a sample's name and bytes. Every sample must decode from the bytes that it encodes to, so unchanged
 //! bytes show that the release and the current code understand each other.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
@@ -13,10 +14,15 @@ use std::time::Duration;
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use annulus_core::kv::{Codecs, LwwMap, Value};
-use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, MessageErrorKind, Request, Verb, from_payload, to_payload};
+use annulus_core::sharding::frame::{
+    Frame, MAX_MESSAGE, MessageErrorKind, Request, RequestId, Verb, from_payload, to_payload,
+};
+use annulus_core::sharding::transfer::{Manifest, Position, Query};
+use annulus_core::swim::{Durable, Mirroring, RemovalWindow, Trailer};
 use annulus_core::wire::compact::{Beat, Compact, CompactMessage, Outbound, Symbol};
 use annulus_testkit::checks::releases::{Facts, assert_compatible, recording, released};
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 /// A number whose bytes all differ, which reveals a change of the byte order.
@@ -42,6 +48,7 @@ fn released_frames_of_actor_messages_keep_their_bytes() {
         ("hello", Frame::Hello(ID, b"label")),
         ("ask", request(Verb::ASK)),
         ("tell", request(Verb::TELL)),
+        ("nested-reply", Frame::Reply(RequestId { depth: 2, number: 9 }.encode(), payload)),
         ("fetch-state", request(Verb::FETCH_STATE)),
         ("discard-state", request(Verb::DISCARD_STATE)),
         ("ping", request(Verb::PING)),
@@ -87,6 +94,7 @@ fn released_compact_messages_keep_their_bytes() {
         ("sketch", CompactMessage::Sketch(vec![Symbol { sum: ID, check: 0x0a0b_0c0d, count: -200 }])),
         ("request-sketch", CompactMessage::RequestSketch(256)),
         ("store", CompactMessage::Store { id: ID, pairs: pairs() }),
+        ("save", CompactMessage::Save { id: ID, pairs: pairs() }),
         ("stored", CompactMessage::Stored { id: ID, unix_millis: 1_700_000_000_123 }),
     ];
 
@@ -98,6 +106,65 @@ fn released_compact_messages_keep_their_bytes() {
         assert_eq!(Compact::decode(bytes), Ok(message));
     }
     assert_compatible("compact-gossip", &facts);
+}
+
+#[test]
+fn released_metadata_keeps_its_bytes() {
+    let mut removals = RemovalWindow::new(1_700_000_000);
+    removals.central_primary = true;
+    removals.delete_horizon = 1_600_000_000;
+    let mut failed_disk = Durable::new("node-1");
+    failed_disk.holds_expiry = false;
+    failed_disk.has_failed = true;
+
+    let member = || Trailer { own_types: true, ..Trailer::default() };
+    let samples = [
+        ("api", Trailer { api: Some(":8080".to_owned()), ..member() }),
+        ("compact", Trailer { compact: true, ..member() }),
+        ("pages", Trailer { pages: true, ..member() }),
+        ("observer", Trailer { observer: true, ..member() }),
+        ("mirroring", Trailer { mirroring: Some(Mirroring::On), ..member() }),
+        ("gossip-only", Trailer { mirroring: Some(Mirroring::GossipOnly), ..member() }),
+        ("removals", Trailer { removals: Some(removals), ..member() }),
+        ("new-disk", Trailer { durable: Some(Durable::new("node-1")), ..member() }),
+        ("failed-disk", Trailer { durable: Some(failed_disk), ..member() }),
+        ("may-lack-values", Trailer { may_lack_values: true, ..member() }),
+        ("ring-settings", Trailer { ring_settings: Some(Bytes::from_static(b"settings")), ..member() }),
+    ];
+
+    let mut facts = Facts::new();
+    for (name, trailer) in samples {
+        let bytes = trailer.around(&Bytes::from_static(b"application"));
+        facts.insert(format!("{name} {}", hex::encode(&bytes)));
+        assert_eq!(Trailer::of(&bytes), Some(trailer));
+    }
+    assert_compatible("metadata", &facts);
+}
+
+/// Checks that each release's encoding of `sample` decodes to it. Unlike a frame, a payload may gain fields.
+fn assert_payload_decodes<T: Debug + PartialEq + Serialize + DeserializeOwned>(name: &str, sample: &T) {
+    let path = format!("shard-states/{name}.cbor");
+    if let Some(file) = recording(&path) {
+        fs::write(file, to_payload(sample).unwrap()).unwrap();
+    }
+    for file in released(&path) {
+        assert_eq!(&from_payload::<T>(&fs::read(file).unwrap()).unwrap(), sample);
+    }
+}
+
+#[test]
+fn released_requests_for_shard_states_are_decoded_whole() {
+    let query = Query {
+        reader: "node-2".to_owned(),
+        epoch: 4,
+        previous: Some("node-1".to_owned()),
+        is_takeover: true,
+        waits: true,
+    };
+    let manifest = Manifest { id: ID, size: 70_000, lost: Some("reason".to_owned()), wants_report: true };
+    assert_payload_decodes("query", &query);
+    assert_payload_decodes("manifest", &manifest);
+    assert_payload_decodes("position", &Position { id: ID, offset: 65_536 });
 }
 
 fn at(second: u64) -> Now {

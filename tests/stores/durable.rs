@@ -15,6 +15,7 @@ use annulus::config::Config;
 use annulus::kv::{Kv, LwwMap};
 use annulus::node::{Concern, NotOnDisks};
 use annulus::testing::Cluster;
+use annulus_testkit::cluster::disk_fleet::keys_in;
 use tempfile::TempDir;
 
 type Map = LwwMap<u32>;

@@ -14,6 +14,7 @@ use annulus::node::NodeBuilder;
 use annulus::stores::backend::Backend as _;
 use annulus::testing::MemoryBackend;
 use annulus::transport::MemoryNetwork;
+use annulus_testkit::checks::releases::{recording, released};
 use annulus_testkit::cluster::fleet::until;
 use annulus_testkit::root;
 use annulus_testkit::servers::consul::Consul;
@@ -319,6 +320,26 @@ async fn a_version_1_file_is_imported_from_standard_input_with_the_admin_token()
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     expect(app.command("kv export").stdout(writer), 1, &["cannot write the backup"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn released_backups_are_imported_whole() {
+    if let Some(file) = recording("backup.jsonl") {
+        let source = single(with_types).await;
+        source.fill("kept").await;
+        source.fill("removed").await;
+        source.remove("removed").await;
+        source.run(r#"kv put annulus/kv/a {"text":"grüß"}"#, 0, &[]);
+        std::fs::write(file, source.export()).unwrap();
+    }
+    for file in released("backup.jsonl") {
+        let backup = std::fs::read_to_string(file).unwrap();
+        let app = single(with_types).await;
+        app.import(&backup, "", 0, &["5 keys added"]);
+        app.run("kv get annulus/kv/a", 0, &["grüß"]);
+        assert_eq!(app.node.kv::<Counter>("counter/").get("a").await.unwrap().unwrap().value(), 10);
+        assert_eq!(app.export(), backup);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

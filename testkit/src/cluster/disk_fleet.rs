@@ -1,7 +1,7 @@
 //! Agent processes that keep their gossip addresses and data directories through restarts.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::json;
@@ -10,6 +10,17 @@ use tempfile::TempDir;
 use crate::cluster::agent::{Agent, AgentBuilder, annulus_command};
 use crate::cluster::fleet::{RING, WAIT_TIMEOUT};
 use crate::{PortLease, wait_until};
+
+/// Returns the live keys in a file of values.
+pub fn keys_in(file: &Path) -> Vec<String> {
+    let mut keys = Vec::new();
+    let mut visit = |pair: annulus_core::kv::pair::KeyValuePair| {
+        keys.push(pair.key);
+        Ok(())
+    };
+    annulus::read_disk(file, &mut visit).unwrap();
+    keys
+}
 
 /// A fleet with one ring, whose agents are numbered from 0. Every agent is a seed of the others.
 pub struct DiskFleet {

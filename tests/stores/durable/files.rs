@@ -2,20 +2,8 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 
 use super::*;
-
-/// Returns the live keys in a file.
-pub(super) fn keys_in(file: &Path) -> Vec<String> {
-    let mut keys = Vec::new();
-    let mut visit = |pair: annulus_core::kv::pair::KeyValuePair| {
-        keys.push(pair.key);
-        Ok(())
-    };
-    annulus::read_disk(file, &mut visit).unwrap();
-    keys
-}
 
 #[test]
 fn a_damaged_file_is_set_aside_and_the_node_catches_up() {

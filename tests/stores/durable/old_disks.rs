@@ -1,6 +1,5 @@
 //! Disks that return after their nodes were off for a long time.
 
-use super::files::keys_in;
 use super::*;
 
 const MONTH: Duration = Duration::from_secs(30 * 24 * 3600);
