@@ -28,8 +28,16 @@ struct Note(BTreeMap<String, u64>);
 
 impl Note {
     fn at(&self, operation: &str) {
-        assert!(!(self.0.contains_key(operation) && has_bugs()), "a bug in {operation}");
+        if self.0.contains_key(operation) && has_bugs() {
+            panic_in(operation);
+        }
     }
+}
+
+/// Panics without running the panic hook. With `RUST_BACKTRACE`, the hook stalls the nodes for longer than their
+/// heartbeat timeout.
+fn panic_in(operation: &str) -> ! {
+    std::panic::resume_unwind(Box::new(format!("a bug in {operation}")))
 }
 
 fn has_bugs() -> bool {
@@ -47,7 +55,9 @@ impl Clone for Note {
 impl std::fmt::Debug for Note {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         // Panics wherever the value is formatted.
-        assert!(!self.0.contains_key("debug"), "a bug in debug");
+        if self.0.contains_key("debug") {
+            panic_in("debug");
+        }
         self.0.fmt(f)
     }
 }
