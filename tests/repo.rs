@@ -26,6 +26,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
             ("backoff", &[]),
             ("certificate_advice", &[]),
             ("clock", &[]),
+            ("cold", &[]),
             ("escape", &[]),
             ("hash", &[]),
             ("names", &[]),
@@ -91,6 +92,7 @@ const MAY_IMPORT: &[(&str, &[Module])] = &[
 const TOOLS: &[&str] = &[
     "backoff",
     "certificate_advice",
+    "cold",
     "escape",
     "hash",
     "names",

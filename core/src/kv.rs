@@ -33,7 +33,7 @@ pub mod undecodable;
 pub mod value;
 
 pub use admission::{Admitted, Known, Refused};
-pub use cbor::CborCodec;
+pub use cbor::{CborCodec, RecordCodec};
 pub use client::{Changed, Kv, UpdateError};
 pub use codec::{Codec, CodecError, Codecs};
 pub use gossip::{GossipConfig, GossipStore};

@@ -15,6 +15,7 @@
 //! | [`wire`] | encoding and decoding of memberlist's wire format |
 //! | [`clock`] | the time input of the state machines |
 //! | [`shared_map`] | an ordered map with structural sharing |
+//! | [`cold`] | sorting and collecting that compile fast |
 //! | [`backoff`], [`rate`] | retry delays and rate limits |
 //! | [`text`] | bounded reading and decoding of text that people supply |
 //! | [`wording`], [`plural`] | lists, percentages, ages and counts in text for people |
@@ -28,6 +29,7 @@
 pub mod backoff;
 pub mod certificate_advice;
 pub mod clock;
+pub mod cold;
 pub mod escape;
 pub mod guide;
 mod hash;

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::kv::BoxFuture;
 use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
 use parking_lot::Mutex;
@@ -31,7 +32,7 @@ impl Resolver {
 
     fn sort(&self, host: &str, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
         if let Some(order) = self.0.lock().get_mut(host) {
-            addresses.sort_by_key(|address| order.iter().position(|known| known == address).unwrap_or(usize::MAX));
+            addresses.cold_sort_by_key(|address| order.iter().position(|known| known == address).unwrap_or(usize::MAX));
             order.clone_from(&addresses);
         }
         addresses

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::cold::CollectMap as _;
 use annulus_core::kv::{CasOutcome, SharedStore};
 use annulus_core::ring::partition::{
     OwnerHealth, PartitionError, PartitionReplicas, PartitionRing, PartitionRingDesc, PartitionShard, PartitionState,
@@ -142,7 +143,7 @@ impl PartitionRingHandle {
         let instances = self.instances.as_ref().map(RingHandle::snapshot);
         let owned: BTreeSet<i32> = ring.desc().live_owners().map(|(_, owner)| owner.partition).collect();
         let owners = owned.into_iter().flat_map(|partition| ring.owner_health(partition, instances.as_deref()));
-        owners.map(|(id, health)| (id.to_owned(), health)).collect()
+        owners.map(|(id, health)| (id.to_owned(), health)).collect_map()
     }
 
     async fn edit<F>(&self, edit: F) -> Result<bool, PartitionRingError>
@@ -170,7 +171,7 @@ impl PartitionRingHandle {
     #[must_use]
     pub fn status(&self) -> PartitionRingStatus {
         let ring = self.snapshot();
-        let ownership: BTreeMap<i32, f64> = ring.ownership().into_iter().collect();
+        let ownership: BTreeMap<i32, f64> = ring.ownership().into_iter().collect_map();
         let partitions = ring.desc().live().map(|(partition, one)| PartitionStatus {
             partition,
             state: one.state,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use annulus_core::clock::Now;
+use annulus_core::cold::CollectMap as _;
 use annulus_core::ring::{InstanceState, Snapshot};
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +32,7 @@ impl ActorStatus {
         Self {
             name: status.name.clone(),
             state: status.state(),
-            restarts: status.restarts().into_iter().map(|(reason, count)| (reason.to_owned(), count)).collect(),
+            restarts: status.restarts().into_iter().map(|(reason, count)| (reason.to_owned(), count)).collect_map(),
             last_death_ms_ago: last
                 .as_ref()
                 .map(|(at, _)| u64::try_from(now.saturating_duration_since(*at).as_millis()).unwrap_or(u64::MAX)),
@@ -98,7 +99,7 @@ pub struct InstanceStatus {
 
 impl RingStatus {
     pub(super) fn of(name: &str, snapshot: &Snapshot, own: Option<OwnInstance>, now: Now) -> Self {
-        let ownership: BTreeMap<_, _> = snapshot.ownership().into_iter().collect();
+        let ownership = snapshot.ownership().into_iter().collect_map();
         let instances = snapshot.heartbeats().map(|(instance, heartbeat)| InstanceStatus {
             id: instance.id.to_string(),
             state: instance.state,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::escape::shell_command;
 use annulus_core::ring::health::verdict::RingFault;
 pub use annulus_core::ring::health::verdict::{DeadInstance, Health, RingVerdict};
@@ -95,7 +96,7 @@ pub(super) fn of(system: &System) -> Verdict {
     // Problems and starting rings have their own findings.
     let other = missing.iter().find(|reason| !is_starting && !matches!(reason, NotReady::Problem(_)));
     findings.extend(missing.iter().find(is_catching_up).or(other).map(|reason| of_readiness(system, reason)));
-    findings.sort_by_key(|finding| (std::cmp::Reverse(finding.health), finding.starting));
+    findings.cold_sort_by_key(|finding| (std::cmp::Reverse(finding.health), finding.starting));
     // A lost address can cause all other findings, so it comes first.
     if let Some(lost) = problems.iter().find(|problem| problem.code == ProblemCode::AddressLost.as_str()) {
         let health = findings.first().map_or(Health::Degraded, |worst| worst.health);

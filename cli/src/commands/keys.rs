@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use annulus::http::types::{self, InstallKey, KeyStatus};
 use annulus::wire::Key;
+use annulus_core::cold::ColdSort as _;
 use anyhow::{Context, bail};
 use clap::Subcommand;
 use reqwest::Method;
@@ -114,7 +115,7 @@ impl KeysCommand {
                 nodes.extend(with_key);
             }
         }
-        nodes.sort_by(|a, b| a.response.node.cmp(&b.response.node));
+        nodes.cold_sort_by(|a, b| a.response.node.cmp(&b.response.node));
         let shown = nodes.iter().map(|Node { client, response }| NodeKeys {
             node: &response.node,
             url: client.url(),

@@ -11,6 +11,7 @@ use annulus::http::extended::WithWarning;
 use annulus::http::types::{
     Forgotten, InstanceStatus, Lookup, Owner, ReadOnly, RingEvent, RingStatus, Rings, TenantShard,
 };
+use annulus_core::cold::CollectMap as _;
 use annulus_core::ring::parse_hash;
 use annulus_core::wording::{ago, percent};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -364,7 +365,7 @@ fn changes(before: &RingStatus, after: &RingStatus) -> Vec<String> {
                 format!("{}, {}{health}{read_only}", one.state, annulus_core::plural::count(one.tokens, "token")),
             )
         };
-        ring.instances.iter().map(show).collect()
+        ring.instances.iter().map(show).collect_map()
     };
     let (before, after) = (by_id(before), by_id(after));
     let mut lines = Vec::new();

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::time::Duration;
 
 use annulus::config::parse_duration;
+use annulus_core::cold::ColdSort as _;
 use anstyle::{AnsiColor, Style};
 
 use crate::client::NodeArgs;
@@ -130,7 +131,7 @@ impl Table {
         if let Some(column) = &view.sort {
             let (name, is_reversed) = column.strip_prefix('-').map_or((&**column, false), |name| (name, true));
             let at = self.column(name)?;
-            self.rows.sort_by(|(one, _), (other, _)| {
+            self.rows.cold_sort_by(|(one, _), (other, _)| {
                 let order = compare_numeric(&one[at], &other[at]);
                 if is_reversed { order.reverse() } else { order }
             });

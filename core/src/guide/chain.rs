@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::epoch::{Epoch, EpochId};
 use crate::clock::Now;
+use crate::cold::CollectMap as _;
 use crate::kv::Mergeable;
 
 /// Maximum number of decisions kept.
@@ -27,7 +28,7 @@ pub struct Break {
 
 impl From<Vec<Epoch>> for Chain {
     fn from(epochs: Vec<Epoch>) -> Self {
-        let mut chain = Self(epochs.into_iter().map(|epoch| (epoch.id(), epoch)).collect());
+        let mut chain = Self(epochs.into_iter().map(|epoch| (epoch.id(), epoch)).collect_map());
         chain.prune();
         chain
     }
@@ -109,7 +110,7 @@ impl Mergeable for Chain {
     fn delta(&self, base: Option<&Self>, _: Now) -> Option<Self> {
         let is_new = |id: &EpochId| base.is_none_or(|base| !base.0.contains_key(id));
         let added: BTreeMap<_, _> =
-            self.0.iter().filter(|(id, _)| is_new(id)).map(|(id, epoch)| (id.clone(), epoch.clone())).collect();
+            self.0.iter().filter(|(id, _)| is_new(id)).map(|(id, epoch)| (id.clone(), epoch.clone())).collect_map();
         (!added.is_empty()).then_some(Self(added))
     }
 

@@ -22,6 +22,7 @@ use super::leader::{Leader, Patience};
 use super::participants::Participants;
 use super::progress::annotate;
 use crate::clock::Now;
+use crate::cold::CollectMap as _;
 use crate::kv::{Mergeable as _, StoreKind, StoreNames};
 use crate::migration::gates::{GATES, MAJORITY, Rule, Source, Transition};
 use crate::migration::{Gate, MigrationStatus, Objection, Progress, RuntimeMulti};
@@ -241,7 +242,8 @@ impl Coordinator {
         if !self.acknowledges(status) {
             return false;
         }
-        self.extra_blockers = Some(extra_blockers.iter().map(|(gate, why)| ((*gate).into(), why.clone())).collect());
+        self.extra_blockers =
+            Some(extra_blockers.iter().map(|(gate, why)| ((*gate).into(), why.clone())).collect_map());
         let mut ack = Ack {
             leads: self.leads,
             version: self.config.version.to_owned(),

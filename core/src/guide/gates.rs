@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::epoch::{Epoch, Stage};
+use crate::cold::CollectMap as _;
 use crate::kv::StoreKind;
 use crate::migration::gates::{ROLLBACK, Transition, rollback_blockers};
 use crate::migration::{MigrationStatus, Objection, Rollback, RuntimeMulti};
@@ -55,13 +56,13 @@ pub(super) fn closed(
     transition: Transition,
 ) -> BTreeMap<String, Objection> {
     if transition == Transition::Rollback {
-        return no_way_back(status).map(|objection| (ROLLBACK.to_owned(), objection)).into_iter().collect();
+        return no_way_back(status).map(|objection| (ROLLBACK.to_owned(), objection)).into_iter().collect_map();
     }
 
     let of_stores = status.gates.iter().filter_map(|gate| Some((&*gate.name, gate.objection.as_ref()?)));
     let all = of_stores.chain(extra_blockers.iter().map(|(gate, objection)| (*gate, objection)));
     let closed = all.filter(|(gate, _)| transition.waits_for(gate));
-    closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect()
+    closed.map(|(gate, objection)| (gate.to_owned(), objection.clone())).collect_map()
 }
 
 /// Evaluates the `rollback` gate. The gates decide, because `Stale` includes an old store that is only unverified, and

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::fleet::RingView;
 use super::report::GateReport;
+use crate::cold::ColdSort as _;
 use crate::migration::gates::{GATES, Transition};
 use crate::migration::{GateState, summarize_names};
 
@@ -111,7 +112,7 @@ pub(super) fn group<'a, T: Ord>(values: impl Iterator<Item = (T, &'a str)>) -> B
 /// names.
 pub(super) fn minority<'a, T: Ord>(values: impl Iterator<Item = (T, &'a str)>) -> Vec<&'a str> {
     let mut groups: Vec<_> = group(values).into_values().collect();
-    groups.sort_by_key(Vec::len);
+    groups.cold_sort_by_key(Vec::len);
     if !matches!(&groups[..], [.., second, first] if second.len() == first.len()) {
         groups.pop();
     }

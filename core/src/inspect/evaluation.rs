@@ -1,6 +1,5 @@
 //! Evaluates the recorded data: whether it suffices, and the verdict on the next step.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::convergence::Convergence;
@@ -14,6 +13,7 @@ use super::stage::{Stage, Step};
 use super::state::UNKNOWN_STAGE;
 use super::{advice, rollback};
 use crate::clock::Now;
+use crate::cold::CollectMap as _;
 use crate::migration::gates::{LABEL, STAGE};
 
 const DURING_ROLLBACK: &str = "If a rollback is under way, do not apply this. Inspect with --rollback instead.";
@@ -40,7 +40,7 @@ impl Inspection {
     #[must_use]
     pub fn unchecked(&self) -> Vec<Unchecked> {
         let fleet = Fleet::of(self);
-        let found: BTreeMap<_, _> = fleet.rings.iter().flat_map(|ring| ring.unchecked()).collect();
+        let found = fleet.rings.iter().flat_map(|ring| ring.unchecked()).collect_map();
         found.into_iter().map(|(id, addr)| Unchecked { id: id.to_owned(), addr: addr.to_owned() }).collect()
     }
 

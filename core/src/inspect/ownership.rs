@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::clock::Now;
+use crate::cold::CollectMap as _;
 use crate::ring::{Desc, Instance, Placement, RingOptions, Snapshot};
 use crate::text::Size;
 
@@ -164,7 +165,7 @@ impl Ownership {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let rings: BTreeMap<_, _> =
-            self.rings.iter().map(|(key, (ring, replication))| (key, SavedRing::of(ring, *replication))).collect();
+            self.rings.iter().map(|(key, (ring, replication))| (key, SavedRing::of(ring, *replication))).collect_map();
         let file = json!({
             "format": FORMAT, "version": VERSION, "saved_at": self.saved_at, "rings": rings, "unread": self.unread,
         });
@@ -250,7 +251,7 @@ impl SavedRing {
             let bytes: Vec<u8> = instance.tokens.iter().flat_map(|token| token.to_be_bytes()).collect();
             (id.to_string(), SavedInstance { zone: instance.zone.to_string(), tokens: BASE64.encode(bytes) })
         });
-        Self { replication, instances: instances.collect() }
+        Self { replication, instances: instances.collect_map() }
     }
 
     fn to_desc(&self, key: &str) -> Result<Desc, OwnershipError> {

@@ -6,6 +6,7 @@ use super::check::position;
 use super::fleet::{Fleet, RingView, Stages};
 use super::report::{GateReport, ProcessReport, Report, RingReport, Safety};
 use super::stage::Stage;
+use crate::cold::{ColdSort as _, CollectMap as _};
 use crate::migration::{GateState, millis};
 
 /// The summary of a fleet whose stage is not known.
@@ -14,7 +15,7 @@ pub(super) const UNKNOWN_STAGE: &str = "The stage of the fleet is not known.";
 impl Report {
     /// Returns the fleet's state and the verdict of these gates, without a summary, a step or changes.
     pub(super) fn without_advice(fleet: &Fleet<'_>, mut gates: Vec<GateReport>) -> Self {
-        gates.sort_by_key(position);
+        gates.cold_sort_by_key(position);
         let verdict = match Safety::of(gates.iter()) {
             // No override can make a step safe that is not known.
             Safety::Safe if fleet.stages.is_none() => Safety::Unknown,
@@ -58,7 +59,7 @@ impl RingReport {
 }
 
 fn processes(fleet: &Fleet<'_>) -> Vec<ProcessReport> {
-    let nodes: BTreeMap<_, _> = fleet.nodes.iter().map(|node| (node.url, *node)).collect();
+    let nodes = fleet.nodes.iter().map(|node| (node.url, *node)).collect_map();
     let mut stages = BTreeMap::<&str, Option<Stage>>::new();
     for user in fleet.users() {
         let lowest = stages.entry(user.node.url).or_insert(Some(Stage::Finished));

@@ -1,6 +1,7 @@
 //! A codec for any mergeable value that serde can serialise. Uses CBOR on the wire and JSON for display.
 
 pub(crate) mod earlier_releases;
+mod records;
 mod scoped;
 pub(super) mod sink;
 pub(super) mod source;
@@ -14,6 +15,7 @@ use std::marker::PhantomData;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use self::records::RecordCodec;
 use self::source::OnFailure;
 use super::codec::{Codec, CodecError};
 use super::pair::MAX_VALUE_LEN;
@@ -42,8 +44,6 @@ use super::value::{Mergeable, Value};
 /// ```
 pub struct CborCodec<T> {
     id: String,
-    /// Whether entries keep their writer's bytes.
-    keeps_originals: bool,
     value: PhantomData<fn() -> T>,
 }
 
@@ -51,13 +51,7 @@ impl<T> CborCodec<T> {
     /// Creates a codec with the given id. The id is sent with every value, so all nodes must use the same id for the
     /// same type.
     pub fn new(id: impl Into<String>) -> Self {
-        Self { id: id.into(), keeps_originals: true, value: PhantomData }
-    }
-
-    /// Creates a codec for Annulus's own records, which are unsafe to read in part. It may change.
-    #[doc(hidden)]
-    pub fn for_records(id: impl Into<String>) -> Self {
-        Self { keeps_originals: false, ..Self::new(id) }
+        Self { id: id.into(), value: PhantomData }
     }
 
     fn error(&self, reason: impl ToString) -> CodecError {
@@ -70,25 +64,30 @@ impl<T: Mergeable> CborCodec<T> {
         value.downcast_ref().ok_or_else(|| self.error("the value has the wrong type"))
     }
 
-    fn decode_with(&self, bytes: &[u8], on_failure: OnFailure) -> Result<Value, CodecError>
-    where
-        T: Serialize + DeserializeOwned,
-    {
+    fn decode_with(
+        &self,
+        bytes: &[u8],
+        decode: impl FnOnce(&[u8]) -> serde_cbor::Result<Value>,
+    ) -> Result<Value, CodecError> {
         if bytes.len() > MAX_VALUE_LEN {
             return Err(
                 self.error(format!("the value has {} bytes, more than the limit of {MAX_VALUE_LEN}", bytes.len()))
             );
         }
-
         // The decoder limits nesting to 128 levels, and serde caps allocations based on a declared length.
-        let decoded = if !self.keeps_originals {
-            serde_cbor::from_slice::<T>(bytes).map(Value::new)
-        } else if TypeId::of::<T>() == TypeId::of::<LwwMap<serde_json::Value>>() {
-            decode_json(bytes, on_failure)
-        } else {
-            decode_losslessly::<T, T>(bytes, on_failure)
-        };
-        decoded.map_err(|error| self.error(error))
+        decode(bytes).map_err(|error| self.error(error))
+    }
+}
+
+/// Decodes an application's value.
+fn decode_value<T>(bytes: &[u8], on_failure: OnFailure) -> serde_cbor::Result<Value>
+where
+    T: Mergeable + Serialize + DeserializeOwned,
+{
+    if TypeId::of::<T>() == TypeId::of::<LwwMap<serde_json::Value>>() {
+        decode_json(bytes, on_failure)
+    } else {
+        decode_losslessly::<T, T>(bytes, on_failure)
     }
 }
 
@@ -128,11 +127,11 @@ impl<T: Mergeable + Serialize + DeserializeOwned> Codec for CborCodec<T> {
     }
 
     fn decode(&self, bytes: &[u8]) -> Result<Value, CodecError> {
-        self.decode_with(bytes, OnFailure::Fail)
+        self.decode_with(bytes, |bytes| decode_value::<T>(bytes, OnFailure::Fail))
     }
 
     fn decode_partly(&self, bytes: &[u8], _: Option<&Value>) -> Result<Value, CodecError> {
-        self.decode_with(bytes, OnFailure::Keep)
+        self.decode_with(bytes, |bytes| decode_value::<T>(bytes, OnFailure::Keep))
     }
 
     fn empty(&self) -> Option<Value> {

@@ -16,6 +16,7 @@ use super::heartbeat_tracker::HeartbeatTracker;
 use super::panic_guard::{Faults, Label, Panicked, guarded};
 use super::value::{Joined, Value, ValueError};
 use crate::clock::Now;
+use crate::cold::ColdSort as _;
 
 /// Encodes and decodes one type of value.
 ///
@@ -267,7 +268,7 @@ impl Codecs {
         let replaced: Vec<_> = routes.iter().filter(|known| is_replaced(known)).cloned().collect();
         routes.retain(|known| !is_replaced(known));
         routes.push(route);
-        routes.sort_by(|a, b| {
+        routes.cold_sort_by(|a, b| {
             let order = a.covers.cmp(&b.covers).then_with(|| b.name.len().cmp(&a.name.len()));
             order.then_with(|| a.name.cmp(&b.name))
         });

@@ -43,6 +43,7 @@ use super::shared::{Shared, Signal};
 use super::status::event::MigrationEvent;
 use super::status::{MAX_LISTED_KEYS, RestoreStatus, millis};
 use crate::clock::Now;
+use crate::cold::CollectMap as _;
 use crate::kv::StoreName;
 use crate::kv::{StoreError, StoreKind, Value};
 use crate::ring::Desc;
@@ -485,7 +486,7 @@ impl Restore {
             since_ms: millis(now.mono.saturating_duration_since(run.since)),
             keys: run.found.len(),
             joined: run.joined,
-            left_out: run.left_out.iter().take(MAX_LISTED_KEYS).map(|(k, v)| (k.clone(), v.clone())).collect(),
+            left_out: run.left_out.iter().take(MAX_LISTED_KEYS).map(|(k, v)| (k.clone(), v.clone())).collect_map(),
             last_error: run.last_error.clone(),
         })
     }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::health::verdict::RingVerdict;
+use crate::cold::ColdSort as _;
 
 /// The state of a node. The states are ordered by the evidence that the node runs, weakest first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, strum::Display)]
@@ -116,13 +117,13 @@ pub fn list_nodes(members: &[SeenMember<'_>], instances: &[SeenInstance<'_>], in
     members.iter().zip(node_ids(members, instances)).for_each(|(one, id)| nodes.entry(id).or_default().0.push(one));
     let mut listed = Vec::new();
     for (id, (mut members, instances)) in nodes {
-        members.sort_by_key(|member| member.state);
+        members.cold_sort_by_key(|member| member.state);
         listed.extend(combine(id, members.pop(), &instances, in_gossip));
         // Further members are earlier processes of the node, unless they respond too.
         let twins = members.into_iter().filter(|member| member.state == NodeState::Responding);
         listed.extend(twins.filter_map(|twin| combine(twin.name, Some(twin), &[], in_gossip)));
     }
-    listed.sort_by_key(|node| node.state.min(NodeState::Foreign));
+    listed.cold_sort_by_key(|node| node.state.min(NodeState::Foreign));
     listed
 }
 

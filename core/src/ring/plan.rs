@@ -15,6 +15,7 @@ use super::lookup::placement::Placement;
 use super::lookup::ranges::Segments;
 use super::lookup::snapshot::Snapshot;
 use super::tokens::{key_hash, random_tokens, taken_tokens};
+use crate::cold::ColdSort as _;
 
 #[cfg(test)]
 mod tests;
@@ -197,7 +198,7 @@ impl Plan {
         let mut ids: Vec<(&Arc<str>, &Arc<str>)> =
             after.instances().iter().chain(before.instances()).map(|one| (&one.id, &one.zone)).collect();
         // The sort is stable, so an instance's zone from `after` comes first and is kept.
-        ids.sort_by_key(|(id, _)| *id);
+        ids.cold_sort_by_key(|(id, _)| *id);
         ids.dedup_by_key(|(id, _)| *id);
         let mut instances: Vec<PlannedInstance> = ids
             .into_iter()

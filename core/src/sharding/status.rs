@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::lease_status::LeaseStatus;
+use crate::cold::ColdSort as _;
 
 /// The state of a shard table, as one node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +44,7 @@ impl ShardingStatus {
     #[must_use]
     pub fn hottest(&self, limit: usize) -> Vec<&ShardStatus> {
         let mut shards: Vec<_> = self.shards.iter().filter(|shard| shard.requests_per_minute > Some(0)).collect();
-        shards.sort_by_key(|shard| std::cmp::Reverse(shard.requests_per_minute));
+        shards.cold_sort_by_key(|shard| std::cmp::Reverse(shard.requests_per_minute));
         shards.truncate(limit);
         shards
     }

@@ -31,6 +31,7 @@ use rand::rngs::SmallRng;
 use super::members::member::Member;
 use super::members::place::{NodeRole, Place, with_role};
 use super::members::table::{MemberTable, sample_indexes};
+use crate::cold::ColdSort as _;
 use crate::wire::message::{MemberState, NodeName};
 
 /// Maximum number of zones tracked. The limit is needed because zone names are easy to forge. Beyond it, members of the
@@ -199,9 +200,9 @@ impl Candidates {
         let ours = zones.remove(&*home.zone).unwrap_or_default();
         let mut others: Vec<(&str, Zone<'_>)> = zones.into_iter().collect();
         if others.len() >= MAX_ZONES {
-            others.sort_by_key(|(_, zone)| Reverse(zone.live.len()));
+            others.cold_sort_by_key(|(_, zone)| Reverse(zone.live.len()));
             near.extend(others.drain(MAX_ZONES - 1..).flat_map(|(_, zone)| zone.all()));
-            others.sort_by_key(|(name, _)| *name);
+            others.cold_sort_by_key(|(name, _)| *name);
         }
         let lacks_bridge = |zone: &Zone<'_>| !zone.live.is_empty() && zone.bridges.is_empty();
         let has_live_peers = others.iter().any(|(_, zone)| !zone.live.is_empty());

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::ring::MemberVerdict;
 use annulus_core::swim::{Detour, ForeignLabels, HeardLabels, MAX_ZONES, Member, NodeRole, QueuedUpdates};
 use annulus_core::wire::Label;
@@ -92,9 +93,9 @@ impl Members {
         let mut all: Vec<ZoneStatus> =
             zones.into_iter().map(|(name, zone)| ZoneStatus { zone: name.to_owned(), ..zone }).collect();
         if all.len() > MAX_ZONES {
-            all.sort_by_key(|zone| Reverse(zone.members));
+            all.cold_sort_by_key(|zone| Reverse(zone.members));
             all.truncate(MAX_ZONES);
-            all.sort_by(|a, b| a.zone.cmp(&b.zone));
+            all.cold_sort_by(|a, b| a.zone.cmp(&b.zone));
         }
         all
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use annulus_core::cold::CollectMap as _;
 use annulus_core::swim::{NodeRole, Place};
 
 use crate::actors::diagnostics::events::EventHub;
@@ -34,7 +35,7 @@ impl ZoneReports {
         let lacking = zones.iter().filter(|zone| zone.bridges == 0 && zones.len() > 1);
         let since = |zone: &str| self.lacking.get(zone).map_or(now, |(since, _)| *since);
         self.lacking =
-            lacking.map(|ZoneStatus { zone, members, .. }| (zone.clone(), (since(zone), *members))).collect();
+            lacking.map(|ZoneStatus { zone, members, .. }| (zone.clone(), (since(zone), *members))).collect_map();
         let (name, Place { zone, role }) = own;
         let announced = members.list.iter().find(|member| member.name.as_str() == name).and_then(|own| own.place());
         if role == NodeRole::Bridge && announced.is_some_and(|now| now.role == NodeRole::Member) {

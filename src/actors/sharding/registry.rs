@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use annulus_core::kv::{CborCodec, Codec, Codecs, SharedStore, StoreKind, StoreName};
+use annulus_core::kv::{Codec, Codecs, RecordCodec, SharedStore, StoreKind, StoreName};
 use annulus_core::sharding::{BOARD_CODEC, Board, Input, ShardTable};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -57,7 +57,7 @@ pub(crate) enum NotAdded {
 
 /// Returns the codec for the nodes' shard claims. Every node relays claims, even if it runs no shard table.
 pub(crate) fn board_codec() -> Arc<dyn Codec> {
-    Arc::new(CborCodec::<Board>::for_records(BOARD_CODEC))
+    Arc::new(RecordCodec::<Board>::new(BOARD_CODEC))
 }
 
 impl Registry {

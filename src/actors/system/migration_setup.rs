@@ -4,8 +4,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Addr;
+use annulus_core::cold::{ColdSort as _, CollectMap as _};
 use annulus_core::guide::{Ack, Chain, Coordinator, CoordinatorConfig, Patience, RingGates};
-use annulus_core::kv::{CborCodec, Codecs, LwwRegister, SharedStore, StoreKind};
+use annulus_core::kv::{Codecs, LwwRegister, RecordCodec, SharedStore, StoreKind};
 use annulus_core::migration::{KeyCheck, MultiConfig, Record, Sizer};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -50,7 +51,7 @@ pub(super) fn start_mirror(
     let heartbeat_timeout = timeouts.min().unwrap_or(defaults.heartbeat_timeout);
     let [primary, secondary] = multi.names();
     let record_key = config.kv.full_key(&format!("annulus-migration/{}/record", multi.pair_name()));
-    codecs.register_apart(&record_key, Arc::new(CborCodec::<Record>::for_records("annulus.migration.record")));
+    codecs.register_apart(&record_key, Arc::new(RecordCodec::<Record>::new("annulus.migration.record")));
     let settings = MultiConfig {
         record_key: (!config.node.observer).then(|| record_key.into()),
         primary,
@@ -72,8 +73,8 @@ pub(super) fn start_mirror(
         require_parity: config.migration.require_parity,
         observer: config.node.observer,
         teardown: config.migration.teardown,
-        rings: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), options(ring))).collect(),
-        placements: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), ring.placement)).collect(),
+        rings: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), options(ring))).collect_map(),
+        placements: config.rings.iter().map(|ring| (config.kv.full_key(&ring.key), ring.placement)).collect_map(),
         heartbeat_timeout,
         // Cap the retry backoff, so that the node notices a store's recovery before the heartbeats in that store become
         // stale.
@@ -101,16 +102,14 @@ pub(super) fn start_guide(
     let [key, ack_prefix] =
         ["decisions", "answers/"].map(|name| config.kv.full_key(&format!("annulus-migration/{scope}{name}")));
     // The guide manages these keys itself, so they are neither mirrored nor compared.
-    codecs.register_apart(&key, Arc::new(CborCodec::<Chain>::for_records("annulus.migration.decisions")));
-    codecs.register_prefix_apart(
-        &ack_prefix,
-        Arc::new(CborCodec::<LwwRegister<Ack>>::for_records("annulus.migration.answer")),
-    );
+    codecs.register_apart(&key, Arc::new(RecordCodec::<Chain>::new("annulus.migration.decisions")));
+    codecs
+        .register_prefix_apart(&ack_prefix, Arc::new(RecordCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
     let mirror = &two_stores.shared;
     // Sort by name, so that all nodes have the same first server, whichever of the two they list first.
     let mut servers: Vec<_> =
         mirror.sides.iter().filter(|side| side.name() != StoreKind::Memberlist).cloned().collect();
-    servers.sort_by_key(|server| server.name());
+    servers.cold_sort_by_key(|server| server.name());
     let state_file = GuideShared::state_file(config);
     let follower = GuideShared::load_follower(state_file.as_deref(), &mirror.events);
     let settings = CoordinatorConfig {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use annulus_core::cold::CollectMap as _;
 use annulus_core::escape::is_hidden;
 use yaml_rust2::{Yaml, YamlEmitter};
 
@@ -57,7 +58,7 @@ impl Draft {
     /// Renders the file, with keys in the order of the reference.
     pub(super) fn yaml(&self) -> String {
         let values: BTreeMap<String, String> =
-            self.values().map(|(key, value)| (key.to_owned(), render(value))).collect();
+            self.values().map(|(key, value)| (key.to_owned(), render(value))).collect_map();
         let mut lines: Vec<Line<'_>> = Vec::new();
         self.push_comments("", &mut lines);
         for section in schema::children("") {

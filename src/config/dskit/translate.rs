@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use ::config::Value;
+use annulus_core::cold::ColdSort as _;
 use yaml_rust2::Yaml;
 
 use self::selection::Selected;
@@ -292,7 +293,7 @@ impl Translator {
             items.push((ring, join, item));
         }
         // The joined rings come first, so that they determine the node's ID, zone and address.
-        items.sort_by_key(|(_, join, _)| !*join);
+        items.cold_sort_by_key(|(_, join, _)| !*join);
         for (ring, _, item) in items {
             self.ring(ring, &item);
         }

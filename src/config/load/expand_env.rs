@@ -8,6 +8,8 @@
 use std::collections::BTreeMap;
 use std::{fmt, fs};
 
+use annulus_core::cold::CollectMap as _;
+
 /// Maximum number of variables tested when looking for the one that makes a file unparsable.
 const MAX_VARIABLES_TRIED: usize = 100;
 
@@ -61,7 +63,7 @@ impl Variables {
     /// Finds the variable whose value makes the text unparsable, and returns a message with its name and line but not
     /// its value. Returns `None` if the cause is the text itself or a combination of values.
     pub(crate) fn find_breaking_variable(&self, text: &str, parses: impl Fn(&str) -> bool) -> Option<String> {
-        let harmless = Self(self.0.keys().map(|name| (name.clone(), "x".to_owned())).collect());
+        let harmless = Self(self.0.keys().map(|name| (name.clone(), "x".to_owned())).collect_map());
         let can_be_parsed = |variables: &Self| variables.expand(text).is_ok_and(|text| parses(&text));
         if !can_be_parsed(&harmless) {
             return None;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::kv::StoreNames;
 use annulus_core::migration::retirement::Retirement;
 use annulus_core::ring::fleet::{ListedNode, NodeState};
@@ -120,7 +121,7 @@ impl FleetCache {
         self.worst_peer.store(worst.map(Arc::new));
         let own = summary_of(node);
         nodes.push(FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None });
-        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        nodes.cold_sort_by(|a, b| a.name.cmp(&b.name));
         let wrong = describe_problems(&nodes, |name| self.names_of(node, name));
         let fleet = Arc::new(Fleet { nodes, wrong, unseen });
         self.cached.store(Some(Arc::new((node.env().instant(), fleet.clone()))));
@@ -224,7 +225,7 @@ fn degrade(verdict: &mut Verdict, fault: Option<String>) {
 fn unhealthy_rings<'a>(verdicts: impl Iterator<Item = &'a Verdict>) -> Vec<RingVerdict> {
     let mut rings: Vec<_> =
         verdicts.flat_map(|verdict| &verdict.rings).filter(|ring| ring.health != Health::Healthy).collect();
-    rings.sort_by_key(|&ring| (&ring.ring, Reverse((ring.health, ring.dead_instances))));
+    rings.cold_sort_by_key(|&ring| (&ring.ring, Reverse((ring.health, ring.dead_instances))));
     rings.dedup_by(|later, first| later.ring == first.ring);
     rings.into_iter().cloned().collect()
 }

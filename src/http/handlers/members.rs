@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Instant;
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::ring::fleet::without_random_suffix;
 use annulus_core::swim::{Member, ProbeWay, Trailer};
 
@@ -31,7 +32,7 @@ pub(crate) fn membership(node: &Node) -> MembershipStatus {
     let members = node.members();
     let mut list: Vec<_> =
         members.list.iter().map(|member| status(member, &members, node.gossip_name(), now)).collect();
-    list.sort_by(|a, b| a.name.cmp(&b.name));
+    list.cold_sort_by(|a, b| a.name.cmp(&b.name));
     add_zones(node, &mut list);
     MembershipStatus {
         health_score: members.health_score,

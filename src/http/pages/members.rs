@@ -2,6 +2,7 @@
 
 pub(super) mod messages;
 
+use annulus_core::cold::ColdSort as _;
 use maud::{Markup, html};
 
 use super::display::{count, name, rounded_millis, visible};
@@ -127,7 +128,7 @@ fn table(status: &MembershipStatus, own: &str) -> Markup {
     columns.extend(has_zones.then_some("Zone"));
     columns.extend(["Label", "Probe transport", "Incarnation", "Protocol", "Metadata"]);
     let mut members: Vec<_> = status.members.iter().collect();
-    members.sort_by_key(|member| !matches!(member.state, MemberState::Dead | MemberState::Suspect));
+    members.cold_sort_by_key(|member| !matches!(member.state, MemberState::Dead | MemberState::Suspect));
     parts::table(
         "Members",
         &columns,

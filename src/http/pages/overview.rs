@@ -2,6 +2,7 @@
 
 mod changes;
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::ring::fleet::{ListedNode, NodeState};
 use maud::{Markup, html};
 
@@ -85,7 +86,7 @@ fn next_command(verdict: &Verdict, fleet_is_fine: bool) -> Markup {
 /// Renders the current problems, most severe first, or nothing if there are none.
 fn problems(node: &Node, root: &str) -> Markup {
     let mut problems = node.problems();
-    problems.sort_by_key(|problem| problem.severity != Severity::NotReady);
+    problems.cold_sort_by_key(|problem| problem.severity != Severity::NotReady);
     let reasons = node.ready().err().unwrap_or_default();
     if problems.is_empty() && reasons.is_empty() {
         return html! {};
@@ -110,7 +111,7 @@ fn problems(node: &Node, root: &str) -> Markup {
 fn nodes(own: &Node, fleet: &Fleet, roster: &[ListedNode]) -> Markup {
     let result = |node: &ListedNode| queried(fleet, node.member.as_ref()?);
     let mut nodes: Vec<_> = roster.iter().map(|node| (node, result(node))).collect();
-    nodes.sort_by_key(|(node, result)| {
+    nodes.cold_sort_by_key(|(node, result)| {
         (!node.state.is_faulty(), node.dead_in.is_empty(), !result.is_some_and(has_problems))
     });
     let rows = html! {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::kv::StoreKind;
 use annulus_core::swim::{Member, Trailer};
 use annulus_core::wire::compact::Outbound;
@@ -90,7 +91,7 @@ impl Node {
         // The order starts at this node and is the same for every write, so that concurrent writes share their syncs.
         let tally = self.tally(concern, |members| {
             members.retain(|member| has_disk(member));
-            members.sort_by_key(|member| (member.state != MemberState::Alive, member.name < own));
+            members.cold_sort_by_key(|member| (member.state != MemberState::Alive, member.name < own));
         });
 
         let key = key.to_owned();

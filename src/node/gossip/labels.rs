@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use annulus_core::cold::CollectMap as _;
 use annulus_core::swim::ForeignLabels;
 use annulus_core::wire::{Label, PacketOptions};
 use serde::{Deserialize, Serialize};
@@ -81,8 +82,8 @@ impl Node {
             verification: options.verify_label,
             accepted: options.accepted_labels.iter().map(text).collect(),
             sent,
-            members: members.into_iter().map(|(name, label)| (name, label.as_ref().map(text))).collect(),
-            refused: foreign.iter().map(|(label, count)| (text(label), count)).collect(),
+            members: members.into_iter().map(|(name, label)| (name, label.as_ref().map(text))).collect_map(),
+            refused: foreign.iter().map(|(label, count)| (text(label), count)).collect_map(),
             refused_others: foreign.others(),
         })
     }
@@ -116,7 +117,7 @@ impl Node {
         let members = self.members();
         let others =
             members.list.iter().filter(|member| member.is_live() && member.name.as_str() != self.gossip_name());
-        others.map(|member| (member.name.to_string(), members.label_of(member).cloned())).collect()
+        others.map(|member| (member.name.to_string(), members.label_of(member).cloned())).collect_map()
     }
 }
 
@@ -135,7 +136,7 @@ fn plan(own: &PacketOptions, to: &Label, check: &LabelCheck, heard: &BTreeMap<St
     let (step, in_the_way) = if own.label != *to {
         if own.accepts(to) {
             let silent = heard.keys().filter_map(|name| Some((name.clone(), silent(name)?)));
-            (LabelStep::Send, silent.collect())
+            (LabelStep::Send, silent.collect_map())
         } else {
             (LabelStep::Accept, BTreeMap::new())
         }
@@ -147,7 +148,7 @@ fn plan(own: &PacketOptions, to: &Label, check: &LabelCheck, heard: &BTreeMap<St
             Some(label) => Some((name.clone(), sends(label))),
             None => Some((name.clone(), silent(name).unwrap_or_else(|| "has not been heard from yet".to_owned()))),
         };
-        (LabelStep::Verify, heard.iter().filter_map(reason).collect())
+        (LabelStep::Verify, heard.iter().filter_map(reason).collect_map())
     };
     let change = match step {
         LabelStep::Accept => format!(

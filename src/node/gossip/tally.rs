@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use annulus_core::cold::{ColdSort as _, CollectMap as _};
 use annulus_core::swim::Member;
 use annulus_core::wire::NodeName;
 use tokio::sync::mpsc;
@@ -69,7 +70,7 @@ impl Node {
         let members = self.members();
         let live = members.list.iter().filter(|member| member.is_live() && !member.is_observer());
         let zones: BTreeMap<String, String> =
-            live.clone().map(|member| (member.name.to_string(), zone_of(member.name.as_str()))).collect();
+            live.clone().map(|member| (member.name.to_string(), zone_of(member.name.as_str()))).collect_map();
 
         let mut able: Vec<&Member> = live.map(|member| &**member).collect();
         select(&mut able);
@@ -78,8 +79,8 @@ impl Node {
         let mut turns = BTreeMap::<Option<&String>, usize>::new();
         let mut next_turn =
             |node: &NodeName| *turns.entry(zones.get(node.as_str())).and_modify(|n| *n += 1).or_default();
-        let turn_of: BTreeMap<NodeName, usize> = able.iter().map(|node| (node.clone(), next_turn(node))).collect();
-        able.sort_by_key(|node| turn_of.get(node));
+        let turn_of: BTreeMap<NodeName, usize> = able.iter().map(|node| (node.clone(), next_turn(node))).collect_map();
+        able.cold_sort_by_key(|node| turn_of.get(node));
         Tally { concern, zones, able, by: BTreeMap::new() }
     }
 

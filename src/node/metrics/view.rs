@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use annulus_core::cold::CollectMap as _;
 use annulus_core::kv::gossip::{GossipStats, TombstoneCount};
 use annulus_core::migration::{MigrationStatus, ParitySummary, Phase};
 use annulus_core::ring::partition::PartitionState;
@@ -171,7 +172,7 @@ impl<'a> NodeView<'a> {
                 continue;
             }
             let mut zones = ring.zones.lock();
-            let mut counts: BTreeMap<_, _> = zones.iter().map(|zone| (zone.clone(), States::none())).collect();
+            let mut counts = zones.iter().map(|zone| (zone.clone(), States::none())).collect_map();
             for (instance, heartbeat) in snapshot.heartbeats() {
                 if !counts.contains_key(&instance.zone) && counts.len() < MAX_ZONES {
                     zones.insert(instance.zone.clone());

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
+use annulus_core::cold::CollectMap as _;
 use annulus_core::inspect::{Inspection, RingSpec, RingValue};
 use annulus_core::migration::PeerKind;
 use annulus_core::ring::codec::RING_CODEC_ID;
@@ -147,7 +148,7 @@ impl<'a> Fleet<'a> {
     fn key_of(&self, given: &str) -> String {
         let processes = self.processes.iter().map(|process| &process.config.process);
         let rings = processes.flat_map(|process| process.rings.iter().chain(&process.other_rings));
-        let known: BTreeMap<&str, &str> = rings.map(|ring| (&*ring.spec.key, &*ring.spec.name)).collect();
+        let known: BTreeMap<&str, &str> = rings.map(|ring| (&*ring.spec.key, &*ring.spec.name)).collect_map();
         let found = known.iter().find(|(key, name)| **key == given || **name == given).map(|(key, _)| *key);
         if found.is_none() && !known.is_empty() {
             let keys = list(known.keys(), MAX_LISTED_KEYS);

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 
 use annulus::config::{TransportKind, format_duration};
 use annulus::readers::{GossipReader, GossipState, resolve_seed};
+use annulus_core::cold::ColdSort as _;
 use annulus_core::wire::Label;
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -82,7 +83,7 @@ impl Ports {
             counts.entry(label.as_bytes().to_vec()).or_insert((0, label)).0 += 1;
         }
         let mut counts = Vec::from_iter(counts.into_values());
-        counts.sort_by_key(|(count, _)| std::cmp::Reverse(*count));
+        counts.cold_sort_by_key(|(count, _)| std::cmp::Reverse(*count));
         let mut labels: Vec<Label> = counts.into_iter().take(MAX_LABELS).map(|(_, label)| label).collect();
         if labels.is_empty() {
             labels.push(access.label.clone().unwrap_or(Label::NONE));
@@ -93,7 +94,7 @@ impl Ports {
         if seeds.is_empty() {
             // Processes with the most common label come first, then their seeds.
             let mut ordered: Vec<_> = gossiping().collect();
-            ordered.sort_by_key(|(process, _)| label_of(process) != labels[0]);
+            ordered.cold_sort_by_key(|(process, _)| label_of(process) != labels[0]);
             let seed = |process: &Process, name: String| Seed {
                 name,
                 labels: vec![label_of(process)],

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::ring::codec::RING_CODEC_ID;
 use annulus_core::ring::partition::PARTITION_RING_CODEC_ID;
@@ -70,7 +71,7 @@ impl Pages {
             *counts.entry(label.clone()).or_default() += 1;
             members.push((process.target.clone(), label));
         }
-        members.sort_by_key(|(_, label)| Reverse(counts[label]));
+        members.cold_sort_by_key(|(_, label)| Reverse(counts[label]));
         members.truncate(MAX_MEMBERS);
         let options = context.options;
         let configs = processes.iter().map(|process| &process.config);

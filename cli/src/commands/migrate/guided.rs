@@ -11,6 +11,7 @@ use annulus::http::extended::GuideResponse;
 use annulus::http::types::{GuideOrder, GuideStatus, Rings};
 use annulus::kv::StoreNames;
 use annulus::migration::{Countdown, Epoch, Stage, Step};
+use annulus_core::cold::CollectMap as _;
 use annulus_core::guide::check_sequence;
 use annulus_core::wording::list_with;
 use anyhow::Context as _;
@@ -166,7 +167,7 @@ impl LeadArgs {
             reason: self.reason,
             canary: first(&client, &selectors).await?,
             soak_ms: soak_ms.map(|soak| soak.as_millis() as u64),
-            overrides: self.overrides.into_iter().collect(),
+            overrides: self.overrides.into_iter().collect_map(),
             ..GuideOrder::to(goal)
         };
         if self.dry_run {
@@ -204,7 +205,7 @@ async fn first(client: &Client, selectors: &[CanarySelector]) -> anyhow::Result<
     let status: ApiResponse<GuideStatus> = client.get(PATH).await?;
     let rings: ApiResponse<Rings> = client.get("/api/v1/rings").await?;
     let instances = rings.rings.iter().flat_map(|ring| &ring.instances);
-    let zones = instances.map(|instance| (instance.id.clone(), instance.zone.clone())).collect();
+    let zones = instances.map(|instance| (instance.id.clone(), instance.zone.clone())).collect_map();
     let nodes: Vec<&str> = status.fleet.nodes.keys().map(String::as_str).collect();
     let picked = select(selectors, &nodes, &status.node, &zones).map_err(anyhow::Error::msg)?;
     if picked.contains(&status.node) && picked.len() < nodes.len() {

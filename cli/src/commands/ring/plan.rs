@@ -8,6 +8,7 @@ use annulus::http::types::RingStatus;
 use annulus::ring::{
     Balance, Desc, Instance, InstanceState, Placement, Plan, PlannedChange, PlannedInstance, RingOptions,
 };
+use annulus_core::cold::ColdSort as _;
 use annulus_core::wording::percent;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
@@ -252,7 +253,7 @@ fn show(plan: &Plan) -> String {
     let mut touched: Vec<&PlannedInstance> =
         plan.instances.iter().filter(|one| one.gained > 0 || one.lost > 0).collect();
     let untouched = plan.instances.len() - touched.len();
-    touched.sort_by_key(|one| std::cmp::Reverse(one.gained.max(one.lost)));
+    touched.cold_sort_by_key(|one| std::cmp::Reverse(one.gained.max(one.lost)));
     let mut table = Table::new(&["INSTANCE", "ZONE", "KEYS BEFORE", "KEYS AFTER", "GAINS", "LOSES"]);
     for one in touched.iter().take(MAX_ROWS) {
         let [now, then, gains, loses] = [one.keys_before, one.keys_after, one.gained, one.lost].map(of_circle);

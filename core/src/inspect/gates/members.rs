@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cold::CollectMap as _;
 use crate::inspect::check::Check;
 use crate::inspect::fleet::{Fleet, Node, RingView};
 use crate::inspect::inspection::Members;
@@ -171,7 +172,7 @@ fn attribute<'a>(fleet: &Fleet<'a>) -> Option<Attribution<'a>> {
     let matched = peers.iter().map(|peer| peer.name.as_str()).filter(|name| !names.contains(name));
     let stems: BTreeSet<_> = matched.filter_map(without_random_suffix).collect();
     let queried: BTreeMap<_, _> =
-        fleet.nodes.iter().map(|node| (node.process.gossip.node_name.as_str(), node.name())).collect();
+        fleet.nodes.iter().map(|node| (node.process.gossip.node_name.as_str(), node.name())).collect_map();
     let mut attribution = Attribution { unexpected, ..Attribution::default() };
     for name in names {
         match without_random_suffix(name)

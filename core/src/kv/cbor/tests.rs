@@ -119,7 +119,7 @@ fn other_formats_see_the_readers_type() {
 fn a_plain_decode_and_a_record_refuse_an_undecodable_entry() {
     let bytes = written([UNDECODABLE]);
     assert!(LwwMap::<Old>::codec().decode(&bytes).is_err());
-    assert!(CborCodec::<LwwMap<Old>>::for_records("record").decode_partly(&bytes, None).is_err());
+    assert!(RecordCodec::<LwwMap<Old>>::new("record").decode_partly(&bytes, None).is_err());
 }
 
 #[test]

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::liveness::Liveness;
 use super::state::{Contents, State};
 use crate::clock::Now;
+use crate::cold::CollectMap as _;
 use crate::kv::codec::{Codec as _, Scope};
 
 /// How long keys must be missing to count as lost. A node that has just met a peer may resume catching up.
@@ -50,7 +51,7 @@ impl Inventory {
     /// Creates the inventory of a process from the record of the one before.
     #[must_use]
     pub fn new(started: Now, removal_window: Duration, record: Record) -> Self {
-        let unfound = record.prefixes.keys().map(|name| (name.clone(), None)).collect();
+        let unfound = record.prefixes.keys().map(|name| (name.clone(), None)).collect_map();
         Self { record, started, removal_window, unfound }
     }
 

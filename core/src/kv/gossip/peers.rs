@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::cold::CollectMap as _;
 use crate::wire::NodeName;
 
 /// Another live member that holds Annulus's value types.
@@ -51,5 +52,5 @@ impl Repeats {
 
 /// Removes the entries of members that are no longer among `peers`.
 pub(super) fn retain_peers<T>(by_name: &mut BTreeMap<NodeName, T>, peers: &[Peer]) {
-    *by_name = peers.iter().filter_map(|peer| by_name.remove_entry(&peer.name)).collect();
+    *by_name = peers.iter().filter_map(|peer| by_name.remove_entry(&peer.name)).collect_map();
 }

@@ -9,6 +9,7 @@ use super::state::Stored;
 use super::write::Origin;
 use super::{GossipStore, LeftOut, LocalState, MessageWay};
 use crate::clock::Now;
+use crate::cold::ColdSort as _;
 use crate::kv::pair::{STATE_FRAME, StatePairs, append_state, read_state};
 
 /// The unmerged remainder of a peer's state. See [`GossipStore::begin_state`].
@@ -100,7 +101,7 @@ impl GossipStore {
                 left_out.push(LeftOut { key, size });
             }
         }
-        left_out.sort_by(|a, b| b.size.cmp(&a.size).then_with(|| b.key.cmp(&a.key)));
+        left_out.cold_sort_by(|a, b| b.size.cmp(&a.size).then_with(|| b.key.cmp(&a.key)));
         LocalState { bytes: state.freeze(), left_out }
     }
 

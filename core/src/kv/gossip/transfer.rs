@@ -42,6 +42,7 @@ pub use self::status::ScopeStatus;
 use super::peers::Peer;
 use super::{GossipStore, Output};
 use crate::clock::Now;
+use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
 use crate::wire::NodeName;
 use crate::wire::compact::{Compact, CompactMessage, MAGIC, Outbound, SAVE};
@@ -314,7 +315,7 @@ impl Transfers {
     pub fn status(&self, now: Now, store: &GossipStore) -> BTreeMap<Scope, ScopeStatus> {
         let view = View { now, store, failures: &self.failures, awaits_summaries: !self.questions.is_empty() };
         let status = |replica: &Replica| (replica.scope.clone(), replica.status(view, self.older.as_ref()));
-        self.replicas.values().map(status).collect()
+        self.replicas.values().map(status).collect_map()
     }
 
     /// Returns the value of [`Codecs::registered`](crate::kv::Codecs::registered) that the status covers.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::clock::Now;
+use crate::cold::ColdSort as _;
 use crate::kv::{StoreError, Value, ValueSize};
 use crate::migration::config::side::Side;
 use crate::migration::gates::SIZE;
@@ -217,7 +218,7 @@ impl Sizes {
         let large = self.large.iter();
         let mut large: Vec<_> =
             large.map(|(key, &ValueSize { size, limit })| LargeValue { key: key.to_string(), size, limit }).collect();
-        large.sort_by_key(|value| std::cmp::Reverse(value.size.saturating_mul(1000) / value.limit.max(1)));
+        large.cold_sort_by_key(|value| std::cmp::Reverse(value.size.saturating_mul(1000) / value.limit.max(1)));
         large
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::cold::CollectMap as _;
 use crate::ring::fleet::{ip_of, without_random_suffix};
 use crate::swim::{Member, Mirroring, Trailer};
 
@@ -58,10 +59,10 @@ pub(crate) enum Match<'a> {
 /// A member matches an instance if its name is the instance's ID, with or without dskit's random suffix. Failing that,
 /// they match if they have the same IP address and no other member or instance has it.
 pub(crate) fn match_instances<'a>(instances: &[(&str, &str)], peers: &'a [Peer]) -> Vec<Match<'a>> {
-    let mut unmatched: BTreeMap<&str, &Peer> = peers.iter().map(|peer| (&*peer.name, peer)).collect();
+    let mut unmatched: BTreeMap<&str, &Peer> = peers.iter().map(|peer| (&*peer.name, peer)).collect_map();
     let mut found: Vec<_> = instances.iter().map(|(id, _)| unmatched.remove(id)).collect();
     let mut by_stem: BTreeMap<_, _> =
-        unmatched.keys().filter_map(|name| Some((without_random_suffix(name)?, *name))).collect();
+        unmatched.keys().filter_map(|name| Some((without_random_suffix(name)?, *name))).collect_map();
     for ((id, _), found) in instances.iter().zip(&mut found).filter(|(_, found)| found.is_none()) {
         *found = by_stem.remove(id).and_then(|name| unmatched.remove(name));
     }

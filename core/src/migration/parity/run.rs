@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::missing::has_live_entries;
+use crate::cold::CollectMap as _;
 use crate::kv::Value;
 use crate::migration::config::side::Side;
 use crate::migration::message::Task;
@@ -46,7 +47,7 @@ impl Readings {
 impl Run {
     /// Starts a thorough comparison, which reads every ring that the last sweep found in both stores.
     pub(super) fn thorough(requested: Vec<u64>, findings: &Findings, shared: &mut Shared) -> Self {
-        let keys = findings.rings.iter().map(|key| (key.clone(), Readings::default())).collect();
+        let keys = findings.rings.iter().map(|key| (key.clone(), Readings::default())).collect_map();
         Self::start(Some(requested), keys, Reading::First, shared)
     }
 

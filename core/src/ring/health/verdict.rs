@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use self::deaths::GossipDeaths;
 use crate::clock::Now;
+use crate::cold::ColdSort as _;
 use crate::ring::{
     Availability, Heartbeat, InstanceState, MemberVerdict, Operation, Placement, RingInstance, Snapshot,
 };
@@ -253,7 +254,7 @@ impl HealthMonitor {
         let shares = if self.is_tokenless(snapshot) { NO_KEYS } else { snapshot.availability() };
         let options = snapshot.options();
         let mut dead: Vec<_> = snapshot.heartbeats().filter(|(_, heartbeat)| !heartbeat.fresh).collect();
-        dead.sort_by_key(|(_, heartbeat)| Reverse(heartbeat.timestamp));
+        dead.cold_sort_by_key(|(_, heartbeat)| Reverse(heartbeat.timestamp));
         // With one or two replicas, any failure stops some writes by design. That risk therefore counts as a lack of
         // redundancy only with three or more replicas.
         let lacks_redundancy = shares.at_risk > 0.0 && options.replication_factor > 2;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::handoff::{Phase, Slot};
 use super::{Output, ShardMachine, Stage, Summary};
+use crate::cold::ColdSort as _;
 use crate::sharding::leases::Leases;
 use crate::sharding::roster::Agreement;
 use crate::sharding::status::{InstanceShards, ShardStatus, ShardingStatus};
@@ -177,7 +178,7 @@ impl ShardMachine {
             .map(|member| instance(&member.peer, member.claim.weight, member.live))
             .chain(own.map(|own| instance(own, self.weight(), self.takes_part())))
             .collect();
-        instances.sort_by(|a, b| a.id.cmp(&b.id));
+        instances.cold_sort_by(|a, b| a.id.cmp(&b.id));
         let shard = |(shard, slot): (u32, &Slot)| ShardStatus {
             shard,
             owner: self.known_owner(slot).map(|peer| peer.id.to_string()),

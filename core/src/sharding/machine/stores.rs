@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::{Output, ShardMachine, Stage};
+use crate::cold::ColdSort as _;
 use crate::sharding::claim::{Notes, query_id};
 use crate::sharding::lease_status::LeaseStatus;
 use crate::sharding::lease_stores::LeaseStores;
@@ -40,7 +41,7 @@ impl ShardMachine {
         if self.rules.has(Rule::Witness) {
             let mut peers: Vec<_> = self.roster.live().filter(|one| !one.claim.notes.joining).collect();
             // Prefer owners, whose sessions the table names, and then the peers that follow this node.
-            peers.sort_by_key(|one| (one.claim.held.is_empty(), one.peer.id < self.config.own.id));
+            peers.cold_sort_by_key(|one| (one.claim.held.is_empty(), one.peer.id < self.config.own.id));
             self.stores.witnesses = peers.into_iter().filter_map(|one| self.witness(one)).take(WITNESSES).collect();
         }
     }
@@ -151,7 +152,7 @@ impl ShardMachine {
         // A participant reports its own knowledge, and a router that of the first participant.
         let (_, known) = *all.first()?;
         let mut participants: Vec<_> = all.iter().map(|(id, stores)| stores.participant(id)).collect();
-        participants.sort_by(|a, b| a.id.cmp(&b.id));
+        participants.cold_sort_by(|a, b| a.id.cmp(&b.id));
         Some(LeaseStatus {
             store: known.home().filter(|_| known.moving || !known.searching).cloned(),
             moving_to: known.other().filter(|_| known.moving).cloned(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use annulus_core::cold::ColdSort as _;
 use maud::{Markup, html};
 
 use crate::http::pages::display::{count, visible};
@@ -56,7 +57,7 @@ impl Blockers {
 /// Renders the reasons, starting with those that the most nodes report.
 fn list_reasons(reasons: &Reasons) -> Markup {
     let mut reasons: Vec<_> = reasons.iter().collect();
-    reasons.sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
+    reasons.cold_sort_by_key(|(_, nodes)| std::cmp::Reverse(nodes.len()));
     let (shown, others) = reasons.split_at(reasons.len().min(MAX_REASONS));
     let other_nodes: Vec<&String> = others.iter().flat_map(|(_, nodes)| nodes.iter()).collect();
     html! {

@@ -5,6 +5,7 @@ use std::f64::consts::TAU;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use annulus_core::cold::CollectMap as _;
 use annulus_core::ring::{Operation, RingInstance, Snapshot};
 use maud::{Markup, html};
 
@@ -73,7 +74,7 @@ impl<'a> Diagram<'a> {
         let healthy = ring.healthy_count(Operation::Reporting);
         let all = ring.instances().len();
         let about = format!("A ring of {}, {healthy} healthy", count(all, "instance"));
-        let shares: BTreeMap<_, _> = ring.ownership().into_iter().collect();
+        let shares = ring.ownership().into_iter().collect_map();
         let view = format!("-{HALF_WIDTH} -{HALF_WIDTH} {0} {0}", 2.0 * HALF_WIDTH);
         let hint = "Point at an arc, or focus the ring and use the arrow keys.";
         html! {

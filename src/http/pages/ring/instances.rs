@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use annulus_core::cold::ColdSort as _;
 use annulus_core::ring::InstanceState;
 use maud::{Markup, html};
 
@@ -50,7 +51,7 @@ pub(super) fn table(call: &Call, status: &RingStatus, diagram: &Diagram<'_>) -> 
     };
     let mut shown: Vec<_> = status.instances.iter().filter(fits).collect();
     // The sort is stable, so ties stay in ID order.
-    shown.sort_by(|a, b| (order.compare)(a, b));
+    shown.cold_sort_by(|a, b| (order.compare)(a, b));
     let mine = call.node().id();
     let may = may_change(call);
     let dead = status.instances.iter().filter(|one| !one.healthy).count();

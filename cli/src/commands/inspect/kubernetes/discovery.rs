@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use annulus_core::cold::{ColdSort as _, CollectMap as _};
 use annulus_core::inspect::Report;
 use annulus_core::ring::fleet::without_random_suffix;
 use annulus_core::wording::list;
@@ -83,7 +84,7 @@ impl Cluster {
         let target = context.http.pod_target(name, port.clone());
         let mut errors = Vec::new();
         let mut routes = [Route::Proxy, Route::Forward];
-        routes.sort_by_key(|route| *route != self.preferred.get());
+        routes.cold_sort_by_key(|route| *route != self.preferred.get());
         for route in routes {
             port.route.set(route);
             match read_config(context, &target).await {
@@ -110,7 +111,7 @@ impl Cluster {
         match self.list().await {
             Ok((pods, _)) => {
                 let new = pods.into_iter().filter(|pod| !earlier.uids.contains(&pod.metadata.uid));
-                new.map(|pod| (pod.metadata.name, reason.to_owned())).collect()
+                new.map(|pod| (pod.metadata.name, reason.to_owned())).collect_map()
             }
             Err(reason) => self.unlisted(reason).failures,
         }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulus::migration::{Ids, ValueParity};
+use annulus_core::cold::CollectMap as _;
 use annulus_core::plural::{count, counted};
 use serde::Serialize;
 
@@ -37,7 +38,7 @@ impl Differences {
         let parity: ApiResponse<Parity> = progress::get(client, &format!("{PARITY}?all_keys=true")).await?;
         let report = &parity.compared;
         let entries = report.values.iter().map(|(key, entries)| (key.clone(), Difference::Entries(entries.clone())));
-        let mut keys: BTreeMap<_, _> = entries.collect();
+        let mut keys = entries.collect_map();
         let mut unlisted: usize = 0;
         let mut add = |Ids { count, ids }: &Ids, difference: Difference| {
             keys.extend(ids.iter().map(|key| (key.clone(), difference.clone())));

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::compact_protocol::Cluster;
 use super::*;
-use crate::kv::{CborCodec, LwwValue};
+use crate::kv::{CborCodec, LwwValue, RecordCodec};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Old {
@@ -28,7 +28,7 @@ fn upgraded<V: LwwValue>() -> Arc<dyn Codec> {
 
 /// Release 0.1.2 treats all values as records are treated now.
 fn earlier<V: LwwValue>() -> Arc<dyn Codec> {
-    Arc::new(CborCodec::<LwwMap<V>>::for_records("map"))
+    Arc::new(RecordCodec::<LwwMap<V>>::new("map"))
 }
 
 fn pair_of_nodes(codecs: [Arc<dyn Codec>; 2], has_earlier_version: bool) -> Cluster {

@@ -32,6 +32,7 @@ pub use self::task::{Batch, Outcome, Replaced, Row, Selection, Task};
 use super::Transfers;
 use super::replica::Replica;
 use crate::clock::Now;
+use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::{GossipConfig, GossipStore};
 
@@ -247,7 +248,7 @@ impl Transfers {
             (Work::Open, Outcome::Opened(records)) => {
                 disk.failure = None;
                 records.iter().for_each(|record| disk.hold_expiry_for(now, &store.config, record));
-                disk.records = Some(records.into_iter().map(|record| (record.scope.clone(), record)).collect());
+                disk.records = Some(records.into_iter().map(|record| (record.scope.clone(), record)).collect_map());
             }
             (Work::Read(scope), Outcome::Read(pairs)) => {
                 if let Some(replica) = self.replicas.get_mut(&scope) {

@@ -10,6 +10,7 @@ use super::message::{Page, Report, Standing, Summary};
 use super::older::OlderFetch;
 use super::pass::{Direction, Lineages, Pass, Position};
 use crate::clock::Now;
+use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::peers::{Peer, Repeats, retain_peers};
@@ -303,7 +304,7 @@ impl Replica {
         let received_at = |peer: &NodeName| self.copies.get(peer).map(|copy| copy.at);
         let is_outdated = |peer: &&NodeName| received_at(peer).is_none_or(|at| view.since(at) >= lifetime);
         let mut peers: Vec<NodeName> = view.peers().filter(is_outdated).cloned().collect();
-        peers.sort_by_key(|peer| (view.failed_attempts(peer), received_at(peer)));
+        peers.cold_sort_by_key(|peer| (view.failed_attempts(peer), received_at(peer)));
         peers
     }
 
