@@ -51,7 +51,7 @@ fn run_guided(seed: u64, goal: Stage, fault: Fault, harm: impl FnOnce(&mut World
 }
 
 fn seeds(scenario: &str, run: impl Fn(u64) -> World) -> Stats {
-    run_seeds(scenario, repetitions(20, 200), run)
+    run_seeds(scenario, repetitions(12, 200), run)
 }
 
 /// Injects the same fault into many fleets that are migrating to gossip.

@@ -8,7 +8,7 @@ use super::map::Map;
 use super::scenarios::{STATIC, fleet};
 use super::world::{Fault, RING, UserOp, World, millis, mirror, secs, to};
 use crate::kv::StoreKind::{Consul, Memberlist};
-use crate::test_support::seeds::{assert_total, seeds};
+use crate::test_support::seeds::{assert_total, repetitions, seeds};
 
 /// Fails with the seed and the first violations.
 fn assert_clean(world: &World, what: &str, seed: u64) {
@@ -78,7 +78,9 @@ fn fleet_migrates_under_faults_without_losing_an_acknowledged_write() {
     let mut flips = 0;
     let mut failed = 0;
     let mut acked = 0;
-    for seed in seeds(0..240) {
+    // Sixty seeds cover each combination of size, skew and rollback.
+    let count = repetitions(60, 240);
+    for seed in seeds(0..count) {
         let world = migration(seed, Fault::None);
         assert_clean(&world, "migration", seed);
         late += world.tally.count("late answer");
@@ -92,7 +94,10 @@ fn fleet_migrates_under_faults_without_losing_an_acknowledged_write() {
         }
     }
     // Check that the faults occurred.
-    assert_total!(late > 500 && flips > 900 && failed > 1000 && acked > 50_000, "{late} {flips} {failed} {acked}");
+    assert_total!(
+        late > 2 * count && flips > 15 * count / 4 && failed > 4 * count && acked > 200 * count,
+        "{late} {flips} {failed} {acked}"
+    );
 }
 
 /// Runs a flip with the mirror off. Data then reaches gossip only because each node carries over its known values when

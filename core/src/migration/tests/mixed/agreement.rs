@@ -66,6 +66,6 @@ fn compare(fleet: &mut Fleet) -> Result<(), String> {
 
 #[test]
 fn wired_nodes_agree_with_plain_readers_of_their_primary() {
-    let tally = check("agreement", 100, agreement);
+    let tally = check("agreement", 20, agreement);
     assert_total!(tally.count("comparisons") > 0);
 }

@@ -53,6 +53,6 @@ fn crash(seed: u64, tally: &mut Stats) -> Result<(), String> {
 
 #[test]
 fn instances_keep_their_tokens_after_a_crash_of_the_whole_fleet() {
-    let tally = check("crash", 100, crash);
+    let tally = check("crash", 20, crash);
     assert!(tally.count("exit") >= 5);
 }

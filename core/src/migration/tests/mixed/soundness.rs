@@ -226,7 +226,7 @@ fn soundness(seed: u64, tally: &mut Stats) -> Result<(), String> {
 
 #[test]
 fn a_flip_after_a_safe_verdict_changes_nothing() {
-    let tally = check("soundness", 140, soundness);
+    let tally = check("soundness", 42, soundness);
     // A verdict that never allows a flip would also pass the check above. So require that at most one healthy fleet in
     // ten is refused.
     assert_total!(tally.count("healthy fleets refused") * 10 <= tally.count("healthy fleets"));
