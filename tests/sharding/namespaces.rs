@@ -165,7 +165,7 @@ fn soak_a_node_behind_a_firewall_gets_no_shards() {
     });
 }
 
-/// `ANNULUS_ACTORS_BEFORE` is the example `sharded_actors` of release 0.1.2, which listens only on loopback.
+/// `ANNULUS_ACTORS_BEFORE` is the example `sharded_actors` of an earlier release, which listens only on loopback.
 #[test]
 #[ignore = "scripts/soak upgrade"]
 fn states_move_to_and_from_the_previous_release() {

@@ -26,6 +26,8 @@ pub(crate) struct Agents {
     pub(crate) more: String,
     /// Whether each agent has a data directory, so that its tokens and state survive a restart.
     pub(crate) have_disks: bool,
+    /// Whether each agent also keeps the values in that directory.
+    pub(crate) durable: bool,
     heartbeat: Duration,
     /// The logs of the processes that [`Agents::restart_first`] has stopped.
     earlier_logs: Vec<String>,
@@ -43,6 +45,7 @@ impl Agents {
             shell: "",
             more: String::new(),
             have_disks: false,
+            durable: false,
             heartbeat,
             earlier_logs: Vec::new(),
         }
@@ -66,9 +69,11 @@ impl Agents {
             tokens = format!("{disk}/tokens");
             std::fs::create_dir_all(&disk).unwrap();
         }
+        // Releases before 0.1.3 reject this setting, whatever its value.
+        let durable = if self.durable { ", durable: true" } else { "" };
         let config = format!(
             "node: {{ id: {id}, address: '{id}.test:9095', data_dir: '{disk}' }}\n\
-             memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, join_members: [{}], rejoin_interval: 2s }}\n\
+             memberlist: {{ bind_addr: [127.0.0.1], bind_port: 0, join_members: [{}], rejoin_interval: 2s{durable} }}\n\
              rings: [{{ name: {RING}, num_tokens: 32, heartbeat_period: {seconds}s, heartbeat_timeout: {}s, \
              min_ready_duration: 0s, auto_forget_unhealthy_periods: 2, tokens_file_path: '{tokens}' }}]\n\
              http: {{ listen: '127.0.0.1:0' }}\n{}",

@@ -2,6 +2,7 @@
 //! `scripts/soak upgrade` builds that version and passes it in `ANNULUS_VERSION_BEFORE`. The short version restarts
 //! into the same build.
 
+mod durable;
 mod large_store;
 
 use std::path::PathBuf;
@@ -25,13 +26,13 @@ async fn tokens(agents: &Agents) -> Vec<Value> {
 }
 
 /// Starts a fleet on the previous version, with data directories.
-async fn start(more: String) -> Agents {
+async fn start(configure: impl FnOnce(&mut Agents)) -> Agents {
     let mut agents = Agents::new(Duration::from_secs(1));
     if let Some(before) = std::env::var_os("ANNULUS_VERSION_BEFORE") {
         agents.program = before.into();
     }
-    agents.more = more;
     agents.have_disks = true;
+    configure(&mut agents);
     agents.fill(sized(3, 5)).await;
     agents
 }
@@ -68,7 +69,7 @@ async fn there_and_back(mut agents: Agents, store: &str, is_well: impl AsyncFn(&
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn upgrade_and_downgrade_under_load_lose_nothing() {
-    there_and_back(start(String::new()).await, "gossip", async |_| {}).await;
+    there_and_back(start(|_| {}).await, "gossip", async |_| {}).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -77,7 +78,8 @@ async fn each_version_reads_the_others_consul_data_and_runtime_config_cache() {
     let Some(consul) = is_whole().then(Consul::start).flatten() else { return };
     let runtime = RuntimeFile::new(MIRROR);
     let stores = format!("kv: {{ store: multi, consul: {{ host: '{}' }} }}", consul.host());
-    let agents = start(format!("{stores}\nruntime_config: {{ file: ['{}'] }}\n", runtime.path())).await;
+    let more = format!("{stores}\nruntime_config: {{ file: ['{}'] }}\n", runtime.path());
+    let agents = start(|agents| agents.more = more).await;
     std::fs::remove_file(runtime.path()).unwrap();
     let all_mirror = async |agents: &Agents| {
         for agent in &agents.list {
