@@ -16,7 +16,7 @@ const PAGES: [&str; 2] = ["README.md", "docs/getting-started.md"];
 
 /// Commands that cannot run inside a test, each with the script that runs it.
 const RUN_BY_SCRIPTS: [(&str, &str); 3] = [
-    ("cargo run --release -p annulus --example multi_node", "scripts/soak-install"),
+    ("cargo run -p annulus --example multi_node", "scripts/soak-install"),
     ("./scripts/test", ".ci/run"),
     ("cargo install --locked --path cli", "scripts/soak-install"),
 ];
