@@ -103,8 +103,8 @@ pub(super) fn start_guide(
         ["decisions", "answers/"].map(|name| config.kv.full_key(&format!("annulus-migration/{scope}{name}")));
     // The guide manages these keys itself, so they are neither mirrored nor compared.
     codecs.register_apart(&key, Arc::new(RecordCodec::<Chain>::new("annulus.migration.decisions")));
-    codecs
-        .register_prefix_apart(&ack_prefix, Arc::new(RecordCodec::<LwwRegister<Ack>>::new("annulus.migration.answer")));
+    let ack_codec = RecordCodec::<LwwRegister<Ack>>::new("annulus.migration.answer");
+    codecs.register_prefix_apart(&ack_prefix, Arc::new(ack_codec));
     let mirror = &two_stores.shared;
     // Sort by name, so that all nodes have the same first server, whichever of the two they list first.
     let mut servers: Vec<_> =
