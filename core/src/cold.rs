@@ -1,7 +1,7 @@
 //! Sorting and collecting for cold paths, such as reports, pages and commands.
 //!
 //! The standard library compiles about 10 kB of sorting code for each call of `sort_by` or `sort_by_key`, and for each
-//! iterator that is collected into a `BTreeMap`. These methods give the same results and run slower, but compile fast.
+//! iterator that is collected into a `BTreeMap`. These methods give the same results with less code, but run slower.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;

@@ -15,7 +15,7 @@
 //! | [`wire`] | encoding and decoding of memberlist's wire format |
 //! | [`clock`] | the time input of the state machines |
 //! | [`shared_map`] | an ordered map with structural sharing |
-//! | [`cold`] | sorting and collecting that compile fast |
+//! | [`cold`] | sorting and collecting with little generated code |
 //! | [`backoff`], [`rate`] | retry delays and rate limits |
 //! | [`text`] | bounded reading and decoding of text that people supply |
 //! | [`wording`], [`plural`] | lists, percentages, ages and counts in text for people |
