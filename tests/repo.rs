@@ -130,6 +130,26 @@ fn modules_import_only_from_lower_layers() {
     assert!(faults.is_empty(), "{} imports violate the layering:\n{}", faults.len(), faults.join("\n"));
 }
 
+/// The folders of the gossip store, from the bottom. Each may import only those before it.
+const GOSSIP_LAYERS: [&str; 6] = ["state", "merge", "spread", "repair", "durability", "transfer"];
+
+#[test]
+fn the_folders_of_the_gossip_store_import_in_one_direction() {
+    let root = annulus_testkit::root().join("core/src/kv/gossip");
+    for (level, layer) in GOSSIP_LAYERS.into_iter().enumerate() {
+        let mut files = vec![root.join(layer).with_extension("rs")];
+        collect(&root.join(layer), &mut files);
+        for file in files {
+            let text = fs::read_to_string(&file).unwrap();
+            for import in text.lines().filter(|line| line.starts_with("use crate::") || line.starts_with("use super::"))
+            {
+                let names_it = |higher: &&&str| import.contains(&format!("::{higher}::"));
+                assert_eq!(GOSSIP_LAYERS[level + 1..].iter().find(names_it), None, "{}: {import}", file.display());
+            }
+        }
+    }
+}
+
 fn collect(folder: &Path, into: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();

@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use annulus_core::kv::gossip::transfer::{Envelope, Request, Response, disk};
+use annulus_core::kv::gossip::durability;
+use annulus_core::kv::gossip::transfer::{Envelope, Request, Response};
 use annulus_core::kv::{CasFn, CasOutcome, Decide, StoreError, Value};
 use annulus_core::migration::{OpId, ParityReport, RuntimeMulti, Side};
 use annulus_core::ring::Desc;
@@ -233,8 +234,8 @@ message!(TransferOrder => ());
 /// Reads or writes the file of values.
 #[cfg_attr(not(feature = "durable"), expect(dead_code, reason = "there is no disk actor"))]
 pub(crate) struct DiskTask {
-    pub(crate) task: disk::Task,
-    pub(crate) outcome: tokio::sync::oneshot::Sender<disk::Outcome>,
+    pub(crate) task: durability::Task,
+    pub(crate) outcome: tokio::sync::oneshot::Sender<durability::Outcome>,
 }
 message!(DiskTask => ());
 

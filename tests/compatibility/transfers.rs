@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
-use annulus_core::kv::gossip::transfer::disk::{Disk, Outcome, Owner, Primary, Task};
+use annulus_core::kv::gossip::durability::{Disk, Outcome, Owner, Primary, Task};
 use annulus_core::kv::gossip::transfer::{Coverage, Envelope, Request, Response, Transfers};
 use annulus_core::kv::gossip::{GossipConfig, GossipStore, Peer};
 use annulus_core::kv::{Codecs, LwwMap, Value};

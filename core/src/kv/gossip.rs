@@ -30,60 +30,42 @@
 //! # Ok::<(), annulus_core::kv::StoreError>(())
 //! ```
 
-mod compact;
-mod digests;
-mod duplicates;
-mod fallback;
-mod history;
-pub mod inventory;
-mod journal;
-mod key_digest;
-mod key_table;
-mod liveness;
+pub mod durability;
 mod merge;
 mod message;
-mod peers;
-mod push_pull;
-mod readable_copy;
-mod receive;
-mod recreation;
-mod removals;
-mod sketch;
+mod repair;
+mod spread;
 mod state;
-mod sweep;
-mod tombstone_counts;
 pub mod transfer;
-mod unknown_keys;
-mod write;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-use self::compact::ComparisonSchedule;
-use self::digests::Digests;
-use self::duplicates::DuplicateFilter;
-use self::fallback::Fallback;
-use self::history::Direction;
-pub use self::history::{MessageWay, RecordedMessage, RecordedMessages};
-use self::merge::Merged;
+use self::merge::combine::{self, Merged};
+pub use self::merge::recreation::MergingPeers;
+use self::merge::write::{self, CommitError};
 pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
-pub use self::peers::Peer;
-pub use self::push_pull::IncomingState;
-pub use self::recreation::MergingPeers;
-pub use self::removals::{Fleet, ShortWindow};
+use self::repair::compact::ComparisonSchedule;
+use self::repair::digests::Digests;
+use self::repair::fallback::Fallback;
+use self::spread::duplicates::DuplicateFilter;
+pub use self::spread::push_pull::IncomingState;
 pub use self::state::Contents;
-use self::state::{OWN_CHANGE_LIFETIME, Stored};
-pub use self::tombstone_counts::TombstoneCount;
-use self::write::{CommitError, Origin};
+use self::state::Origin;
+pub use self::state::fleet::Fleet;
+pub use self::state::history::{MessageWay, RecordedMessage, RecordedMessages};
+pub use self::state::ledger::ShortWindow;
+pub use self::state::peers::Peer;
+use self::state::stored::Stored;
+pub use self::state::tombstone_counts::TombstoneCount;
 use super::codec::{Codec, Codecs, KeyCodec};
 use super::pair;
 use super::store::{CasAction, CasOutcome, Entry, StoreError, StoreKind};
 use super::value::Value;
 use crate::clock::Now;
 use crate::wire::compact::is_compact;
-use crate::wire::message::UserBroadcast;
 
 /// The state machine of the gossip store. See the [module documentation](self).
 pub struct GossipStore {
@@ -196,7 +178,7 @@ impl GossipStore {
     #[must_use]
     pub fn get(&self, key: &str) -> Option<Entry> {
         let state = self.contents.lock();
-        state.entries.get(key).and_then(entry)
+        state.entries.get(key).and_then(Stored::entry)
     }
 
     /// Returns all keys that begin with `prefix`, in order.
@@ -231,8 +213,8 @@ impl GossipStore {
         match f(current) {
             CasAction::Keep => Ok(CasOutcome::Unchanged),
             CasAction::Abort(reason) => Err(StoreError::Aborted(reason)),
-            CasAction::Write(new) => self.write(now, key, codec, stored, &new, merge::replaced),
-            CasAction::Join(delta) => self.write(now, key, codec, stored, &delta, merge::merged),
+            CasAction::Write(new) => self.write(now, key, codec, stored, &new, combine::replaced),
+            CasAction::Join(delta) => self.write(now, key, codec, stored, &delta, combine::merged),
         }
     }
 
@@ -264,7 +246,7 @@ impl GossipStore {
     pub fn join(&mut self, now: Now, key: &str, delta: &Value) -> Result<CasOutcome, StoreError> {
         let codec = self.codec(key, "a join")?;
         let stored = self.lookup(key);
-        self.write(now, key, codec, stored, delta, merge::merged)
+        self.write(now, key, codec, stored, delta, combine::merged)
     }
 
     /// Deletes a key. The delete is broadcast even if the key is unknown here, because another node may have just
@@ -289,46 +271,6 @@ impl GossipStore {
             committed => committed,
         };
         committed.map(drop).map_err(|error| self.failure(key, &error))
-    }
-
-    /// Queues the local changes of the last minute for broadcast again.
-    ///
-    /// Call this after the actor that holds the broadcast queue has died. Otherwise its unsent changes would spread
-    /// only at the next push/pull. Also call it when the first member that understands Annulus-only values joins.
-    pub fn rebroadcast_own(&mut self, now: Now) {
-        if self.config.node.is_some() {
-            self.comparison.schedule_early(now.mono);
-        }
-        let recent: Vec<_> = {
-            let state = self.contents.lock();
-            let recent = |stored: &Stored| {
-                let own = stored.own.as_ref()?;
-                (now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME).then(|| own.change.clone())
-            };
-            let entries = state.entries.iter();
-            entries.filter_map(|(key, stored)| Some((key.clone(), stored.clone(), recent(stored)?))).collect()
-        };
-        for (key, stored, change) in recent {
-            let change = match merge::expiry(now, self.config.left_timeout) {
-                Some(before) => change.without_tombstones(Some(before)).0,
-                None => change,
-            };
-            if let Ok(pair) = stored.pair(&key, &change) {
-                let content = change.content();
-                self.record(now, Direction::Sent, MessageWay::Broadcast, &pair, &content, stored.version);
-                let broadcast = UserBroadcast {
-                    content,
-                    version: stored.version,
-                    local: true,
-                    annulus_only: self.is_annulus_only(&stored.codec),
-                    payload: pair.to_bytes(),
-                    key,
-                    beats: Vec::new(),
-                    retires: Vec::new(),
-                };
-                self.contents.lock().outputs.push_back(Output::Broadcast(broadcast));
-            }
-        }
     }
 
     /// Returns the store's counters.
@@ -375,11 +317,6 @@ impl GossipStore {
     fn lookup(&self, key: &str) -> Option<Stored> {
         self.contents.lock().entries.get(key).cloned()
     }
-}
-
-/// Returns the entry that readers see for a stored key.
-fn entry(stored: &Stored) -> Option<Entry> {
-    (!stored.liveness.deleted).then(|| Entry { value: stored.value.clone(), version: stored.version })
 }
 
 impl std::fmt::Debug for GossipStore {

@@ -6,7 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 
 use annulus_core::clock::Now;
-use annulus_core::kv::gossip::transfer::disk::{Batch, Outcome, Task};
+use annulus_core::kv::gossip::durability::{Batch, Outcome, Task};
 use annulus_core::kv::pair::KeyValuePair;
 use redb::backends::FileBackend;
 use redb::{Database, Error, StorageBackend};

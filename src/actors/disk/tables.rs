@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::Bound;
 
-use annulus_core::kv::gossip::transfer::disk::{Batch, Record, Replaced, Selection};
+use annulus_core::kv::gossip::durability::{Batch, Record, Replaced, Selection};
 use annulus_core::kv::pair::KeyValuePair;
 use bytes::Bytes;
 use prost::Message as _;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, Recipient, WrapFuture};
-use annulus_core::kv::gossip::transfer::disk::{Disk, DiskStatus, Outcome, Owner, Primary, Task};
+use annulus_core::kv::gossip::durability::{Disk, DiskStatus, Outcome, Owner, Primary, Task};
 use annulus_core::swim::Durable;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;

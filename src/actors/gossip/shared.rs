@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use actix::Recipient;
 use annulus_core::clock::Now;
-use annulus_core::kv::gossip::transfer::disk::DiskStatus;
+use annulus_core::kv::gossip::durability::DiskStatus;
 use annulus_core::kv::gossip::{Contents, GossipConfig, GossipStore, MergingPeers, Output};
 use annulus_core::kv::{CasOutcome, Codecs, StoreError, Value};
 use annulus_core::swim::UserBroadcast;

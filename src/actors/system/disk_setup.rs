@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use actix::Addr;
-use annulus_core::kv::gossip::transfer::disk::{Owner, Primary};
+use annulus_core::kv::gossip::durability::{Owner, Primary};
 use parking_lot::Mutex;
 
 use super::spawner::Spawner;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::kv::gossip::inventory::{Inventory, Record};
+use annulus_core::kv::gossip::durability::inventory::{Inventory, Record};
 use arc_swap::ArcSwap;
 use tokio::sync::Mutex;
 

@@ -54,17 +54,17 @@ pub struct GossipConfig {
 
 impl GossipConfig {
     /// Returns the limit on all keys, including the [reserve](RESERVED_KEYS).
-    pub(super) const fn max_keys_with_reserve(&self) -> usize {
+    pub(crate) const fn max_keys_with_reserve(&self) -> usize {
         self.max_keys.saturating_add(RESERVED_KEYS)
     }
 
     /// Returns the limit on all values, including the [reserve](RESERVED_BYTES).
-    pub(super) const fn max_bytes_with_reserve(&self) -> usize {
+    pub(crate) const fn max_bytes_with_reserve(&self) -> usize {
         self.max_bytes.saturating_add(RESERVED_BYTES)
     }
 
     /// Returns the size of a transfer's first page, which even a slow link carries in time.
-    pub(super) fn first_page_bytes(&self) -> usize {
+    pub(crate) fn first_page_bytes(&self) -> usize {
         self.page_bytes.min(128 << 10)
     }
 }
@@ -253,7 +253,7 @@ pub struct GossipStats {
 
 impl GossipStats {
     /// Returns the total count of invalid data from peers.
-    pub(super) const fn invalid(&self) -> u64 {
+    pub(crate) const fn invalid(&self) -> u64 {
         self.invalid_pair + self.invalid_key + self.invalid_value + self.invalid_time
     }
 }

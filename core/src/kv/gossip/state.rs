@@ -1,25 +1,37 @@
 //! The gossip store's data, kept where it outlives the gossip actor.
 
+pub(super) mod fleet;
+pub(super) mod history;
+pub(super) mod journal;
+mod key_table;
+pub(super) mod ledger;
+pub(super) mod liveness;
+pub(super) mod peers;
+pub(super) mod retained;
+pub(super) mod stored;
+pub(super) mod tombstone_counts;
+mod unknown_keys;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::history::{History, RecordedMessage, RecordedMessages};
-use super::journal::Journal;
-use super::key_table::KeyTable;
-use super::liveness::Liveness;
-use super::removals::{FleetView, Ledger, NoContent, Retained};
-use super::tombstone_counts::{TombstoneCount, TombstoneCounts};
-use super::unknown_keys::UnknownKeys;
+use self::fleet::FleetView;
+use self::history::{History, RecordedMessage, RecordedMessages};
+use self::journal::Journal;
+use self::key_table::KeyTable;
+use self::ledger::Ledger;
+use self::stored::Stored;
+use self::tombstone_counts::{TombstoneCount, TombstoneCounts};
+use self::unknown_keys::UnknownKeys;
 use super::{GossipStats, Output};
-use crate::clock::Now;
 use crate::kv::admission::Refused;
-use crate::kv::codec::{Codec, CodecError, KeyCodec};
-use crate::kv::pair::{ExtendedPair, Extension, KeyValuePair, MAX_VALUE_LEN};
+use crate::kv::codec::{Codec as _, Scope};
 use crate::kv::value::Value;
 
 /// A live handle to all data of a gossip store. Cheap to clone.
@@ -46,7 +58,7 @@ impl Contents {
     }
 
     /// Returns the version of a key, even a deleted one, or 0 if the key is unknown.
-    pub(super) fn current_version(&self, key: &str) -> u64 {
+    pub(crate) fn current_version(&self, key: &str) -> u64 {
         self.lock().entries.get(key).map_or(0, |stored| stored.version)
     }
 
@@ -93,7 +105,7 @@ impl Contents {
 
     /// Locks the data. Hold the lock only for map operations, never while codec or value code runs, so that a panic in
     /// that code leaves the contents unchanged.
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
 }
@@ -105,48 +117,57 @@ impl fmt::Debug for Contents {
     }
 }
 
+/// The source of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Local,
+    Remote,
+    /// A remote change that is not rebroadcast.
+    RemoteQuiet,
+}
+
 /// The data behind [`Contents`].
 #[derive(Default)]
-pub(super) struct State {
-    pub(super) entries: KeyTable,
+pub(crate) struct State {
+    pub(crate) entries: KeyTable,
     /// The sum of `size_bound` over all entries.
-    pub(super) bytes: usize,
+    pub(crate) bytes: usize,
     /// One counter for all keys, so that versions keep increasing when a key is purged and recreated.
-    pub(super) last_version: u64,
-    pub(super) outputs: VecDeque<Output>,
-    pub(super) next_sweep: Option<Instant>,
+    pub(crate) last_version: u64,
+    pub(crate) outputs: VecDeque<Output>,
+    pub(crate) next_sweep: Option<Instant>,
     /// The keys that the sweep visits: those that are not [settled](Stored::settled).
-    pub(super) unsettled: BTreeSet<Arc<str>>,
+    pub(crate) unsettled: BTreeSet<Arc<str>>,
     /// The last key visited by the current sweep.
-    pub(super) sweep_after: Option<Arc<str>>,
+    pub(crate) sweep_after: Option<Arc<str>>,
     /// The removals that are kept for the removal window.
-    pub(super) ledger: Ledger,
-    pub(super) fleet: FleetView,
+    pub(crate) ledger: Ledger,
+    pub(crate) fleet: FleetView,
     /// Set if the node has a disk.
-    pub(super) journal: Option<Journal>,
-    pub(super) stats: GossipStats,
+    pub(crate) journal: Option<Journal>,
+    pub(crate) stats: GossipStats,
     /// Refused entries not yet reported, and the time of the last report.
-    pub(super) refused: Refused,
-    pub(super) refused_reported_at: Option<Instant>,
+    pub(crate) refused: Refused,
+    pub(crate) refused_reported_at: Option<Instant>,
     /// When a store limit was last reported.
-    pub(super) limit_reported_at: Option<Instant>,
+    pub(crate) limit_reported_at: Option<Instant>,
     /// When a key with a future timestamp was last reported.
-    pub(super) future_reported_at: Option<Instant>,
+    pub(crate) future_reported_at: Option<Instant>,
     /// The latest timestamp of any delete that was purged early because it was timestamped in the future. New keys are
     /// timestamped after it.
-    pub(super) purged_ahead: i64,
+    pub(crate) purged_ahead: i64,
     /// Keys that peers gossip and this node rejects.
-    pub(super) unknown: UnknownKeys,
+    pub(crate) unknown: UnknownKeys,
     /// Recent messages, for debugging.
-    pub(super) history: History,
+    pub(crate) history: History,
     /// Tombstone counts by key.
-    pub(super) tombstones: TombstoneCounts,
+    pub(crate) tombstones: TombstoneCounts,
 }
 
 impl State {
     /// Stores an entry and returns the old one. Drop the old entry only after releasing the lock, because dropping it
     /// runs application code.
-    pub(super) fn put(&mut self, key: Arc<str>, stored: Stored) -> Option<Stored> {
+    pub(crate) fn put(&mut self, key: Arc<str>, stored: Stored) -> Option<Stored> {
         let old = self.entries.get(&key);
         let was_settled = old.is_none_or(|old| old.settled);
         if let Some(journal) = &mut self.journal
@@ -170,7 +191,7 @@ impl State {
     }
 
     /// Removes a key and returns its entry. Drop it after releasing the lock.
-    pub(super) fn purge(&mut self, key: &str) -> Option<Stored> {
+    pub(crate) fn purge(&mut self, key: &str) -> Option<Stored> {
         let (key, old) = self.entries.remove_entry(key)?;
         self.bytes = self.bytes.saturating_sub(old.size_bound);
         self.tombstones.purged(&key, old.tombstones);
@@ -182,13 +203,27 @@ impl State {
         Some(old)
     }
 
+    /// Iterates in order over the keys of `scope` that follow `after`.
+    pub(crate) fn in_scope<'a>(
+        &'a self,
+        scope: &'a Scope,
+        after: &'a str,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Stored)> {
+        let name = scope.name.as_str();
+        let start = if after < name { Bound::Included(name) } else { Bound::Excluded(after) };
+        self.entries
+            .range::<str, _>((start, Bound::Unbounded))
+            .take_while(move |(key, _)| key.starts_with(name))
+            .filter(|(key, stored)| scope.contains(key, stored.codec.id()))
+    }
+
     /// Brings the next sweep forward to `at`.
-    pub(super) fn sweep_by(&mut self, at: Option<Instant>) {
+    pub(crate) fn sweep_by(&mut self, at: Option<Instant>) {
         self.next_sweep = self.next_sweep.into_iter().chain(at).min();
     }
 
     /// Caches a key's encoding and records its exact size.
-    pub(super) fn encoded(&mut self, key: &str, pair: Bytes, size: usize) {
+    pub(crate) fn encoded(&mut self, key: &str, pair: Bytes, size: usize) {
         if let Some(stored) = self.entries.get_mut(key) {
             stored.encoded = Some(pair);
             self.bytes = self.bytes.saturating_sub(stored.size_bound).saturating_add(size);
@@ -197,95 +232,11 @@ impl State {
     }
 }
 
-/// The stored state of one key.
-#[derive(Clone)]
-pub(super) struct Stored {
-    pub(super) codec: Arc<KeyCodec>,
-    pub(super) value: Value,
-    /// Expired tombstones, kept so that the entries they removed cannot return.
-    pub(super) forgotten: Option<Value>,
-    /// Tombstones that have left `value`, but not the removal window.
-    pub(super) retained: Retained,
-    pub(super) liveness: Liveness,
-    /// When this node deleted the key or learned of the delete. `None` for a live key.
-    pub(super) deleted_since: Option<Instant>,
-    /// When this node last discarded the key's content.
-    pub(super) discarded_at: Option<Now>,
-    pub(super) version: u64,
-    /// An approximate upper bound on the encoded size. Avoids encoding the whole value to check the limits.
-    pub(super) size_bound: usize,
-    /// The encoded pair, cached for push/pull and cleared on every change.
-    pub(super) encoded: Option<Bytes>,
-    /// Whether the last sweep left nothing for the next one, and the value has not changed since.
-    pub(super) settled: bool,
-    /// The Unix second in which expired tombstones were last removed.
-    pub(super) swept_at: i64,
-    /// The number of tombstones that the last sweep found.
-    pub(super) tombstones: u64,
-    /// Recent local changes.
-    pub(super) own: Option<OwnChange>,
-}
-
-/// This node's recent changes to one key, joined into one value so that they can be broadcast again.
-#[derive(Clone)]
-pub(super) struct OwnChange {
-    pub(super) change: Value,
-    pub(super) last: Instant,
-}
-
-/// How long local changes are kept for rebroadcast.
-pub(super) const OWN_CHANGE_LIFETIME: Duration = Duration::from_secs(60);
-
 /// Minimum interval between reports of refused entries.
-pub(super) const REFUSED_REPORT_INTERVAL: Duration = Duration::from_secs(60);
+pub(crate) const REFUSED_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Minimum interval between reports of a store limit.
-pub(super) const LIMIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const LIMIT_REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Minimum interval between reports of future timestamps.
-pub(super) const FUTURE_REPORT_INTERVAL: Duration = Duration::from_secs(10);
-
-impl Stored {
-    /// Returns a pair that carries `value`, which is all or part of the stored value.
-    pub(super) fn pair(&self, key: &str, value: &Value) -> Result<ExtendedPair, CodecError> {
-        let bytes = if value.is::<NoContent>() { Bytes::new() } else { self.codec.encode(value)?.into() };
-        Ok(self.pair_of(key, bytes))
-    }
-
-    /// Returns a pair that carries the value and its old tombstones.
-    pub(super) fn whole_pair(&self, key: &str) -> Result<ExtendedPair, CodecError> {
-        let mut pair = self.pair(key, &self.value)?;
-        let old = self.old_tombstones().map(|old| self.codec.encode(&old)).transpose()?.unwrap_or_default();
-        // If the value has outgrown its old tombstones, the next sweep drops them.
-        if pair.value.len() + old.len() <= MAX_VALUE_LEN {
-            pair.added.old_tombstones = old.into();
-        }
-        Ok(pair)
-    }
-
-    /// Builds a pair from an encoded value.
-    pub(super) fn pair_of(&self, key: &str, value: Bytes) -> ExtendedPair {
-        let pair = KeyValuePair {
-            key: key.to_owned(),
-            value,
-            codec: self.codec.id().to_owned(),
-            deleted: self.liveness.deleted,
-            update_time_millis: self.liveness.millis,
-        };
-        let added = Extension {
-            cutoff_millis: self.liveness.cutoff,
-            horizon_secs: self.retained.horizon,
-            old_tombstones: Bytes::new(),
-            no_content: self.is_old_delete(),
-        };
-        ExtendedPair { pair, added }
-    }
-
-    /// Returns `true` if the pair is byte-identical to the cached encoding, as most pairs in a push/pull are.
-    pub(super) fn is_identical(&self, pair: &ExtendedPair, liveness: Liveness) -> bool {
-        let encoded =
-            self.encoded.as_ref().filter(|encoded| self.liveness == liveness && encoded.len() > pair.value.len());
-        let known = encoded.and_then(|encoded| ExtendedPair::from_bytes(encoded.clone()).ok());
-        known.is_some_and(|known| known.value == pair.value && known.added.old_tombstones == pair.added.old_tombstones)
-    }
-}
+pub(crate) const FUTURE_REPORT_INTERVAL: Duration = Duration::from_secs(10);

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use super::*;
 use crate::kv::LwwMap;
 use crate::kv::pair::KeyValuePair;
+use crate::wire::message::UserBroadcast;
 
 type Map = LwwMap<u8>;
 

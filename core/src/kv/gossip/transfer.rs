@@ -15,10 +15,9 @@
 //! [`Transfers::step`] and send the requests from [`Transfers::poll_request`].
 
 mod coverage;
-pub mod disk;
+mod disk;
 mod exchange;
 mod failures;
-mod lineage;
 mod message;
 mod older;
 mod pages;
@@ -32,14 +31,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use self::disk::Disk;
 use self::failures::Failures;
 pub use self::message::{Coverage, Envelope, Request, Response, TransferError, is_transfer};
 use self::message::{MAX_SCOPES, Page, Standing, Summary};
 use self::older::OlderFetch;
 use self::replica::{Replica, View};
 pub use self::status::ScopeStatus;
-use super::peers::Peer;
+use super::durability::Disk;
+use super::state::peers::Peer;
 use super::{GossipStore, Output};
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
@@ -185,8 +184,8 @@ impl Transfers {
         }
     }
 
-    /// Handles a user message if it is a request for the disk or an older member's reply. Otherwise returns `false`, and
-    /// the store must handle it.
+    /// Handles a user message if it is a request for the disk or an older member's reply. Otherwise returns `false`,
+    /// and the store must handle it.
     pub fn intercept(&mut self, now: Now, store: &mut GossipStore, message: &Bytes) -> bool {
         if message.starts_with(&[MAGIC, SAVE])
             && let Ok(Compact { from, body: CompactMessage::Save { id, pairs } }) = Compact::decode(message.clone())
@@ -362,7 +361,7 @@ impl Transfers {
         for scope in Scope::all(&store.codecs) {
             let replica = earlier.remove(&scope).unwrap_or_else(|| {
                 let mut replica = Replica::new(now, scope.clone(), is_initial);
-                self.disk.iter().for_each(|disk| disk.attach(&mut replica));
+                self.disk.iter().for_each(|disk| disk.attach(&mut replica.saved));
                 replica
             });
             self.replicas.insert(scope, replica);

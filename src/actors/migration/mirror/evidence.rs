@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use annulus_core::kv::beacons::BEACONS_KEY;
-use annulus_core::kv::gossip::transfer::disk::Primary;
+use annulus_core::kv::gossip::durability::Primary;
 use annulus_core::kv::{StoreError, StoreKind};
 use annulus_core::migration::{Input, Peer, Side, TableKey};
 use annulus_core::swim::Mirroring;

@@ -1,4 +1,4 @@
-//! An exhaustive model of the [rules for removals](crate::kv::gossip::removals) on three nodes.
+//! An exhaustive model of the [rules for removals](crate::kv::gossip::merge::removals) on three nodes.
 //!
 //! The nodes hold one key, or one entry of a `MergeMap`. A tick is as long as the short timeouts, so connected nodes
 //! finish their repairs before it, and every earlier removal is old after it. One node at a time is paused or cut off.

@@ -1,40 +1,25 @@
-//! Keeps the application's values on a disk, and confirms writes once they are there.
-//!
-//! The disk is one more copy to catch up from. For each scope, a starting node first reaches a verdict on that copy,
-//! and then merges or replaces it. Only then does it write the scope's keys, because a write replaces a whole key.
-//!
-//! A batch holds all changed keys together with the records of their scopes, so a record never claims more than the
-//! disk has. Confirmations that arrive during a write share the next batch.
+//! Runs the disk's tasks for all scopes, and takes requests to confirm a key.
 //!
 //! After [`Transfers::step`], run the task from [`Transfers::poll_disk`] and pass its outcome to
 //! [`Transfers::disk_completed`].
 
-mod confirm;
-#[cfg(test)]
-mod model;
-mod record;
-mod rows;
-mod saved;
-mod status;
-mod task;
-mod verdict;
-
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use self::confirm::Waiter;
-pub(super) use self::record::DurableMember;
-pub use self::record::{Owner, Record};
-use self::saved::Phase;
-pub(super) use self::saved::{DISK_SUMMARY_LIFETIME, Saved};
-pub use self::status::DiskStatus;
-pub use self::task::{Batch, Outcome, Replaced, Row, Selection, Task};
+use bytes::Bytes;
+
 use super::Transfers;
 use super::replica::Replica;
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
-use crate::kv::gossip::{GossipConfig, GossipStore};
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::durability::confirm::Waiter;
+use crate::kv::gossip::durability::saved::Phase;
+use crate::kv::gossip::durability::status::outdated_text;
+use crate::kv::gossip::durability::{Batch, Disk, DiskStatus, Outcome, Running, Selection, Task, Work};
+use crate::kv::pair::read_state;
+use crate::wire::NodeName;
 
 /// Interval at which changes are written if nobody waits for them.
 const WRITE_INTERVAL: Duration = Duration::from_millis(750);
@@ -42,166 +27,8 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(750);
 /// Interval at which the records are written while no key changes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Pause after a failed task.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-
-/// How long the removals on an old disk are kept after it was loaded, so that they reach the other members.
-const EXPIRY_HOLD: Duration = Duration::from_secs(600);
-
-/// The kind of store that a node reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Primary {
-    /// The gossip store.
-    Gossip,
-    /// Any other store.
-    Central,
-}
-
-/// The state that all scopes on a disk share.
-#[derive(Debug)]
-pub struct Disk {
-    /// The current identity of this node. Its labels can change.
-    pub owner: Owner,
-    /// The primary store, once it is known.
-    pub primary: Option<Primary>,
-    node: u32,
-    last_id: u64,
-    /// The records on the disk, once it is open.
-    records: Option<BTreeMap<Scope, Record>>,
-    running: Option<Running>,
-    waiters: Vec<Waiter>,
-    /// When to look for changes, or to retry.
-    pub(super) next_check: Instant,
-    next_idle_write: Instant,
-    hold_until: Option<Instant>,
-    failure: Option<String>,
-    set_aside: Vec<String>,
-    replaced: Vec<String>,
-}
-
-/// The task that awaits its outcome.
-#[derive(Debug)]
-struct Running {
-    since: Instant,
-    work: Work,
-}
-
-#[derive(Debug)]
-enum Work {
-    Open,
-    Read(Scope),
-    Write { records: Vec<Record>, waiters: Vec<Waiter> },
-}
-
-impl Disk {
-    /// Creates the state of a disk that is not open yet. `node` is the number that this node announces, and `seed` is
-    /// random.
-    #[must_use]
-    pub const fn new(now: Now, owner: Owner, node: u32, seed: u64) -> Self {
-        Self {
-            owner,
-            primary: None,
-            node,
-            last_id: seed,
-            records: None,
-            running: None,
-            waiters: Vec::new(),
-            next_check: now.mono,
-            next_idle_write: now.mono,
-            hold_until: None,
-            failure: None,
-            set_aside: Vec::new(),
-            replaced: Vec::new(),
-        }
-    }
-
-    /// Makes a new replica wait for its copy on this disk.
-    pub(super) fn attach(&self, replica: &mut Replica) {
-        replica.saved.phase = Phase::Unopened;
-        replica.saved.is_unreadable = self.records.is_none() && self.failure.is_some();
-    }
-
-    /// Clears the findings that an operator has seen.
-    pub(super) fn acknowledge(&mut self) {
-        self.set_aside.clear();
-        self.replaced.clear();
-    }
-
-    const fn new_id(&mut self) -> u64 {
-        self.last_id = self.last_id.wrapping_add(1);
-        self.last_id
-    }
-
-    /// Stops the expiry of removals for a while, if some have left the window since the record was written.
-    fn hold_expiry_for(&mut self, now: Now, config: &GossipConfig, record: &Record) {
-        if record.has_keys && record.time.saturating_add(config.batch_secs()) < now.unix_secs() {
-            self.hold_until = Some(now.mono + EXPIRY_HOLD.min(config.removal_window));
-        }
-    }
-
-    fn next_task(&mut self, now: Now, store: &GossipStore, replicas: &mut Replicas) -> Option<(Work, Task)> {
-        let is_due = self.next_check <= now.mono;
-        if is_due {
-            self.next_check = now.mono + WRITE_INTERVAL;
-        }
-        if self.running.is_some() {
-            return None;
-        }
-        if self.records.is_none() {
-            return is_due.then_some((Work::Open, Task::Open));
-        }
-
-        let has_changes = || self.next_idle_write <= now.mono || store.journal(|journal| !journal.changed.is_empty());
-        let is_awaited = !self.waiters.is_empty() && self.failure.is_none();
-        let should_write = is_awaited || (is_due && has_changes());
-
-        let read = replicas.values().find_map(|replica| match &replica.saved.phase {
-            Phase::Loading(loading) if is_due || !replica.saved.is_unreadable => {
-                let keys = Selection { scope: replica.scope.clone(), codecs: store.codecs.clone() };
-                Some((Work::Read(replica.scope.clone()), Task::Read { keys, after: loading.after.clone() }))
-            }
-            _ => None,
-        });
-
-        // A disk that is full can still be read.
-        let loads_first = self.failure.is_some() && read.is_some();
-        if should_write && !loads_first {
-            return self.next_write(now, store, replicas).or(read);
-        }
-        read
-    }
-
-    fn next_write(&mut self, now: Now, store: &GossipStore, replicas: &mut Replicas) -> Option<(Work, Task)> {
-        let mut batch = Batch::default();
-        for replica in replicas.values_mut().filter(|replica| replica.saved.phase == Phase::Writing) {
-            batch.replaced.extend(replica.saved.replaced.clone());
-            batch.records.push(replica.record(now, store, self));
-        }
-
-        let is_writable = |key: &str| {
-            let replica = Scope::of_key(&store.codecs, key).and_then(|scope| replicas.get(&scope));
-            replica.is_some_and(|replica| replica.saved.phase == Phase::Writing)
-        };
-        // A caller whose key is still loading gets no response, and asks again.
-        let mut waiters = std::mem::take(&mut self.waiters);
-        waiters.retain(|waiter| waiter.key.as_deref().is_none_or(is_writable));
-        if batch.records.is_empty() && waiters.is_empty() {
-            return None;
-        }
-
-        batch.rows = store.take_rows(is_writable);
-        self.next_idle_write = now.mono + IDLE_INTERVAL;
-        Some((Work::Write { records: batch.records.clone(), waiters }, Task::Write(batch)))
-    }
-
-    fn failed(&mut self, now: Now, store: &GossipStore, reason: String) {
-        store.journal(|journal| journal.end_write(false));
-        self.failure = Some(reason);
-        self.next_check = now.mono + RETRY_INTERVAL;
-        self.next_idle_write = now.mono;
-        self.waiters.clear();
-    }
-}
+/// Maximum number of requests that wait for the next write.
+const MAX_WAITERS: usize = 16_384;
 
 type Replicas = BTreeMap<Scope, Replica>;
 
@@ -209,7 +36,7 @@ impl Transfers {
     /// Gives the node a disk. Call this before any other input.
     pub fn attach_disk(&mut self, now: Now, store: &GossipStore, disk: Disk) {
         store.journal(|journal| journal.advance(now));
-        self.replicas.values_mut().for_each(|replica| disk.attach(replica));
+        self.replicas.values_mut().for_each(|replica| disk.attach(&mut replica.saved));
         self.disk = Some(disk);
     }
 
@@ -268,5 +95,107 @@ impl Transfers {
             }
             _ => disk.failed(now, store, "the outcome does not match the task".to_owned()),
         }
+    }
+
+    /// Requests an [`Output::Kept`] with this id once `key`, or else every key, is on the disk. A leaving node does
+    /// not wait for the scopes that it has not loaded.
+    pub fn save(&mut self, now: Now, store: &GossipStore, key: Option<String>, id: u64) {
+        self.add_waiter(now, store, Waiter { key, peer: None, id });
+    }
+
+    /// Handles a peer's [`CompactMessage::Save`].
+    pub(crate) fn save_for_peer(&mut self, now: Now, store: &mut GossipStore, peer: NodeName, id: u64, pairs: Bytes) {
+        let Some(pair) = read_state(pairs, 1).extended().next() else { return };
+        let key = pair.as_ref().ok().map(|pair| pair.key.clone());
+        if store.merge_acked_pair(now, pair) {
+            self.add_waiter(now, store, Waiter { key, peer: Some(peer), id });
+        }
+    }
+
+    fn add_waiter(&mut self, now: Now, store: &GossipStore, waiter: Waiter) {
+        let Some(disk) = self.disk.as_mut().filter(|disk| disk.waiters.len() < MAX_WAITERS) else { return };
+        match &waiter.key {
+            Some(key) => {
+                let replica = Scope::of_key(&store.codecs, key).and_then(|scope| self.replicas.get_mut(&scope));
+                let Some(replica) = replica.filter(|replica| !replica.saved.is_pending()) else { return };
+                // The disk now answers for this change, even if the node is leaving or has not flipped yet.
+                replica.saved.record.was_primary = true;
+                store.journal(|journal| journal.advance(now));
+            }
+            None if !self.leaving && self.replicas.values().any(|replica| replica.saved.is_pending()) => return,
+            None => {}
+        }
+        disk.waiters.push(waiter);
+    }
+
+    /// Returns the current findings about disks. A node without a disk may report those of its peers.
+    #[must_use]
+    pub fn disk_status(&self, now: Now) -> DiskStatus {
+        let mut status = self.disk.as_ref().map(|disk| disk.status(now)).unwrap_or_default();
+        for replica in self.replicas.values() {
+            status.is_unchecked |= replica.saved.is_unchecked;
+            status.holds_expiry |= replica.saved.is_pending() && !replica.saved.is_unreadable;
+            for node in &replica.exchange.outdated {
+                status.outdated.insert(node.clone(), outdated_text(node, &replica.scope));
+            }
+        }
+        status
+    }
+}
+
+impl Disk {
+    fn next_task(&mut self, now: Now, store: &GossipStore, replicas: &mut Replicas) -> Option<(Work, Task)> {
+        let is_due = self.next_check <= now.mono;
+        if is_due {
+            self.next_check = now.mono + WRITE_INTERVAL;
+        }
+        if self.running.is_some() {
+            return None;
+        }
+        if self.records.is_none() {
+            return is_due.then_some((Work::Open, Task::Open));
+        }
+
+        let has_changes = || self.next_idle_write <= now.mono || store.journal(|journal| !journal.changed.is_empty());
+        let is_awaited = !self.waiters.is_empty() && self.failure.is_none();
+        let should_write = is_awaited || (is_due && has_changes());
+
+        let read = replicas.values().find_map(|replica| match &replica.saved.phase {
+            Phase::Loading(loading) if is_due || !replica.saved.is_unreadable => {
+                let keys = Selection { scope: replica.scope.clone(), codecs: store.codecs.clone() };
+                Some((Work::Read(replica.scope.clone()), Task::Read { keys, after: loading.after.clone() }))
+            }
+            _ => None,
+        });
+
+        // A disk that is full can still be read.
+        let loads_first = self.failure.is_some() && read.is_some();
+        if should_write && !loads_first {
+            return self.next_write(now, store, replicas).or(read);
+        }
+        read
+    }
+
+    fn next_write(&mut self, now: Now, store: &GossipStore, replicas: &mut Replicas) -> Option<(Work, Task)> {
+        let mut batch = Batch::default();
+        for replica in replicas.values_mut().filter(|replica| replica.saved.phase == Phase::Writing) {
+            batch.replaced.extend(replica.saved.replaced.clone());
+            batch.records.push(replica.record(now, store, self));
+        }
+
+        let is_writable = |key: &str| {
+            let replica = Scope::of_key(&store.codecs, key).and_then(|scope| replicas.get(&scope));
+            replica.is_some_and(|replica| replica.saved.phase == Phase::Writing)
+        };
+        // A caller whose key is still loading gets no response, and asks again.
+        let mut waiters = std::mem::take(&mut self.waiters);
+        waiters.retain(|waiter| waiter.key.as_deref().is_none_or(is_writable));
+        if batch.records.is_empty() && waiters.is_empty() {
+            return None;
+        }
+
+        batch.rows = store.take_rows(is_writable);
+        self.next_idle_write = now.mono + IDLE_INTERVAL;
+        Some((Work::Write { records: batch.records.clone(), waiters }, Task::Write(batch)))
     }
 }

@@ -6,13 +6,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Transfers;
-use super::lineage::Lineage;
-use super::message::{Delivered, Envelope, Report, Request, Standing, Unloaded};
+use super::message::{Delivered, Envelope, Request, Standing};
 use super::pass::{Direction, Pass};
 use super::replica::{PeerCopy, Replica, View};
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::durability::lineage::Lineage;
+use crate::kv::gossip::durability::report::{Report, Unloaded};
 use crate::wire::NodeName;
 
 /// Interval at which a node compares its lineage with the next peer, if any member has a disk.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::backoff::Backoff;
-use crate::kv::gossip::peers::{Peer, retain_peers};
+use crate::kv::gossip::state::peers::{Peer, retain_peers};
 use crate::wire::NodeName;
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(3));

@@ -6,9 +6,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 
-use super::disk::DurableMember;
-use super::lineage::Lineage;
 use crate::kv::codec::Scope;
+use crate::kv::gossip::durability::lineage::Lineage;
+use crate::kv::gossip::durability::report::Report;
 use crate::wire::compact::MAGIC;
 
 /// The first bytes of every message: a kind of the compact encoding that packets never use.
@@ -159,34 +159,6 @@ pub struct Response {
     /// A live key that the request's [`Coverage`] omits.
     #[prost(string, optional, tag = "15")]
     pub(super) uncovered: Option<String>,
-}
-
-/// What a node knows about the disks of a scope.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Report {
-    #[prost(message, required, tag = "1")]
-    pub(super) lineage: Lineage,
-    /// The node's disk, while it may have keys that the summary lacks.
-    #[prost(message, optional, tag = "2")]
-    pub(super) unloaded: Option<Unloaded>,
-    /// Whether the node has decided to merge its disk.
-    #[prost(bool, tag = "3")]
-    pub(super) has_loaded: bool,
-    /// The number of pairs that the node has rejected since it started.
-    #[prost(uint64, tag = "4")]
-    pub(super) rejected: u64,
-}
-
-/// Fields of the record on a disk that is not loaded yet.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Unloaded {
-    /// Unknown until the disk is open.
-    #[prost(int64, optional, tag = "1")]
-    pub(super) time: Option<i64>,
-    #[prost(int64, tag = "2")]
-    pub(super) kept_since: i64,
-    #[prost(message, repeated, tag = "3")]
-    pub(super) members: Vec<DurableMember>,
 }
 
 /// How complete a node's copy of a scope is.

@@ -12,8 +12,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::clock::Now;
 use crate::kv::codec::{Codec as _, Scope};
-use crate::kv::gossip::sketch::MAX_SYMBOLS;
-use crate::kv::gossip::write::Origin;
+use crate::kv::gossip::repair::sketch::MAX_SYMBOLS;
+use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::{GossipStore, MessageWay};
 use crate::kv::pair::{ExtendedPair, KeyValuePair, MAX_PAIR_LEN, append_state, read_state};
 use crate::kv::types::digest_map::digest_of;

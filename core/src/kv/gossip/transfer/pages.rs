@@ -1,32 +1,15 @@
 //! Reads summaries and pages from the store.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
 use super::message::{Envelope, MAX_PAGE_KEYS, Page, PageRequest, Summary};
-use crate::kv::codec::{Codec as _, Scope};
+use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::state::{State, Stored};
+use crate::kv::gossip::state::stored::Stored;
 use crate::kv::pair::{STATE_FRAME, append_state};
-
-impl State {
-    /// Iterates in order over the keys of `scope` that follow `after`.
-    pub(in crate::kv::gossip) fn in_scope<'a>(
-        &'a self,
-        scope: &'a Scope,
-        after: &'a str,
-    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Stored)> {
-        let name = scope.name.as_str();
-        let start = if after < name { Bound::Included(name) } else { Bound::Excluded(after) };
-        self.entries
-            .range::<str, _>((start, Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(name))
-            .filter(|(key, stored)| scope.contains(key, stored.codec.id()))
-    }
-}
 
 impl GossipStore {
     /// Summarizes the local copy of a scope. The caller fills in the node's standing.

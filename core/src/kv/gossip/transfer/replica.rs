@@ -1,41 +1,28 @@
 //! The state of this node's copy of one scope, and the choice of its next transfer.
 
+mod catch_up;
+mod disk;
+mod leave;
+mod repair;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use super::disk::{DISK_SUMMARY_LIFETIME, Saved};
 use super::exchange::Exchange;
 use super::failures::Failures;
-use super::message::{Page, Report, Standing, Summary};
-use super::older::OlderFetch;
+use super::message::{Page, Standing, Summary};
 use super::pass::{Direction, Lineages, Pass, Position};
 use crate::clock::Now;
 use crate::cold::ColdSort as _;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::peers::{Peer, Repeats, retain_peers};
+use crate::kv::gossip::durability::report::Report;
+use crate::kv::gossip::durability::saved::Saved;
+use crate::kv::gossip::state::peers::{Peer, Repeats, retain_peers};
 use crate::wire::NodeName;
-
-/// How long requests to a live member must fail before a node without a source goes on without it.
-const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
-
-/// Age at which a node that is catching up requests a peer's summary again. The peer may have become a source.
-const SUMMARY_LIFETIME: Duration = Duration::from_secs(5);
-
-/// The same for a node that waits to leave.
-const LEAVING_SUMMARY_LIFETIME: Duration = Duration::from_millis(200);
-
-/// How long a leaving node waits for the first summaries.
-const LEAVING_SUMMARY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Number of failures after which a repair or a leaving node stops trying a peer.
 pub(super) const MAX_ATTEMPTS: u32 = 3;
-
-/// How long a node that has found only empty sources waits for other summaries.
-const EMPTY_SOURCE_WAIT: Duration = Duration::from_millis(250);
-
-/// How long after a page a leaving node expects the request for the next one.
-const NEXT_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Minimum pause between repairs. The duration of the last one is added.
 const REPAIR_PAUSE: Duration = Duration::from_secs(1);
@@ -193,112 +180,6 @@ impl Replica {
         }
     }
 
-    fn catch_up(&mut self, view: View<'_>) -> Needs {
-        if self.copies.values().any(|copy| copy.is_source() && copy.is_pulled()) {
-            return self.check_other_sources(view);
-        }
-
-        let lifetime = if self.standing == Standing::CatchingUp { SUMMARY_LIFETIME } else { Duration::MAX };
-        let mut needs = Needs { summaries: self.outdated(view, lifetime), ..Needs::default() };
-        if self.copies.values().any(PeerCopy::is_source) {
-            needs.pass = self.pass_with(view, Direction::Pull, PeerCopy::is_source);
-            // Look for other sources only after a failure.
-            if view.failures.oldest().is_none() {
-                needs.summaries.clear();
-            }
-            return needs;
-        }
-
-        let silent: Vec<&NodeName> = view.peers().filter(|peer| !self.copies.contains_key(*peer)).collect();
-        if silent.iter().any(|peer| view.failed_attempts(peer) == 0) {
-            return needs;
-        }
-
-        if self.saved.is_pending() || self.unloaded_peer().is_some() {
-            return Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..needs };
-        }
-
-        // No member is a source, so merge the copies that there are.
-        if !self.copies.values().all(PeerCopy::is_pulled) {
-            needs.pass = self.pass_with(view, Direction::Pull, |copy| !copy.is_pulled());
-            return needs;
-        }
-        needs.older = self.next_older(view);
-        // Failures from before this catch-up do not count.
-        let failures = silent.iter().filter_map(|peer| view.failures.of(peer));
-        let mut failing_for = failures.map(|failure| view.since(failure.since.max(self.progress_at)));
-        if needs.older.is_some() || failing_for.any(|time| time < UNREACHABLE_AFTER) {
-            return needs;
-        }
-
-        let has_type = |copy: &PeerCopy| copy.summary.standing() != Standing::Unregistered;
-        let is_checked = silent.is_empty() && (self.copies.values().any(has_type) || !self.searched.is_empty());
-        self.finish(view.store, if is_checked { Standing::Source } else { Standing::Unchecked });
-        self.unreachable = silent.first().copied().cloned();
-        needs
-    }
-
-    /// Finishes unless another source has more keys. Members that started in a partition are sources without any.
-    fn check_other_sources(&mut self, view: View<'_>) -> Needs {
-        let keys = view.store.keys_as_of(&self.scope, i64::MAX);
-        if keys == 0 && self.unloaded_peer().is_some() {
-            return Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..Needs::default() };
-        }
-
-        let has_more = |copy: &PeerCopy| copy.is_source() && !copy.merged && copy.summary.keys > keys;
-        let pass = self.pass_with(view, Direction::Pull, has_more);
-        if pass.as_ref().is_some_and(|pass| view.failed_attempts(&pass.peer) < MAX_ATTEMPTS) {
-            return Needs { pass, ..Needs::default() };
-        }
-        if keys > 0 || !view.awaits_summaries || view.since(self.progress_at) >= EMPTY_SOURCE_WAIT {
-            self.finish_from_source(view.store);
-        }
-        Needs::default()
-    }
-
-    fn repair(&mut self, view: View<'_>, peer: NodeName) -> Needs {
-        if view.now.mono < self.next_repair {
-            return Needs::default();
-        }
-        let Some(copy) = self.copies.get(&peer) else { return Needs { summaries: vec![peer], ..Needs::default() } };
-        // A peer that is catching up fetches its keys itself.
-        if copy.merged || !copy.is_served() {
-            self.repair_with = None;
-            return self.decide(view);
-        }
-        let pass = Pass::new(view.now.mono, view.store, peer, copy.summary, Direction::Both);
-        Needs { pass: Some(pass), ..Needs::default() }
-    }
-
-    fn hand_over(&mut self, view: View<'_>) -> Needs {
-        let is_successor = |copy: &PeerCopy| copy.is_served() && !copy.summary.leaving;
-        let may_respond =
-            |peer: &NodeName| !self.copies.contains_key(peer) && view.failed_attempts(peer) < MAX_ATTEMPTS;
-        let awaits_summary = view.peers().any(may_respond) && view.since(self.progress_at) < LEAVING_SUMMARY_TIMEOUT;
-        let is_safe = self.copies.values().any(|copy| is_successor(copy) && copy.merged);
-        let is_serving = self.served_at.is_some_and(|at| view.since(at) < NEXT_PAGE_TIMEOUT);
-        if is_safe || (self.awaited().is_none() && !awaits_summary && !is_serving) {
-            self.hands_over = self.exchange.delivery.is_some();
-            return Needs::default();
-        }
-        Needs {
-            summaries: self.outdated(view, LEAVING_SUMMARY_LIFETIME),
-            pass: self.pass_with(view, Direction::Both, is_successor),
-            older: None,
-        }
-    }
-
-    /// Returns a member that has the scope's type and stays in the cluster.
-    pub(super) fn awaited(&self) -> Option<&NodeName> {
-        let stays = |copy: &PeerCopy| !copy.summary.leaving && copy.summary.standing() != Standing::Unregistered;
-        self.copies.iter().find(|(_, copy)| stays(copy)).map(|(peer, _)| peer)
-    }
-
-    /// Returns a member whose disk may have keys that it has not loaded yet.
-    pub(super) fn unloaded_peer(&self) -> Option<&NodeName> {
-        self.copies.iter().find(|(_, copy)| copy.report.unloaded.is_some()).map(|(peer, _)| peer)
-    }
-
     /// Returns the peers without a recent summary, starting with those that have sent none.
     pub(super) fn outdated(&self, view: View<'_>, lifetime: Duration) -> Vec<NodeName> {
         let received_at = |peer: &NodeName| self.copies.get(peer).map(|copy| copy.at);
@@ -314,24 +195,6 @@ impl Replica {
         let candidates = candidates.filter(|(_, copy)| suitable(copy));
         let (peer, copy) = candidates.min_by_key(|(peer, _)| view.failed_attempts(peer))?;
         Some(Pass::new(view.now.mono, view.store, peer.clone(), copy.summary, direction))
-    }
-
-    fn next_older(&self, view: View<'_>) -> Option<NodeName> {
-        let unsearched = view.store.peers.iter().filter(|peer| !peer.pages && !self.searched.contains(&peer.name));
-        unsearched.min_by_key(|peer| view.failed_attempts(&peer.name)).map(|peer| peer.name.clone())
-    }
-
-    fn finish_from_source(&mut self, store: &GossipStore) {
-        self.expected.take_if(|expected| expected.keys.is_none());
-        self.finish(store, Standing::Source);
-    }
-
-    fn finish(&mut self, store: &GossipStore, standing: Standing) {
-        if std::mem::replace(&mut self.standing, standing) != standing {
-            self.check_expected(store);
-        }
-        self.unreachable = None;
-        self.resume = Position::default();
     }
 
     /// Forgets the expected keys if as many have arrived by now.
@@ -401,12 +264,6 @@ impl Replica {
         self.copies.insert(peer.clone(), copy);
     }
 
-    /// Gives up a repair with a peer that keeps failing. The next comparison requests another.
-    pub(super) fn request_failed(&mut self, peer: &NodeName, attempts: u32) {
-        self.repairs.forget(peer);
-        self.repair_with.take_if(|with| with == peer && attempts >= MAX_ATTEMPTS);
-    }
-
     pub(super) fn begin_pass(&mut self, now: Now, store: &GossipStore, mut pass: Pass) {
         pass.is_retry = self.expected.is_some();
         if self.standing == Standing::CatchingUp {
@@ -461,37 +318,6 @@ impl Replica {
         }
     }
 
-    /// Follows the progress of a fetch from an older member.
-    pub(super) fn follow_older(&mut self, now: Now, store: &GossipStore, fetch: &OlderFetch) {
-        if self.standing == Standing::Source
-            || self.saved.unloaded().is_some()
-            || fetch.request.is_some()
-            || !fetch.scopes.contains(&self.scope)
-        {
-            return;
-        }
-        self.progress_at = self.progress_at.max(fetch.progress_at);
-        if store.stats.dropped > fetch.dropped {
-            self.resume_catching_up(now.mono);
-            self.too_large = Some(fetch.peer.clone());
-        } else if !fetch.is_done() {
-            self.resume_catching_up(now.mono);
-            self.expect(now, store, &fetch.peer, None);
-        } else if fetch.held.contains(&self.scope) {
-            self.finish_from_source(store);
-        } else {
-            self.expected.take_if(|expected| expected.peer == fetch.peer);
-            self.searched.insert(fetch.peer.clone());
-        }
-    }
-
-    pub(super) fn request_repair(&mut self, peer: &NodeName) {
-        if !self.is_busy() {
-            self.copies.remove(peer);
-            self.repair_with = Some(peer.clone());
-        }
-    }
-
     pub(super) fn peers_changed(&mut self, peers: &[Peer]) {
         let paged: Vec<Peer> = peers.iter().filter(|peer| peer.pages).cloned().collect();
         let is_gone = |name: &NodeName| paged.iter().all(|peer| peer.name != *name);
@@ -500,27 +326,6 @@ impl Replica {
         self.repair_with.take_if(|peer| is_gone(peer));
         if self.pass.as_ref().is_some_and(|pass| is_gone(&pass.peer)) {
             self.interrupt_pass();
-        }
-    }
-
-    /// Accepts the local copy as complete.
-    pub(super) fn skip(&mut self, store: &GossipStore) {
-        self.exchange.outdated.clear();
-        let loads_first = self.saved.force();
-        if !loads_first && (self.standing == Standing::CatchingUp || self.unreachable.is_some()) {
-            self.finish(store, Standing::Source);
-        }
-        self.too_large = None;
-        self.expected = None;
-    }
-
-    pub(super) fn leave(&mut self, now: Instant, store: &GossipStore) {
-        self.hands_over = self.standing != Standing::CatchingUp && store.keys_as_of(&self.scope, i64::MAX) > 0;
-        if self.hands_over {
-            self.progress_at = now;
-            self.pass = None;
-            self.repair_with = None;
-            self.copies.clear();
         }
     }
 }

@@ -1,0 +1,138 @@
+//! Keeps the application's values on a disk, and confirms writes once they are there.
+//!
+//! The disk is one more copy to catch up from. For each scope, a starting node first reaches a verdict on that copy,
+//! and then merges or replaces it. Only then does it write the scope's keys, because a write replaces a whole key.
+//!
+//! A batch holds all changed keys together with the records of their scopes, so a record never claims more than the
+//! disk has. Confirmations that arrive during a write share the next batch.
+
+pub(super) mod confirm;
+pub mod inventory;
+pub(super) mod lineage;
+#[cfg(test)]
+mod model;
+pub(super) mod record;
+pub(super) mod report;
+mod rows;
+pub(super) mod saved;
+pub(super) mod status;
+mod task;
+pub(super) mod verdict;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use self::confirm::Waiter;
+pub use self::record::{Owner, Record};
+use self::saved::{Phase, Saved};
+pub use self::status::DiskStatus;
+pub use self::task::{Batch, Outcome, Replaced, Row, Selection, Task};
+use super::{GossipConfig, GossipStore};
+use crate::clock::Now;
+use crate::kv::codec::Scope;
+
+/// Pause after a failed task.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long the removals on an old disk are kept after it was loaded, so that they reach the other members.
+const EXPIRY_HOLD: Duration = Duration::from_secs(600);
+
+/// The kind of store that a node reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Primary {
+    /// The gossip store.
+    Gossip,
+    /// Any other store.
+    Central,
+}
+
+/// The state that all scopes on a disk share.
+#[derive(Debug)]
+pub struct Disk {
+    /// The current identity of this node. Its labels can change.
+    pub owner: Owner,
+    /// The primary store, once it is known.
+    pub primary: Option<Primary>,
+    pub(super) node: u32,
+    last_id: u64,
+    /// The records on the disk, once it is open.
+    pub(super) records: Option<BTreeMap<Scope, Record>>,
+    pub(super) running: Option<Running>,
+    pub(super) waiters: Vec<Waiter>,
+    /// When to look for changes, or to retry.
+    pub(super) next_check: Instant,
+    pub(super) next_idle_write: Instant,
+    hold_until: Option<Instant>,
+    pub(super) failure: Option<String>,
+    pub(super) set_aside: Vec<String>,
+    replaced: Vec<String>,
+}
+
+/// The task that awaits its outcome.
+#[derive(Debug)]
+pub(super) struct Running {
+    pub(super) since: Instant,
+    pub(super) work: Work,
+}
+
+#[derive(Debug)]
+pub(super) enum Work {
+    Open,
+    Read(Scope),
+    Write { records: Vec<Record>, waiters: Vec<Waiter> },
+}
+
+impl Disk {
+    /// Creates the state of a disk that is not open yet. `node` is the number that this node announces, and `seed` is
+    /// random.
+    #[must_use]
+    pub const fn new(now: Now, owner: Owner, node: u32, seed: u64) -> Self {
+        Self {
+            owner,
+            primary: None,
+            node,
+            last_id: seed,
+            records: None,
+            running: None,
+            waiters: Vec::new(),
+            next_check: now.mono,
+            next_idle_write: now.mono,
+            hold_until: None,
+            failure: None,
+            set_aside: Vec::new(),
+            replaced: Vec::new(),
+        }
+    }
+
+    /// Makes a new replica wait for its copy on this disk.
+    pub(super) fn attach(&self, saved: &mut Saved) {
+        saved.phase = Phase::Unopened;
+        saved.is_unreadable = self.records.is_none() && self.failure.is_some();
+    }
+
+    /// Clears the findings that an operator has seen.
+    pub(super) fn acknowledge(&mut self) {
+        self.set_aside.clear();
+        self.replaced.clear();
+    }
+
+    pub(super) const fn new_id(&mut self) -> u64 {
+        self.last_id = self.last_id.wrapping_add(1);
+        self.last_id
+    }
+
+    /// Stops the expiry of removals for a while, if some have left the window since the record was written.
+    pub(super) fn hold_expiry_for(&mut self, now: Now, config: &GossipConfig, record: &Record) {
+        if record.has_keys && record.time.saturating_add(config.batch_secs()) < now.unix_secs() {
+            self.hold_until = Some(now.mono + EXPIRY_HOLD.min(config.removal_window));
+        }
+    }
+
+    pub(super) fn failed(&mut self, now: Now, store: &GossipStore, reason: String) {
+        store.journal(|journal| journal.end_write(false));
+        self.failure = Some(reason);
+        self.next_check = now.mono + RETRY_INTERVAL;
+        self.next_idle_write = now.mono;
+        self.waiters.clear();
+    }
+}

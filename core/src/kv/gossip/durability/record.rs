@@ -1,0 +1,91 @@
+//! What a disk records about each scope. This is a stored format: add fields, and never reuse a tag.
+
+use prost::Message;
+
+use super::lineage::Lineage;
+use crate::kv::codec::Scope;
+
+/// The state of a scope when its keys were last written. Times are Unix seconds.
+#[derive(Clone, PartialEq, Message)]
+pub struct Record {
+    /// The keys that the record describes.
+    #[prost(message, required, tag = "1")]
+    pub scope: Scope,
+    /// Identifies this copy in [`Lineage::marks`].
+    #[prost(fixed64, tag = "2")]
+    pub(crate) id: u64,
+    #[prost(message, required, tag = "3")]
+    pub(crate) owner: Owner,
+    #[prost(message, required, tag = "4")]
+    pub(crate) lineage: Lineage,
+    /// When the node last served the scope.
+    #[prost(int64, tag = "5")]
+    pub(crate) time: i64,
+    /// When the node was last caught up and had a peer.
+    #[prost(int64, tag = "6")]
+    pub(crate) contact: i64,
+    /// The durable members that were alive at `time`.
+    #[prost(message, repeated, tag = "7")]
+    pub(crate) members: Vec<DurableMember>,
+    /// Whether any key was ever written.
+    #[prost(bool, tag = "8")]
+    pub(crate) has_keys: bool,
+    /// Whether gossip was ever the primary store of this node, or of a writer that it confirmed a change to.
+    #[prost(bool, tag = "9")]
+    pub(crate) was_primary: bool,
+}
+
+impl Record {
+    /// Returns `true` if a copy with this lineage contains every change on the disk.
+    pub(crate) fn is_covered_by(&self, lineage: &Lineage) -> bool {
+        self.lineage.marks.get(&self.id).is_some_and(|mark| lineage.covers(self.id, *mark))
+    }
+
+    /// Selects the record for `scope`. Its keys may have been written under a wider or narrower registration.
+    pub(crate) fn find<'a>(records: impl Iterator<Item = &'a Self> + Clone, scope: &Scope) -> Option<&'a Self> {
+        let covers =
+            |outer: &Scope, inner: &Scope| outer.contains(&inner.name, &inner.codec) && (inner.is_key || !outer.is_key);
+        let wider = records.clone().filter(|record| covers(&record.scope, scope));
+        let newest = wider.max_by_key(|record| (record.time, record.scope == *scope));
+
+        let narrower = records.filter(|record| record.has_keys && covers(scope, &record.scope));
+        newest.filter(|record| record.has_keys).or(narrower.min_by_key(|record| record.time)).or(newest)
+    }
+}
+
+/// The node and the cluster that write a disk.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Owner {
+    /// The node's id.
+    #[prost(string, tag = "1")]
+    pub node: String,
+    /// The setting `kv.root`.
+    #[prost(string, tag = "2")]
+    pub root: String,
+    /// The cluster label that the node sends.
+    #[prost(bytes = "vec", tag = "3")]
+    pub label: Vec<u8>,
+    /// The other labels that it accepts.
+    #[prost(bytes = "vec", repeated, tag = "4")]
+    pub accepted_labels: Vec<Vec<u8>>,
+}
+
+impl Owner {
+    /// Returns `true` if the two belong to different clusters. A node may add or remove a setting and keep its disk.
+    pub(crate) fn is_foreign_to(&self, other: &Self) -> bool {
+        let is_same_node = self.node == other.node;
+        let differ = |one: &[u8], other: &[u8]| one != other && !(is_same_node && (one.is_empty() || other.is_empty()));
+        let is_rollout = self.accepted_labels.contains(&other.label) || other.accepted_labels.contains(&self.label);
+        differ(self.root.as_bytes(), other.root.as_bytes()) || (differ(&self.label, &other.label) && !is_rollout)
+    }
+}
+
+/// A member with a disk.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct DurableMember {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    /// The checksum of its id, which it announces.
+    #[prost(fixed32, tag = "2")]
+    pub(crate) node: u32,
+}

@@ -1,0 +1,73 @@
+//! The phase of the disk's copy of one scope.
+
+use super::record::Record;
+use super::report::Unloaded;
+use super::task::Replaced;
+use super::verdict::Wait;
+
+/// The disk's copy of a scope.
+#[derive(Debug, Default)]
+pub(crate) struct Saved {
+    pub(crate) phase: Phase,
+    pub(crate) record: Record,
+    /// The keys that the next write removes from the disk.
+    pub(crate) replaced: Option<Replaced>,
+    /// Whether the last read failed or hangs. The node may then catch up from a source, and load later.
+    pub(crate) is_unreadable: bool,
+    /// Whether the node has decided to merge keys from its disk.
+    pub(crate) has_loaded: bool,
+    /// Whether the disk names other members, and the node has met none since it loaded.
+    pub(crate) is_unchecked: bool,
+    pub(crate) is_forced: bool,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum Phase {
+    /// The node has no disk.
+    #[default]
+    Off,
+    Unopened,
+    Waiting(Wait),
+    Loading(Loading),
+    /// The store rejected this key from the disk, and possibly others. A write could overwrite the only copy.
+    Rejected(String),
+    Writing,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Loading {
+    pub(crate) after: String,
+    pub(crate) keys: usize,
+    pub(crate) rejected: Option<String>,
+}
+
+impl Saved {
+    /// Returns the id of the disk's copy, once the copy in memory contains it.
+    pub(crate) fn id(&self) -> Option<u64> {
+        (self.phase == Phase::Writing).then_some(self.record.id)
+    }
+
+    /// Returns `true` if the disk may have keys that are not in memory.
+    pub(crate) const fn is_pending(&self) -> bool {
+        !matches!(self.phase, Phase::Off | Phase::Writing)
+    }
+
+    pub(crate) const fn is_loading(&self) -> bool {
+        matches!(self.phase, Phase::Loading(_)) && !self.is_unreadable
+    }
+
+    /// Describes a disk that peers should wait for.
+    pub(crate) fn unloaded(&self) -> Option<Unloaded> {
+        (self.is_pending() && !self.is_unreadable).then(|| Unloaded {
+            time: (self.phase != Phase::Unopened).then_some(self.record.time),
+            kept_since: self.record.lineage.kept_since,
+            members: self.record.members.clone(),
+        })
+    }
+
+    /// Ends a wait on an operator's order. Returns `true` if the disk will be loaded first.
+    pub(crate) fn force(&mut self) -> bool {
+        let was_forced = std::mem::replace(&mut self.is_forced, true);
+        !was_forced && matches!(self.phase, Phase::Waiting(_))
+    }
+}

@@ -1,0 +1,117 @@
+//! Describes the disk for problems, notices and readiness.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::Disk;
+use super::record::Record;
+use super::saved::{Phase, Saved};
+use super::verdict::{Reason, Wait};
+use crate::clock::Now;
+use crate::kv::codec::Scope;
+use crate::plural::count;
+use crate::wording;
+
+/// How long a task may take before the disk counts as failed.
+const SLOW_TASK: Duration = Duration::from_secs(20);
+
+/// The findings about disks, as texts for an operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DiskStatus {
+    /// Why this node's disk cannot be read or written.
+    pub failure: Option<String>,
+    /// The damaged and foreign keys that were set aside.
+    pub set_aside: Vec<String>,
+    /// The keys that were set aside because the cluster has newer ones.
+    pub replaced: Vec<String>,
+    /// The outdated disks that were merged, by the id of their node.
+    pub outdated: BTreeMap<String, String>,
+    /// Whether the node serves its disk's values without having met another member.
+    pub is_unchecked: bool,
+    /// Whether all members must keep the removals that have left the window.
+    pub holds_expiry: bool,
+}
+
+pub(crate) fn outdated_text(node: &str, scope: &Scope) -> String {
+    format!(
+        "node {node} merged its outdated disk (values.redb in its node.data_dir), because no member was known to have \
+         all its changes. Keys and entries under {:?} that were removed while it was away may have returned. Check the \
+         values, remove them again, and then run `annulus kv catch-up --skip`",
+        scope.name
+    )
+}
+
+impl Disk {
+    pub(crate) fn is_slow(&self, now: Now) -> bool {
+        self.running.as_ref().is_some_and(|running| running.since + SLOW_TASK <= now.mono)
+    }
+
+    pub(crate) fn status(&self, now: Now) -> DiskStatus {
+        let slow =
+            self.is_slow(now).then(|| format!("it has not responded for {}", wording::rounded_duration(SLOW_TASK)));
+        DiskStatus {
+            failure: self.failure.clone().or(slow),
+            set_aside: self.set_aside.clone(),
+            replaced: self.replaced.clone(),
+            holds_expiry: self.hold_until.is_some_and(|until| now.mono < until),
+            ..DiskStatus::default()
+        }
+    }
+
+    pub(crate) fn report_set_aside(&mut self, scope: &Scope, record: &Record, file: &str, reason: Reason) {
+        let cause = match reason {
+            Reason::Superseded => "they were outdated, and the cluster had all their changes".to_owned(),
+            Reason::CentralPrimary => "gossip is not the primary store".to_owned(),
+            Reason::Foreign => format!(
+                "they are from a cluster with memberlist.cluster_label {:?} and kv.root {:?}",
+                String::from_utf8_lossy(&record.owner.label),
+                record.owner.root
+            ),
+        };
+        let findings = if reason == Reason::Foreign { &mut self.set_aside } else { &mut self.replaced };
+        findings.push(format!("the keys under {:?} were moved to {file}, because {cause}", scope.name));
+    }
+}
+
+impl Saved {
+    /// Returns what the node does with its disk, while it waits for that.
+    pub(crate) fn progress(&self) -> Option<String> {
+        match &self.phase {
+            Phase::Off | Phase::Writing | Phase::Waiting(Wait::Pull(_)) => None,
+            Phase::Unopened => Some("opening the disk".to_owned()),
+            Phase::Waiting(Wait::Primary) => Some("waiting until the primary store is known".to_owned()),
+            Phase::Waiting(Wait::Peers) => Some("comparing the disk with other members".to_owned()),
+            Phase::Waiting(Wait::Members(names)) => Some(format!("waiting for {}", wording::list(names, 10))),
+            Phase::Loading(loading) => Some(format!("{} from the disk", count(loading.keys, "key"))),
+            Phase::Rejected(_) => Some("some keys on the disk were rejected".to_owned()),
+        }
+    }
+
+    /// Returns `true` if waiting longer cannot help.
+    pub(crate) const fn is_stuck(&self) -> bool {
+        matches!(self.phase, Phase::Rejected(_))
+    }
+
+    /// Returns the cause of a stall, if it is this node's disk.
+    pub(crate) fn stall(&self, now: Now) -> Option<String> {
+        match &self.phase {
+            Phase::Off | Phase::Writing | Phase::Waiting(Wait::Pull(_) | Wait::Peers) => None,
+            Phase::Unopened | Phase::Loading(_) => {
+                Some("it cannot read its disk. See the problem disk_failed".to_owned())
+            }
+            Phase::Waiting(Wait::Primary) => Some("it does not know its primary store yet".to_owned()),
+            Phase::Waiting(Wait::Members(names)) => Some(format!(
+                "its disk was written {}, which exceeds memberlist.removal_window, and other members may have newer \
+                 ones. Start {}, with memberlist.durable and the same node.id. On Kubernetes, that needs \
+                 `podManagementPolicy: Parallel` and `publishNotReadyAddresses: true`",
+                wording::ago(now.unix_secs().saturating_sub(self.record.time)),
+                wording::list(names, 10)
+            )),
+            Phase::Rejected(key) => Some(format!(
+                "key {key} on its disk does not decode, is dated in the future, or exceeds memberlist.max_keys or \
+                 memberlist.max_bytes. Check the clock, and restart with the type and the limits that wrote the key"
+            )),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Decides from the members whether the window is in force, and detects members that return too late.
+//!
+//! Only live members count. An earlier version that is away ends the window when it returns.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::clock::Now;
+use crate::kv::gossip::state::State;
+use crate::kv::gossip::state::fleet::{Fleet, FleetView};
+use crate::kv::gossip::{GossipConfig, GossipStore, Output};
+use crate::wire::NodeName;
+
+/// The time that a member may have been away before it was declared dead, in seconds.
+const DETECTION_SECS: i64 = 60;
+
+impl GossipConfig {
+    fn kept_since(&self, now: Now, state: &State) -> i64 {
+        let fleet = &state.fleet;
+        // Removals in a central store need not reach gossip at all.
+        if fleet.current.has_central_primary {
+            return now.unix_secs();
+        }
+
+        let timeouts = [self.left_timeout, self.obsolete_timeout].into_iter().filter(|timeout| !timeout.is_zero());
+        let Some(timeout) = timeouts.min() else { return fleet.kept_since };
+        // Recent removals are always kept. Half of their lifetime is left for them to spread.
+        let recent = now.unix_secs().saturating_sub_unsigned(timeout.as_secs() / 2);
+        let dropped = match fleet.allows_window(!self.own_types_to_all) {
+            true => state.ledger.entry_horizon.max(state.ledger.delete_horizon) + DETECTION_SECS,
+            false => recent,
+        };
+        dropped.min(recent).max(fleet.kept_since).min(now.unix_secs())
+    }
+}
+
+impl GossipStore {
+    /// Returns a Unix time in seconds such that a copy from before it may hold values whose removal is forgotten.
+    pub(crate) fn kept_since(&self, now: Now) -> i64 {
+        self.config.kept_since(now, &self.contents.lock())
+    }
+
+    /// Returns when this copy began, in Unix seconds, or 0 if it has met a member that keeps no such record.
+    pub(crate) fn history_start(&self) -> i64 {
+        let fleet = &self.contents.lock().fleet;
+        if fleet.has_met_older { 0 } else { fleet.started }
+    }
+
+    /// Reports the members. Call it at the start, and after every change.
+    pub fn set_fleet(&mut self, now: Now, fleet: Fleet) {
+        let announced = fleet.delete_horizons.iter().map(|horizon| self.horizon_of(now, *horizon)).max().unwrap_or(0);
+        let mut state = self.contents.lock();
+        if state.fleet.started == 0 {
+            state.fleet.started = now.unix_secs();
+        }
+        state.fleet.announced_horizon = announced;
+        if announced > state.ledger.delete_horizon {
+            state.ledger.delete_horizon = announced;
+            state.sweep_by(Some(now.mono));
+        }
+
+        if state.fleet.holds_expiry() && !fleet.holds_expiry {
+            state.sweep_by(Some(now.mono));
+        }
+        state.fleet.kept_since = self.config.kept_since(now, &state);
+
+        let rules = |view: &FleetView| [true, false].map(|annulus_only| view.allows_window(annulus_only));
+        let before = rules(&state.fleet);
+        if fleet.has_earlier_version != state.fleet.current.has_earlier_version {
+            state.entries.keys().for_each(|key| self.digests.invalidate(key));
+        }
+        let returned = state.fleet.update(now.unix_secs(), fleet);
+        let has_changed = rules(&state.fleet) != before;
+        let lacks_window = state.fleet.current.lacks_window;
+        drop(state);
+
+        if has_changed {
+            self.change_rules(now);
+        }
+        if lacks_window {
+            self.contents.lock().ledger.early_drops.clear();
+        } else {
+            self.report_late(now, returned);
+        }
+    }
+
+    /// Returns [`Fleet::has_earlier_version`]. All digests are computed again when it changes.
+    #[must_use]
+    pub fn is_beside_earlier_version(&self) -> bool {
+        self.contents.lock().fleet.current.has_earlier_version
+    }
+
+    /// Schedules a sweep and a new digest for every key that may have removals.
+    fn change_rules(&mut self, now: Now) {
+        let keys: Vec<_> = self.contents.lock().entries.keys().cloned().collect();
+        for key in keys {
+            let Some(mut stored) = self.lookup(&key).filter(|stored| self.has_horizon(&stored.codec)) else { continue };
+            if !self.keeps_removals(&stored.codec) {
+                stored.raise_horizon(self.contents.lock().fleet.started);
+            }
+            // The sweep does not count tombstones that never expire.
+            let may_have_recent = !stored.settled || self.config.left_timeout.is_zero();
+            if may_have_recent || stored.liveness.deleted || !stored.retained.is_empty() {
+                stored.settled = false;
+                self.digests.record_write(&key, &stored.codec, &stored.value, stored.liveness.deleted);
+            }
+            let _replaced = self.contents.lock().put(key, stored);
+        }
+        self.contents.lock().sweep_by(Some(now.mono));
+    }
+
+    fn report_late(&self, now: Now, returned: BTreeMap<NodeName, i64>) {
+        let age = |time: i64| Duration::from_secs((now.unix_secs() - time).try_into().unwrap_or(0));
+        let mut state = self.contents.lock();
+        let start = now.unix_secs() - self.config.window_secs();
+        let shortened = state.ledger.early_drops.iter().map(|early| early.horizon).max().filter(|time| *time > start);
+        for (member, since) in returned {
+            if since < shortened.map_or(start, |horizon| horizon + DETECTION_SECS) {
+                let window = age(shortened.unwrap_or(start));
+                state.outputs.push_back(Output::ReturnedLate { member, away: age(since), window });
+            }
+        }
+    }
+}

@@ -1,0 +1,160 @@
+//! Removal of expired tombstones and deleted keys.
+
+use std::ops::Bound;
+use std::time::Duration;
+
+use super::combine;
+use crate::clock::Now;
+use crate::kv::codec::Codec as _;
+use crate::kv::gossip::state::stored::Stored;
+use crate::kv::gossip::{GossipConfig, GossipStore};
+
+impl GossipConfig {
+    /// Returns a sweep interval short enough to remove tombstones soon after they expire, or `None` if none expire.
+    pub(crate) fn sweep_interval(&self) -> Option<Duration> {
+        let shortest =
+            [self.left_timeout, self.obsolete_timeout].into_iter().filter(|timeout| !timeout.is_zero()).min()?;
+        Some((shortest / 4).clamp(Duration::from_secs(1), Duration::from_secs(60)))
+    }
+}
+
+/// Maximum keys per sweep step.
+const STEP_KEYS: usize = 512;
+
+/// Approximate maximum bytes of values per sweep step.
+const STEP_BYTES: usize = 4 << 20;
+
+impl GossipStore {
+    /// Runs one step of the sweep if it is due. Each call continues with the next batch of keys.
+    pub(crate) fn sweep(&mut self, now: Now) {
+        if self.contents.lock().next_sweep.is_none_or(|at| at > now.mono) {
+            return;
+        }
+        let mut visited = 0_usize;
+        for _ in 0..STEP_KEYS {
+            let Some(bytes) = self.sweep_next(now).or_else(|| self.expire_oldest(now)) else {
+                return self.end_sweep(now);
+            };
+            visited = visited.saturating_add(bytes);
+            if visited >= STEP_BYTES {
+                break;
+            }
+        }
+        self.contents.lock().next_sweep = Some(now.mono);
+    }
+
+    /// Sweeps the next unsettled key, and returns its size.
+    fn sweep_next(&mut self, now: Now) -> Option<usize> {
+        let mut state = self.contents.lock();
+        let from = state.sweep_after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let key = state.unsettled.range::<str, _>((from, Bound::Unbounded)).next()?.clone();
+        let size = state.entries.get(&key).map_or(0, |stored| stored.size_bound + stored.retained.bytes());
+        state.sweep_after = Some(key.clone());
+        drop(state);
+
+        self.sweep_key(now, &key);
+        Some(size)
+    }
+
+    fn end_sweep(&self, now: Now) {
+        let expiry = self.next_expiry(now);
+        let mut state = self.contents.lock();
+        state.sweep_after = None;
+        state.next_sweep = expiry;
+        if !state.unsettled.is_empty() {
+            state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
+        }
+    }
+
+    pub(crate) fn sweep_key(&mut self, now: Now, key: &str) {
+        let Some(mut stored) = self.lookup(key) else { return };
+        if stored.is_old_delete() || self.can_purge(now, &stored) {
+            if self.keeps_delete(now.unix_secs(), &stored.codec, stored.liveness) {
+                return self.keep_delete(now, key, stored.codec, stored.liveness);
+            }
+            if !stored.liveness.expired(now, self.config.obsolete_timeout) {
+                let mut state = self.contents.lock();
+                state.purged_ahead = state.purged_ahead.max(stored.liveness.millis);
+            }
+            return self.purge(key);
+        }
+
+        self.age_tombstones(now, key, &mut stored);
+        self.fit_tombstones(now, key, &mut stored, 0);
+        let awaits_purge = stored.liveness.deleted && !self.config.obsolete_timeout.is_zero();
+        stored.settled = stored.tombstones == 0 && !awaits_purge;
+        self.put_back(key, stored);
+    }
+
+    /// Forgets a deleted key.
+    pub(crate) fn purge(&mut self, key: &str) {
+        self.stats.keys_purged += 1;
+        self.stats.deleted_keys = self.stats.deleted_keys.saturating_sub(1);
+        let mut state = self.contents.lock();
+        let _purged = state.purge(key);
+        state.stats = self.stats;
+        drop(state);
+        self.digests.forget(key);
+    }
+
+    /// Stores a key whose live entries have not changed.
+    pub(crate) fn put_back(&mut self, key: &str, stored: Stored) {
+        let horizon = stored.retained.horizon;
+        let replaced = self.contents.lock().put(key.into(), stored);
+        // The digest of a deleted key depends on the horizon that all deleted keys share.
+        if replaced.is_some_and(|replaced| replaced.retained.horizon != horizon || replaced.liveness.deleted) {
+            self.digests.invalidate(&key.into());
+        }
+    }
+
+    /// Returns `true` if a deleted key can be purged. Both the delete's timestamp and its arrival at this node must be
+    /// older than `obsolete_timeout`, because either node's clock may be wrong. If the timestamp is far in the future,
+    /// only the arrival counts.
+    fn can_purge(&self, now: Now, stored: &Stored) -> bool {
+        let timeout = self.config.obsolete_timeout;
+        let heard = stored.deleted_since.map(|since| now.mono.saturating_duration_since(since));
+        !timeout.is_zero()
+            && heard.is_some_and(|heard| heard > timeout)
+            && (stored.liveness.expired(now, timeout)
+                || stored.liveness.ahead(now, self.config.max_clock_skew).is_some())
+    }
+
+    /// Returns a key's state for merging a peer's update, without the tombstones that have expired since the last
+    /// sweep. The peer may have dropped one already, and created the entry again with a version that would lose against
+    /// it.
+    pub(crate) fn lookup_swept(&mut self, now: Now, key: &str) -> Option<Stored> {
+        let mut stored = self.lookup(key)?;
+        if stored.is_old_delete() && !self.keeps_removals(&stored.codec) {
+            self.purge(key);
+            return None;
+        }
+        let may_expire = stored.tombstones > 0 && !stored.codec.goes_first() && stored.swept_at != now.unix_secs();
+        if may_expire || !(stored.retained.is_empty() || self.keeps_removals(&stored.codec)) {
+            self.age_tombstones(now, key, &mut stored);
+            self.put_back(key, stored.clone());
+        }
+        Some(stored)
+    }
+
+    /// Takes the tombstones older than `left_timeout` out of the value. They are kept apart while the removal window is
+    /// in force.
+    pub(crate) fn age_tombstones(&mut self, now: Now, key: &str, stored: &mut Stored) {
+        let Some(before) = combine::expiry(now, self.config.left_timeout) else { return };
+        let (value, removed) = stored.value.without_tombstones(Some(before));
+        let left = value.without_tombstones(None).1 as u64;
+        if removed > 0 {
+            if self.has_horizon(&stored.codec) && !stored.liveness.deleted {
+                stored.retain_tombstones(now);
+            }
+            stored.forgotten = stored.value.forgotten(stored.forgotten.as_ref(), Some(before));
+            stored.value = value;
+            stored.encoded = None;
+        }
+        self.drop_unless_kept(now, stored);
+
+        self.stats.tombstones_removed += removed as u64;
+        self.contents.lock().tombstones.record_sweep(&key.into(), stored.tombstones, left, removed as u64);
+        stored.swept_at = now.unix_secs();
+        stored.tombstones = left;
+    }
+}

@@ -1,0 +1,7 @@
+//! Finds the changes that a node has missed, by comparing digests with its peers.
+
+pub(super) mod compact;
+pub(super) mod digests;
+pub(super) mod fallback;
+mod key_digest;
+pub(super) mod sketch;

@@ -1,0 +1,393 @@
+//! The compact protocol between Annulus nodes: ten-byte heartbeats, and repair without a full state exchange.
+//!
+//! A node periodically sends a checksum of its state to a random peer. On a mismatch the peer replies with a sketch of
+//! its state, from which the first node computes the differences. It requests the entries that it lacks and sends those
+//! that the peer lacks. An idle cluster sends only an occasional small packet; after a change, nodes compare every
+//! second. If repair fails, the node [falls back](super::fallback) to streams.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::{Bytes, BytesMut};
+
+use super::sketch::{FIRST_SYMBOLS, MAX_SYMBOLS};
+use crate::clock::Now;
+use crate::kv::codec::Codec;
+use crate::kv::gossip::merge::receive::Update;
+use crate::kv::gossip::state::Origin;
+use crate::kv::gossip::{GossipStore, MessageWay, Output};
+use crate::kv::pair::{ExtendedPair, append_state, read_state};
+use crate::kv::types::digest_map::digest_of;
+use crate::wire::NodeName;
+use crate::wire::compact::Outbound;
+use crate::wire::compact::{Beat, Compact, CompactMessage, Symbol};
+
+/// Interval between state comparisons with a peer after the store has changed.
+const COMPARE_INTERVAL_AFTER_CHANGE: Duration = Duration::from_secs(1);
+
+/// Interval between state comparisons with a peer while the store is idle.
+const COMPARE_INTERVAL_IDLE: Duration = Duration::from_secs(16);
+
+/// Minimum time before the same entry is requested again.
+const REQUEST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Number of requests for one entry after which repair falls back to push/pull.
+const MAX_REQUEST_ATTEMPTS: u32 = 5;
+
+/// Maximum number of entries requested in one message.
+const MAX_REQUESTED_ENTRIES: usize = 512;
+
+/// Maximum number of past requests remembered.
+const MAX_REMEMBERED_REQUESTS: usize = 4096;
+
+/// Maximum bytes of entries in one message. A peer that needs more sends another request.
+const MAX_REPAIR_BYTES: usize = 1 << 20;
+
+/// Maximum number of overdue heartbeats listed in one comparison.
+const MAX_STALE_HEARTBEATS: usize = 8;
+
+/// Entry names and timestamps, grouped by key.
+type TimestampsByKey = BTreeMap<Arc<str>, Vec<(Arc<str>, i64)>>;
+
+/// The schedule of this node's periodic state comparisons with peers, and its recent repair requests.
+#[derive(Debug)]
+pub(crate) struct ComparisonSchedule {
+    /// When the next comparison is due, or `None` if there is nothing to compare.
+    pub(crate) at: Option<Instant>,
+    pause: Duration,
+    idle_pause: Duration,
+    /// Random state for jitter, so that nodes started together compare at different times.
+    jitter_state: u64,
+    /// For each requested digest: when it was last requested, and how many times.
+    asked: BTreeMap<u64, (Instant, u32)>,
+}
+
+impl ComparisonSchedule {
+    pub(crate) fn new(node: &str, push_pull_interval: Duration) -> Self {
+        let idle_pause = match push_pull_interval {
+            Duration::ZERO => COMPARE_INTERVAL_IDLE,
+            interval => interval.clamp(COMPARE_INTERVAL_AFTER_CHANGE, COMPARE_INTERVAL_IDLE),
+        };
+        Self {
+            idle_pause,
+            at: None,
+            pause: COMPARE_INTERVAL_AFTER_CHANGE,
+            jitter_state: digest_of([node.as_bytes()]) as u64 | 1,
+            asked: BTreeMap::new(),
+        }
+    }
+
+    /// Schedules an early comparison, because peers may have missed a change. Heartbeats do not trigger this.
+    pub(crate) fn schedule_early(&mut self, now: Instant) {
+        self.pause = COMPARE_INTERVAL_AFTER_CHANGE;
+        let at = now + self.with_jitter(COMPARE_INTERVAL_AFTER_CHANGE);
+        self.at = Some(self.at.map_or(at, |before| before.min(at)));
+    }
+
+    fn schedule_next(&mut self, now: Instant) {
+        let pause = self.with_jitter(self.pause);
+        self.at = Some(now + pause);
+        self.pause = (self.pause * 2).min(self.idle_pause);
+    }
+
+    /// Lets every entry be requested again.
+    pub(crate) fn forget_requests(&mut self) {
+        self.asked.clear();
+    }
+
+    /// Returns `pause` with a jitter of ±25 %.
+    fn with_jitter(&mut self, pause: Duration) -> Duration {
+        self.jitter_state =
+            self.jitter_state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        pause * 3 / 4 + pause.mul_f64((self.jitter_state >> 40) as f64 / f64::from(1 << 25))
+    }
+
+    /// Selects the digests that may be requested now, and records those requests. Also returns whether any of them
+    /// has now exceeded `MAX_REQUEST_ATTEMPTS`.
+    fn filter_requests(&mut self, now: Instant, digests: Vec<u64>) -> (Vec<u64>, bool) {
+        if self.asked.len() > MAX_REMEMBERED_REQUESTS {
+            self.asked.retain(|_, (at, _)| now.saturating_duration_since(*at) < REQUEST_RETRY_INTERVAL);
+        }
+        let mut due = Vec::new();
+        let mut attempts_exhausted = false;
+        for digest in digests {
+            if due.len() == MAX_REQUESTED_ENTRIES || self.asked.len() > MAX_REMEMBERED_REQUESTS {
+                break;
+            }
+            let (at, times) = self.asked.entry(digest).or_insert((now, 0));
+            if *times > 0 && now.saturating_duration_since(*at) < REQUEST_RETRY_INTERVAL {
+                continue;
+            }
+            *at = now;
+            *times += 1;
+            attempts_exhausted |= *times > MAX_REQUEST_ATTEMPTS;
+            due.push(digest);
+        }
+        (due, attempts_exhausted)
+    }
+}
+
+impl GossipStore {
+    /// Handles a compact message from another Annulus node.
+    pub(crate) fn handle_compact(&mut self, now: Now, message: Bytes) {
+        let Ok(Compact { from, body: said }) = Compact::decode(message) else {
+            self.stats.invalid_pair += 1;
+            return;
+        };
+        if matches!(said, CompactMessage::Beats(_) | CompactMessage::Compare { .. }) {
+            self.fallback.reply_received();
+        }
+        match said {
+            CompactMessage::Beats(beats) => {
+                self.stats.beats += beats.len() as u64;
+                let unknown = self.apply_heartbeats(now, beats);
+                self.request_entries(now, &from, unknown);
+            }
+            CompactMessage::Request(digests) => self.send_entries(now, &from, &digests, false),
+            CompactMessage::Entries { is_response: is_answer, pairs } => {
+                self.handle_entries(now, &from, pairs, is_answer);
+            }
+            CompactMessage::Compare { sum, stale } => self.compare(now, &from, sum, stale),
+            CompactMessage::Sketch(symbols) => self.handle_sketch(now, &from, &symbols),
+            CompactMessage::RequestSketch(symbols) => {
+                let symbols = usize::try_from(symbols).unwrap_or(MAX_SYMBOLS).clamp(FIRST_SYMBOLS, MAX_SYMBOLS);
+                self.send_sketch(&from, symbols);
+            }
+            CompactMessage::Store { id, pairs } => {
+                if read_state(pairs, self.config.max_keys_with_reserve())
+                    .extended()
+                    .all(|pair| self.merge_acked_pair(now, pair))
+                {
+                    self.send_compact(&from, CompactMessage::Stored { id, unix_millis: now.unix_millis() });
+                }
+            }
+            // The transfers handle these if the node has a disk.
+            CompactMessage::Save { .. } => {}
+            CompactMessage::Stored { id, unix_millis } => {
+                self.contents.lock().outputs.push_back(Output::Kept { id, by: from, unix_millis });
+            }
+        }
+    }
+
+    /// Starts a comparison with a random peer if one is due.
+    pub(crate) fn compare_if_due(&mut self, now: Now) {
+        if self.comparison.at.is_none_or(|at| at > now.mono) {
+            return;
+        }
+        if self.is_loading || !self.update_digests() {
+            self.comparison.at = Some(now.mono + Duration::from_millis(20));
+            return;
+        }
+        self.comparison.schedule_next(now.mono);
+        let stale = {
+            let state = self.contents.lock();
+            self.digests.stalest(|key| state.entries.get(key), now.unix_secs(), MAX_STALE_HEARTBEATS)
+        };
+        let Some(from) = self.config.node.clone() else { return };
+        self.await_reply(now.mono, !stale.is_empty());
+        let message = Compact { from, body: CompactMessage::Compare { sum: self.digests.sum, stale } }.encode();
+        self.contents.lock().outputs.push_back(Output::Send(Outbound::ToRandomPeer(message)));
+    }
+
+    fn compare(&mut self, now: Now, from: &NodeName, sum: u64, stale: Vec<Beat>) {
+        let ours = self.newer_heartbeats(&stale);
+        // An empty list acknowledges the comparison.
+        if !ours.is_empty() || self.peer(from).is_some_and(|peer| peer.pages) {
+            self.send_compact(from, CompactMessage::Beats(ours));
+        }
+        self.apply_heartbeats(now, stale);
+        if self.is_loading || !self.update_digests() {
+            return;
+        }
+        if sum == self.digests.sum {
+            self.stats.compared_equal += 1;
+            self.comparison.forget_requests();
+            self.fallback.end_backoff(from);
+            return;
+        }
+        self.stats.compared_different += 1;
+        if self.checksum_differs(from, sum.wrapping_sub(self.digests.sum)) {
+            self.comparison.schedule_early(now.mono);
+            self.send_sketch(from, FIRST_SYMBOLS);
+        }
+    }
+
+    fn send_sketch(&mut self, to: &NodeName, symbols: usize) {
+        let sketch = self.digests.sketch(symbols);
+        self.send_compact(to, CompactMessage::Sketch(sketch.symbols().to_vec()));
+    }
+
+    fn handle_sketch(&mut self, now: Now, from: &NodeName, theirs: &[Symbol]) {
+        if theirs.len() < FIRST_SYMBOLS || theirs.len() > MAX_SYMBOLS || !self.update_digests() {
+            return;
+        }
+        let sketch = self.digests.sketch(theirs.len());
+        // The first symbol covers all digests.
+        let difference =
+            sketch.symbols().first().zip(theirs.first()).map_or(0, |(local, remote)| local.sum ^ remote.sum);
+        if theirs.len() == FIRST_SYMBOLS && !self.sketch_differs(from, difference) {
+            return;
+        }
+        match sketch.differences(theirs) {
+            // Messages carry little, and their receiver broadcasts them again, so many values go faster in pages.
+            Some((local, remote)) if self.is_bulky(from, local.len() + remote.len()) => {
+                self.repair_over_streams(Some(from));
+            }
+            Some((annulus_only, only_theirs)) => {
+                self.send_entries(now, from, &annulus_only, false);
+                self.request_entries(now, from, only_theirs);
+            }
+            // The sketch was too small, so request a larger one. Stop growing at twice as many symbols as there are
+            // entries, which is enough to resolve every difference.
+            None if theirs.len() * 4 <= MAX_SYMBOLS && theirs.len() < 2 * self.digests.len().max(FIRST_SYMBOLS) => {
+                self.send_compact(from, CompactMessage::RequestSketch((theirs.len() * 4) as u32));
+            }
+            None => self.repair_over_streams(Some(from)),
+        }
+    }
+
+    /// Returns `true` if this many differences probably exceed one message, and the peer can transfer pages instead.
+    fn is_bulky(&self, peer: &NodeName, differences: usize) -> bool {
+        let average_size = self.contents.lock().bytes / self.digests.len().max(1);
+        differences.saturating_mul(average_size) > MAX_REPAIR_BYTES && self.peer(peer).is_some_and(|peer| peer.pages)
+    }
+
+    /// Returns the local heartbeats that are newer than the given ones.
+    fn newer_heartbeats(&self, beats: &[Beat]) -> Vec<Beat> {
+        let mut fresher = Vec::new();
+        for (key, beats) in self.by_key(beats).0 {
+            let Some((stored, roll)) = self.lookup(&key).zip(self.digests.roll(&key)) else { continue };
+            let names: Vec<Arc<str>> = beats.iter().map(|(name, _)| name.clone()).collect();
+            let Some(part) = roll.part(&stored.value, &names) else { continue };
+            fresher.extend(roll.timestamps(&part).into_iter().filter(|ours| {
+                beats.iter().any(|(name, date)| self.names(ours.digest, &key, name) && *date < ours.timestamp)
+            }));
+        }
+        fresher
+    }
+
+    fn names(&self, digest: u64, key: &str, name: &str) -> bool {
+        let source = self.digests.source(digest);
+        source.is_some_and(|source| *source.key == *key && source.entry.as_deref() == Some(name))
+    }
+
+    /// Groups heartbeats by key and entry name. Also returns the digests that match no local entry.
+    fn by_key(&self, beats: &[Beat]) -> (TimestampsByKey, Vec<u64>) {
+        let mut keys = BTreeMap::<_, Vec<_>>::new();
+        let mut unknown = Vec::new();
+        for Beat { digest, timestamp: date } in beats {
+            match self.digests.source(*digest) {
+                Some(source) => {
+                    let Some(name) = &source.entry else { continue };
+                    match keys.get_mut(&source.key) {
+                        Some(names) => names.push((name.clone(), *date)),
+                        None => _ = keys.insert(source.key.clone(), vec![(name.clone(), *date)]),
+                    }
+                }
+                // The sender has an outdated version of the entry.
+                None if self.digests.former(*digest).is_some() => {}
+                None => unknown.push(*digest),
+            }
+        }
+        (keys, unknown)
+    }
+
+    /// Applies the heartbeats that are newer than the stored ones. Returns the digests that match no local entry.
+    fn apply_heartbeats(&mut self, now: Now, mut beats: Vec<Beat>) -> Vec<u64> {
+        beats.retain(|beat| !self.digests.duplicates.has(beat));
+        let (keys, unknown) = self.by_key(&beats);
+        for (key, beats) in keys {
+            let Some(stored) = self.lookup(&key).filter(|stored| !stored.liveness.deleted) else { continue };
+            let change = self.digests.roll(&key).and_then(|roll| roll.change(&stored.value, &beats));
+            let Some(change) = change else { continue };
+            let codec = stored.codec.clone();
+            let liveness = stored.liveness;
+            let version = stored.version;
+            let admitted = self.admitted(now, &key, &codec, change, liveness, Some(&stored));
+            let Ok(Some(value)) = admitted else { continue };
+            let update = Update { value: &value, bytes: None, liveness, horizon: 0 };
+            if self.merge_remote(now, &key, codec, update, Some(stored), Origin::Remote).is_err() {
+                self.stats.invalid_value += 1;
+            }
+            self.record_heartbeats(now, &key, version, &beats);
+        }
+        unknown
+    }
+
+    fn request_entries(&mut self, now: Now, from: &NodeName, digests: Vec<u64>) {
+        let (digests, attempts_exhausted) = self.comparison.filter_requests(now.mono, digests);
+        if attempts_exhausted {
+            return self.repair_over_streams(Some(from));
+        }
+        if !digests.is_empty() {
+            self.stats.asked += digests.len() as u64;
+            self.send_compact(from, CompactMessage::Request(digests));
+        }
+    }
+
+    /// Sends the current version of the entries with these digests.
+    fn send_entries(&mut self, now: Now, to: &NodeName, digests: &[u64], is_answer: bool) {
+        let mut keys = BTreeMap::<Arc<str>, Vec<Arc<str>>>::new();
+        for digest in digests {
+            let Some(source) = self.digests.source(*digest).or_else(|| self.digests.former(*digest)) else { continue };
+            keys.entry(source.key.clone()).or_default().extend(source.entry.clone());
+        }
+        let parts =
+            keys.into_iter().filter_map(|(key, names)| Some(self.with_readable_copy(&key, self.part(&key, &names)?)));
+        self.send_pairs(now, to, parts.flatten().collect(), is_answer);
+    }
+
+    /// Encodes the named entries of a value, or the whole value if it has no per-entry digests.
+    fn part(&self, key: &str, names: &[Arc<str>]) -> Option<Bytes> {
+        let stored = self.lookup(key)?;
+        let value = match self.digests.roll(key).filter(|_| !stored.liveness.deleted) {
+            Some(roll) => roll.part(&stored.value, names)?,
+            None => return self.encoded(&key.into(), &stored),
+        };
+        Some(stored.pair(key, &value).ok()?.to_bytes())
+    }
+
+    fn send_pairs(&mut self, now: Now, to: &NodeName, parts: Vec<Bytes>, is_answer: bool) {
+        let mut pairs = BytesMut::new();
+        for part in parts {
+            if pairs.is_empty() || pairs.len() + part.len() <= MAX_REPAIR_BYTES {
+                append_state(&mut pairs, &part);
+            }
+        }
+        if !pairs.is_empty() {
+            let pairs = pairs.freeze();
+            self.record_sent_pairs(now, MessageWay::Repair, &pairs);
+            self.send_compact(to, CompactMessage::Entries { is_response: is_answer, pairs });
+        }
+    }
+
+    /// Merges the entries that a peer sent for repair, and replies with any that this node has in a newer version. Does
+    /// not reply if `is_answer` shows that the message is itself a reply.
+    fn handle_entries(&mut self, now: Now, from: &NodeName, pairs: Bytes, is_answer: bool) {
+        let mut newer = Vec::new();
+        for pair in read_state(pairs, self.config.max_keys_with_reserve()).extended() {
+            if !is_answer && let Ok(pair) = &pair {
+                newer.extend(self.newer_than(pair));
+            }
+            self.merge_pair(now, pair, Origin::Remote, MessageWay::Repair);
+        }
+        self.send_pairs(now, from, newer, true);
+    }
+
+    fn newer_than(&self, theirs: &ExtendedPair) -> Option<Bytes> {
+        let stored = self.lookup(&theirs.key)?;
+        let Some(roll) = self.digests.roll(&theirs.key).filter(|_| !stored.liveness.deleted) else {
+            let ours = self.encoded(&theirs.key.as_str().into(), &stored)?;
+            return (ExtendedPair::from_bytes(ours.clone()).ok()? != *theirs).then_some(ours);
+        };
+        let names = roll.newer(&stored.value, &stored.codec.decode_sharing(&theirs.value, &stored.value).ok()?);
+        if names.is_empty() { None } else { self.part(&theirs.key, &names) }
+    }
+
+    fn send_compact(&mut self, to: &NodeName, said: CompactMessage) {
+        let Some(from) = self.config.node.clone() else { return };
+        let bytes = Compact { from, body: said }.encode();
+        self.contents.lock().outputs.push_back(Output::Send(Outbound::ToMember { to: to.clone(), bytes }));
+    }
+}

@@ -1,0 +1,214 @@
+//! Digests of everything this node stores, for comparison with peers. See
+//! [`wire::compact`](crate::wire::compact).
+//!
+//! Each ring entry has its own digest, updated on every change. Any other value has a single digest, which
+//! requires encoding the value and is therefore computed only when a comparison needs it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::sketch::{FIRST_SYMBOLS, Sketch};
+use crate::kv::codec::{Codec as _, KeyCodec};
+use crate::kv::gossip::spread::duplicates::DuplicateFilter;
+use crate::kv::gossip::state::stored::Stored;
+use crate::kv::heartbeat_tracker::{DigestChanges, HeartbeatTracker};
+use crate::kv::value::Value;
+use crate::wire::compact::Beat;
+
+/// Maximum number of outdated digests remembered. Peers may still send or request them.
+const MAX_OUTDATED: usize = 4096;
+
+/// The key, or the entry of a key, that a digest identifies.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Source {
+    pub(crate) key: Arc<str>,
+    pub(crate) entry: Option<Arc<str>>,
+}
+
+/// See the [module](self).
+pub(crate) struct Digests {
+    /// The sum of all digests. Equal on nodes with equal state.
+    pub(crate) sum: u64,
+    pub(crate) duplicates: DuplicateFilter,
+    sketch: Sketch,
+    sources: BTreeMap<u64, Source>,
+    former: BTreeMap<u64, Source>,
+    former_in_order: VecDeque<u64>,
+    /// The trackers of the keys that have a digest for each entry.
+    rolls: BTreeMap<Arc<str>, Box<dyn HeartbeatTracker>>,
+    wholes: BTreeMap<Arc<str>, u64>,
+    /// Keys whose digest is out of date.
+    changed: BTreeSet<Arc<str>>,
+}
+
+impl Default for Digests {
+    fn default() -> Self {
+        Self {
+            sum: 0,
+            duplicates: DuplicateFilter::default(),
+            sketch: Sketch::new(FIRST_SYMBOLS),
+            sources: BTreeMap::new(),
+            former: BTreeMap::new(),
+            former_in_order: VecDeque::new(),
+            rolls: BTreeMap::new(),
+            wholes: BTreeMap::new(),
+            changed: BTreeSet::new(),
+        }
+    }
+}
+
+impl Digests {
+    /// Returns the change as heartbeats, if it contains nothing else.
+    pub(crate) fn beats(&self, key: &str, change: &Value) -> Option<Vec<Beat>> {
+        self.roll(key)?.beats(change)
+    }
+
+    pub(crate) fn roll(&self, key: &str) -> Option<&dyn HeartbeatTracker> {
+        self.rolls.get(key).map(Box::as_ref)
+    }
+
+    /// Records that a key was written or deleted. Returns the digests that became obsolete.
+    pub(crate) fn record_write(&mut self, key: &str, codec: &KeyCodec, value: &Value, deleted: bool) -> Vec<u64> {
+        if !self.rolls.contains_key(key) {
+            self.rolls.extend(codec.roll(key).map(|roll| (key.into(), roll)));
+        }
+        let Some(roll) = self.rolls.get_mut(key) else {
+            if deleted {
+                self.whole(key, None);
+            }
+            self.changed.insert(key.into());
+            return Vec::new();
+        };
+        let empty = if deleted { codec.empty() } else { None };
+        let DigestChanges { gone, new } = roll.update(empty.as_ref().unwrap_or(value));
+        // The common case: a heartbeat changes no digest.
+        if gone.is_empty() && new.is_empty() {
+            return Vec::new();
+        }
+        let key: Arc<str> = key.into();
+        for (digest, entry) in &gone {
+            self.remove(*digest, Source { key: key.clone(), entry: Some(entry.clone()) });
+        }
+        for (digest, entry) in new {
+            self.add(digest, Source { key: key.clone(), entry: Some(entry) });
+        }
+        gone.into_iter().map(|(digest, _)| digest).collect()
+    }
+
+    /// Removes a purged key.
+    pub(crate) fn forget(&mut self, key: &str) {
+        self.changed.remove(key);
+        self.whole(key, None);
+        self.rolls.remove(key);
+    }
+
+    /// Marks the digest of a whole value as out of date.
+    pub(crate) fn invalidate(&mut self, key: &Arc<str>) {
+        if self.wholes.contains_key(key) {
+            self.changed.insert(key.clone());
+        }
+    }
+
+    /// Removes and returns the next key whose digest is out of date.
+    pub(crate) fn next_changed(&mut self) -> Option<Arc<str>> {
+        self.changed.pop_first()
+    }
+
+    /// Sets or clears the digest of a whole value.
+    pub(crate) fn whole(&mut self, key: &str, digest: Option<u64>) {
+        let old = match digest {
+            Some(digest) => self.wholes.insert(key.into(), digest),
+            None => self.wholes.remove(key),
+        };
+        if old == digest {
+            return;
+        }
+        let source = || Source { key: key.into(), entry: None };
+        if let Some(old) = old {
+            self.remove(old, source());
+        }
+        if let Some(digest) = digest {
+            self.add(digest, source());
+        }
+    }
+
+    fn add(&mut self, digest: u64, source: Source) {
+        self.former.remove(&digest);
+        if self.sources.insert(digest, source).is_none() {
+            self.sum = self.sum.wrapping_add(digest);
+            self.sketch.toggle(digest, true);
+        }
+    }
+
+    fn remove(&mut self, digest: u64, source: Source) {
+        if self.sources.remove(&digest).is_none() {
+            return;
+        }
+        self.duplicates.forget(digest);
+        self.sum = self.sum.wrapping_sub(digest);
+        self.sketch.toggle(digest, false);
+        if self.former.insert(digest, source).is_none() {
+            self.former_in_order.push_back(digest);
+        }
+        while self.former_in_order.len() > MAX_OUTDATED {
+            if let Some(oldest) = self.former_in_order.pop_front() {
+                self.former.remove(&oldest);
+            }
+        }
+    }
+
+    /// Returns the digest of a whole value, unless it is out of date.
+    pub(crate) fn current(&self, key: &str) -> Option<u64> {
+        self.wholes.get(key).copied().filter(|_| !self.changed.contains(key))
+    }
+
+    /// Returns the sum of the digests of `keys`, which must be in order, or `None` if one is out of date.
+    pub(crate) fn sum_of<'a>(&self, keys: impl Iterator<Item = &'a Arc<str>>) -> Option<u64> {
+        let mut keys = keys.peekable();
+        let Some(&first) = keys.peek() else { return Some(0) };
+        // Walking both sequences together is several times faster than a lookup for each key.
+        let mut wholes = self.wholes.range(first.clone()..).peekable();
+        keys.try_fold(0_u64, |sum, key| {
+            while wholes.next_if(|(name, _)| *name < key).is_some() {}
+            let digest = wholes.next_if(|(name, _)| *name == key).map_or(0, |(_, digest)| *digest);
+            (!self.changed.contains(key)).then(|| sum.wrapping_add(digest))
+        })
+    }
+
+    /// Returns the key or entry that currently has this digest.
+    pub(crate) fn source(&self, digest: u64) -> Option<&Source> {
+        self.sources.get(&digest)
+    }
+
+    /// Returns the key or entry that had this digest before it changed.
+    pub(crate) fn former(&self, digest: u64) -> Option<&Source> {
+        self.former.get(&digest)
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.sources.len()
+    }
+
+    /// Returns a sketch of all digests with `symbols` symbols. The smallest sketch is kept up to date
+    /// incrementally. Building a larger one visits every digest.
+    pub(crate) fn sketch(&self, symbols: usize) -> Sketch {
+        if symbols == FIRST_SYMBOLS {
+            return self.sketch.clone();
+        }
+        let mut sketch = Sketch::new(symbols);
+        self.sources.keys().for_each(|digest| sketch.toggle(*digest, true));
+        sketch
+    }
+
+    /// Returns up to `count` entries whose heartbeats are most overdue.
+    pub(crate) fn stalest<'a>(
+        &self,
+        values: impl Fn(&str) -> Option<&'a Stored>,
+        now_unix_secs: i64,
+        count: usize,
+    ) -> Vec<Beat> {
+        let of_keys =
+            self.rolls.iter().filter_map(|(key, roll)| Some(roll.stalest(&values(key)?.value, now_unix_secs, count)));
+        of_keys.flatten().take(count).collect()
+    }
+}

@@ -1,0 +1,133 @@
+//! Decides when repair moves from packets to streams, and when it backs off.
+//!
+//! [Comparisons](super::compact) need replies, which a node behind a firewall never receives. Its own streams still
+//! work, so it falls back to a push/pull for the rings and a [transfer](crate::kv::gossip::transfer) for the values.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::kv::gossip::state::peers::{Peer, Repeats};
+use crate::kv::gossip::{GossipStore, Output};
+use crate::wire::NodeName;
+use crate::wire::compact::Outbound;
+
+/// How long a comparison waits for a reply before it is repeated.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Number of comparisons in a row without a reply after which repair uses streams.
+const MAX_UNANSWERED: u32 = 3;
+
+/// Number of comparisons that find the same difference before repair also uses streams.
+const REPEATS_BEFORE_STREAMS: u32 = 4;
+
+/// Number of comparisons that find the same difference before each further attempt waits twice as long.
+const REPEATS_BEFORE_BACKOFF: u32 = 16;
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(crate) struct Fallback {
+    /// When the last comparison counts as unanswered.
+    pub(crate) reply_due: Option<Instant>,
+    unanswered: u32,
+    /// The differences that peers' checksums showed.
+    checksums: Repeats,
+    /// The differences that older members' sketches showed. Those members do not back off themselves.
+    sketches: Repeats,
+    /// The member with which values should be repaired over streams.
+    pub(crate) transfer_with: Option<NodeName>,
+    /// Rotates the choice of that member.
+    turn: usize,
+}
+
+impl Fallback {
+    /// Records a packet that shows that replies can arrive.
+    pub(crate) const fn reply_received(&mut self) {
+        self.reply_due = None;
+        self.unanswered = 0;
+    }
+
+    /// Forgets the differences with a peer, because none is left or because a failed stream explains them.
+    pub(crate) fn end_backoff(&mut self, peer: &NodeName) {
+        self.checksums.forget(peer);
+        self.sketches.forget(peer);
+    }
+}
+
+impl GossipStore {
+    /// Sets the live Annulus members, with the preferred sources of values first.
+    pub fn set_peers(&mut self, now: Instant, peers: Arc<[Peer]>) {
+        // A store that has never changed must compare too, because no broadcast may be reaching it.
+        if self.config.node.is_some() && self.comparison.at.is_none() && !peers.is_empty() {
+            self.comparison.schedule_early(now);
+        }
+        self.fallback.checksums.retain(&peers);
+        self.fallback.sketches.retain(&peers);
+        self.peers = peers;
+    }
+
+    pub(crate) fn peer(&self, name: &NodeName) -> Option<&Peer> {
+        self.peers.iter().find(|peer| peer.name == *name)
+    }
+
+    /// Starts the wait for a reply to a comparison. Older members reply only if they have something newer, so their
+    /// silence counts only while heartbeats are overdue.
+    pub(crate) fn await_reply(&mut self, now: Instant, heartbeats_overdue: bool) {
+        let mut recipients = self.peers.iter().filter(|peer| peer.compact).peekable();
+        let is_expected = recipients.peek().is_some() && (heartbeats_overdue || recipients.all(|peer| peer.pages));
+        self.fallback.reply_due = is_expected.then(|| self.fallback.reply_due.unwrap_or(now + REPLY_TIMEOUT));
+    }
+
+    /// Repeats a comparison that got no reply, and falls back to streams after several.
+    pub(crate) fn check_reply(&mut self, now: Instant) {
+        if self.fallback.reply_due.take_if(|due| *due <= now).is_none() {
+            return;
+        }
+        self.fallback.unanswered += 1;
+        if self.fallback.unanswered >= MAX_UNANSWERED {
+            self.fallback.unanswered = 0;
+            self.repair_over_streams(None);
+            // A push/pull with an older member can take 20 MiB, so it keeps the pace of idle comparisons.
+            if !self.peers.iter().all(|peer| peer.pages) {
+                return;
+            }
+        }
+        self.comparison.at = Some(now);
+    }
+
+    /// Records that a peer's checksum is off by `difference`. Returns whether to send it a sketch.
+    pub(crate) fn checksum_differs(&mut self, from: &NodeName, difference: u64) -> bool {
+        let Some(pages) = self.peer(from).map(|peer| peer.pages) else { return true };
+        let repeats = self.fallback.checksums.record(from, difference);
+        if pages && repeats >= REPEATS_BEFORE_STREAMS && repeats.is_power_of_two() {
+            self.repair_over_streams(Some(from));
+        }
+        is_retried(repeats)
+    }
+
+    /// Records that a peer's first sketch is off by `difference`. Returns whether to resolve it.
+    pub(crate) fn sketch_differs(&mut self, from: &NodeName, difference: u64) -> bool {
+        self.peer(from).is_none_or(|peer| peer.pages) || is_retried(self.fallback.sketches.record(from, difference))
+    }
+
+    /// Starts a push/pull, and a transfer with the member `with` or any other.
+    pub(crate) fn repair_over_streams(&mut self, with: Option<&NodeName>) {
+        self.comparison.forget_requests();
+        self.stats.exchanges += 1;
+        self.contents.lock().outputs.push_back(Output::Send(Outbound::PushPull));
+        self.request_transfer(with);
+    }
+
+    /// Requests a transfer with the member `with`, or with the next in turn.
+    pub(crate) fn request_transfer(&mut self, with: Option<&NodeName>) {
+        let is_wanted = |peer: &&Peer| peer.pages && with.is_none_or(|name| peer.name == *name);
+        let candidates: Vec<&Peer> = self.peers.iter().filter(is_wanted).collect();
+        if let Some(peer) = candidates.get(self.fallback.turn % candidates.len().max(1)) {
+            self.fallback.transfer_with = Some(peer.name.clone());
+            self.fallback.turn = self.fallback.turn.wrapping_add(1);
+        }
+    }
+}
+
+const fn is_retried(repeats: u32) -> bool {
+    repeats <= REPEATS_BEFORE_BACKOFF || repeats.is_power_of_two()
+}

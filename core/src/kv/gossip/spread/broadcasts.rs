@@ -1,0 +1,71 @@
+//! Receives broadcasts, and repeats this node's own.
+
+use bytes::Bytes;
+
+use super::duplicates::message_marker;
+use crate::clock::Now;
+use crate::kv::gossip::merge::combine;
+use crate::kv::gossip::state::Origin;
+use crate::kv::gossip::state::history::Direction;
+use crate::kv::gossip::state::stored::{OWN_CHANGE_LIFETIME, Stored};
+use crate::kv::gossip::{GossipStore, MessageWay, Output};
+use crate::kv::pair::ExtendedPair;
+use crate::wire::message::UserBroadcast;
+
+impl GossipStore {
+    /// Merges a key-value pair from a broadcast. Seven in eight broadcasts repeat a pair that was just merged. These
+    /// duplicates are skipped without decoding, unless the history is enabled.
+    pub(crate) fn merge_broadcast(&mut self, now: Now, message: Bytes) {
+        let mark = message_marker(&message, now);
+        if self.duplicates.has(&mark) && !self.history_enabled() {
+            return;
+        }
+        let version = self.contents.lock().last_version;
+        let refused = self.stats.entries_refused;
+        self.merge_pair(now, ExtendedPair::from_bytes(message), Origin::Remote, MessageWay::Broadcast);
+        // Do not mark a refused update as a duplicate, because it may be accepted next time.
+        if self.contents.lock().last_version != version && self.stats.entries_refused == refused {
+            self.duplicates.record(mark, self.digests.len());
+        }
+    }
+
+    /// Queues the local changes of the last minute for broadcast again.
+    ///
+    /// Call this after the actor that holds the broadcast queue has died. Otherwise its unsent changes would spread
+    /// only at the next push/pull. Also call it when the first member that understands Annulus-only values joins.
+    pub fn rebroadcast_own(&mut self, now: Now) {
+        if self.config.node.is_some() {
+            self.comparison.schedule_early(now.mono);
+        }
+        let recent: Vec<_> = {
+            let state = self.contents.lock();
+            let recent = |stored: &Stored| {
+                let own = stored.own.as_ref()?;
+                (now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME).then(|| own.change.clone())
+            };
+            let entries = state.entries.iter();
+            entries.filter_map(|(key, stored)| Some((key.clone(), stored.clone(), recent(stored)?))).collect()
+        };
+        for (key, stored, change) in recent {
+            let change = match combine::expiry(now, self.config.left_timeout) {
+                Some(before) => change.without_tombstones(Some(before)).0,
+                None => change,
+            };
+            if let Ok(pair) = stored.pair(&key, &change) {
+                let content = change.content();
+                self.record(now, Direction::Sent, MessageWay::Broadcast, &pair, &content, stored.version);
+                let broadcast = UserBroadcast {
+                    content,
+                    version: stored.version,
+                    local: true,
+                    annulus_only: self.is_annulus_only(&stored.codec),
+                    payload: pair.to_bytes(),
+                    key,
+                    beats: Vec::new(),
+                    retires: Vec::new(),
+                };
+                self.contents.lock().outputs.push_back(Output::Broadcast(broadcast));
+            }
+        }
+    }
+}

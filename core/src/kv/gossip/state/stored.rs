@@ -1,0 +1,145 @@
+//! The stored state of one key.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::liveness::Liveness;
+use super::retained::Retained;
+use crate::clock::Now;
+use crate::kv::codec::{Codec, CodecError, KeyCodec};
+use crate::kv::pair::{ExtendedPair, Extension, KeyValuePair, MAX_VALUE_LEN};
+use crate::kv::store::Entry;
+use crate::kv::value::{Mergeable, Value};
+
+/// The stored state of one key.
+#[derive(Clone)]
+pub(crate) struct Stored {
+    pub(crate) codec: Arc<KeyCodec>,
+    pub(crate) value: Value,
+    /// Expired tombstones, kept so that the entries they removed cannot return.
+    pub(crate) forgotten: Option<Value>,
+    /// Tombstones that have left `value`, but not the removal window.
+    pub(crate) retained: Retained,
+    pub(crate) liveness: Liveness,
+    /// When this node deleted the key or learned of the delete. `None` for a live key.
+    pub(crate) deleted_since: Option<Instant>,
+    /// When this node last discarded the key's content.
+    pub(crate) discarded_at: Option<Now>,
+    pub(crate) version: u64,
+    /// An approximate upper bound on the encoded size. Avoids encoding the whole value to check the limits.
+    pub(crate) size_bound: usize,
+    /// The encoded pair, cached for push/pull and cleared on every change.
+    pub(crate) encoded: Option<Bytes>,
+    /// Whether the last sweep left nothing for the next one, and the value has not changed since.
+    pub(crate) settled: bool,
+    /// The Unix second in which expired tombstones were last removed.
+    pub(crate) swept_at: i64,
+    /// The number of tombstones that the last sweep found.
+    pub(crate) tombstones: u64,
+    /// Recent local changes.
+    pub(crate) own: Option<OwnChange>,
+}
+
+/// This node's recent changes to one key, joined into one value so that they can be broadcast again.
+#[derive(Clone)]
+pub(crate) struct OwnChange {
+    pub(crate) change: Value,
+    pub(crate) last: Instant,
+}
+
+/// How long local changes are kept for rebroadcast.
+pub(crate) const OWN_CHANGE_LIFETIME: Duration = Duration::from_secs(60);
+
+impl Stored {
+    /// Returns the entry that readers see.
+    pub(crate) fn entry(&self) -> Option<Entry> {
+        (!self.liveness.deleted).then(|| Entry { value: self.value.clone(), version: self.version })
+    }
+
+    pub(crate) fn is_old_delete(&self) -> bool {
+        self.liveness.deleted && self.value.is::<NoContent>()
+    }
+
+    /// Returns a pair that carries `value`, which is all or part of the stored value.
+    pub(crate) fn pair(&self, key: &str, value: &Value) -> Result<ExtendedPair, CodecError> {
+        let bytes = if value.is::<NoContent>() { Bytes::new() } else { self.codec.encode(value)?.into() };
+        Ok(self.pair_of(key, bytes))
+    }
+
+    /// Returns a pair that carries the value and its old tombstones.
+    pub(crate) fn whole_pair(&self, key: &str) -> Result<ExtendedPair, CodecError> {
+        let mut pair = self.pair(key, &self.value)?;
+        let old = self.old_tombstones().map(|old| self.codec.encode(&old)).transpose()?.unwrap_or_default();
+        // If the value has outgrown its old tombstones, the next sweep drops them.
+        if pair.value.len() + old.len() <= MAX_VALUE_LEN {
+            pair.added.old_tombstones = old.into();
+        }
+        Ok(pair)
+    }
+
+    /// Builds a pair from an encoded value.
+    pub(crate) fn pair_of(&self, key: &str, value: Bytes) -> ExtendedPair {
+        let pair = KeyValuePair {
+            key: key.to_owned(),
+            value,
+            codec: self.codec.id().to_owned(),
+            deleted: self.liveness.deleted,
+            update_time_millis: self.liveness.millis,
+        };
+        let added = Extension {
+            cutoff_millis: self.liveness.cutoff,
+            horizon_secs: self.retained.horizon,
+            old_tombstones: Bytes::new(),
+            no_content: self.is_old_delete(),
+        };
+        ExtendedPair { pair, added }
+    }
+
+    /// Returns `true` if the pair is byte-identical to the cached encoding, as most pairs in a push/pull are.
+    pub(crate) fn is_identical(&self, pair: &ExtendedPair, liveness: Liveness) -> bool {
+        let encoded =
+            self.encoded.as_ref().filter(|encoded| self.liveness == liveness && encoded.len() > pair.value.len());
+        let known = encoded.and_then(|encoded| ExtendedPair::from_bytes(encoded.clone()).ok());
+        known.is_some_and(|known| known.value == pair.value && known.added.old_tombstones == pair.added.old_tombstones)
+    }
+}
+
+/// Returns the stored state for a new key.
+pub(crate) fn new_key(codec: Arc<KeyCodec>, value: Value, liveness: Liveness) -> Stored {
+    Stored {
+        codec,
+        value,
+        forgotten: None,
+        retained: Retained::default(),
+        liveness,
+        deleted_since: None,
+        discarded_at: None,
+        version: 0,
+        size_bound: 0,
+        encoded: None,
+        settled: false,
+        swept_at: 0,
+        tombstones: 0,
+        own: None,
+    }
+}
+
+/// The value of an old delete. Not every codec has an empty value.
+#[derive(Clone, Debug)]
+pub(crate) struct NoContent;
+
+impl Mergeable for NoContent {
+    fn join(&mut self, _: &Self, _: Now) -> Option<Self> {
+        None
+    }
+
+    fn delta(&self, _: Option<&Self>, _: Now) -> Option<Self> {
+        None
+    }
+
+    fn content(&self) -> Vec<String> {
+        Vec::new()
+    }
+}

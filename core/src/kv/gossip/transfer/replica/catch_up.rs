@@ -1,0 +1,144 @@
+//! Selects the members from which a starting node fetches a scope.
+
+use std::time::Duration;
+
+use super::disk::DISK_SUMMARY_LIFETIME;
+use super::{MAX_ATTEMPTS, Needs, PeerCopy, Replica, View};
+use crate::clock::Now;
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::transfer::message::Standing;
+use crate::kv::gossip::transfer::older::OlderFetch;
+use crate::kv::gossip::transfer::pass::{Direction, Position};
+use crate::wire::NodeName;
+
+/// How long requests to a live member must fail before a node without a source goes on without it.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(15);
+
+/// Age at which a node that is catching up requests a peer's summary again. The peer may have become a source.
+const SUMMARY_LIFETIME: Duration = Duration::from_secs(5);
+
+/// How long a node that has found only empty sources waits for other summaries.
+const EMPTY_SOURCE_WAIT: Duration = Duration::from_millis(250);
+
+impl Replica {
+    pub(super) fn catch_up(&mut self, view: View<'_>) -> Needs {
+        if self.copies.values().any(|copy| copy.is_source() && copy.is_pulled()) {
+            return self.check_other_sources(view);
+        }
+
+        let lifetime = if self.standing == Standing::CatchingUp { SUMMARY_LIFETIME } else { Duration::MAX };
+        let mut needs = Needs { summaries: self.outdated(view, lifetime), ..Needs::default() };
+        if self.copies.values().any(PeerCopy::is_source) {
+            needs.pass = self.pass_with(view, Direction::Pull, PeerCopy::is_source);
+            // Look for other sources only after a failure.
+            if view.failures.oldest().is_none() {
+                needs.summaries.clear();
+            }
+            return needs;
+        }
+
+        let silent: Vec<&NodeName> = view.peers().filter(|peer| !self.copies.contains_key(*peer)).collect();
+        if silent.iter().any(|peer| view.failed_attempts(peer) == 0) {
+            return needs;
+        }
+
+        if self.saved.is_pending() || self.unloaded_peer().is_some() {
+            return Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..needs };
+        }
+
+        // No member is a source, so merge the copies that there are.
+        if !self.copies.values().all(PeerCopy::is_pulled) {
+            needs.pass = self.pass_with(view, Direction::Pull, |copy| !copy.is_pulled());
+            return needs;
+        }
+        needs.older = self.next_older(view);
+        // Failures from before this catch-up do not count.
+        let failures = silent.iter().filter_map(|peer| view.failures.of(peer));
+        let mut failing_for = failures.map(|failure| view.since(failure.since.max(self.progress_at)));
+        if needs.older.is_some() || failing_for.any(|time| time < UNREACHABLE_AFTER) {
+            return needs;
+        }
+
+        let has_type = |copy: &PeerCopy| copy.summary.standing() != Standing::Unregistered;
+        let is_checked = silent.is_empty() && (self.copies.values().any(has_type) || !self.searched.is_empty());
+        self.finish(view.store, if is_checked { Standing::Source } else { Standing::Unchecked });
+        self.unreachable = silent.first().copied().cloned();
+        needs
+    }
+
+    /// Finishes unless another source has more keys. Members that started in a partition are sources without any.
+    fn check_other_sources(&mut self, view: View<'_>) -> Needs {
+        let keys = view.store.keys_as_of(&self.scope, i64::MAX);
+        if keys == 0 && self.unloaded_peer().is_some() {
+            return Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..Needs::default() };
+        }
+
+        let has_more = |copy: &PeerCopy| copy.is_source() && !copy.merged && copy.summary.keys > keys;
+        let pass = self.pass_with(view, Direction::Pull, has_more);
+        if pass.as_ref().is_some_and(|pass| view.failed_attempts(&pass.peer) < MAX_ATTEMPTS) {
+            return Needs { pass, ..Needs::default() };
+        }
+        if keys > 0 || !view.awaits_summaries || view.since(self.progress_at) >= EMPTY_SOURCE_WAIT {
+            self.finish_from_source(view.store);
+        }
+        Needs::default()
+    }
+
+    /// Returns a member whose disk may have keys that it has not loaded yet.
+    pub(crate) fn unloaded_peer(&self) -> Option<&NodeName> {
+        self.copies.iter().find(|(_, copy)| copy.report.unloaded.is_some()).map(|(peer, _)| peer)
+    }
+
+    fn next_older(&self, view: View<'_>) -> Option<NodeName> {
+        let unsearched = view.store.peers.iter().filter(|peer| !peer.pages && !self.searched.contains(&peer.name));
+        unsearched.min_by_key(|peer| view.failed_attempts(&peer.name)).map(|peer| peer.name.clone())
+    }
+
+    /// Follows the progress of a fetch from an older member.
+    pub(crate) fn follow_older(&mut self, now: Now, store: &GossipStore, fetch: &OlderFetch) {
+        if self.standing == Standing::Source
+            || self.saved.unloaded().is_some()
+            || fetch.request.is_some()
+            || !fetch.scopes.contains(&self.scope)
+        {
+            return;
+        }
+        self.progress_at = self.progress_at.max(fetch.progress_at);
+        if store.stats.dropped > fetch.dropped {
+            self.resume_catching_up(now.mono);
+            self.too_large = Some(fetch.peer.clone());
+        } else if !fetch.is_done() {
+            self.resume_catching_up(now.mono);
+            self.expect(now, store, &fetch.peer, None);
+        } else if fetch.held.contains(&self.scope) {
+            self.finish_from_source(store);
+        } else {
+            self.expected.take_if(|expected| expected.peer == fetch.peer);
+            self.searched.insert(fetch.peer.clone());
+        }
+    }
+
+    /// Accepts the local copy as complete.
+    pub(crate) fn skip(&mut self, store: &GossipStore) {
+        self.exchange.outdated.clear();
+        let loads_first = self.saved.force();
+        if !loads_first && (self.standing == Standing::CatchingUp || self.unreachable.is_some()) {
+            self.finish(store, Standing::Source);
+        }
+        self.too_large = None;
+        self.expected = None;
+    }
+
+    fn finish_from_source(&mut self, store: &GossipStore) {
+        self.expected.take_if(|expected| expected.keys.is_none());
+        self.finish(store, Standing::Source);
+    }
+
+    fn finish(&mut self, store: &GossipStore, standing: Standing) {
+        if std::mem::replace(&mut self.standing, standing) != standing {
+            self.check_expected(store);
+        }
+        self.unreachable = None;
+        self.resume = Position::default();
+    }
+}

@@ -1,0 +1,215 @@
+//! Takes the disk's copy of one scope from its verdict, through loading, to being written.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{MAX_ATTEMPTS, Needs, Replica, View};
+use crate::clock::Now;
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::durability::lineage::{Lineage, Load};
+use crate::kv::gossip::durability::record::{DurableMember, Record};
+use crate::kv::gossip::durability::saved::{Loading, Phase, Saved};
+use crate::kv::gossip::durability::verdict::{Evidence, Reason, Verdict, Wait, Witness};
+use crate::kv::gossip::durability::{Disk, Primary, Replaced, Selection};
+use crate::kv::gossip::transfer::message::Standing;
+use crate::kv::gossip::transfer::pass::{Direction, Pass, Position};
+
+/// Age at which a summary is requested again while a node waits for a disk.
+pub(crate) const DISK_SUMMARY_LIFETIME: Duration = Duration::from_millis(150);
+
+/// Maximum number of members in a record.
+const MAX_MEMBERS: usize = 64;
+
+/// A disk that joins a running cluster after fewer seconds than this has missed only recent removals.
+const BRIEF_STOP_SECS: i64 = 60;
+
+impl Replica {
+    /// Returns the transfers that the verdict needs, or `None` if the replica does not wait for its disk.
+    pub(crate) fn await_disk(&mut self, view: View<'_>) -> Option<Needs> {
+        match &self.saved.phase {
+            Phase::Waiting(Wait::Pull(peer)) => {
+                // Only a whole pass with this peer proves that its keys have arrived.
+                self.resume = Position::default();
+                let summary = self.copies.get(peer)?.summary;
+                let pass = Pass::new(view.now.mono, view.store, peer.clone(), summary, Direction::Pull);
+                Some(Needs { pass: Some(pass), ..Needs::default() })
+            }
+            Phase::Waiting(_) => {
+                Some(Needs { summaries: self.outdated(view, DISK_SUMMARY_LIFETIME), ..Needs::default() })
+            }
+            _ => (self.standing == Standing::CatchingUp && self.saved.unloaded().is_some()).then(Needs::default),
+        }
+    }
+
+    /// Moves on to the next phase, if there is enough evidence.
+    pub(crate) fn judge_disk(&mut self, view: View<'_>, disk: &mut Disk) {
+        if let (Phase::Unopened, Some(records)) = (&self.saved.phase, &disk.records) {
+            match Record::find(records.values(), &self.scope) {
+                Some(record) => {
+                    self.saved.record = record.clone();
+                    self.saved.phase = Phase::Waiting(Wait::Primary);
+                }
+                None => self.begin_new(view.now, view.store, disk),
+            }
+        }
+
+        match (&self.saved.phase, disk.primary) {
+            (Phase::Rejected(_), _) if self.saved.is_forced => self.end_loading(view.now, view.store, disk),
+            (Phase::Waiting(_), Some(Primary::Central)) => self.replace(view, disk, Reason::CentralPrimary),
+            (Phase::Waiting(_), Some(Primary::Gossip)) if self.pass.is_none() => self.apply_verdict(view, disk),
+            _ => {}
+        }
+        self.saved.is_unreadable |= disk.is_slow(view.now);
+        self.saved.is_unchecked &= view.store.peers.is_empty();
+    }
+
+    fn apply_verdict(&mut self, view: View<'_>, disk: &mut Disk) {
+        if !self.saved.record.has_keys {
+            // The record still says which removals were forgotten.
+            if self.saved.record.owner.is_foreign_to(&disk.owner) {
+                return self.begin_new(view.now, view.store, disk);
+            }
+            self.exchange.meet(&self.saved.record.lineage);
+            return self.end_loading(view.now, view.store, disk);
+        }
+
+        let mut lineage = self.exchange.lineage.clone();
+        if !view.store.peers.is_empty() {
+            lineage.kept_since = lineage.kept_since.max(view.store.kept_since(view.now));
+        }
+        let evidence = self.evidence(view, disk, &lineage);
+        let has_source = evidence.has_source();
+        match evidence.judge(&self.saved.record) {
+            Verdict::Wait(wait) => self.saved.phase = Phase::Waiting(wait),
+            Verdict::Replace(reason) => self.replace(view, disk, reason),
+            Verdict::Merge => self.begin_loading(view.now, disk, has_source, &lineage),
+        }
+    }
+
+    fn evidence<'a>(&'a self, view: View<'_>, disk: &'a Disk, lineage: &'a Lineage) -> Evidence<'a> {
+        let peers = self.copies.iter().map(|(name, copy)| Witness {
+            name,
+            report: &copy.report,
+            // Nodes that started empty are sources only for each other.
+            is_source: copy.is_source() && (copy.summary.keys > 0 || lineage.marks.contains_key(&self.saved.record.id)),
+            has_keys: copy.summary.keys > 0,
+            is_pulled: copy.merged || view.failed_attempts(name) >= MAX_ATTEMPTS,
+        });
+        let is_silent = |peer| !self.copies.contains_key(peer) && view.failed_attempts(peer) < MAX_ATTEMPTS;
+        let config = &view.store.config;
+        Evidence {
+            window_start: if config.removal_window.is_zero() { 0 } else { config.window_start(view.now) },
+            owner: &disk.owner,
+            lineage,
+            peers: peers.collect(),
+            present: view.store.peers.iter().filter_map(|peer| peer.durable).chain([disk.node]).collect(),
+            has_silent: view.peers().any(is_silent),
+            has_older: view.has_older(),
+            is_forced: self.saved.is_forced,
+        }
+    }
+
+    fn begin_loading(&mut self, now: Now, disk: &Disk, has_source: bool, cluster: &Lineage) {
+        let record = &mut self.saved.record;
+        let is_outdated = record.contact < cluster.kept_since;
+        if is_outdated {
+            self.exchange.outdated.insert(disk.owner.node.clone());
+        }
+        if is_outdated || !has_source || record.contact < now.unix_secs() - BRIEF_STOP_SECS {
+            let load = Load { at: now.unix_secs(), node: disk.owner.node.clone(), contact: record.contact };
+            record.lineage.add_loads([load]);
+        }
+        self.exchange.meet(&record.lineage);
+
+        self.saved.is_unchecked = !record.members.is_empty();
+        self.saved.is_forced = false;
+        self.saved.has_loaded = true;
+        self.saved.phase = Phase::Loading(Loading::default());
+        self.progress_at = now.mono;
+    }
+
+    /// Merges pairs that were read from the disk.
+    pub(crate) fn load(&mut self, now: Now, store: &mut GossipStore, disk: &mut Disk, pairs: Vec<(String, Bytes)>) {
+        let Phase::Loading(loading) = &mut self.saved.phase else { return };
+        self.progress_at = now.mono;
+        if pairs.is_empty() {
+            return match loading.rejected.take() {
+                Some(key) => self.saved.phase = Phase::Rejected(key),
+                None => self.end_loading(now, store, disk),
+            };
+        }
+
+        loading.keys += pairs.len();
+        for (key, pair) in pairs {
+            if !store.load(now, &key, pair) {
+                loading.rejected.get_or_insert_with(|| key.clone());
+            }
+            loading.after = key;
+        }
+        // With current digests, equal copies need no transfer.
+        store.update_digests();
+    }
+
+    fn end_loading(&mut self, now: Now, store: &GossipStore, disk: &mut Disk) {
+        let record = &mut self.saved.record;
+        if !matches!(self.saved.phase, Phase::Rejected(_)) {
+            self.exchange.lineage.absorb(&record.lineage);
+        }
+        let mark = record.lineage.marks.get(&record.id).copied().unwrap_or(0);
+        store.journal(|journal| journal.mark = journal.mark.max(mark));
+        disk.hold_expiry_for(now, &store.config, record);
+
+        // A volume may have been cloned, and the original may still be in use.
+        if record.owner.node != disk.owner.node || record.scope != self.scope {
+            record.id = disk.new_id();
+            record.scope = self.scope.clone();
+        }
+        self.saved.phase = Phase::Writing;
+        self.copies.clear();
+    }
+
+    fn replace(&mut self, view: View<'_>, disk: &mut Disk, reason: Reason) {
+        let record = std::mem::take(&mut self.saved.record);
+        let is_kept = record.has_keys && (record.was_primary || reason == Reason::Foreign);
+        let file = is_kept.then(|| format!("values-{}-{:08x}.redb", record.time, disk.new_id() as u32));
+        if let Some(file) = &file {
+            disk.report_set_aside(&self.scope, &record, file, reason);
+        }
+
+        let keys = Selection { scope: self.scope.clone(), codecs: view.store.codecs.clone() };
+        self.begin_new(view.now, view.store, disk);
+        self.saved.replaced = Some(Replaced { keys, record, file });
+    }
+
+    /// Starts a copy that does not build on the disk's content.
+    pub(crate) fn begin_new(&mut self, now: Now, store: &GossipStore, disk: &mut Disk) {
+        let time = now.unix_secs();
+        let record = Record { scope: self.scope.clone(), id: disk.new_id(), time, contact: time, ..Record::default() };
+        self.saved = Saved { phase: Phase::Writing, record, ..Saved::default() };
+        store.rewrite(&self.scope);
+    }
+
+    /// Returns the record to write with the keys as they are now.
+    pub(crate) fn record(&mut self, now: Now, store: &GossipStore, disk: &Disk) -> Record {
+        self.saved.record.lineage = self.lineage(now, store);
+        let record = &mut self.saved.record;
+        record.owner = disk.owner.clone();
+        record.has_keys |= store.contents.lock().in_scope(&self.scope, "").next().is_some();
+        record.was_primary |= disk.primary == Some(Primary::Gossip);
+
+        // Otherwise, stale keys would look current.
+        if self.standing != Standing::CatchingUp {
+            let durable = store
+                .peers
+                .iter()
+                .filter_map(|peer| peer.durable.map(|node| DurableMember { name: peer.name.to_string(), node }));
+            record.members = durable.take(MAX_MEMBERS).collect();
+            record.time = now.unix_secs();
+        }
+        if self.standing == Standing::Source && !store.peers.is_empty() {
+            record.contact = now.unix_secs();
+        }
+        record.clone()
+    }
+}
