@@ -9,6 +9,8 @@
 #![allow(clippy::disallowed_methods, reason = "the only module that reads clocks, generates seeds and starts threads")]
 
 mod blocking_reader;
+#[cfg(feature = "durable")]
+pub(crate) mod device;
 #[cfg(all(feature = "routing", feature = "testing"))]
 pub(crate) mod service_network;
 mod worker;
@@ -43,6 +45,8 @@ struct Simulated {
     seeds: Mutex<StdRng>,
     /// The runtime whose simulated clock is used when the environment is called from outside any runtime.
     runtime: Option<Handle>,
+    #[cfg(feature = "durable")]
+    device: std::sync::OnceLock<Arc<dyn device::Device>>,
     #[cfg(all(feature = "routing", feature = "testing"))]
     service_network: std::sync::OnceLock<service_network::Dial>,
 }
@@ -61,6 +65,8 @@ impl Env {
             wall: Box::new(wall),
             seeds: Mutex::new(StdRng::seed_from_u64(seed)),
             runtime: Handle::try_current().ok(),
+            #[cfg(feature = "durable")]
+            device: std::sync::OnceLock::new(),
             #[cfg(all(feature = "routing", feature = "testing"))]
             service_network: std::sync::OnceLock::new(),
         })))
@@ -114,6 +120,12 @@ impl Env {
     #[cfg(feature = "durable")]
     pub(crate) const fn is_simulated(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Returns the place for the device that a simulation puts under the node's file of values.
+    #[cfg(feature = "durable")]
+    pub(crate) fn simulated_device(&self) -> Option<&std::sync::OnceLock<Arc<dyn device::Device>>> {
+        self.0.as_ref().map(|simulated| &simulated.device)
     }
 
     /// Returns the time since boot, including the time in which the machine was suspended. Returns `None` in a

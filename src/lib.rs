@@ -99,7 +99,7 @@
 //!
 //! # Platforms
 //!
-//! Annulus needs Rust 1.89 or later. It is tested on Linux on x86-64. For macOS and Windows, the default features pass
+//! Annulus needs Rust 1.90 or later. It is tested on Linux on x86-64. For macOS and Windows, the default features pass
 //! `cargo check`, but nothing has been run. The `process_…` metrics exist only on Linux. Connecting to Consul through a
 //! Unix socket and checking the permissions of token files work only on Unix.
 //!
@@ -138,7 +138,7 @@ pub mod transport;
 
 #[cfg(feature = "durable")]
 #[doc(hidden)]
-pub use crate::actors::disk::file::read_disk;
+pub use crate::actors::disk::opening::read_disk;
 pub use config::{Config, JSON_PREFIX};
 pub use node::{
     Exit, Exposition, Fault, LeaveReport, MetricsFormat, Node, NodeBuilder, NodeCollector, NodeEvent, NotReady,

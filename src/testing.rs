@@ -64,6 +64,9 @@ use annulus_core::ring::Operation;
 use annulus_core::wire::message::MemberState;
 
 pub use self::conformance::{ConformanceError, Violation, check_backend};
+#[cfg(feature = "durable")]
+#[doc(hidden)]
+pub use crate::env::device::Device;
 pub use crate::stores::memory::backend::MemoryBackend;
 
 /// The name of the ring that every node joins by default.
@@ -103,6 +106,7 @@ struct Slot {
 
 type Configure = Box<dyn Fn(usize, &mut Config)>;
 type Build = Box<dyn Fn(usize, NodeBuilder) -> NodeBuilder>;
+type PrepareEnv = Box<dyn Fn(usize, &Env)>;
 type Service = Box<dyn Fn(Node, Host) -> LocalBoxFuture<'static, ()>>;
 
 /// A builder for a [`Cluster`], created by [`Cluster::builder`].
@@ -113,6 +117,7 @@ pub struct ClusterBuilder {
     seed: u64,
     configure: Configure,
     build: Build,
+    prepare_env: Option<PrepareEnv>,
     services: Vec<Service>,
 }
 
@@ -159,6 +164,14 @@ impl ClusterBuilder {
         self
     }
 
+    /// Sets the device under each node's file of values. This is for Annulus's own tests, and may change.
+    #[cfg(feature = "durable")]
+    #[doc(hidden)]
+    pub fn devices(self, device: impl Fn(usize) -> Arc<dyn Device> + 'static) -> Self {
+        let prepare = move |number: usize, env: &Env| _ = env.simulated_device().map(|slot| slot.set(device(number)));
+        Self { prepare_env: Some(Box::new(prepare)), ..self }
+    }
+
     /// Starts all nodes and waits until the cluster has [converged](Cluster::complete).
     ///
     /// # Panics
@@ -196,7 +209,15 @@ impl Cluster {
     pub fn builder(nodes: usize) -> ClusterBuilder {
         let configure: Configure = Box::new(|_, _| ());
         let build: Build = Box::new(|_, builder| builder);
-        ClusterBuilder { backends: Vec::new(), nodes, seed: 1, configure, build, services: Vec::new() }
+        ClusterBuilder {
+            backends: Vec::new(),
+            nodes,
+            seed: 1,
+            configure,
+            build,
+            prepare_env: None,
+            services: Vec::new(),
+        }
     }
 
     /// Returns the node with this number.
@@ -348,6 +369,7 @@ impl Cluster {
             let by = Duration::from_millis(ahead.unsigned_abs());
             if ahead < 0 { right.saturating_sub(by) } else { right + by }
         });
+        self.setup.prepare_env.iter().for_each(|prepare| prepare(number, &env));
         let process = Process::start(self.local());
         let service = Process::start(self.local());
         let network = self.network.clone();

@@ -1,7 +1,9 @@
 //! The disk actor, which runs the gossip store's reads and writes of `values.redb` off the node's thread.
 
-mod backend;
+pub(crate) mod backend;
 pub(crate) mod file;
+mod identity;
+pub(crate) mod opening;
 mod tables;
 
 use std::sync::Arc;

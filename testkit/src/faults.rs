@@ -1,5 +1,7 @@
-//! Fault injection between nodes, and between a node and its store.
+//! Fault injection between nodes, and between a node and its store or disk.
 
+#[cfg(feature = "virtual-time")]
+pub mod device;
 #[cfg(feature = "virtual-time")]
 pub mod distant;
 pub mod firewall;

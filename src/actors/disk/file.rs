@@ -1,42 +1,62 @@
-//! Creates, opens and checks the database file, and sets it aside if it is damaged.
+//! Runs the tasks on the database file. Creates and renews the file, and sets it aside if it is damaged.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::durability::{Batch, Outcome, Task};
-use annulus_core::kv::pair::KeyValuePair;
-use redb::backends::FileBackend;
-use redb::{Database, Error, StorageBackend};
+use redb::{Database, Error};
 
-use super::backend::{ReadOnly, Writable};
+use super::backend::{FailedSync, Writable, locked, read_at};
+use super::identity::{Fingerprint, Identity};
+use super::opening::{builder, guarded, is_damage, open_checked, open_read_only};
 use super::tables;
+use crate::env::device::Device;
 
-/// The size of the database's cache, in bytes. Reads are served from the gossip store.
-const CACHE_BYTES: usize = 32 << 20;
+/// The unit in which a file is copied. Blocks of zeros are skipped.
+const COPY_BYTES: usize = 64 << 10;
 
 /// The file that holds a node's values. All methods block.
 pub(crate) struct ValueFile {
     path: PathBuf,
-    syncs: bool,
-    /// Whether the file must exist.
-    exists: bool,
+    device: Arc<dyn Device>,
+    failed_sync: Arc<FailedSync>,
+    expected: Expected,
     open: Option<Open>,
+    /// The state of the open file after the last task.
+    fingerprint: Fingerprint,
+}
+
+/// What the path must lead to. Any other file has values that the node has not loaded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Expected {
+    Anything,
+    NoFile,
+    File(Identity),
 }
 
 struct Open {
     database: Database,
-    is_writable: bool,
-    /// The file's length after the last task.
-    len: u64,
+    file: Arc<File>,
+    /// See [`Writable::is_abandoned`]. `None` if the database is read-only.
+    is_abandoned: Option<Arc<AtomicBool>>,
 }
 
 impl ValueFile {
-    /// `syncs` is whether writes wait for the device.
-    pub(crate) const fn new(path: PathBuf, syncs: bool) -> Self {
-        Self { path, syncs, exists: false, open: None }
+    pub(crate) fn new(path: PathBuf, device: Arc<dyn Device>) -> Self {
+        let failed_sync = Arc::new(FailedSync::of(&path));
+        Self {
+            path,
+            device,
+            failed_sync,
+            expected: Expected::Anything,
+            open: None,
+            fingerprint: Fingerprint::default(),
+        }
     }
 
     pub(super) fn run(&mut self, now: Now, task: &Task) -> Outcome {
@@ -45,137 +65,196 @@ impl ValueFile {
             Err(error) => error,
         };
         // The database refuses all work after an error, until it is opened again.
-        let open = self.open.take();
-        let _ = catch_unwind(AssertUnwindSafe(|| drop(open)));
+        self.abandon();
+        if self.failed_sync.is_set().unwrap_or(false) {
+            self.failed_sync.set();
+        }
         if !is_damage(&error) {
             return Outcome::Failed(error.to_string());
         }
 
         let name = format!("values-{}-damaged.redb", now.unix_millis());
-        let text = match fs::rename(&self.path, self.path.with_file_name(&name)) {
+        let text = match self.device.rename(&self.path, &self.path.with_file_name(&name)) {
             Ok(()) => format!("the file was moved to {name}, because it is damaged ({error})"),
             Err(moving) if moving.kind() == ErrorKind::NotFound => "the file was deleted while in use".to_owned(),
             Err(moving) => return Outcome::Failed(format!("it is damaged ({error}), and cannot be moved: {moving}")),
         };
-        self.exists = false;
+        self.expected = Expected::NoFile;
         Outcome::Lost(text)
+    }
+
+    fn abandon(&mut self) {
+        let Some(open) = self.open.take() else { return };
+        open.is_abandoned.iter().for_each(|flag| flag.store(true, Ordering::Relaxed));
+        let _ = catch_unwind(AssertUnwindSafe(|| drop(open)));
     }
 
     fn try_run(&mut self, task: &Task) -> Result<Outcome, Error> {
         let is_write = matches!(task, Task::Write(_));
-        if !self.exists && !self.path.try_exists()? {
+        self.check_path()?;
+        if self.expected == Expected::NoFile {
             if !is_write {
                 return Ok(Outcome::Opened(Vec::new()));
             }
-            self.create(&self.path, |database| tables::write(database, &Batch::default()))?;
+            let file = self.new_database(|database| tables::write(database, &Batch::default()))?;
+            self.install(&file)?;
         }
-        self.exists = true;
 
-        // Writes to a file that was deleted or truncated would succeed, and be lost.
-        let len = self.len()?;
-        if self.open.as_ref().is_some_and(|open| open.len != len) {
-            return Err(Error::Corrupted("its length changed while it was in use".to_owned()));
+        // Writes to a file that was overwritten or truncated would succeed, and be lost.
+        if let Some(open) = &self.open
+            && Fingerprint::of(&open.file)? != self.fingerprint
+        {
+            return Err(Error::Corrupted("another program changed it while it was in use".to_owned()));
         }
-        let mut open = match self.open.take().filter(|open| open.is_writable || !is_write) {
-            Some(open) => open,
-            None => self.open(is_write)?,
-        };
+        self.open.take_if(|open| is_write && open.is_abandoned.is_none());
+        if self.open.is_none() {
+            self.open = Some(self.open(is_write)?);
+        }
 
+        // The database stays in `self`, so that it is not closed while a panic unwinds.
+        let Some(Open { database, file, .. }) = &self.open else { return Err(Error::DatabaseClosed) };
         let outcome = match task {
-            Task::Open => Outcome::Opened(tables::records(&open.database)?),
-            Task::Read { keys, after } => Outcome::Read(tables::page(&open.database, keys, after)?),
-            Task::Write(batch) => self.write(&open.database, batch).map(|()| Outcome::Written)?,
+            Task::Open => Outcome::Opened(tables::records(database)?),
+            Task::Read { keys, after } => Outcome::Read(tables::page(database, keys, after)?),
+            Task::Write(batch) => self.write(database, batch).map(|()| Outcome::Written)?,
         };
-        open.len = self.len()?;
-        self.open = Some(open);
+        self.fingerprint = Fingerprint::of(file)?;
+        self.check_path()?;
         Ok(outcome)
     }
 
-    fn len(&self) -> Result<u64, Error> {
-        match fs::metadata(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Err(Error::Corrupted(error.to_string())),
-            metadata => Ok(metadata?.len()),
+    /// Fails unless the path leads to what this node has used so far.
+    fn check_path(&mut self) -> Result<(), Error> {
+        let found = match fs::metadata(&self.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Expected::NoFile,
+            metadata => Expected::File(Identity::of(&metadata?)),
+        };
+        match (self.expected, found) {
+            (Expected::Anything, Expected::NoFile) => self.expected = found,
+            (Expected::Anything, _) => {}
+            (expected, _) if expected == found => {}
+            (_, Expected::NoFile) => return Err(Error::Corrupted("it was deleted".to_owned())),
+            _ => {
+                let text = "another file has appeared at this path. Restart the node to load it, or move it away";
+                return Err(io::Error::other(text).into());
+            }
         }
+        Ok(())
     }
 
-    fn open(&self, must_write: bool) -> Result<Open, Error> {
-        let writable = self.backend(&self.path, &mut OpenOptions::new()).and_then(open_checked);
-        let is_writable = writable.is_ok();
-        let database = match writable {
-            Err(error) if !must_write && !is_damage(&error) => open_checked(ReadOnly::new(File::open(&self.path)?)?)?,
-            writable => writable?,
-        };
-        Ok(Open { database, is_writable, len: 0 })
+    fn open(&mut self, must_write: bool) -> Result<Open, Error> {
+        match self.open_writable() {
+            Err(error) if !must_write && !is_damage(&error) => {}
+            writable => return writable,
+        }
+        let file = self.open_file(false)?;
+        let database = open_read_only(&file)?;
+        Ok(Open { database, file, is_abandoned: None })
+    }
+
+    fn open_writable(&mut self) -> Result<Open, Error> {
+        if self.failed_sync.is_set()? {
+            self.renew()?;
+        }
+        let file = self.open_file(true)?;
+        locked(file.try_lock())?;
+        // An earlier process may have ended between a rename and this sync.
+        self.device.sync_directory(&self.path)?;
+
+        let backend = self.backend(&file, Some(self.failed_sync.clone()));
+        let is_abandoned = Some(backend.is_abandoned.clone());
+        let database = open_checked(&file, backend)?;
+        Ok(Open { database, file, is_abandoned })
+    }
+
+    fn open_file(&mut self, is_writable: bool) -> io::Result<Arc<File>> {
+        let file = OpenOptions::new().read(true).write(is_writable).open(&self.path)?;
+        self.expected = Expected::File(Identity::of(&file.metadata()?));
+        Ok(Arc::new(file))
     }
 
     fn write(&self, database: &Database, batch: &Batch) -> Result<(), Error> {
         for replaced in &batch.replaced {
             let Some(path) = replaced.file.as_ref().map(|name| self.path.with_file_name(name)) else { continue };
             if !path.try_exists()? {
-                self.create(&path, |copy| tables::copy(database, copy, replaced))?;
+                self.new_database(|copy| tables::copy(database, copy, replaced))?;
+                self.device.rename(&self.temporary(), &path)?;
             }
+            self.device.sync_directory(&path)?;
         }
-        tables::write(database, batch)
+        tables::write(database, batch)?;
+
+        // After a crash, the database takes a damaged last commit for an unfinished one, and returns to the one before.
+        // With an empty commit on top, both have the batch.
+        Ok(database.begin_write()?.commit()?)
     }
 
-    /// Creates a database under a temporary name first, so that a crash leaves no file that looks damaged.
-    fn create(&self, path: &Path, fill: impl FnOnce(&Database) -> Result<(), Error>) -> Result<(), Error> {
-        let directory = path.parent().unwrap_or(path);
-        let temporary = self.path.with_extension("tmp");
-        fs::create_dir_all(directory)?;
+    /// Replaces the file with a copy of which every page has been synced. Whatever a failed sync has lost, the copy is
+    /// no worse than the file after a power cut.
+    fn renew(&mut self) -> Result<(), Error> {
+        let old = self.open_file(false)?;
+        locked(old.try_lock())?;
+        let len = old.metadata()?.len();
+        let copy = self.new_file(|copy| {
+            let mut block = vec![0; COPY_BYTES];
+            for offset in (0..len).step_by(COPY_BYTES) {
+                block.truncate((len - offset).min(COPY_BYTES as u64) as usize);
+                // A copy by the kernel could share the blocks that were never written.
+                read_at(&old, offset, &mut block)?;
+                if block.iter().any(|byte| *byte != 0) {
+                    self.device.write(copy, offset, &block)?;
+                }
+            }
+            self.device.set_len(copy, len)?;
+            Ok(self.device.sync(copy)?)
+        })?;
+        self.install(&copy)
+    }
+
+    /// Creates a database under the temporary name, so that a crash leaves no file that looks damaged.
+    fn new_database(&self, fill: impl FnOnce(&Database) -> Result<(), Error>) -> Result<Arc<File>, Error> {
+        self.new_file(|file| {
+            let database = builder().create_with_backend(self.backend(file, None))?;
+            fill(&database)?;
+            Ok(database.close()?)
+        })
+    }
+
+    /// Creates the temporary file. Removes it again if `fill` fails, because the disk may be full.
+    fn new_file(&self, fill: impl FnOnce(&Arc<File>) -> Result<(), Error>) -> Result<Arc<File>, Error> {
+        let temporary = self.temporary();
+        self.create_directory(temporary.parent().unwrap_or(&temporary))?;
         let _ = fs::remove_file(&temporary);
 
         let mut options = OpenOptions::new();
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        let backend = self.backend(&temporary, options.create_new(true))?;
-        fill(&Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend)?)?;
+        let file = Arc::new(options.read(true).write(true).create_new(true).open(&temporary)?);
+        fill(&file).inspect_err(|_| _ = fs::remove_file(&temporary))?;
+        Ok(file)
+    }
 
-        fs::rename(&temporary, path)?;
-        if self.syncs {
-            crate::config::state_file::sync_directory(path)?;
-        }
+    fn create_directory(&self, directory: &Path) -> io::Result<()> {
+        fs::create_dir_all(directory)?;
+        // Any of the directories may be new. Those that this node may not open are not.
+        directory.ancestors().for_each(|ancestor| _ = self.device.sync_directory(ancestor));
         Ok(())
     }
 
-    fn backend(&self, path: &Path, options: &mut OpenOptions) -> Result<Writable, Error> {
-        let file = FileBackend::new(options.read(true).write(true).open(path)?)?;
-        Ok(Writable { file, syncs: self.syncs })
+    /// Makes the temporary file, which is synced, the node's file.
+    fn install(&mut self, file: &File) -> Result<(), Error> {
+        self.check_path()?;
+        self.device.rename(&self.temporary(), &self.path)?;
+        self.expected = Expected::File(Identity::of(&file.metadata()?));
+        self.device.sync_directory(&self.path)?;
+        Ok(self.failed_sync.clear()?)
     }
-}
 
-/// Opens an existing database, and verifies all its checksums.
-fn open_checked(backend: impl StorageBackend) -> Result<Database, Error> {
-    if backend.len()? == 0 {
-        return Err(Error::Corrupted("it is empty".to_owned()));
+    fn temporary(&self) -> PathBuf {
+        self.path.with_extension("tmp")
     }
-    let mut database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend)?;
-    database.check_integrity()?;
-    Ok(database)
-}
 
-/// The database panics on some damaged files, such as truncated ones.
-fn guarded<T>(work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
-    let damaged = |_| Err(Error::Corrupted("it is truncated or was overwritten".to_owned()));
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(damaged)
-}
-
-fn is_damage(error: &Error) -> bool {
-    match error {
-        Error::Io(error) => matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
-        Error::Corrupted(_) | Error::TableDoesNotExist(_) | Error::TableTypeMismatch { .. } => true,
-        _ => false,
+    fn backend(&self, file: &Arc<File>, failed_sync: Option<Arc<FailedSync>>) -> Writable {
+        Writable { file: file.clone(), device: self.device.clone(), failed_sync, is_abandoned: Arc::default() }
     }
-}
-
-/// Calls `visit` with every live key in a file that no node has open. The file is not changed.
-///
-/// # Errors
-/// Returns the first error of `visit`, or the reason why the file cannot be read.
-pub fn read_disk(path: &Path, visit: &mut dyn FnMut(KeyValuePair) -> io::Result<()>) -> io::Result<()> {
-    let backend = ReadOnly::new(File::open(path)?)?;
-    guarded(|| tables::live_pairs(&open_checked(backend)?, visit)).map_err(|error| match error {
-        Error::Io(error) if error.kind() != ErrorKind::InvalidData => error,
-        error => io::Error::other(format!("the file is damaged, or is not a node's disk ({error})")),
-    })
 }

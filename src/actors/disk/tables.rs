@@ -43,7 +43,7 @@ pub(super) fn page(database: &Database, keys: &Selection, after: &str) -> Result
 
     let mut pairs = Vec::new();
     let mut bytes = 0;
-    for row in database.begin_read()?.open_table(PAIRS)?.range::<&[u8]>((start, Bound::Unbounded))? {
+    for row in database.begin_read()?.open_table(PAIRS)?.range((start, Bound::Unbounded))? {
         let (name, pair) = row?;
         if !name.value().starts_with(&prefix) || pairs.len() >= PAGE_KEYS || bytes >= PAGE_BYTES {
             break;

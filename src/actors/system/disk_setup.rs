@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use super::spawner::Spawner;
 use crate::actors::disk::DiskActor;
+use crate::actors::disk::backend::device_of;
 use crate::actors::disk::file::ValueFile;
 use crate::actors::gossip::Gossip;
 use crate::actors::gossip::disk::DiskLink;
@@ -16,7 +17,7 @@ use crate::env::Env;
 
 pub(super) fn start_disk(spawner: &Spawner, config: &Config, env: &Env, gossip: &Addr<Gossip>) -> DiskLink {
     let path = Path::new(&config.node.data_dir).join(VALUES_FILE);
-    let file = ValueFile::new(path.clone(), !env.is_simulated());
+    let file = ValueFile::new(path.clone(), device_of(env));
     let primary = if config.kv.store_name() == StoreKind::Memberlist { Primary::Gossip } else { Primary::Central };
     DiskLink {
         path,

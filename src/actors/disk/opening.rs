@@ -1,0 +1,62 @@
+//! Opens a database, and tells damage from other failures.
+
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::sync::Arc;
+
+use annulus_core::kv::pair::KeyValuePair;
+use redb::{Builder, Database, Error, StorageBackend};
+
+use super::backend::ReadOnly;
+use super::tables;
+
+/// The size of the database's cache, in bytes. Reads are served from the gossip store.
+const CACHE_BYTES: usize = 32 << 20;
+
+pub(super) fn builder() -> Builder {
+    let mut builder = Database::builder();
+    builder.set_cache_size(CACHE_BYTES);
+    builder
+}
+
+/// Opens an existing database, and verifies all its checksums.
+pub(super) fn open_checked(file: &File, backend: impl StorageBackend) -> Result<Database, Error> {
+    if file.metadata()?.len() == 0 {
+        return Err(Error::Corrupted("it is empty".to_owned()));
+    }
+    Ok(builder().set_check_integrity_on_open(true).create_with_backend(backend)?)
+}
+
+/// Like [`open_checked`], without changing the file.
+pub(super) fn open_read_only(file: &Arc<File>) -> Result<Database, Error> {
+    open_checked(file, ReadOnly::new(file.clone())?)
+}
+
+/// The database may panic on a damaged file.
+pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    let damaged = |_| Err(Error::Corrupted("it is truncated or was overwritten".to_owned()));
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(damaged)
+}
+
+pub(super) fn is_damage(error: &Error) -> bool {
+    match error {
+        Error::Io(error) => matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
+        Error::Corrupted(_) | Error::UpgradeRequired(_) => true,
+        Error::TableDoesNotExist(_) | Error::TableTypeMismatch { .. } => true,
+        _ => false,
+    }
+}
+
+/// Calls `visit` with every live key in a file that no node has open. The file is not changed.
+///
+/// # Errors
+/// Returns the first error of `visit`, or the reason why the file cannot be read.
+pub fn read_disk(path: &Path, visit: &mut dyn FnMut(KeyValuePair) -> io::Result<()>) -> io::Result<()> {
+    let file = Arc::new(File::open(path)?);
+    guarded(|| tables::live_pairs(&open_read_only(&file)?, visit)).map_err(|error| match error {
+        Error::Io(error) if error.kind() != ErrorKind::InvalidData => error,
+        error => io::Error::other(format!("the file is damaged, or is not a node's disk ({error})")),
+    })
+}
