@@ -16,6 +16,7 @@ mod undecodable_keys;
 pub(crate) mod watch_hub;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Supervised, WrapFuture};
 use annulus_core::kv::gossip::Input;
@@ -80,6 +81,7 @@ impl Gossip {
         let deadline = [store.next_deadline(), self.transfers.next_deadline()].into_iter().flatten().min();
         drop(store);
 
+        self.membership.has_values.store(self.shared.contents.has_values(), Ordering::Relaxed);
         if let Some(task) = disk_task {
             self.run_disk_task(task, ctx);
         }

@@ -134,7 +134,8 @@ impl Membership {
     /// snapshot. And a core that is restored from the snapshot after a crash must not have a lower incarnation than
     /// this node has already sent.
     fn pump(&mut self, ctx: &mut Context<Self>) {
-        let fast_rejoin = self.shared.fast_rejoin.load(Ordering::Relaxed);
+        let fast_rejoin =
+            self.shared.fast_rejoin.load(Ordering::Relaxed) || self.shared.has_values.load(Ordering::Relaxed);
         if std::mem::replace(&mut self.fast_rejoin, fast_rejoin) != fast_rejoin {
             self.swim.handle(self.shared.env.now(), Input::SetFastRejoin(fast_rejoin));
         }

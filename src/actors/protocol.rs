@@ -102,6 +102,10 @@ pub(crate) struct JoinSeeds {
 }
 message!(JoinSeeds => JoinOutcome);
 
+/// Contacts the seeds and the failed members now.
+pub(crate) struct Reconnect;
+message!(Reconnect => JoinOutcome);
+
 /// The result of a join.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct JoinOutcome {
@@ -350,12 +354,14 @@ pub(crate) struct PlanDeparture {
 }
 message!(PlanDeparture => Result<Value, String>);
 
-/// Reports that another node's delete in gossip has discarded this node's `change` of a key.
-pub(crate) struct WriteDiscarded {
-    pub(crate) key: Arc<str>,
-    pub(crate) change: Value,
+/// Reports a change of the gossip store to this node's earlier writes, which the other store must follow.
+pub(crate) enum WriteRevised {
+    /// Another node's delete may have discarded this `change`.
+    Discarded { key: Arc<str>, change: Value },
+    /// A removal of entries that looked absent has left these tombstones.
+    Amended { key: Arc<str>, change: Value },
 }
-message!(WriteDiscarded => ());
+message!(WriteRevised => ());
 
 /// Waits at most this long for the queued writes (the outbox) to be mirrored to the other store.
 /// `MirrorShared::drained` signals completion.

@@ -31,6 +31,7 @@ use super::backend::Versioned;
 use super::write_locks::Turn;
 use crate::env::Env;
 use annulus_core::clock::Now;
+use annulus_core::kv::codec::Scope;
 use annulus_core::kv::{CasAction, CasFn, Codec, Codecs, Decide, Panicked, StoreError, Value};
 use annulus_core::ring::{Desc, Instance};
 
@@ -179,6 +180,8 @@ fn decided(
         CasAction::Join(delta) => (delta, true),
         CasAction::Abort(reason) => return Err(StoreError::Aborted(reason)),
         CasAction::Write(value) => match codec.delta(&value, base, now).map_err(of_key)? {
+            // This store has seen every earlier write, so it needs no tombstone for an absent entry.
+            Some(delta) if Scope::covers_codec(codec) && delta.removes_only_absent(base, now) => return Ok(None),
             Some(delta) => (delta, false),
             None => return Ok(None),
         },

@@ -61,7 +61,8 @@ pub trait Codec: Send + Sync + 'static {
     }
 
     /// Returns an empty value. If a key is deleted before this node knows its value, the gossip store keeps the empty
-    /// value in its place. The default is `None`, in which case such a delete is not propagated.
+    /// value in its place. The default is `None`, in which case such a delete is propagated only while the removal
+    /// window is in force.
     fn empty(&self) -> Option<Value> {
         None
     }

@@ -43,17 +43,17 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
-use self::merge::combine::{self, Merged};
+use self::merge::combine;
 pub use self::merge::recreation::MergingPeers;
-use self::merge::write::{self, CommitError};
+use self::merge::write::Committed;
 pub use self::message::{GossipConfig, GossipStats, Input, KeyInfo, LeftOut, LocalState, Output};
 use self::repair::compact::ComparisonSchedule;
 use self::repair::digests::Digests;
 use self::repair::fallback::Fallback;
+pub use self::spread::confirm::{Claim, Discarded};
 use self::spread::duplicates::DuplicateFilter;
 pub use self::spread::push_pull::IncomingState;
 pub use self::state::Contents;
-use self::state::Origin;
 pub use self::state::fleet::Fleet;
 pub use self::state::history::{MessageWay, RecordedMessage, RecordedMessages};
 pub use self::state::ledger::ShortWindow;
@@ -84,6 +84,8 @@ pub struct GossipStore {
     merging_peers: MergingPeers,
     /// Whether keys are being read from the disk. Comparisons would find only those keys, at a high cost.
     is_loading: bool,
+    /// Whether the pair being merged is a row from the disk, which needs neither admission nor room.
+    trusts_row: bool,
 }
 
 impl GossipStore {
@@ -113,6 +115,7 @@ impl GossipStore {
             full_encoding_needed: true,
             merging_peers: MergingPeers::None,
             is_loading: false,
+            trusts_row: false,
         };
         let known: Vec<_> =
             store.contents.lock().entries.iter().map(|(key, stored)| (key.clone(), stored.clone())).collect();
@@ -208,13 +211,15 @@ impl GossipStore {
         f: &mut dyn FnMut(Option<&Value>) -> CasAction,
     ) -> Result<CasOutcome, StoreError> {
         let codec = self.codec(key, "a compare-and-swap")?;
-        let stored = self.lookup(key);
+        let stored = self.begin_operation(key);
         let current = stored.as_ref().filter(|stored| !stored.liveness.deleted).map(|stored| &stored.value);
         match f(current) {
             CasAction::Keep => Ok(CasOutcome::Unchanged),
             CasAction::Abort(reason) => Err(StoreError::Aborted(reason)),
-            CasAction::Write(new) => self.write(now, key, codec, stored, &new, combine::replaced),
-            CasAction::Join(delta) => self.write(now, key, codec, stored, &delta, combine::merged),
+            CasAction::Write(new) => self.write_whole(now, key, codec, stored, &new),
+            CasAction::Join(delta) => {
+                self.write(now, key, codec, stored, &delta, combine::merged).map(Committed::outcome)
+            }
         }
     }
 
@@ -245,32 +250,8 @@ impl GossipStore {
     /// As for [`GossipStore::cas`].
     pub fn join(&mut self, now: Now, key: &str, delta: &Value) -> Result<CasOutcome, StoreError> {
         let codec = self.codec(key, "a join")?;
-        let stored = self.lookup(key);
-        self.write(now, key, codec, stored, delta, combine::merged)
-    }
-
-    /// Deletes a key. The delete is broadcast even if the key is unknown here, because another node may have just
-    /// created it.
-    ///
-    /// # Errors
-    /// Returns [`StoreError::Type`] or [`StoreError::Panicked`] if the stored value fails to encode (a codec bug) and
-    /// the codec has no [empty](Codec::empty) value to substitute. Returns [`StoreError::Refused`] if the key limit
-    /// leaves no room to record the delete.
-    pub fn delete(&mut self, now: Now, key: &str) -> Result<(), StoreError> {
-        let stored = self.lookup(key).filter(|stored| !stored.is_old_delete());
-        let stored = stored.or_else(|| write::empty_entry(&self.codecs, key));
-        let Some(mut stored) = stored.filter(|stored| !stored.liveness.deleted) else { return Ok(()) };
-        stored.liveness = stored.liveness.deleted(now);
-        let merged = Merged::whole(stored.value.clone());
-        let committed = match self.commit(now, key, stored.clone(), merged, None, Origin::Local) {
-            // A value that fails to encode must still be deletable, so send the delete with an empty value.
-            Err(error @ (CommitError::Encode | CommitError::Panicked(_))) => match stored.codec.empty() {
-                Some(empty) => self.commit(now, key, stored, Merged::whole(empty), None, Origin::Local),
-                None => Err(error),
-            },
-            committed => committed,
-        };
-        committed.map(drop).map_err(|error| self.failure(key, &error))
+        let stored = self.begin_operation(key);
+        self.write(now, key, codec, stored, delta, combine::merged).map(Committed::outcome)
     }
 
     /// Returns the store's counters.

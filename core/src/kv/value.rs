@@ -58,6 +58,30 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
     fn is_empty(&self) -> bool {
         false
     }
+
+    /// Keeps the entries and tombstones whose stamps `keep` accepts. Returns `false` if some part of the value has no
+    /// stamp. Only the built-in last-writer-wins types implement this, and it may change.
+    #[doc(hidden)]
+    fn retain_stamps(&mut self, keep: &mut dyn FnMut(i64) -> bool) -> bool {
+        let _ = keep;
+        false
+    }
+
+    /// Returns the time of the earliest removal that discards a part of `change` whenever that was written, in
+    /// microseconds since the Unix epoch. Only built-in types implement this, and it may change.
+    #[doc(hidden)]
+    fn removal_of(&self, change: &Self) -> Option<i64> {
+        let _ = change;
+        None
+    }
+
+    /// Returns `true` if this change is known to remove an entry of `stored`, which saves comparing the whole values.
+    /// Only built-in types implement this, and it may change.
+    #[doc(hidden)]
+    fn removes_from(&self, stored: &Self) -> bool {
+        let _ = stored;
+        false
+    }
 }
 
 /// The result of [`Value::join`].
@@ -101,6 +125,9 @@ trait Erased: Send + Sync {
     fn forgotten(&self, earlier: Option<&dyn Erased>, before: Option<i64>) -> Result<Option<Value>, Panicked>;
     fn is_empty(&self) -> Result<bool, Panicked>;
     fn undecodable(&self) -> Option<&Undecodable>;
+    fn with_stamps(&self, keep: &mut dyn FnMut(i64) -> bool) -> Option<Value>;
+    fn removal_of(&self, change: &dyn Erased) -> Option<i64>;
+    fn removes_from(&self, stored: &dyn Erased) -> bool;
 }
 
 /// Wraps an application value, and catches panics in every call to its code.
@@ -234,6 +261,22 @@ impl<T: Mergeable> Erased for Guarded<T> {
         let search = self.search.as_ref()?;
         search.found.get_or_init(|| self.run("encode", search.run).ok().flatten()).as_ref()
     }
+
+    fn with_stamps(&self, keep: &mut dyn FnMut(i64) -> bool) -> Option<Value> {
+        let filter = |value: &T| {
+            let mut copy = self.derived(value.clone(), None);
+            copy.value.as_mut()?.retain_stamps(keep).then(|| Value(Arc::new(copy)))
+        };
+        self.run("Clone", filter).ok()?
+    }
+
+    fn removal_of(&self, change: &dyn Erased) -> Option<i64> {
+        self.value.as_ref()?.removal_of(typed::<T>(change).ok()?)
+    }
+
+    fn removes_from(&self, stored: &dyn Erased) -> bool {
+        self.value.as_ref().zip(typed::<T>(stored).ok()).is_some_and(|(change, stored)| change.removes_from(stored))
+    }
 }
 
 impl Value {
@@ -331,6 +374,36 @@ impl Value {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty().unwrap_or(false)
+    }
+
+    /// Returns the entries and tombstones whose stamps `keep` accepts, or `None` unless the type is last-writer-wins.
+    pub(super) fn with_stamps(&self, mut keep: impl FnMut(i64) -> bool) -> Option<Self> {
+        self.0.with_stamps(&mut keep)
+    }
+
+    /// See [`Mergeable::removal_of`].
+    pub(super) fn removal_of(&self, change: &Self) -> Option<i64> {
+        self.0.removal_of(&*change.0)
+    }
+
+    /// Returns `true` if this change only removes entries that `stored` does not have.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn removes_only_absent(&self, stored: Option<&Self>, now: Now) -> bool {
+        let (written, tombstones) = self.without_tombstones(None);
+        if tombstones == 0 {
+            return false;
+        }
+        let Some(stored) = stored else { return written.is_empty() || matches!(written.delta(None, now), Ok(None)) };
+        if self.0.removes_from(&*stored.0) {
+            return false;
+        }
+
+        let Ok(joined) = stored.join(self, now) else { return false };
+        let before = stored.without_tombstones(None).0;
+        let after = joined.value.without_tombstones(None).0;
+        let covers = |one: &Self, other: &Self| one.join(other, now).is_ok_and(|joined| joined.change.is_none());
+        covers(&before, &after) && covers(&after, &before)
     }
 }
 

@@ -251,6 +251,7 @@ impl MultiCore {
             Input::OpDropped { id } => self.ops.dropped(shared, id, now),
             Input::Intent { id, delta } => self.ops.intent(shared, id, delta, now),
             Input::OpDone { id, side, result } => self.ops.done(shared, id, side, result, now),
+            Input::Amended { key, delta } => ops::amended(shared, &key, &delta, now),
             Input::OpOnCachedDone { id, delta } => self.ops.on_cached_done(shared, id, delta, now),
             Input::TaskDone { id, result } => {
                 for task in shared.batches.finish(id, result) {

@@ -123,6 +123,13 @@ pub enum Input {
         /// The delta that the callback produced, or `None` if it kept the value or aborted.
         delta: Option<Value>,
     },
+    /// The gossip store has made a change for this node that no operation has returned.
+    Amended {
+        /// The key.
+        key: Arc<str>,
+        /// The change, which consists of tombstones.
+        delta: Value,
+    },
     /// A task finished. An attempt that exceeds the mirror timeout fails with [`StoreError::Timeout`].
     TaskDone {
         /// The task's ID.

@@ -87,6 +87,11 @@ pub enum Input {
         /// Addresses of existing members. The local address is skipped.
         seeds: Vec<SocketAddr>,
     },
+    /// Like [`Input::FirstJoin`], through the seeds and the failed members, of which one is enough.
+    Reconnect {
+        /// Identifies the join.
+        id: u64,
+    },
     /// Like [`Input::Join`], but completes at most [`JOIN_GRACE`](super::JOIN_GRACE) after `enough` seeds have
     /// responded. The other seeds are still contacted.
     FirstJoin {

@@ -65,6 +65,10 @@ impl Swim {
                 self.joins.begin(now, id, seeds, Some(enough), shared);
                 self.continue_join(now, id);
             }
+            Input::Reconnect { id } => {
+                self.joins.begin(now, id, self.rejoin.addresses(), Some(1), shared);
+                self.continue_join(now, id);
+            }
             Input::SetSeeds(seeds) => self.rejoin.set_seeds(now, seeds, shared),
             Input::SetFastRejoin(enabled) => self.fast_rejoin.set_enabled(now, enabled, shared),
             Input::Leave => self.on_leave(now),

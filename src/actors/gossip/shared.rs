@@ -10,7 +10,6 @@ use annulus_core::kv::gossip::durability::DiskStatus;
 use annulus_core::kv::gossip::{Contents, GossipConfig, GossipStore, MergingPeers, Output};
 use annulus_core::kv::{CasOutcome, Codecs, StoreError, Value};
 use annulus_core::swim::UserBroadcast;
-use annulus_core::wire::NodeName;
 use annulus_core::wire::compact::Outbound;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,7 +23,7 @@ use super::{removals, report};
 use crate::actors::diagnostics::events::{EventHub, NodeEvent};
 use crate::actors::diagnostics::lost_broadcasts::UpdateSources;
 use crate::actors::gossip::watch_hub::{NotifyConfig, WatchHub};
-use crate::actors::protocol::{BroadcastUpdates, SendCompact, SetMeta, WriteDiscarded};
+use crate::actors::protocol::{BroadcastUpdates, SendCompact, SetMeta, WriteRevised};
 use crate::env::Env;
 
 /// State that survives restarts of the actor.
@@ -48,7 +47,7 @@ pub(crate) struct GossipShared {
     /// Changes this node's announcement. Set at startup.
     pub(crate) announce: OnceLock<Recipient<SetMeta>>,
     /// Set at startup if gossip is one of two stores.
-    pub(crate) mirror: OnceLock<Recipient<WriteDiscarded>>,
+    pub(crate) mirror: OnceLock<Recipient<WriteRevised>>,
     /// Set at startup if the node is durable.
     pub(crate) disk: OnceLock<DiskLink>,
     pub(super) disk_status: Mutex<DiskStatus>,
@@ -148,6 +147,10 @@ impl GossipShared {
             match output {
                 // Publish each key once per batch.
                 Output::Changed { key, entry } => _ = changed.insert(key, entry),
+                Output::Refreshed { key, entry } => match changed.get_mut(&key) {
+                    Some(unpublished) => *unpublished = Some(entry),
+                    None => self.hub.refresh(key, entry),
+                },
                 Output::NoRoom { key, reason } => report::store_full(&self.events, &key, &reason),
                 Output::Refused { key, refused, ahead } => {
                     for id in ahead {
@@ -155,11 +158,8 @@ impl GossipShared {
                     }
                     self.events.publish(NodeEvent::EntriesRefused { key: key.to_string(), refused });
                 }
-                Output::Discarded { key, change } => {
-                    if let Some(mirror) = self.mirror.get() {
-                        mirror.do_send(WriteDiscarded { key, change });
-                    }
-                }
+                Output::Discarded { key, change } => self.tell_mirror(WriteRevised::Discarded { key, change }),
+                Output::Amended { key, change } => self.tell_mirror(WriteRevised::Amended { key, change }),
                 Output::DeleteHorizon { unix_secs } => {
                     if let Some((membership, horizon)) = self.announce.get().zip(unix_secs.try_into().ok()) {
                         membership.do_send(SetMeta::DeleteHorizon(horizon));
@@ -182,17 +182,21 @@ impl GossipShared {
         }
         broadcasts
     }
-}
 
-impl GossipShared {
+    fn tell_mirror(&self, revision: WriteRevised) {
+        if let Some(mirror) = self.mirror.get() {
+            mirror.do_send(revision);
+        }
+    }
+
     /// Builds a message that requests a peer to merge `change` and confirm it. Returns `None` if that is not possible.
     pub(crate) fn store_request(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
         self.store().store_request(key, change, id)
     }
 
-    /// Builds a message that requests a peer to save `key` on its disk. Returns `None` if the key holds no value.
-    pub(crate) fn save_request(&self, from: NodeName, key: &str, id: u64) -> Option<Bytes> {
-        self.store().save_request(from, key, id)
+    /// Calls `read` with the locked store.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&GossipStore) -> T) -> T {
+        read(&self.store())
     }
 
     /// Sends a compact message without waiting for delivery. If it is lost, either it is sent again or the next state

@@ -206,6 +206,11 @@ impl WatchHub {
         }
     }
 
+    /// Publishes a value without notifying its watchers.
+    pub(crate) fn refresh(&self, key: Arc<str>, entry: Entry) {
+        let _replaced = self.lock().values.insert(key, entry);
+    }
+
     /// Sends all batched notifications.
     pub(crate) fn flush(&self) {
         let mut state = self.lock();

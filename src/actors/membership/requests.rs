@@ -10,7 +10,7 @@ use crate::actors::membership::keys::{KeyChangeError, LabelCheck};
 use crate::actors::membership::metadata::MetaError;
 use crate::actors::protocol::{
     BroadcastError, BroadcastUpdates, ChangeKeys, CheckLabel, GossipNow, JoinOutcome, JoinSeeds, LeaveCluster,
-    SendCompact, SetMeta, SetSeeds, StreamRequest,
+    Reconnect, SendCompact, SetMeta, SetSeeds, StreamRequest,
 };
 use crate::actors::supervision::ask::{Deferred, deferred};
 
@@ -41,6 +41,16 @@ impl Handler<JoinSeeds> for Membership {
             None => Input::Join { id, seeds },
         };
         self.input(join, ctx);
+        outcome
+    }
+}
+
+impl Handler<Reconnect> for Membership {
+    type Result = Deferred<JoinOutcome>;
+
+    fn handle(&mut self, _: Reconnect, ctx: &mut Context<Self>) -> Self::Result {
+        let (id, outcome) = self.joins.register();
+        self.input(Input::Reconnect { id }, ctx);
         outcome
     }
 }

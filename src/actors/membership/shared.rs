@@ -42,6 +42,8 @@ pub(crate) struct MembershipShared {
     pub(crate) needs_full_encoding: Arc<AtomicBool>,
     /// Whether restarted nodes must be reconnected within seconds. Set by shard tables.
     pub(crate) fast_rejoin: AtomicBool,
+    /// Whether the gossip store has values, which has the same effect.
+    pub(crate) has_values: AtomicBool,
     /// Whether peers still reserve this node's name for another address. Read by shard tables.
     pub(crate) awaits_name: AtomicBool,
     /// Whether an earlier process with this node's name may still be running. Read by shard tables.

@@ -96,6 +96,7 @@ fn shared() -> (Arc<MembershipShared>, mpsc::UnboundedReceiver<(Bytes, Arc<Membe
         local_meta: Mutex::default(),
         needs_full_encoding: Arc::default(),
         fast_rejoin: false.into(),
+        has_values: false.into(),
         awaits_name: false.into(),
         may_have_twin: false.into(),
         merging_peers: Arc::default(),

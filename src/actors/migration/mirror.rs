@@ -5,7 +5,6 @@
 //! execute in their callers' tasks.
 
 mod admission;
-mod discarded;
 pub(crate) mod evidence;
 pub(crate) mod history;
 mod listing;
@@ -14,6 +13,7 @@ mod merge;
 mod operation;
 pub(crate) mod overwrite;
 pub(crate) mod progress;
+mod revisions;
 pub(crate) mod shared;
 mod task;
 

@@ -218,6 +218,7 @@ pub(super) fn start_gossip(
         local_meta: Mutex::new(LocalMeta { application: meta, trailer }),
         needs_full_encoding: gossip_shared.needs_full_encoding.clone(),
         fast_rejoin: false.into(),
+        has_values: false.into(),
         awaits_name: false.into(),
         may_have_twin: false.into(),
         merging_peers: gossip_shared.merging_peers.clone(),

@@ -127,7 +127,7 @@ pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
     codec(call.node(), key)?;
 
     call.node().store().delete(key).await?;
-    let on_disks = await_disks(&call, disks, within).await?;
+    let on_disks = await_disks(&call, None, disks, within).await?;
     Ok(json(&WithDisks { response: Deleted { deleted: true }, on_disks }))
 }
 
@@ -143,7 +143,7 @@ pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
         .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))?;
     let outcome = write(call.node(), key, &body, condition).await?;
     let mut written = written(call.node(), key, &outcome).await?;
-    let on_disks = await_disks(&call, disks, within).await?;
+    let on_disks = await_disks(&call, Some(&outcome), disks, within).await?;
     if let Some(concern) = concern {
         let confirmed = call.node().confirm(key, &outcome, concern, within).await;
         let by = confirmed.map_err(|unconfirmed| ApiError::unavailable(unconfirmed.to_string()))?;
@@ -152,9 +152,14 @@ pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
     Ok(json(&WithDisks { response: written, on_disks }))
 }
 
-async fn await_disks(call: &Call, disks: Option<Concern>, within: Duration) -> Result<Vec<String>, ApiError> {
+async fn await_disks(
+    call: &Call,
+    written: Option<&CasOutcome>,
+    disks: Option<Concern>,
+    within: Duration,
+) -> Result<Vec<String>, ApiError> {
     let Some(disks) = disks else { return Ok(Vec::new()) };
-    let confirmed = call.node().confirm_on_disks(call.name("key"), disks, within).await;
+    let confirmed = call.node().confirm_write_on_disks(call.name("key"), written, disks, within).await;
     confirmed.map_err(|error| ApiError::unavailable(error.to_string()))
 }
 

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use annulus_core::kv::gossip::Claim;
 use annulus_core::kv::{CasOutcome, StoreKind};
 use annulus_core::wire::NodeName;
 use annulus_core::wire::compact::Outbound;
 use rand::seq::SliceRandom as _;
 
+use crate::actors::gossip::shared::GossipShared;
 use crate::node::Node;
 
 /// The write concern for [`Node::confirm`] and [`Node::confirm_on_disks`]: which nodes must have a write.
@@ -53,13 +55,9 @@ pub struct Witness {
     pub clock_ahead_ms: i64,
 }
 
-/// The error returned by [`Node::confirm`] on timeout. The write is not undone and continues to spread by gossip.
+/// The error returned by [`Node::confirm`]. After a timeout, the write is not undone and continues to spread by gossip.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "written locally but not confirmed ({concern:?}): confirmed by {}; no response from {}",
-    list(.by.iter().map(|one| &one.node)),
-    list(.silent)
-)]
+#[error("{}", self.describe())]
 #[non_exhaustive]
 pub struct Unconfirmed {
     /// The requested write concern.
@@ -68,6 +66,26 @@ pub struct Unconfirmed {
     pub by: Vec<Witness>,
     /// The live members that did not confirm in time or cannot confirm.
     pub silent: Vec<String>,
+    /// Whether an earlier removal has discarded the write. Both lists are then empty.
+    pub is_discarded: bool,
+}
+
+/// Why a discarded change is not confirmed.
+pub(super) const DISCARDED: &str = "the change was discarded, because this node had not seen an earlier removal of the \
+    key or entry. Make the change again";
+
+impl Unconfirmed {
+    fn describe(&self) -> String {
+        if self.is_discarded {
+            return DISCARDED.to_owned();
+        }
+        format!(
+            "written locally but not confirmed ({:?}): confirmed by {}; no response from {}",
+            self.concern,
+            list(self.by.iter().map(|one| &one.node)),
+            list(&self.silent)
+        )
+    }
 }
 
 fn list<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
@@ -103,7 +121,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// Returns [`Unconfirmed`] if `concern` is not met `within` the timeout. The write is not undone.
+    /// Returns [`Unconfirmed`] if `concern` is not met `within` the timeout, which does not undo the write. Also
+    /// returns it if an earlier removal that this node had not seen has discarded the write.
     pub async fn confirm(
         &self,
         key: &str,
@@ -112,7 +131,7 @@ impl Node {
         within: Duration,
     ) -> Result<Vec<Witness>, Unconfirmed> {
         let in_gossip = self.primary_store();
-        let (Some(gossip), CasOutcome::Written { delta, .. }) = (&self.system.gossip, written) else {
+        let (Some(gossip), CasOutcome::Written { .. }) = (&self.system.gossip, written) else {
             return Ok(Vec::new());
         };
         if in_gossip != StoreKind::Memberlist {
@@ -126,18 +145,21 @@ impl Node {
         });
         tally.by.insert(own.to_owned(), 0);
 
-        let (id, confirmations) = gossip.confirmations.register();
-        let message = gossip.store_request(key, delta, id);
-        let gossip = gossip.clone();
-        let request = move |to: &NodeName| {
-            if let Some(bytes) = message.clone() {
-                gossip.send_compact(Outbound::ToMember { to: to.clone(), bytes });
-            }
+        let claim = gossip.read(|store| store.claim(self.now(), key, Some(written)));
+        let request = |gossip: &GossipShared, claim: &Claim, round: Vec<NodeName>, id: u64| {
+            let Some(bytes) = gossip.read(|store| store.confirm_request(claim, id)) else { return };
+            round.into_iter().for_each(|to| gossip.send_compact(Outbound::ToMember { to, bytes: bytes.clone() }));
         };
-        let tally = self.collect(tally, confirmations, request, within).await;
+        let Ok(tally) = self.collect(gossip.clone(), claim, tally, request, within).await else {
+            return Err(Unconfirmed { concern, by: Vec::new(), silent: Vec::new(), is_discarded: true });
+        };
 
         let others = tally.by.iter().filter(|(node, _)| *node != own);
         let by = others.map(|(node, ahead)| Witness { node: node.clone(), clock_ahead_ms: *ahead }).collect();
-        if tally.is_enough() { Ok(by) } else { Err(Unconfirmed { concern, by, silent: tally.silent().collect() }) }
+        if tally.is_enough() {
+            Ok(by)
+        } else {
+            Err(Unconfirmed { concern, by, silent: tally.silent().collect(), is_discarded: false })
+        }
     }
 }

@@ -3,25 +3,30 @@
 use std::time::Duration;
 
 use annulus_core::cold::ColdSort as _;
-use annulus_core::kv::StoreKind;
+use annulus_core::kv::gossip::Claim;
+use annulus_core::kv::{CasOutcome, StoreKind};
 use annulus_core::swim::{Member, Trailer};
 use annulus_core::wire::compact::Outbound;
 use annulus_core::wire::{MemberState, NodeName};
 use annulus_core::wording;
 
-use super::confirm::Concern;
+use super::confirm::{Concern, DISCARDED};
 use super::tally::Tally;
+use crate::actors::gossip::shared::GossipShared;
 use crate::actors::protocol::TransferOrder;
 use crate::node::Node;
 
-/// The error returned by [`Node::confirm_on_disks`]. The change is not undone, and continues to spread by gossip.
+/// The error returned by [`Node::confirm_on_disks`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotOnDisks {
     /// This node has neither an application's value under the key, nor its delete.
     #[error("{0} cannot be confirmed on disks, because it is not the full key of an application's value")]
     NoValue(String),
-    /// Too few disks confirmed the change in time.
+    /// An earlier removal that this node had not seen has discarded its change of this key.
+    #[error("{0} is not on disks: {DISCARDED}")]
+    Discarded(String),
+    /// Too few disks confirmed the change in time. It is not undone, and continues to spread by gossip.
     #[error("changed in memory, but not on enough disks: {}", describe(.on_disks, .silent, .without_disk))]
     #[non_exhaustive]
     TooFew {
@@ -60,6 +65,9 @@ impl Node {
     /// prefix. Only nodes with `memberlist.durable` confirm, and this node counts only if its own disk does. Like
     /// [`Node::confirm`], this is not consensus.
     ///
+    /// The call fails if an earlier removal has discarded this node's last operation on the key. Tasks that share a key
+    /// should therefore not write it between another task's write and its confirmation.
+    ///
     /// Returns an empty list immediately if the primary store is not gossip.
     ///
     /// ```
@@ -74,10 +82,22 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// Returns [`NotOnDisks`] if the key holds no value, or `concern` is not met `within` the timeout.
+    /// Returns [`NotOnDisks`] if the key holds no value, the change was discarded, or `concern` is not met `within` the
+    /// timeout.
     pub async fn confirm_on_disks(
         &self,
         key: &str,
+        concern: Concern,
+        within: Duration,
+    ) -> Result<Vec<String>, NotOnDisks> {
+        self.confirm_write_on_disks(key, None, concern, within).await
+    }
+
+    /// Like [`Node::confirm_on_disks`], for the write whose outcome is given.
+    pub(crate) async fn confirm_write_on_disks(
+        &self,
+        key: &str,
+        written: Option<&CasOutcome>,
         concern: Concern,
         within: Duration,
     ) -> Result<Vec<String>, NotOnDisks> {
@@ -85,8 +105,8 @@ impl Node {
         let Some(gossip) = gossip else { return Ok(Vec::new()) };
 
         let own = NodeName::from(self.gossip_name());
-        let (id, confirmations) = gossip.confirmations.register();
-        let message = gossip.save_request(own.clone(), key, id).ok_or_else(|| NotOnDisks::NoValue(key.to_owned()))?;
+        let claim = gossip.read(|store| store.holds_value(key).then(|| store.claim(self.now(), key, written)));
+        let claim = claim.ok_or_else(|| NotOnDisks::NoValue(key.to_owned()))?;
 
         // The order starts at this node and is the same for every write, so that concurrent writes share their syncs.
         let tally = self.tally(concern, |members| {
@@ -94,12 +114,18 @@ impl Node {
             members.cold_sort_by_key(|member| (member.state != MemberState::Alive, member.name < own));
         });
 
-        let key = key.to_owned();
-        let request = move |to: &NodeName| match gossip.disk.get().filter(|_| *to == own) {
-            Some(link) => link.orders.do_send(TransferOrder::Save { key: Some(key.clone()), id }),
-            None => gossip.send_compact(Outbound::ToMember { to: to.clone(), bytes: message.clone() }),
+        let name = key.to_owned();
+        let request = move |gossip: &GossipShared, claim: &Claim, round: Vec<NodeName>, id: u64| {
+            let Some(bytes) = gossip.read(|store| store.save_request(own.clone(), claim, id)) else { return };
+            for to in round {
+                match gossip.disk.get().filter(|_| to == own) {
+                    Some(link) => link.orders.do_send(TransferOrder::Save { key: Some(name.clone()), id }),
+                    None => gossip.send_compact(Outbound::ToMember { to, bytes: bytes.clone() }),
+                }
+            }
         };
-        let tally = self.collect(tally, confirmations, request, within).await;
+        let tally = self.collect(gossip, claim, tally, request, within).await;
+        let tally = tally.map_err(|_| NotOnDisks::Discarded(key.to_owned()))?;
         if tally.is_enough() { Ok(tally.by.into_keys().collect()) } else { Err(too_few(tally)) }
     }
 }

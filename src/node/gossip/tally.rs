@@ -1,15 +1,17 @@
 //! Requests confirmations of a write until its concern is met.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::cold::{ColdSort as _, CollectMap as _};
+use annulus_core::kv::gossip::{Claim, Discarded};
 use annulus_core::swim::Member;
 use annulus_core::wire::NodeName;
-use tokio::sync::mpsc;
 
 use super::confirm::Concern;
-use crate::actors::gossip::confirmations::{Confirmation, RETRY_INTERVAL};
+use crate::actors::gossip::confirmations::RETRY_INTERVAL;
+use crate::actors::gossip::shared::GossipShared;
 use crate::node::Node;
 use crate::task;
 
@@ -84,35 +86,48 @@ impl Node {
         Tally { concern, zones, able, by: BTreeMap::new() }
     }
 
-    /// Sends requests and counts the confirmations, until there are enough or the time is up.
+    /// Sends requests and counts the confirmations of a change, until there are enough, the time is up or the change is
+    /// discarded. `request` gets the members of one round, and the id that their responses must have.
     pub(super) async fn collect(
         &self,
+        gossip: Arc<GossipShared>,
+        claim: Claim,
         start: Tally,
-        mut confirmations: mpsc::UnboundedReceiver<Confirmation>,
-        request: impl Fn(&NodeName) + Send + 'static,
+        request: impl Fn(&GossipShared, &Claim, Vec<NodeName>, u64) + Send + 'static,
         within: Duration,
-    ) -> Tally {
-        let env = self.system.env.clone();
-        let mut tally = start.clone();
+    ) -> Result<Tally, Discarded> {
+        let unanswered = Ok(start.clone());
         let collect = async move {
             let mut timeout = std::pin::pin!(tokio::time::sleep(within));
             // The first round does not wait for the timer, whose resolution is a millisecond.
             let mut rounds = tokio::time::interval_at(tokio::time::Instant::now() + RETRY_INTERVAL, RETRY_INTERVAL);
-            tally.next_round().iter().for_each(&request);
-            while !tally.is_enough() {
-                tokio::select! {
-                    biased;
-                    Some(witness) = confirmations.recv() => {
-                        let ahead = witness.unix_millis.saturating_sub(env.now().unix_millis());
-                        tally.by.insert(witness.by.to_string(), ahead);
+            // The count starts again whenever the node has had to repeat the change.
+            loop {
+                let attempt = gossip.read(|store| store.attempt(&claim))?;
+                let (id, mut confirmations) = gossip.confirmations.register();
+                let mut tally = start.clone();
+                let mut is_round_due = true;
+                let mut is_late = false;
+                while gossip.read(|store| store.attempt(&claim))? == attempt {
+                    if tally.is_enough() || is_late {
+                        return Ok(tally);
                     }
-                    () = &mut timeout => break,
-                    _ = rounds.tick() => tally.next_round().iter().for_each(&request),
+                    if std::mem::take(&mut is_round_due) {
+                        request(&gossip, &claim, tally.next_round(), id);
+                    }
+                    tokio::select! {
+                        biased;
+                        Some(witness) = confirmations.recv() => {
+                            let ahead = witness.unix_millis.saturating_sub(gossip.now().unix_millis());
+                            tally.by.insert(witness.by.to_string(), ahead);
+                        }
+                        () = &mut timeout => is_late = true,
+                        _ = rounds.tick() => is_round_due = true,
+                    }
                 }
             }
-            tally
         };
         // Timers run on the node's runtime, because the caller's executor may not be tokio.
-        task::spawn_on(&self.system.handle, collect).await.unwrap_or(start)
+        task::spawn_on(&self.system.handle, collect).await.unwrap_or(unanswered)
     }
 }

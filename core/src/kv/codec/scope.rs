@@ -3,7 +3,7 @@
 use prost::Message;
 
 use super::guarded::{KeyScope, Route};
-use super::{Codecs, KeyCodec};
+use super::{Codec, Codecs, KeyCodec};
 use crate::kv::beacons::BEACONS_CODEC;
 
 /// The starts of the codec ids of shard claims, migration records and beacons.
@@ -46,6 +46,12 @@ impl Scope {
         }
         let nested = Self::all(codecs).into_iter().filter(|scope| scope.name.starts_with(prefix));
         nested.chain(covering.and_then(|route| route.scope())).collect()
+    }
+
+    /// Returns `true` if the keys of this codec hold an application's values.
+    #[must_use]
+    pub fn covers_codec(codec: &dyn Codec) -> bool {
+        !codec.goes_first() && !Self::is_internal(codec.id())
     }
 
     /// Returns `true` for the codec ids of Annulus's own records.

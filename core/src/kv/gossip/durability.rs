@@ -13,7 +13,7 @@ pub(super) mod lineage;
 mod model;
 pub(super) mod record;
 pub(super) mod report;
-mod rows;
+pub(super) mod rows;
 pub(super) mod saved;
 pub(super) mod status;
 mod task;
@@ -28,11 +28,14 @@ use self::saved::{Phase, Saved};
 pub use self::status::DiskStatus;
 pub use self::task::{Batch, Outcome, Replaced, Row, Selection, Task};
 use super::{GossipConfig, GossipStore};
+use crate::backoff::Backoff;
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 
-/// Pause after a failed task.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Pause after a failed task. It doubles with each further one, because a retry reads the whole file.
+const FIRST_RETRY: Duration = Duration::from_secs(2);
+
+const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
 /// How long the removals on an old disk are kept after it was loaded, so that they reach the other members.
 const EXPIRY_HOLD: Duration = Duration::from_secs(600);
@@ -62,8 +65,10 @@ pub struct Disk {
     /// When to look for changes, or to retry.
     pub(super) next_check: Instant,
     pub(super) next_idle_write: Instant,
-    hold_until: Option<Instant>,
+    hold_until: Instant,
     pub(super) failure: Option<String>,
+    /// The number of tasks that have failed in a row.
+    failures: u32,
     pub(super) set_aside: Vec<String>,
     replaced: Vec<String>,
 }
@@ -97,8 +102,9 @@ impl Disk {
             waiters: Vec::new(),
             next_check: now.mono,
             next_idle_write: now.mono,
-            hold_until: None,
+            hold_until: now.mono,
             failure: None,
+            failures: 0,
             set_aside: Vec::new(),
             replaced: Vec::new(),
         }
@@ -121,17 +127,28 @@ impl Disk {
         self.last_id
     }
 
-    /// Stops the expiry of removals for a while, if some have left the window since the record was written.
+    /// Stops the expiry of removals for a while, if some have left the window since the record was written. Otherwise
+    /// continues the hold of the process that wrote it.
     pub(super) fn hold_expiry_for(&mut self, now: Now, config: &GossipConfig, record: &Record) {
-        if record.has_keys && record.time.saturating_add(config.batch_secs()) < now.unix_secs() {
-            self.hold_until = Some(now.mono + EXPIRY_HOLD.min(config.removal_window));
-        }
+        let is_old = record.has_keys && record.time.saturating_add(config.batch_secs()) < now.unix_secs();
+        let hold = if is_old { EXPIRY_HOLD } else { EXPIRY_HOLD.min(Duration::from_secs(record.hold_secs)) };
+        self.hold_until = self.hold_until.max(now.mono + hold.min(config.removal_window));
+    }
+
+    pub(super) fn remaining_hold(&self, now: Now) -> Duration {
+        self.hold_until.saturating_duration_since(now.mono)
+    }
+
+    pub(super) fn succeeded(&mut self) {
+        self.failure = None;
+        self.failures = 0;
     }
 
     pub(super) fn failed(&mut self, now: Now, store: &GossipStore, reason: String) {
         store.journal(|journal| journal.end_write(false));
         self.failure = Some(reason);
-        self.next_check = now.mono + RETRY_INTERVAL;
+        self.failures = self.failures.saturating_add(1);
+        self.next_check = now.mono + Backoff::new(FIRST_RETRY, LONGEST_RETRY).delay_after(self.failures);
         self.next_idle_write = now.mono;
         self.waiters.clear();
     }

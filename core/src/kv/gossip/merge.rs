@@ -1,6 +1,8 @@
 //! Merges local writes and the updates of peers into the stored state, and expires removals.
 
 pub(super) mod combine;
+mod delete;
+pub(super) mod order;
 pub(super) mod receive;
 pub(super) mod recreation;
 mod removals;

@@ -144,6 +144,20 @@ pub enum Output {
         /// This node's latest changes to the key.
         change: crate::kv::Value,
     },
+    /// A key has gained only tombstones of entries that it did not have. Readers need it, but watchers do not.
+    Refreshed {
+        /// The key.
+        key: Arc<str>,
+        /// Its new state.
+        entry: Entry,
+    },
+    /// This node has stored tombstones that no write has returned as its delta.
+    Amended {
+        /// The key.
+        key: Arc<str>,
+        /// The tombstones.
+        change: crate::kv::Value,
+    },
     /// Announce to the members that this node has dropped the keys that were deleted before a time.
     DeleteHorizon {
         /// The time.

@@ -1,7 +1,7 @@
 //! Sends changes to peers: by broadcast, by push/pull, and directly for a confirmation.
 
 mod broadcasts;
-mod confirm;
+pub(super) mod confirm;
 pub(super) mod duplicates;
 pub(super) mod push_pull;
 mod readable_copy;

@@ -7,6 +7,7 @@ mod key_table;
 pub(super) mod ledger;
 pub(super) mod liveness;
 pub(super) mod peers;
+pub(super) mod races;
 pub(super) mod retained;
 pub(super) mod stored;
 pub(super) mod tombstone_counts;
@@ -26,6 +27,7 @@ use self::history::{History, RecordedMessage, RecordedMessages};
 use self::journal::Journal;
 use self::key_table::KeyTable;
 use self::ledger::Ledger;
+use self::races::Races;
 use self::stored::Stored;
 use self::tombstone_counts::{TombstoneCount, TombstoneCounts};
 use self::unknown_keys::UnknownKeys;
@@ -62,10 +64,27 @@ impl Contents {
         self.lock().entries.get(key).map_or(0, |stored| stored.version)
     }
 
+    /// Returns `true` if the store has an application's value, or the delete of one.
+    #[must_use]
+    pub fn has_values(&self) -> bool {
+        let state = self.lock();
+        state.entries.len() > state.internal.keys
+    }
+
     /// Returns `true` if the key is deleted and its tombstone is still retained.
     #[must_use]
     pub fn remembers_deletion(&self, key: &str) -> bool {
         self.lock().entries.get(key).is_some_and(|stored| stored.liveness.deleted)
+    }
+
+    /// Returns the part of another store's `copy` of a key that is known to follow the key's last delete here.
+    #[must_use]
+    pub fn after_last_delete(&self, key: &str, copy: Value) -> Option<Value> {
+        let deleted_at = self.lock().entries.get(key).map_or(0, |stored| stored.liveness.delete_time());
+        if deleted_at == 0 {
+            return Some(copy);
+        }
+        copy.with_stamps(|stamp| stamp > deleted_at).filter(|later| !later.is_empty())
     }
 
     /// Returns keys that peers recently gossiped with this codec, and that this node rejects because they have no codec
@@ -132,6 +151,8 @@ pub(crate) struct State {
     pub(crate) entries: KeyTable,
     /// The sum of `size_bound` over all entries.
     pub(crate) bytes: usize,
+    /// The part of the entries that rings and Annulus's own records take.
+    pub(crate) internal: Usage,
     /// One counter for all keys, so that versions keep increasing when a key is purged and recreated.
     pub(crate) last_version: u64,
     pub(crate) outputs: VecDeque<Output>,
@@ -143,6 +164,7 @@ pub(crate) struct State {
     /// The removals that are kept for the removal window.
     pub(crate) ledger: Ledger,
     pub(crate) fleet: FleetView,
+    pub(crate) races: Races,
     /// Set if the node has a disk.
     pub(crate) journal: Option<Journal>,
     pub(crate) stats: GossipStats,
@@ -164,6 +186,29 @@ pub(crate) struct State {
     pub(crate) tombstones: TombstoneCounts,
 }
 
+/// A number of keys, and the sum of their `size_bound`.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Usage {
+    pub(crate) keys: usize,
+    pub(crate) bytes: usize,
+}
+
+impl Usage {
+    fn add(&mut self, stored: &Stored) {
+        if !stored.codec.holds_values() {
+            self.keys += 1;
+            self.bytes = self.bytes.saturating_add(stored.size_bound);
+        }
+    }
+
+    fn remove(&mut self, stored: &Stored) {
+        if !stored.codec.holds_values() {
+            self.keys = self.keys.saturating_sub(1);
+            self.bytes = self.bytes.saturating_sub(stored.size_bound);
+        }
+    }
+}
+
 impl State {
     /// Stores an entry and returns the old one. Drop the old entry only after releasing the lock, because dropping it
     /// runs application code.
@@ -177,10 +222,12 @@ impl State {
         }
         if let Some(old) = old {
             self.bytes = self.bytes.saturating_sub(old.size_bound);
+            self.internal.remove(old);
             self.ledger.remove(&key, old);
         }
 
         self.bytes = self.bytes.saturating_add(stored.size_bound);
+        self.internal.add(&stored);
         self.ledger.add(&key, &stored);
         if stored.settled {
             self.unsettled.remove(&key);
@@ -194,9 +241,11 @@ impl State {
     pub(crate) fn purge(&mut self, key: &str) -> Option<Stored> {
         let (key, old) = self.entries.remove_entry(key)?;
         self.bytes = self.bytes.saturating_sub(old.size_bound);
+        self.internal.remove(&old);
         self.tombstones.purged(&key, old.tombstones);
         self.ledger.remove(&key, &old);
         self.unsettled.remove(&key);
+        self.races.fates.remove(&key);
         if let Some(journal) = &mut self.journal {
             journal.add(&key, &old.codec);
         }
@@ -227,7 +276,9 @@ impl State {
         if let Some(stored) = self.entries.get_mut(key) {
             stored.encoded = Some(pair);
             self.bytes = self.bytes.saturating_sub(stored.size_bound).saturating_add(size);
+            self.internal.remove(stored);
             stored.size_bound = size;
+            self.internal.add(stored);
         }
     }
 }

@@ -8,6 +8,8 @@ pub(super) mod convergence;
 mod deletes;
 mod invalid_input;
 mod model;
+mod order;
+mod order_model;
 #[cfg(test)]
 pub(super) mod panics;
 mod recreation;
@@ -77,7 +79,7 @@ fn outputs(store: &mut GossipStore) -> (Vec<UserBroadcast>, Vec<(String, Option<
             Output::Broadcast(broadcast) => broadcasts.push(broadcast),
             Output::Changed { key, entry } => changed.push((key.to_string(), entry.map(|entry| entry.version))),
             Output::Refused { .. } => panic!("these values have no admission rules"),
-            Output::DatedAhead { .. } | Output::NoRoom { .. } => {}
+            Output::DatedAhead { .. } | Output::NoRoom { .. } | Output::Refreshed { .. } | Output::Amended { .. } => {}
             _ => panic!("an unnamed store sends no compact messages"),
         }
     }

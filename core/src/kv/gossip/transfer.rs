@@ -164,6 +164,9 @@ impl Transfers {
         if let Some(journal) = &mut store.contents.lock().journal {
             journal.is_leaving = true;
         }
+        if let Some(disk) = &mut self.disk {
+            disk.next_check = now.mono;
+        }
         self.failures = Failures::default();
         self.questions.clear();
         self.replicas.values_mut().for_each(|replica| replica.leave(now.mono, store));

@@ -29,6 +29,15 @@ pub(crate) struct Extension {
     /// Whether the pair is a delete whose value was dropped.
     #[prost(bool, tag = "1004")]
     pub(crate) no_content: bool,
+    /// The exact time of the delete or the cutoff, in microseconds from the start of its millisecond.
+    #[prost(sint64, optional, tag = "1005")]
+    pub(crate) delete_offset_micros: Option<i64>,
+    /// How long before the key's latest creation its oldest content may have been written, in microseconds.
+    #[prost(int64, tag = "1006")]
+    pub(crate) span_micros: i64,
+    /// In a request to confirm the pair, when the writer began to wait, in microseconds since the Unix epoch.
+    #[prost(int64, tag = "1007")]
+    pub(crate) asked_micros: i64,
 }
 
 impl ExtendedPair {

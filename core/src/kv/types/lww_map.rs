@@ -161,10 +161,10 @@ impl<V: LwwValue> LwwMap<V> {
         self.write(now, key.as_ref().into(), Some(SlotValue::Plain(value)));
     }
 
-    /// Removes an entry and returns its value. Leaves a tombstone if the entry existed, even if this node cannot decode
-    /// it.
+    /// Removes an entry and returns its value. Leaves a tombstone even if the map lacks the entry, because an earlier
+    /// write may still be on its way from another node.
     pub fn remove(&mut self, now: Now, key: &str) -> Option<V> {
-        let value = self.held(key)?.get().cloned();
+        let value = self.get(key).cloned();
         self.write(now, key.into(), None);
         value
     }
@@ -299,6 +299,15 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
 
     fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    fn retain_stamps(&mut self, keep: &mut dyn FnMut(i64) -> bool) -> bool {
+        self.entries.retain(|_, slot| keep(slot.stamp));
+        true
+    }
+
+    fn removes_from(&self, stored: &Self) -> bool {
+        self.entries.iter().any(|(key, slot)| slot.value.is_none() && stored.held(key).is_some())
     }
 }
 

@@ -87,4 +87,8 @@ impl<V: LwwValue> Mergeable for LwwRegister<V> {
     fn is_empty(&self) -> bool {
         Mergeable::is_empty(&self.entry)
     }
+
+    fn retain_stamps(&mut self, keep: &mut dyn FnMut(i64) -> bool) -> bool {
+        self.entry.retain_stamps(keep)
+    }
 }

@@ -98,4 +98,12 @@ impl Mergeable for LwwSet {
     fn is_empty(&self) -> bool {
         Mergeable::is_empty(&self.members)
     }
+
+    fn retain_stamps(&mut self, keep: &mut dyn FnMut(i64) -> bool) -> bool {
+        self.members.retain_stamps(keep)
+    }
+
+    fn removes_from(&self, stored: &Self) -> bool {
+        self.members.removes_from(&stored.members)
+    }
 }

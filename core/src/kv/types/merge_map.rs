@@ -229,6 +229,21 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
     fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
+
+    fn removal_of(&self, change: &Self) -> Option<i64> {
+        let removal = |name: &Arc<str>| {
+            let held = self.entries.get(name)?;
+            let written = change.entries.get(name)?;
+            let value = written.value.as_ref()?;
+            match held.since.cmp(&written.since) {
+                std::cmp::Ordering::Greater => Some(held.since),
+                std::cmp::Ordering::Equal => held.value.as_ref()?.removal_of(value),
+                std::cmp::Ordering::Less => None,
+            }
+        };
+        let smaller = if self.entries.len() < change.entries.len() { self } else { change };
+        smaller.entries.keys().filter_map(removal).min()
+    }
 }
 
 impl<V> Default for MergeMap<V> {

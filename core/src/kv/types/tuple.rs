@@ -52,6 +52,14 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
     fn is_empty(&self) -> bool {
         self.0.is_empty() && self.1.is_empty()
     }
+
+    fn retain_stamps(&mut self, keep: &mut dyn FnMut(i64) -> bool) -> bool {
+        self.0.retain_stamps(keep) && self.1.retain_stamps(keep)
+    }
+
+    fn removal_of(&self, change: &Self) -> Option<i64> {
+        self.0.removal_of(&change.0).into_iter().chain(self.1.removal_of(&change.1)).min()
+    }
 }
 
 /// Returns the names of both parts, each prefixed with its part's index.

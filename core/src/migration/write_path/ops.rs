@@ -427,6 +427,14 @@ impl Ops {
     }
 }
 
+/// Mirrors a change that the gossip store has made outside an operation.
+pub(crate) fn amended(shared: &mut Shared, key: &Arc<str>, delta: &Value, now: Now) {
+    let other = shared.other();
+    if shared.primary_name() == StoreKind::Memberlist && shared.mirrors_to(other) {
+        shared.enqueue(other, key, delta, Reason::Owed, now);
+    }
+}
+
 fn take_intent(shared: &mut Shared, id: OpId) -> Option<Intent> {
     let intent = shared.durable.intents.get(&id).cloned()?;
     shared.durable.intents.remove(&id);

@@ -1,5 +1,5 @@
 //! Reconnects restarted nodes within seconds. Shard tables need this, because a node that misses gossip would run
-//! shards that others own.
+//! shards that others own. Values need it, because a seed that restarts alone serves none.
 //!
 //! * A seed that has no seeds of its own restarts alone. Its peers therefore ping it every second, without naming a
 //!   target. If the ack says that the seed does not know the sender, a push/pull follows.

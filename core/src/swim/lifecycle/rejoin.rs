@@ -51,6 +51,11 @@ impl Rejoin {
         &self.seeds
     }
 
+    /// Returns the addresses of the seeds and the failed members.
+    pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
+        self.seeds.iter().copied().chain(self.failed.values().map(|(_, addr)| *addr)).collect()
+    }
+
     pub(crate) fn set_seeds(&mut self, now: Instant, mut seeds: Vec<SocketAddr>, shared: &mut Shared) {
         seeds.sort_unstable();
         seeds.dedup();

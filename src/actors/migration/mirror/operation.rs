@@ -2,7 +2,8 @@
 
 use actix::Recipient;
 use annulus_core::clock::Now;
-use annulus_core::kv::{CasAction, CasFn, CasOutcome, Decide, Entry, StoreError, Value};
+use annulus_core::kv::codec::Scope;
+use annulus_core::kv::{CasAction, CasFn, CasOutcome, Decide, Entry, StoreError, StoreKind, Value};
 use annulus_core::migration::values::is_membership;
 use annulus_core::migration::{OpEffect, OpId, Side};
 use annulus_core::ring::merge::future_timestamps;
@@ -57,7 +58,13 @@ async fn delete(
                     return Ok(effect);
                 }
             }
-            Ok(None) => return Ok(delete_absent(shared, side.other(), key).await),
+            Ok(None) => {
+                // In gossip, another node may have just created the key.
+                if store.name() == StoreKind::Memberlist && Scope::of_key(&shared.codecs, key).is_some() {
+                    store.delete(key).await?;
+                }
+                return Ok(delete_absent(shared, side.other(), key).await);
+            }
             Err(StoreError::Decode { .. } | StoreError::NoCodec { .. } | StoreError::Panicked { .. }) => {
                 break;
             }
@@ -135,7 +142,10 @@ fn record_decided(id: OpId, decide: SharedDecide, env: Env, intents: Recipient<W
 /// Returns the delta that `action` would apply to `current`.
 pub(super) fn intended_delta(action: &CasAction, current: Option<&Value>, now: Now) -> Option<Value> {
     match action {
-        CasAction::Write(value) => future_timestamps::delta(value, current, now).ok().flatten(),
+        CasAction::Write(value) => {
+            let delta = future_timestamps::delta(value, current, now).ok().flatten();
+            delta.filter(|delta| is_membership(delta) || !delta.removes_only_absent(current, now))
+        }
         CasAction::Join(delta) => match current {
             Some(current) => future_timestamps::merge(current, delta, now).ok()?.change,
             None => Some(delta.clone()),

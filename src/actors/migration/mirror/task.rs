@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::{CasAction, Store, StoreError, StoreKind, Value};
+use annulus_core::migration::values::is_membership;
 use annulus_core::migration::{Record, RecordUpdate, Side, Task, TaskResult};
 use parking_lot::Mutex;
 
@@ -45,9 +46,12 @@ async fn execute(task: Task, shared: &MirrorShared, side: Side) -> Result<TaskRe
                 // The read waits for the catch-up, which may bring the key's tombstone.
                 store.get(&key).await?;
             }
-            if store.remembers_deletion(&key) {
-                return Err(StoreError::Absent { key: key.to_string() });
-            }
+            let value = match gossip {
+                _ if store.remembers_deletion(&key) => None,
+                Some(gossip) if !is_membership(&value) => gossip.contents.after_last_delete(&key, value),
+                _ => Some(value),
+            };
+            let value = value.ok_or_else(|| StoreError::Absent { key: key.to_string() })?;
             store.join(&key, value).await?;
             TaskResult::Done
         }

@@ -11,11 +11,23 @@ pub(crate) struct Waiter {
     /// The key, or `None` for all keys that can be written.
     pub(crate) key: Option<String>,
     /// The sender, or `None` for this node.
-    pub(crate) peer: Option<NodeName>,
-    pub(crate) id: u64,
+    peer: Option<NodeName>,
+    id: u64,
+    /// The time of the key's last delete when the request arrived.
+    delete_time: i64,
 }
 
 impl Waiter {
+    pub(crate) fn new(store: &GossipStore, key: Option<String>, peer: Option<NodeName>, id: u64) -> Self {
+        let delete_time = delete_time(store, key.as_deref());
+        Self { key, peer, id, delete_time }
+    }
+
+    /// Returns `true` if a delete has arrived since the request, and may have discarded the change.
+    pub(crate) fn is_overtaken(&self, store: &GossipStore) -> bool {
+        delete_time(store, self.key.as_deref()) != self.delete_time
+    }
+
     pub(crate) fn confirm(self, now: Now, store: &GossipStore, local: &NodeName) {
         let id = self.id;
         let unix_millis = now.unix_millis();
@@ -28,4 +40,9 @@ impl Waiter {
         };
         store.contents.lock().outputs.push_back(output);
     }
+}
+
+fn delete_time(store: &GossipStore, key: Option<&str>) -> i64 {
+    let state = store.contents.lock();
+    key.and_then(|key| state.entries.get(key)).map_or(0, |stored| stored.liveness.delete_time())
 }

@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::lineage::Lineage;
 use crate::kv::codec::Scope;
+use crate::kv::gossip::GossipConfig;
 
 /// The state of a scope when its keys were last written. Times are Unix seconds.
 #[derive(Clone, PartialEq, Message)]
@@ -33,6 +34,12 @@ pub struct Record {
     /// Whether gossip was ever the primary store of this node, or of a writer that it confirmed a change to.
     #[prost(bool, tag = "9")]
     pub(crate) was_primary: bool,
+    /// What remained of the hold on the expiry of removals, in seconds.
+    #[prost(uint64, tag = "10")]
+    pub(crate) hold_secs: u64,
+    /// `None` before release 0.1.4.
+    #[prost(message, optional, tag = "11")]
+    pub(crate) limits: Option<Limits>,
 }
 
 impl Record {
@@ -50,6 +57,27 @@ impl Record {
 
         let narrower = records.filter(|record| record.has_keys && covers(scope, &record.scope));
         newest.filter(|record| record.has_keys).or(narrower.min_by_key(|record| record.time)).or(newest)
+    }
+}
+
+/// The settings under which a node accepted its keys.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Limits {
+    #[prost(uint64, tag = "1")]
+    max_keys: u64,
+    #[prost(uint64, tag = "2")]
+    max_bytes: u64,
+}
+
+impl Limits {
+    pub(crate) const fn of(config: &GossipConfig) -> Self {
+        Self { max_keys: config.max_keys as u64, max_bytes: config.max_bytes as u64 }
+    }
+
+    /// Returns `true` if an operator has lowered one of the limits since.
+    pub(crate) const fn exceed(self, config: &GossipConfig) -> bool {
+        let current = Self::of(config);
+        self.max_keys > current.max_keys || self.max_bytes > current.max_bytes
     }
 }
 

@@ -2,27 +2,48 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
+use super::record::Limits;
 use super::task::Row;
 use crate::clock::Now;
 use crate::kv::codec::{KeyCodec, Scope};
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::journal::Journal;
-use crate::kv::gossip::{GossipStore, MessageWay};
-use crate::kv::pair::{ExtendedPair, append_state};
+use crate::kv::gossip::state::liveness::Liveness;
+use crate::kv::gossip::{Claim, GossipStore, MessageWay};
+use crate::kv::pair::ExtendedPair;
 use crate::wire::NodeName;
 use crate::wire::compact::{Compact, CompactMessage};
 
+/// Why a row cannot be loaded. The texts follow the key's name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum RowFault {
+    #[error("is rejected by its type or codec. Restart with the version of the type that wrote it")]
+    Undecodable,
+    #[error("makes the code of its type panic. See the log, and restart with the version of the type that wrote it")]
+    Panicked,
+    #[error("exceeds memberlist.max_keys, which was lowered. Restart with the earlier limit")]
+    MaxKeys,
+    #[error("exceeds memberlist.max_bytes, which was lowered. Restart with the earlier limit")]
+    MaxBytes,
+    #[error("exceeds the maximum size of a value when it is merged with the cluster's copy. Remove entries from it")]
+    TooLarge,
+}
+
 impl GossipStore {
-    /// Builds a message that asks a peer to save the current state of `key` on its disk. Returns `None` unless the
-    /// store has an application's value under that key, or its delete.
+    /// Returns `true` if the store has an application's value under this key, or its delete.
     #[must_use]
-    pub fn save_request(&self, from: NodeName, key: &str, id: u64) -> Option<Bytes> {
-        let stored = self.lookup(key).filter(|stored| stored.codec.holds_values())?;
-        let mut pairs = BytesMut::new();
-        append_state(&mut pairs, &self.encoded(&key.into(), &stored)?);
-        Some(Compact { from, body: CompactMessage::Save { id, pairs: pairs.freeze() } }.encode())
+    pub fn holds_value(&self, key: &str) -> bool {
+        self.contents.lock().entries.get(key).is_some_and(|stored| stored.codec.holds_values())
+    }
+
+    /// Builds a message that asks a peer to save the current state of the claimed key on its disk.
+    #[must_use]
+    pub fn save_request(&self, from: NodeName, claim: &Claim, id: u64) -> Option<Bytes> {
+        let stored = self.lookup(&claim.key)?;
+        let pairs = claim.pairs(&self.encoded(&claim.key.as_str().into(), &stored)?);
+        Some(Compact { from, body: CompactMessage::Save { id, pairs } }.encode())
     }
 
     /// Returns [`Journal::mark`].
@@ -35,17 +56,32 @@ impl GossipStore {
         work(self.contents.lock().journal.get_or_insert_default())
     }
 
-    /// Merges a pair from the disk. Returns `false` if the store rejected it.
-    pub(crate) fn load(&mut self, now: Now, key: &str, pair: Bytes) -> bool {
+    /// Merges a pair from the disk, on which it was written under `limits`.
+    pub(crate) fn load(&mut self, now: Now, key: &str, pair: Bytes, limits: Limits) -> Result<(), RowFault> {
+        let pair = ExtendedPair::from_bytes(pair).map_err(|_| RowFault::Undecodable)?;
+        self.accept_time(now, &pair);
+
         let was_known = self.contents.current_version(key) > 0;
-        let rejected = self.rejected();
         let before = self.stats;
-        self.merge_pair(now, ExtendedPair::from_bytes(pair), Origin::RemoteQuiet, MessageWay::PushPull);
+        let is_lowered = limits.exceed(&self.config);
+        self.trusts_row = !is_lowered;
+        self.merge_pair(now, Ok(pair), Origin::RemoteQuiet, MessageWay::PushPull);
+        self.trusts_row = false;
 
         let is_known = self.contents.current_version(key) > 0;
-        let is_future_delete = !is_known && self.stats.dated_ahead != before.dated_ahead;
-        if self.rejected() != rejected || self.stats.entries_refused != before.entries_refused || is_future_delete {
-            return false;
+        let after = &self.stats;
+        if after.panicked + after.quarantined != before.panicked + before.quarantined {
+            return Err(RowFault::Panicked);
+        }
+        if after.invalid() != before.invalid() || after.entries_refused != before.entries_refused {
+            return Err(RowFault::Undecodable);
+        }
+        if after.dropped != before.dropped {
+            return Err(match is_lowered {
+                true if !is_known && self.contents.lock().entries.len() >= self.config.max_keys => RowFault::MaxKeys,
+                true => RowFault::MaxBytes,
+                false => RowFault::TooLarge,
+            });
         }
 
         if is_known && !was_known {
@@ -53,7 +89,18 @@ impl GossipStore {
         } else if let Some(codec) = self.codecs.of_key(key) {
             self.journal(|journal| journal.add(&key.into(), &codec));
         }
-        true
+        Ok(())
+    }
+
+    /// Lets a delete from the disk be kept whatever the clock says, and reports a clock that is behind it.
+    fn accept_time(&self, now: Now, pair: &ExtendedPair) {
+        let liveness = self.codecs.of_key(&pair.key).and_then(|codec| Liveness::of(pair, &codec).ok());
+        let Some(delete) = liveness.filter(|liveness| liveness.deleted) else { return };
+        if let Some(ahead) = delete.ahead(now, self.config.max_clock_skew) {
+            self.report_ahead(now, &pair.key, ahead);
+        }
+        let ledger = &mut self.contents.lock().ledger;
+        ledger.latest_loaded = ledger.latest_loaded.max(delete.secs());
     }
 
     /// Returns the number of pairs that were not merged, for any reason.

@@ -2,6 +2,7 @@
 
 use super::record::Record;
 use super::report::Unloaded;
+use super::rows::RowFault;
 use super::task::Replaced;
 use super::verdict::Wait;
 
@@ -29,8 +30,8 @@ pub(crate) enum Phase {
     Unopened,
     Waiting(Wait),
     Loading(Loading),
-    /// The store rejected this key from the disk, and possibly others. A write could overwrite the only copy.
-    Rejected(String),
+    /// The store rejected this row, and possibly others. A write could overwrite the only copy.
+    Rejected(RejectedRow),
     Writing,
 }
 
@@ -38,7 +39,13 @@ pub(crate) enum Phase {
 pub(crate) struct Loading {
     pub(crate) after: String,
     pub(crate) keys: usize,
-    pub(crate) rejected: Option<String>,
+    pub(crate) rejected: Option<RejectedRow>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct RejectedRow {
+    pub(crate) key: String,
+    pub(crate) fault: RowFault,
 }
 
 impl Saved {

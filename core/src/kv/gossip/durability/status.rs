@@ -54,7 +54,7 @@ impl Disk {
             failure: self.failure.clone().or(slow),
             set_aside: self.set_aside.clone(),
             replaced: self.replaced.clone(),
-            holds_expiry: self.hold_until.is_some_and(|until| now.mono < until),
+            holds_expiry: now.mono < self.hold_until,
             ..DiskStatus::default()
         }
     }
@@ -108,10 +108,7 @@ impl Saved {
                 wording::ago(now.unix_secs().saturating_sub(self.record.time)),
                 wording::list(names, 10)
             )),
-            Phase::Rejected(key) => Some(format!(
-                "key {key} on its disk does not decode, is dated in the future, or exceeds memberlist.max_keys or \
-                 memberlist.max_bytes. Check the clock, and restart with the type and the limits that wrote the key"
-            )),
+            Phase::Rejected(row) => Some(format!("key {} on its disk {}", row.key, row.fault)),
         }
     }
 }

@@ -3,10 +3,12 @@
 //! Source: dskit de1ec7541c44, kv/memberlist/memberlist_client.go, `NotifyMsg`, `mergeValueForKey`.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::combine::{self, Merged};
+use super::order;
 use super::write::CommitError;
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
@@ -92,7 +94,7 @@ impl GossipStore {
             }
             return Ok(());
         };
-        let Ok(liveness) = Liveness::of(pair, &*codec) else {
+        let Ok(liveness) = Liveness::of(pair, &codec) else {
             self.stats.invalid_time += 1;
             return Ok(());
         };
@@ -127,7 +129,7 @@ impl GossipStore {
             _ => decode(&*codec, &pair.value, content)?,
         };
 
-        let kept = stored.as_ref().filter(|stored| stored.survives(stored.liveness.merge(liveness, &*codec)));
+        let kept = stored.as_ref().filter(|stored| stored.survives(stored.liveness.merge(liveness, &codec)));
         let current = kept.map_or_else(|| value.clone(), |stored| self.past_horizon(now, stored, &value, horizon));
         let Some(admitted) = self.admitted(now, &pair.key, &codec, current, liveness, kept)? else { return Ok(()) };
         let bytes = Some(&pair.value).filter(|_| admitted.is_same(&value) && !no_content);
@@ -148,6 +150,13 @@ impl GossipStore {
         }
         let Some(ahead) = liveness.ahead(now, self.config.max_clock_skew) else { return true };
         self.stats.dated_ahead += u64::from(stored.is_none_or(|stored| stored < liveness));
+        self.report_ahead(now, key, ahead);
+        // Reject a delete with a future timestamp if the key is unknown here. Its tombstone would be retained for as
+        // long as the sender's clock is ahead.
+        stored.is_some() || !liveness.deleted || liveness.secs() <= self.latest_delete(now.unix_secs())
+    }
+
+    pub(crate) fn report_ahead(&self, now: Now, key: &str, ahead: Duration) {
         let mut state = self.contents.lock();
         if state
             .future_reported_at
@@ -156,9 +165,6 @@ impl GossipStore {
             state.future_reported_at = Some(now.mono);
             state.outputs.push_back(Output::DatedAhead { key: key.into(), ahead });
         }
-        // Reject a delete with a future timestamp if the key is unknown here. Its tombstone would be retained for as
-        // long as the sender's clock is ahead.
-        stored.is_some() || !liveness.deleted
     }
 
     /// Returns the part of a peer's value that may be merged, or `None` if nothing remains.
@@ -171,6 +177,9 @@ impl GossipStore {
         liveness: Liveness,
         stored: Option<&Stored>,
     ) -> Result<Option<Value>, Rejection> {
+        if self.trusts_row {
+            return Ok(Some(value));
+        }
         let known = stored.map_or_else(Known::default, |stored| Known {
             value: Some(&stored.value),
             forgotten: stored.forgotten.as_ref(),
@@ -214,6 +223,7 @@ impl GossipStore {
         Ok((liveness.deleted || !value.is_empty()).then_some(value))
     }
 
+    /// Merges an admitted update, and then repeats the local changes that it has wrongly discarded.
     pub(crate) fn merge_remote(
         &mut self,
         now: Now,
@@ -223,8 +233,50 @@ impl GossipStore {
         stored: Option<Stored>,
         origin: Origin,
     ) -> Result<(), Rejection> {
+        let sent = update.liveness;
+        let latest = stored.as_ref().map_or(sent, |stored| stored.liveness.merge(sent, &codec));
+        let is_settled = stored.as_ref().is_some_and(|stored| stored.liveness == latest) && !latest.splits(sent);
+        if is_settled || !codec.holds_values() {
+            return self.join_update(now, key, codec, update, stored, origin);
+        }
+
+        let earlier = stored.clone();
+        let sent_part = order::split(update.value, sent, latest);
+        let stored_part = earlier.as_ref().and_then(|stored| order::split(&stored.value, stored.liveness, latest));
+        let mut split_copy = sent_part.is_some().then_some(sent);
+        let mut value = sent_part.unwrap_or_else(|| update.value.clone());
+        let mut stored = stored;
+        if let Some((part, old)) = stored_part.zip(stored.as_mut()) {
+            split_copy = Some(old.liveness);
+            value = if latest.ignores(sent) { part } else { codec.join(&part, &value, now)?.value };
+            // The whole old content gives way to `value`.
+            old.liveness = Liveness::default();
+        }
+
+        let update = match split_copy {
+            Some(_) => Update { value: &value, bytes: None, liveness: latest, ..update },
+            None => update,
+        };
+        self.join_update(now, key, codec, update, stored, origin)?;
+        self.follow_liveness(now, key, earlier.as_ref());
+        if let Some(copy) = split_copy {
+            self.finish_delete(now, key, copy);
+        }
+        Ok(())
+    }
+
+    fn join_update(
+        &mut self,
+        now: Now,
+        key: &str,
+        codec: Arc<KeyCodec>,
+        update: Update<'_>,
+        stored: Option<Stored>,
+        origin: Origin,
+    ) -> Result<(), Rejection> {
         let Update { value: incoming, bytes, liveness, horizon } = update;
-        let latest = stored.as_ref().map_or(liveness, |stored| stored.liveness.merge(liveness, &*codec));
+        let latest = stored.as_ref().map_or(liveness, |stored| stored.liveness.merge(liveness, &codec));
+        let announced = if origin == Origin::Local { origin } else { Origin::Remote };
         let (next, merged, origin) = match stored {
             Some(mut stored) if stored.survives(latest) => {
                 stored.codec = codec;
@@ -243,10 +295,11 @@ impl GossipStore {
                     None if turned => Merged::whole(stored.value.clone()),
                     None => return Ok(()),
                 };
-                (stored, merged, Origin::Remote)
+                self.follow_entry_removals(now, key, &stored, &merged.change);
+                (stored, merged, announced)
             }
             discarded => {
-                let origin = if discarded.is_some() { Origin::Remote } else { origin };
+                let origin = if discarded.is_some() { announced } else { origin };
                 let mut next = match discarded {
                     Some(old) => Stored { codec, value: incoming.clone(), ..old.restarted(latest, now) },
                     None => new_key(codec, incoming.clone(), latest),

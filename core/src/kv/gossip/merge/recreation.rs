@@ -2,7 +2,7 @@
 //!
 //! A recreated key carries the time of the delete that it follows, its [cutoff](Liveness::cutoff). A replica discards
 //! the content of every copy that was created up to that time, even if it missed the delete. Copies created later are
-//! merged, whether or not their creators knew of the delete.
+//! merged, whether or not their creators knew of the delete. [`order`](super::order) refines both rules.
 //!
 //! Rings have no cutoff, because dskit members write them too. Members that ignore the cutoff send the old content
 //! back. In both cases a recreation also gives each old entry a tombstone, as far as its type has them.
@@ -47,12 +47,12 @@ impl GossipStore {
     /// As for [`GossipStore::cas`]. Also returns [`StoreError::Refused`] if the key is a ring or has [`MergingPeers`],
     /// and no ordinary write results in `value`.
     pub fn replace(&mut self, now: Now, key: &str, version: u64, value: Option<&Value>) -> Result<bool, StoreError> {
-        let stored = self.lookup(key).filter(|stored| !stored.liveness.deleted && stored.version == version);
+        let stored = self.begin_operation(key).filter(|stored| !stored.liveness.deleted && stored.version == version);
         let Some(stored) = stored else { return Ok(false) };
         let Some(value) = value else { return self.delete(now, key).map(|()| true) };
         let codec = self.codec(key, "a replacement")?;
         if self.all_discard(&codec) {
-            let next = Stored { codec, ..stored.restarted(stored.liveness.replaced(now), now) };
+            let next = Stored { codec, ..stored.restarted(stored.liveness.replaced(now, &stored.codec), now) };
             let committed = self.commit(now, key, next, Merged::whole(value.clone()), None, Origin::Local);
             return committed.map(|_| true).map_err(|error| self.failure(key, &error));
         }
@@ -77,9 +77,10 @@ impl Stored {
         !self.is_old_delete() && !latest.discards(self.liveness)
     }
 
-    /// Returns this node's latest changes to the key, if they are discarded when its liveness becomes `latest`.
+    /// Returns this node's latest changes to the key, if they may be discarded when its liveness becomes `latest`.
     pub(crate) fn own_change_lost_to(&self, latest: Liveness) -> Option<Value> {
-        let is_lost = !self.liveness.deleted && (latest.deleted || latest.discards(self.liveness));
+        let is_affected = latest.deleted || latest.discards(self.liveness) || latest.splits(self.liveness);
+        let is_lost = !self.liveness.deleted && is_affected;
         self.own.as_ref().filter(|_| is_lost).map(|own| own.change.clone())
     }
 

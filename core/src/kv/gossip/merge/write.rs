@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 use super::combine::{self, Merged};
 use crate::clock::Now;
-use crate::kv::codec::{Codec, CodecError, Codecs, KeyCodec};
-use crate::kv::gossip::state::Origin;
+use crate::kv::codec::{Codec, CodecError, KeyCodec};
 use crate::kv::gossip::state::history::Direction;
 use crate::kv::gossip::state::liveness::Liveness;
-use crate::kv::gossip::state::stored::{OWN_CHANGE_LIFETIME, OwnChange, Stored, new_key};
+use crate::kv::gossip::state::stored::{OwnChange, Stored, new_key};
+use crate::kv::gossip::state::{Origin, Usage};
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
-use crate::kv::pair::{MAX_VALUE_LEN, check_key};
+use crate::kv::pair::MAX_VALUE_LEN;
 use crate::kv::panic_guard::Panicked;
 use crate::kv::store::{CasOutcome, StoreError, StoreKind};
 use crate::kv::undecodable::check_write;
@@ -46,7 +46,45 @@ impl From<ValueError> for CommitError {
     }
 }
 
+/// A change that the store has made.
+pub(crate) struct Committed {
+    pub(crate) change: Value,
+    pub(crate) version: u64,
+    /// Whether the change only removes entries that an application's value did not have.
+    pub(crate) is_invisible: bool,
+}
+
+impl Committed {
+    pub(crate) fn outcome(committed: Option<Self>) -> CasOutcome {
+        committed.map_or(CasOutcome::Unchanged, |one| CasOutcome::Written { delta: one.change, version: one.version })
+    }
+}
+
 impl GossipStore {
+    /// Writes the value that a compare-and-swap has returned. Removing absent entries counts as no change.
+    pub(crate) fn write_whole(
+        &mut self,
+        now: Now,
+        key: &str,
+        codec: Arc<KeyCodec>,
+        stored: Option<Stored>,
+        new: &Value,
+    ) -> Result<CasOutcome, StoreError> {
+        let is_missing = stored.as_ref().is_none_or(|stored| stored.liveness.deleted);
+        if is_missing && codec.holds_values() && new.removes_only_absent(None, now) {
+            self.await_creation(now, key, new.clone());
+            return Ok(CasOutcome::Unchanged);
+        }
+
+        match self.write(now, key, codec, stored, new, combine::replaced)? {
+            Some(Committed { change, is_invisible: true, .. }) => {
+                self.contents.lock().outputs.push_back(Output::Amended { key: key.into(), change });
+                Ok(CasOutcome::Unchanged)
+            }
+            committed => Ok(Committed::outcome(committed)),
+        }
+    }
+
     /// Performs a local write. `combine` merges the value into an existing key.
     pub(crate) fn write(
         &mut self,
@@ -56,7 +94,7 @@ impl GossipStore {
         stored: Option<Stored>,
         incoming: &Value,
         combine: combine::Combine,
-    ) -> Result<CasOutcome, StoreError> {
+    ) -> Result<Option<Committed>, StoreError> {
         let rules = codec.clone();
         let mut next = match &stored {
             Some(stored) => Stored { codec, ..stored.clone() },
@@ -65,11 +103,11 @@ impl GossipStore {
         let merged = match &stored {
             None => {
                 // Timestamp the creation, so that an in-flight delete of an earlier key of this name cannot remove it.
-                next.liveness = Liveness::purged(self.contents.lock().purged_ahead).created(now);
+                next.liveness = Liveness::purged(self.contents.lock().purged_ahead).created(now, &rules);
                 combine::first(&*rules, incoming, now)
             }
             Some(stored) if stored.liveness.deleted => {
-                next.liveness = stored.liveness.created(now).merge(stored.liveness, &*rules);
+                next.liveness = stored.liveness.created(now, &rules).merge(stored.liveness, &rules);
                 if self.all_discard(&rules) || stored.is_old_delete() {
                     next = next.restarted(next.liveness, now);
                     combine::first(&*rules, incoming, now)
@@ -84,11 +122,13 @@ impl GossipStore {
         // A removal may carry a timestamp from another node's clock, so it may have expired already.
         let merged =
             merged.and_then(|merged| merged.without_expired(stored.as_ref().map(|stored| &stored.value), expired));
-        let Some(merged) = merged else { return Ok(CasOutcome::Unchanged) };
-        let delta = merged.change.clone();
-        let version =
+        let Some(merged) = merged else { return Ok(None) };
+        let committed =
             self.commit(now, key, next, merged, None, Origin::Local).map_err(|error| self.failure(key, &error))?;
-        Ok(CasOutcome::Written { delta, version })
+        if stored.is_none_or(|stored| stored.liveness.deleted) {
+            self.remove_awaited(now, key);
+        }
+        Ok(Some(committed))
     }
 
     pub(crate) fn failure(&self, key: &str, error: &CommitError) -> StoreError {
@@ -117,7 +157,7 @@ impl GossipStore {
         merged: Merged,
         encoded: Option<Bytes>,
         origin: Origin,
-    ) -> Result<u64, CommitError> {
+    ) -> Result<Committed, CommitError> {
         let Merged { value, change } = merged;
         let beats = self.digests.beats(key, &change).filter(|_| !next.liveness.deleted);
         // A change that has only heartbeats is sent in the compact encoding. Skip the full encoding unless a member
@@ -133,7 +173,7 @@ impl GossipStore {
         if beats.is_none() {
             next.size_bound = next.size_bound.saturating_add(wire.value.len());
         }
-        let room = self.value_capacity(now, key, &next.codec)?;
+        let room = self.value_capacity(now, key, &next.codec, origin)?;
         if next.size_bound > MAX_VALUE_LEN.min(room) {
             next.size_bound = next.codec.encode(&value)?.len();
             if next.size_bound > MAX_VALUE_LEN {
@@ -148,8 +188,14 @@ impl GossipStore {
             check_write(&*next.codec, &change, &wire.value).map_err(CommitError::Unreadable)?;
         }
         if origin == Origin::Local {
-            next.own = Some(own_change(next.own, &change, now));
+            next.own = Some(OwnChange::with(next.own, &change, &next.codec, now));
         }
+        // A key that is new or has discarded its content has no version yet.
+        let is_invisible = next.codec.holds_values()
+            && next.version > 0
+            && !next.liveness.deleted
+            && next.deleted_since.is_none()
+            && change.removes_only_absent(Some(&next.value), now);
         next.value = value;
         next.encoded = None;
         next.settled = false;
@@ -201,9 +247,13 @@ impl GossipStore {
                 UserBroadcast { key: name.clone(), content, version, local, annulus_only, payload, beats, retires };
             state.outputs.push_back(Output::Broadcast(broadcast));
         }
-        if alive || before == Some(false) {
-            state.outputs.push_back(Output::Changed { key: name, entry: visible });
-            self.stats.changed += 1;
+        match visible {
+            Some(entry) if is_invisible => state.outputs.push_back(Output::Refreshed { key: name, entry }),
+            None if before != Some(false) => {}
+            entry => {
+                state.outputs.push_back(Output::Changed { key: name, entry });
+                self.stats.changed += 1;
+            }
         }
         // An unsettled key has a sweep scheduled already.
         if replaced.as_ref().is_none_or(|replaced| replaced.settled) {
@@ -224,42 +274,32 @@ impl GossipStore {
         if let Some((way, names)) = to_note {
             self.record(now, Direction::Sent, way, &wire, &names, version);
         }
-        Ok(version)
+        Ok(Committed { change, version, is_invisible })
     }
 
     /// Returns the largest size that this key's value may have without exceeding the store-wide limit. An existing
     /// value may always keep its current size, and rings are exempt from the limit.
-    fn value_capacity(&mut self, now: Now, key: &str, codec: &KeyCodec) -> Result<usize, CommitError> {
+    fn value_capacity(&mut self, now: Now, key: &str, codec: &KeyCodec, origin: Origin) -> Result<usize, CommitError> {
+        if self.trusts_row {
+            return Ok(usize::MAX);
+        }
         let state = self.contents.lock();
+        // A value that a node has accepted must still fit after the rings have grown.
+        let extra = if origin != Origin::Local && codec.holds_values() { state.internal } else { Usage::default() };
         let known = state.entries.get(key).map(|stored| stored.size_bound);
-        let others = state.bytes.saturating_sub(known.unwrap_or_default());
+        let others = state.bytes.saturating_sub(known.unwrap_or_default() + extra.bytes);
         drop(state);
 
         let has_reserve = codec.is_apart();
         let max_keys = if has_reserve { self.config.max_keys_with_reserve() } else { self.config.max_keys };
         let max_bytes = if has_reserve { self.config.max_bytes_with_reserve() } else { self.config.max_bytes };
-        if known.is_none() && !max_keys.checked_sub(1).is_some_and(|limit| self.limit_keys(now, limit)) {
+        if known.is_none()
+            && !max_keys.saturating_add(extra.keys).checked_sub(1).is_some_and(|limit| self.limit_keys(now, limit))
+        {
             let most = self.config.max_keys;
             return Err(CommitError::NoRoom(format!("the limit of {most} keys is reached, counting deleted keys")));
         }
         let room = max_bytes.saturating_sub(others).max(known.unwrap_or_default());
         Ok(if codec.goes_first() { usize::MAX } else { room })
     }
-}
-
-/// Returns an empty entry for an unknown key, or `None` if the key is invalid or has no codec with an empty value.
-pub(crate) fn empty_entry(codecs: &Codecs, key: &str) -> Option<Stored> {
-    check_key(key).ok()?;
-    let codec = codecs.of_key(key)?;
-    let value = codec.empty()?;
-    Some(new_key(codec, value, Liveness::default()))
-}
-
-/// Merges `change` into `known`, this node's recent changes to the key. Discards `known` if it is older than
-/// `OWN_CHANGE_LIFETIME`.
-fn own_change(known: Option<OwnChange>, change: &Value, now: Now) -> OwnChange {
-    let recent = known.filter(|own| now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME);
-    let change =
-        recent.and_then(|own| own.change.join(change, now).ok()).map_or_else(|| change.clone(), |own| own.value);
-    OwnChange { change, last: now.mono }
 }

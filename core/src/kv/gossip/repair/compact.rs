@@ -157,7 +157,7 @@ impl GossipStore {
             CompactMessage::Store { id, pairs } => {
                 if read_state(pairs, self.config.max_keys_with_reserve())
                     .extended()
-                    .all(|pair| self.merge_acked_pair(now, pair))
+                    .all(|pair| self.merge_acked_pair(now, pair, &from, self.config.node.clone()))
                 {
                     self.send_compact(&from, CompactMessage::Stored { id, unix_millis: now.unix_millis() });
                 }

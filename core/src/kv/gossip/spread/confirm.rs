@@ -1,49 +1,182 @@
 //! Sends a change directly to peers that acknowledge it.
+//!
+//! A peer that knows of an earlier removal that the writer has missed responds with its own state instead. The writer
+//! then [repeats the change](crate::kv::gossip::merge::order) and asks again, or reports it as discarded.
 
 use bytes::{Bytes, BytesMut};
+use prost::Message as _;
 
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
 use crate::kv::gossip::merge::combine;
+use crate::kv::gossip::merge::order::may_precede;
 use crate::kv::gossip::merge::receive::decode;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
-use crate::kv::gossip::{GossipStore, MessageWay};
-use crate::kv::pair::{ExtendedPair, PairError, append_state};
+use crate::kv::gossip::state::stored::Stored;
+use crate::kv::gossip::{GossipStore, MessageWay, Output};
+use crate::kv::pair::{ExtendedPair, Extension, PairError, append_state};
+use crate::kv::store::CasOutcome;
+use crate::kv::types::lww_map::micros;
 use crate::kv::value::Value;
-use crate::wire::compact::{Compact, CompactMessage};
+use crate::wire::NodeName;
+use crate::wire::compact::{Compact, CompactMessage, Outbound};
+
+/// A local change that waits for confirmations.
+#[derive(Clone, Debug)]
+pub struct Claim {
+    pub(crate) key: String,
+    version: u64,
+    change: Option<Value>,
+    asked_micros: i64,
+}
+
+/// The error for a change that an earlier removal has discarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Discarded;
+
+/// What a peer does with a request.
+enum Response {
+    Acknowledge,
+    /// The writer has missed a removal, or the creation that its own removal applies to.
+    SendState,
+    None,
+}
+
+impl Claim {
+    /// Returns the pairs of a request for an encoded `pair`.
+    pub(crate) fn pairs(&self, pair: &[u8]) -> Bytes {
+        let asked = Extension { asked_micros: self.asked_micros, ..Extension::default() };
+        framed(&[pair, &asked.encode_to_vec()].concat().into())
+    }
+}
+
+fn framed(pair: &Bytes) -> Bytes {
+    let mut pairs = BytesMut::new();
+    append_state(&mut pairs, pair);
+    pairs.freeze()
+}
 
 impl GossipStore {
-    /// Builds a message that asks a peer to store a change to `key` and acknowledge it.
+    /// Begins the confirmation of a write, or else of this node's last operation on `key`.
     #[must_use]
-    pub fn store_request(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
-        let stored = self.lookup(key)?;
-        let from = self.config.node.clone()?;
-        let mut pairs = BytesMut::new();
-        append_state(&mut pairs, &stored.pair(key, stored.repeatable(change)).ok()?.to_bytes());
-        Some(Compact { from, body: CompactMessage::Store { id, pairs: pairs.freeze() } }.encode())
+    pub fn claim(&self, now: Now, key: &str, written: Option<&CasOutcome>) -> Claim {
+        let state = self.contents.lock();
+        let stored = state.entries.get(key);
+        let mut claim = Claim {
+            key: key.to_owned(),
+            version: stored.map_or(0, |stored| stored.version),
+            change: stored.and_then(|stored| Some(stored.own.as_ref()?.latest.clone())),
+            asked_micros: micros(now),
+        };
+        if let Some(fate) = state.races.fates.get(key).filter(|fate| fate.is_latest_lost) {
+            claim.version = fate.key_lost.max(fate.entries_lost);
+        }
+        drop(state);
+
+        match written {
+            Some(CasOutcome::Written { delta, version }) => {
+                Claim { version: *version, change: Some(delta.clone()), ..claim }
+            }
+            _ => claim,
+        }
     }
 
-    /// Merges a pair whose writer awaits an acknowledgement. Returns `true` if all of it is now stored.
-    pub(crate) fn merge_acked_pair(&mut self, now: Now, pair: Result<ExtendedPair, PairError>) -> bool {
+    /// Returns a number that changes whenever the acknowledgements so far become void.
+    ///
+    /// # Errors
+    /// Returns [`Discarded`] if an earlier removal has discarded the change.
+    pub fn attempt(&self, claim: &Claim) -> Result<u64, Discarded> {
+        let Some(fate) = self.contents.lock().races.fates.get(&*claim.key).copied() else { return Ok(0) };
+        let is_removed = || {
+            let held = self.lookup(&claim.key).zip(claim.change.as_ref());
+            held.is_none_or(|(stored, change)| stored.whole().removal_of(change).is_some())
+        };
+        let is_up_to = |lost: u64| lost > 0 && claim.version <= lost;
+        if is_up_to(fate.key_lost) || (is_up_to(fate.entries_lost) && is_removed()) {
+            return Err(Discarded);
+        }
+        Ok(fate.repeated)
+    }
+
+    /// Builds a message that asks a peer to store a change to one of Annulus's own keys, and to acknowledge it.
+    #[must_use]
+    pub fn store_request(&self, key: &str, change: &Value, id: u64) -> Option<Bytes> {
+        self.request(id, framed(&self.pair_with(key, change)?))
+    }
+
+    /// Like [`GossipStore::store_request`], for an application's write.
+    #[must_use]
+    pub fn confirm_request(&self, claim: &Claim, id: u64) -> Option<Bytes> {
+        self.request(id, claim.pairs(&self.pair_with(&claim.key, claim.change.as_ref()?)?))
+    }
+
+    fn pair_with(&self, key: &str, change: &Value) -> Option<Bytes> {
+        let stored = self.lookup(key)?;
+        Some(stored.pair(key, stored.repeatable(change)).ok()?.to_bytes())
+    }
+
+    fn request(&self, id: u64, pairs: Bytes) -> Option<Bytes> {
+        Some(Compact { from: self.config.node.clone()?, body: CompactMessage::Store { id, pairs } }.encode())
+    }
+
+    /// Merges a pair for which `writer` awaits an acknowledgement from the member `local`. Returns `true` if it is due.
+    pub(crate) fn merge_acked_pair(
+        &mut self,
+        now: Now,
+        pair: Result<ExtendedPair, PairError>,
+        writer: &NodeName,
+        local: Option<NodeName>,
+    ) -> bool {
         let sent = pair.as_ref().ok().cloned();
         let refused = self.stats.entries_refused;
         self.merge_pair(now, pair, Origin::Remote, MessageWay::Broadcast);
-        self.stats.entries_refused == refused && sent.is_some_and(|sent| self.covers(now, &sent))
+
+        let Some(sent) = sent.filter(|_| self.stats.entries_refused == refused) else { return false };
+        let Some(stored) = self.lookup(&sent.key) else { return false };
+        let response = self.response(now, &stored, &sent);
+        if matches!(response, Response::SendState)
+            && let Some((from, pair)) = local.zip(self.encoded(&sent.key.as_str().into(), &stored))
+        {
+            let body = CompactMessage::Entries { is_response: true, pairs: framed(&pair) };
+            let bytes = Compact { from, body }.encode();
+            self.contents.lock().outputs.push_back(Output::Send(Outbound::ToMember { to: writer.clone(), bytes }));
+        }
+        matches!(response, Response::Acknowledge)
     }
 
-    /// Returns `true` if the stored value already contains everything in the pair. Checking this after a merge is
-    /// simpler than tracking the many reasons why a pair can be dropped.
-    fn covers(&self, now: Now, pair: &ExtendedPair) -> bool {
-        let Some(stored) = self.lookup(&pair.key) else { return false };
-        let Ok(sent) = Liveness::of(pair, &*stored.codec) else { return false };
-        let adds_nothing =
-            |sent: Value| matches!(combine::merged(&*stored.codec, stored.whole(), &sent, now), Ok(None));
-        stored.codec.id() == pair.codec
+    /// Decides on a request by comparing its pair with the key after the merge. That is simpler than tracking the many
+    /// reasons why a pair can be dropped.
+    fn response(&self, now: Now, stored: &Stored, pair: &ExtendedPair) -> Response {
+        let held = stored.liveness;
+        let Ok(sent) = Liveness::of(pair, &stored.codec) else { return Response::None };
+        let is_merged = stored.codec.id() == pair.codec
             && !self.codecs.faults().in_quarantine(&pair.key, now.mono)
-            && stored.liveness.merge(sent, &*stored.codec) == stored.liveness
-            && (stored.liveness.ignores(sent)
-                || (sent.deleted && stored.liveness.deleted)
-                || decode(&*stored.codec, &pair.value, Some(&stored.value)).is_ok_and(adds_nothing))
+            && held.merge(sent, &stored.codec) == held;
+        if !is_merged {
+            return Response::None;
+        }
+
+        // Earlier releases give no time, and would not repeat their change.
+        let asked = pair.added.asked_micros;
+        let unless_earlier =
+            |event: i64| match asked > 0 && stored.codec.holds_values() && may_precede(event, asked, now) {
+                true => Response::SendState,
+                false => Response::Acknowledge,
+            };
+        if sent.deleted {
+            return if held.deleted { Response::Acknowledge } else { unless_earlier(held.since_micros) };
+        }
+        if held.ignores(sent) || held.splits(sent) {
+            return unless_earlier(held.delete_time());
+        }
+
+        let Ok(value) = decode(&*stored.codec, &pair.value, Some(&stored.value)) else { return Response::None };
+        if !stored.is_old_delete() && !matches!(combine::merged(&*stored.codec, stored.whole(), &value, now), Ok(None))
+        {
+            return Response::None;
+        }
+        let removal = if held.deleted { Some(held.delete_time()) } else { stored.whole().removal_of(&value) };
+        removal.map_or(Response::Acknowledge, unless_earlier)
     }
 }

@@ -22,6 +22,8 @@ pub(crate) struct Ledger {
     pub(crate) deletes: BTreeSet<(i64, Arc<str>)>,
     /// Deletes before this time may have been dropped.
     pub(crate) delete_horizon: i64,
+    /// The time of the latest delete that was loaded from the disk.
+    pub(crate) latest_loaded: i64,
     /// The latest horizon of any key.
     pub(crate) entry_horizon: i64,
     /// The latest early drops, oldest first.

@@ -42,11 +42,17 @@ pub(crate) struct Stored {
     pub(crate) own: Option<OwnChange>,
 }
 
-/// This node's recent changes to one key, joined into one value so that they can be broadcast again.
+/// This node's recent changes to one key, joined into one value so that they can be repeated.
 #[derive(Clone)]
 pub(crate) struct OwnChange {
     pub(crate) change: Value,
+    /// The last of the changes.
+    pub(crate) latest: Value,
     pub(crate) last: Instant,
+    /// The time of the last change, in microseconds since the Unix epoch.
+    pub(crate) micros: i64,
+    /// The time of the last change whose stamps do not show when it was made, or 0.
+    pub(crate) unstamped_micros: i64,
 }
 
 /// How long local changes are kept for rebroadcast.
@@ -89,18 +95,19 @@ impl Stored {
             update_time_millis: self.liveness.millis,
         };
         let added = Extension {
-            cutoff_millis: self.liveness.cutoff,
             horizon_secs: self.retained.horizon,
-            old_tombstones: Bytes::new(),
             no_content: self.is_old_delete(),
+            ..self.liveness.extension()
         };
         ExtendedPair { pair, added }
     }
 
     /// Returns `true` if the pair is byte-identical to the cached encoding, as most pairs in a push/pull are.
     pub(crate) fn is_identical(&self, pair: &ExtendedPair, liveness: Liveness) -> bool {
-        let encoded =
-            self.encoded.as_ref().filter(|encoded| self.liveness == liveness && encoded.len() > pair.value.len());
+        // Earlier releases drop the exact times.
+        let is_same_event = self.liveness.millis == liveness.millis && self.liveness.deleted == liveness.deleted;
+        let is_known = is_same_event && self.liveness.merge(liveness, &self.codec) == self.liveness;
+        let encoded = self.encoded.as_ref().filter(|encoded| is_known && encoded.len() > pair.value.len());
         let known = encoded.and_then(|encoded| ExtendedPair::from_bytes(encoded.clone()).ok());
         known.is_some_and(|known| known.value == pair.value && known.added.old_tombstones == pair.added.old_tombstones)
     }

@@ -73,7 +73,7 @@ impl Transfers {
                 self.replicas.values_mut().for_each(|replica| replica.begin_new(now, store, disk));
             }
             (Work::Open, Outcome::Opened(records)) => {
-                disk.failure = None;
+                disk.succeeded();
                 records.iter().for_each(|record| disk.hold_expiry_for(now, &store.config, record));
                 disk.records = Some(records.into_iter().map(|record| (record.scope.clone(), record)).collect_map());
             }
@@ -83,7 +83,7 @@ impl Transfers {
                 }
             }
             (Work::Write { records, waiters }, Outcome::Written) => {
-                disk.failure = None;
+                disk.succeeded();
                 store.journal(|journal| journal.end_write(true));
                 for record in records {
                     if let Some(replica) = self.replicas.get_mut(&record.scope) {
@@ -100,15 +100,15 @@ impl Transfers {
     /// Requests an [`Output::Kept`] with this id once `key`, or else every key, is on the disk. A leaving node does
     /// not wait for the scopes that it has not loaded.
     pub fn save(&mut self, now: Now, store: &GossipStore, key: Option<String>, id: u64) {
-        self.add_waiter(now, store, Waiter { key, peer: None, id });
+        self.add_waiter(now, store, Waiter::new(store, key, None, id));
     }
 
     /// Handles a peer's [`CompactMessage::Save`].
     pub(crate) fn save_for_peer(&mut self, now: Now, store: &mut GossipStore, peer: NodeName, id: u64, pairs: Bytes) {
         let Some(pair) = read_state(pairs, 1).extended().next() else { return };
         let key = pair.as_ref().ok().map(|pair| pair.key.clone());
-        if store.merge_acked_pair(now, pair) {
-            self.add_waiter(now, store, Waiter { key, peer: Some(peer), id });
+        if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) {
+            self.add_waiter(now, store, Waiter::new(store, key, Some(peer), id));
         }
     }
 
@@ -187,9 +187,9 @@ impl Disk {
             let replica = Scope::of_key(&store.codecs, key).and_then(|scope| replicas.get(&scope));
             replica.is_some_and(|replica| replica.saved.phase == Phase::Writing)
         };
-        // A caller whose key is still loading gets no response, and asks again.
+        // A caller whose key is still loading, or was just deleted, gets no response, and asks again.
         let mut waiters = std::mem::take(&mut self.waiters);
-        waiters.retain(|waiter| waiter.key.as_deref().is_none_or(is_writable));
+        waiters.retain(|waiter| waiter.key.as_deref().is_none_or(is_writable) && !waiter.is_overtaken(store));
         if batch.records.is_empty() && waiters.is_empty() {
             return None;
         }

@@ -33,6 +33,8 @@ pub(super) struct Exchange {
     pub(super) outdated: BTreeSet<String>,
     pub(super) delivery: Option<Delivery>,
     pub(super) due: Option<Instant>,
+    /// The latest time in the lineage on this node's disk. After a boot, the clock may be behind it.
+    pub(super) saved_until: i64,
     turn: usize,
 }
 
@@ -55,14 +57,21 @@ impl Exchange {
         }
     }
 
+    /// Like [`Exchange::meet`], for the lineage on this node's disk.
+    pub(super) fn meet_saved(&mut self, saved: &Lineage) {
+        self.saved_until = saved.loads.iter().map(|load| load.at).fold(saved.kept_since, i64::max);
+        self.meet(saved);
+    }
+
     /// Adds the removals that the local store has forgotten.
     fn observe(&mut self, now: Now, store: &GossipStore) {
         // Times in the future would make every disk outdated, and displace the real loads.
-        let latest = now.unix_secs().saturating_add_unsigned(store.config.max_clock_skew.as_secs());
+        let present = now.unix_secs().max(self.saved_until);
+        let latest = present.saturating_add_unsigned(store.config.max_clock_skew.as_secs());
         self.lineage.loads.retain(|load| load.at <= latest);
         self.lineage.begin_by(store.history_start().min(now.unix_secs()));
         self.lineage.forget_before(store.kept_since(now), SPREAD_SECS);
-        self.lineage.kept_since = self.lineage.kept_since.min(now.unix_secs());
+        self.lineage.kept_since = self.lineage.kept_since.min(present);
     }
 
     pub(super) fn pass_ended(&mut self, store: &GossipStore, pass: &Pass) {

@@ -75,7 +75,6 @@ impl JsonEdit {
     pub fn apply(&self, map: &mut LwwMap<Json>, now: Now) {
         for (key, value) in &self.0 {
             match value {
-                SlotValue::Plain(Json::Null) if map.held(key).is_none() => {}
                 SlotValue::Plain(Json::Null) => map.write(now, key.clone(), None),
                 value => map.write(now, key.clone(), Some(value.clone())),
             }

@@ -127,7 +127,8 @@ impl GossipStore {
             return Ok(());
         }
         let Some(mut next) = self.lookup(&pair.key) else { return Ok(()) };
-        if !self.has_horizon(&next.codec) || next.liveness.deleted || next.liveness.ignores(sent) {
+        let is_outdated = next.liveness.ignores(sent) || next.liveness.splits(sent);
+        if !self.has_horizon(&next.codec) || next.liveness.deleted || is_outdated {
             return Ok(());
         }
 

@@ -14,8 +14,15 @@ impl GossipStore {
     /// Returns `true` if this delete is kept for the window. One with a future timestamp is not, because it would not
     /// expire.
     pub(crate) fn keeps_delete(&self, unix_secs: i64, codec: &KeyCodec, delete: Liveness) -> bool {
-        let latest = unix_secs.saturating_add_unsigned(self.config.max_clock_skew.as_secs());
+        let latest = self.latest_delete(unix_secs);
         self.keeps_removals(codec) && (self.contents.lock().ledger.delete_horizon..=latest).contains(&delete.secs())
+    }
+
+    /// Returns the latest time that a delete can have without being in the future. The deletes on the disk never are,
+    /// because the clock may be behind after a boot.
+    pub(crate) fn latest_delete(&self, unix_secs: i64) -> i64 {
+        let by_clock = unix_secs.saturating_add_unsigned(self.config.max_clock_skew.as_secs());
+        by_clock.max(self.contents.lock().ledger.latest_loaded)
     }
 
     /// Announces the horizon of deleted keys if a peer still offers a delete from before it.
@@ -46,7 +53,8 @@ impl GossipStore {
         state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
         drop(state);
 
-        if !self.limit_keys(now, self.config.max_keys) {
+        let limit = self.config.max_keys.saturating_add(self.contents.lock().internal.keys);
+        if !self.trusts_row && !self.limit_keys(now, limit) {
             self.purge(key);
         }
     }
@@ -67,12 +75,13 @@ impl GossipStore {
     pub(crate) fn expire_oldest_delete(&mut self, now: Now) -> bool {
         // Times are in the future after this node's clock was set back.
         let latest = now.unix_secs().saturating_add_unsigned(self.config.max_clock_skew.as_secs());
+        let latest_delete = self.latest_delete(now.unix_secs());
         let mut state = self.contents.lock();
         if state.ledger.delete_horizon > latest {
             state.ledger.delete_horizon = 0;
             state.outputs.push_back(Output::DeleteHorizon { unix_secs: 0 });
         }
-        let in_future = state.ledger.deletes.last().filter(|(secs, _)| *secs > latest).cloned();
+        let in_future = state.ledger.deletes.last().filter(|(secs, _)| *secs > latest_delete).cloned();
         let horizon = state.ledger.delete_horizon;
         drop(state);
 

@@ -8,8 +8,8 @@ use super::{MAX_ATTEMPTS, Needs, Replica, View};
 use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::lineage::{Lineage, Load};
-use crate::kv::gossip::durability::record::{DurableMember, Record};
-use crate::kv::gossip::durability::saved::{Loading, Phase, Saved};
+use crate::kv::gossip::durability::record::{DurableMember, Limits, Record};
+use crate::kv::gossip::durability::saved::{Loading, Phase, RejectedRow, Saved};
 use crate::kv::gossip::durability::verdict::{Evidence, Reason, Verdict, Wait, Witness};
 use crate::kv::gossip::durability::{Disk, Primary, Replaced, Selection};
 use crate::kv::gossip::transfer::message::Standing;
@@ -70,7 +70,7 @@ impl Replica {
             if self.saved.record.owner.is_foreign_to(&disk.owner) {
                 return self.begin_new(view.now, view.store, disk);
             }
-            self.exchange.meet(&self.saved.record.lineage);
+            self.exchange.meet_saved(&self.saved.record.lineage);
             return self.end_loading(view.now, view.store, disk);
         }
 
@@ -120,7 +120,7 @@ impl Replica {
             let load = Load { at: now.unix_secs(), node: disk.owner.node.clone(), contact: record.contact };
             record.lineage.add_loads([load]);
         }
-        self.exchange.meet(&record.lineage);
+        self.exchange.meet_saved(&record.lineage);
 
         self.saved.is_unchecked = !record.members.is_empty();
         self.saved.is_forced = false;
@@ -135,15 +135,16 @@ impl Replica {
         self.progress_at = now.mono;
         if pairs.is_empty() {
             return match loading.rejected.take() {
-                Some(key) => self.saved.phase = Phase::Rejected(key),
+                Some(row) => self.saved.phase = Phase::Rejected(row),
                 None => self.end_loading(now, store, disk),
             };
         }
 
         loading.keys += pairs.len();
+        let limits = self.saved.record.limits.unwrap_or_default();
         for (key, pair) in pairs {
-            if !store.load(now, &key, pair) {
-                loading.rejected.get_or_insert_with(|| key.clone());
+            if let Err(fault) = store.load(now, &key, pair, limits) {
+                loading.rejected.get_or_insert_with(|| RejectedRow { key: key.clone(), fault });
             }
             loading.after = key;
         }
@@ -155,6 +156,7 @@ impl Replica {
         let record = &mut self.saved.record;
         if !matches!(self.saved.phase, Phase::Rejected(_)) {
             self.exchange.lineage.absorb(&record.lineage);
+            record.limits = None;
         }
         let mark = record.lineage.marks.get(&record.id).copied().unwrap_or(0);
         store.journal(|journal| journal.mark = journal.mark.max(mark));
@@ -195,6 +197,9 @@ impl Replica {
         self.saved.record.lineage = self.lineage(now, store);
         let record = &mut self.saved.record;
         record.owner = disk.owner.clone();
+        // The earlier limits stay while the disk has rows that were not loaded.
+        record.limits.get_or_insert(Limits::of(&store.config));
+        record.hold_secs = disk.remaining_hold(now).as_secs();
         record.has_keys |= store.contents.lock().in_scope(&self.scope, "").next().is_some();
         record.was_primary |= disk.primary == Some(Primary::Gossip);
 

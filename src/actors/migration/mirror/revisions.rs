@@ -1,25 +1,39 @@
-//! Takes this node's writes out of the secondary after a delete in gossip has discarded them.
+//! Keeps the secondary in step when gossip revises this node's writes.
 //!
 //! A delete in gossip discards the whole key, but its mirrored copy removes only the entries that the deleting node
 //! saw. Each writer therefore removes its own. An entry that stayed could hide later writes of the same name, because
 //! counters and `MergeMap` generations start again in a recreated key.
 
-use actix::{AsyncContext, Handler, WrapFuture};
+use std::sync::Arc;
+
+use actix::{AsyncContext, Context, Handler, WrapFuture};
 use annulus_core::kv::{StoreError, StoreKind, Value};
-use annulus_core::migration::Side;
 use annulus_core::migration::values::{Overwrite, is_membership};
+use annulus_core::migration::{Input, Side};
 
 use super::shared::MirrorShared;
 use super::{Mirror, overwrite};
-use crate::actors::protocol::WriteDiscarded;
+use crate::actors::protocol::WriteRevised;
 
 /// Maximum attempts, with growing pauses. Afterwards the comparison reports the key.
 const ATTEMPTS: u32 = 10;
 
-impl Handler<WriteDiscarded> for Mirror {
+impl Handler<WriteRevised> for Mirror {
     type Result = ();
 
-    fn handle(&mut self, WriteDiscarded { key, change }: WriteDiscarded, ctx: &mut Self::Context) {
+    fn handle(&mut self, revision: WriteRevised, ctx: &mut Self::Context) {
+        match revision {
+            WriteRevised::Discarded { key, change } => self.retract_later(key, change, ctx),
+            WriteRevised::Amended { key, change } if self.shared.codecs.is_mirrored(&key) => {
+                self.input(Input::Amended { key, delta: change }, ctx);
+            }
+            WriteRevised::Amended { .. } => {}
+        }
+    }
+}
+
+impl Mirror {
+    fn retract_later(&self, key: Arc<str>, change: Value, ctx: &mut Context<Self>) {
         // While some node reads the other store, the write may rightly have survived there.
         let is_final = self.core.fleet_reads(StoreKind::Memberlist.into());
         if !is_final || is_membership(&change) || !self.shared.codecs.is_mirrored(&key) {

@@ -1,0 +1,65 @@
+//! Local deletes of keys.
+
+use super::combine::Merged;
+use super::order::delete_time;
+use super::write::CommitError;
+use crate::clock::Now;
+use crate::kv::codec::Codec as _;
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::state::Origin;
+use crate::kv::gossip::state::liveness::Liveness;
+use crate::kv::gossip::state::stored::{NoContent, Stored, new_key};
+use crate::kv::pair::check_key;
+use crate::kv::store::StoreError;
+use crate::kv::value::Value;
+
+impl GossipStore {
+    /// Deletes a key. The delete is broadcast even if the key is unknown or deleted here, because another node may have
+    /// just created it.
+    ///
+    /// # Errors
+    /// Returns [`StoreError::Type`] or [`StoreError::Panicked`] if the stored value fails to encode (a codec bug) and
+    /// the codec has no [empty](crate::kv::Codec::empty) value to substitute. Returns [`StoreError::Refused`] if the
+    /// key limit leaves no room to record the delete.
+    pub fn delete(&mut self, now: Now, key: &str) -> Result<(), StoreError> {
+        let Some(mut stored) = self.begin_operation(key).or_else(|| self.without_content(key)) else { return Ok(()) };
+        let earlier = stored.liveness;
+        stored.liveness = match stored.codec.holds_values() {
+            true => earlier.deleted_at(delete_time(&stored.value, now)),
+            false if earlier.deleted => earlier,
+            false => earlier.deleted(now),
+        };
+        if stored.liveness == earlier {
+            return Ok(());
+        }
+        if stored.is_old_delete() {
+            let liveness = stored.liveness;
+            stored = self.without_content(key).map_or(stored, |empty| Stored { liveness, ..empty });
+        }
+
+        let mut merged = Merged::whole(stored.value.clone());
+        // The peers got the content with the first delete.
+        if let Some(empty) = earlier.deleted.then(|| stored.codec.empty()).flatten() {
+            merged.change = empty;
+        }
+        let encoded = stored.is_old_delete().then(Default::default);
+        let committed = match self.commit(now, key, stored.clone(), merged, encoded, Origin::Local) {
+            // A value that fails to encode must still be deletable, so send the delete with an empty value.
+            Err(error @ (CommitError::Encode | CommitError::Panicked(_))) => match stored.codec.empty() {
+                Some(empty) => self.commit(now, key, stored, Merged::whole(empty), None, Origin::Local),
+                None => Err(error),
+            },
+            committed => committed,
+        };
+        committed.map(drop).map_err(|error| self.failure(key, &error))
+    }
+
+    /// Returns the state to delete for a key whose content is unknown. Returns `None` if the key is invalid, or if its
+    /// codec has no empty value and some peer needs one.
+    fn without_content(&self, key: &str) -> Option<Stored> {
+        check_key(key).ok()?;
+        let codec = self.codecs.of_key(key)?;
+        let value = codec.empty().or_else(|| self.keeps_removals(&codec).then(|| Value::new(NoContent)))?;
+        Some(new_key(codec, value, Liveness::default()))
+    }
+}

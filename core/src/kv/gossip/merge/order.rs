@@ -1,0 +1,225 @@
+//! Orders a delete and the changes that were made through other nodes at about the same time.
+//!
+//! A write to a key that looks alive carries the key's creation time, so every delete that the writer had not seen
+//! [discards](super::recreation) it. These rules make the later change win instead. `gossip/tests/order_model.rs`
+//! checks them, and shows that each one is needed:
+//!
+//! 1. A delete of a key that looks deleted is a new delete.
+//! 2. Removing an entry that looks absent leaves a tombstone.
+//! 3. If the whole key looks absent, the tombstone waits at its writer for a creation from before it.
+//! 4. A node that learns of a delete within [`CONNECTED`] repeats its own entries that are stamped after it.
+//! 5. A copy that was created both before and after a delete keeps only the entries that are stamped after it.
+//!
+//! Stamps decide only between changes that did not see each other. A delete is dated after the entries that it saw, and
+//! a key that was created after it keeps all its entries. Where a change cannot be repeated, the node records the loss
+//! in the key's [`Fate`](crate::kv::gossip::state::races::Fate), and a confirmation fails.
+
+use std::time::Duration;
+
+use super::combine;
+use super::receive::Update;
+use crate::clock::Now;
+use crate::kv::codec::KeyCodec;
+use crate::kv::gossip::state::Origin;
+use crate::kv::gossip::state::liveness::Liveness;
+use crate::kv::gossip::state::races::Waiting;
+use crate::kv::gossip::state::stored::{OWN_CHANGE_LIFETIME, OwnChange, Stored};
+use crate::kv::gossip::{GossipStore, Output};
+use crate::kv::types::lww_map::micros;
+use crate::kv::value::Value;
+
+/// The time in which a delete must reach a writer. A writer that learns of it later counts as cut off.
+const CONNECTED: Duration = Duration::from_secs(30);
+
+const CONNECTED_MICROS: i64 = CONNECTED.as_micros() as i64;
+
+/// A time that is further than this from the local clock says nothing about order, in microseconds.
+const TOLERANCE_MICROS: i64 = 1_000_000;
+
+/// Returns the time for a delete of `seen`. A writer whose clock is even further ahead takes the delete for an old one,
+/// and repeats nothing.
+pub(super) fn delete_time(seen: &Value, now: Now) -> i64 {
+    let now = micros(now);
+    latest_stamp(seen, now + CONNECTED_MICROS).map_or(now, |stamp| stamp.max(now))
+}
+
+/// Returns `true` unless a removal at `removed` is known to follow a change at `changed`. Times are microseconds.
+pub(crate) fn may_precede(removed: i64, changed: i64, now: Now) -> bool {
+    removed < changed || removed > micros(now) + TOLERANCE_MICROS
+}
+
+/// Returns the part of a copy that remains when its liveness `own` becomes `latest`, or `None` if rule 5 does not
+/// apply.
+pub(super) fn split(value: &Value, own: Liveness, latest: Liveness) -> Option<Value> {
+    latest.splits(own).then(|| value.with_stamps(|stamp| stamp > latest.delete_micros))?
+}
+
+/// Returns the latest stamp up to `limit`.
+fn latest_stamp(value: &Value, limit: i64) -> Option<i64> {
+    let mut latest = None;
+    value.with_stamps(|stamp| {
+        latest = latest.max((stamp <= limit).then_some(stamp));
+        true
+    })?;
+    latest
+}
+
+/// Returns the part of `value` that `other` does not hold in that version or a later one.
+fn minus(value: &Value, other: &Value, now: Now) -> Option<Value> {
+    other.join(value, now).ok()?.change
+}
+
+impl OwnChange {
+    /// Adds `change` to `known`, this node's recent changes to the key. Drops those if they are older than
+    /// `OWN_CHANGE_LIFETIME`.
+    pub(super) fn with(known: Option<Self>, change: &Value, codec: &KeyCodec, now: Now) -> Self {
+        let recent = known.filter(|own| now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME);
+        let joined = recent.as_ref().and_then(|own| own.change.join(change, now).ok());
+
+        let time = micros(now);
+        let mut is_timely = true;
+        let check = |stamp: i64| {
+            is_timely &= stamp.abs_diff(time) <= TOLERANCE_MICROS.unsigned_abs();
+            true
+        };
+        let is_stamped = codec.holds_values() && change.with_stamps(check).is_some() && is_timely;
+        Self {
+            change: joined.map_or_else(|| change.clone(), |joined| joined.value),
+            latest: change.clone(),
+            last: now.mono,
+            micros: time,
+            unstamped_micros: if is_stamped { recent.map_or(0, |own| own.unstamped_micros) } else { time },
+        }
+    }
+}
+
+impl GossipStore {
+    /// Returns a key's state for a local operation, which takes the place of one that was discarded.
+    pub(crate) fn begin_operation(&self, key: &str) -> Option<Stored> {
+        let mut state = self.contents.lock();
+        if let Some(fate) = state.races.fates.get_mut(key) {
+            fate.is_latest_lost = false;
+        }
+        state.entries.get(key).cloned()
+    }
+
+    /// Keeps tombstones for rule 3.
+    pub(super) fn await_creation(&self, now: Now, key: &str, tombstones: Value) {
+        let earlier = self.contents.lock().races.waiting.remove(key);
+        let joined = earlier.and_then(|earlier| earlier.tombstones.join(&tombstones, now).ok());
+        let tombstones = joined.map_or(tombstones, |joined| joined.value);
+        let _expired = self.contents.lock().races.wait(key, Waiting { tombstones, last: now.mono });
+    }
+
+    /// Records the loss if a peer's `change` of `stored` removes entries that this node wrote after the removal.
+    pub(super) fn follow_entry_removals(&self, now: Now, key: &str, stored: &Stored, change: &Value) {
+        let Some(own) = stored.own.as_ref().filter(|_| !stored.liveness.deleted) else { return };
+        let discards = |written| change.removal_of(written).is_some_and(|at| may_precede(at, own.micros, now));
+        if discards(&own.change) {
+            let is_latest_lost = discards(&own.latest);
+            let mut state = self.contents.lock();
+            let fate = state.races.fate_mut(key);
+            fate.entries_lost = stored.version;
+            fate.is_latest_lost |= is_latest_lost;
+        }
+    }
+
+    /// Applies rules 3 and 4 after a peer's update has created a key or changed the liveness that it had `earlier`.
+    pub(super) fn follow_liveness(&mut self, now: Now, key: &str, earlier: Option<&Stored>) {
+        if let Some(earlier) = earlier.filter(|earlier| !earlier.liveness.deleted) {
+            self.follow_delete(now, key, earlier);
+        }
+        self.remove_awaited(now, key);
+    }
+
+    /// Deletes a key that rule 5 has emptied, if its creation `copy` follows the delete only because it was moved to
+    /// the millisecond after its cutoff.
+    pub(super) fn finish_delete(&mut self, now: Now, key: &str, copy: Liveness) {
+        let Some(stored) = self.lookup(key).filter(|stored| stored.liveness.millis == copy.cutoff + 1) else { return };
+        if stored.value.without_tombstones(None).0.is_empty() {
+            let liveness = stored.liveness.deleted_at(0);
+            let value = stored.value.clone();
+            let update = Update { value: &value, bytes: None, liveness, horizon: 0 };
+            // What remains are removals after the delete.
+            self.await_creation(now, key, value.clone());
+            let _ = self.merge_remote(now, key, stored.codec.clone(), update, Some(stored), Origin::Remote);
+        }
+    }
+
+    fn follow_delete(&mut self, now: Now, key: &str, earlier: &Stored) {
+        let Some((own, current)) = earlier.own.as_ref().zip(self.lookup(key)) else { return };
+        let deleted_at = current.liveness.delete_time();
+        let has_survived = !current.liveness.deleted && !current.liveness.discards(earlier.liveness);
+        if has_survived && deleted_at <= earlier.liveness.delete_time() {
+            return;
+        }
+        let is_whole = has_survived && current.own.is_some();
+        if !is_whole && !may_precede(deleted_at, own.micros, now) {
+            return;
+        }
+
+        let is_connected = (micros(now) - CONNECTED_MICROS..=micros(now) + TOLERANCE_MICROS).contains(&deleted_at);
+        let may_repeat = has_survived || (is_connected && self.all_discard(&current.codec));
+        let is_repeated = !is_whole
+            && may_repeat
+            && current.liveness.delete_micros > 0
+            && self.repeat(now, key, own, &earlier.value, current);
+        let is_kept = is_whole || (is_repeated && own.unstamped_micros <= deleted_at);
+
+        let version = self.contents.current_version(key);
+        let mut state = self.contents.lock();
+        let fate = state.races.fate_mut(key);
+        fate.repeated = version;
+        if !is_kept {
+            fate.key_lost = earlier.version;
+            fate.is_latest_lost = true;
+        }
+    }
+
+    /// Writes this node's entries again that follow the last delete, unless others have replaced them in the
+    /// `discarded` value. Returns `false` if that is not possible.
+    fn repeat(&mut self, now: Now, key: &str, own: &OwnChange, discarded: &Value, current: Stored) -> bool {
+        let period = current.liveness.delete_micros + 1..=micros(now) + TOLERANCE_MICROS;
+        let Some(later) = own.change.with_stamps(|stamp| period.contains(&stamp)) else { return false };
+        let change = match minus(discarded, &later, now) {
+            Some(others) => minus(&later, &others, now),
+            None => Some(later),
+        };
+        let Some(change) = change.filter(|change| !change.is_empty()) else { return true };
+        let Some(latest) = latest_stamp(&change.without_tombstones(None).0, i64::MAX) else {
+            self.await_creation(now, key, change);
+            return true;
+        };
+
+        let update = Update { value: &change, bytes: None, liveness: current.liveness.repeated(latest), horizon: 0 };
+        let _ = self.merge_remote(now, key, current.codec.clone(), update, Some(current), Origin::Local);
+        let holds_it = |stored: &Stored| !stored.liveness.deleted && minus(&change, stored.whole(), now).is_none();
+        let Some(mut stored) = self.lookup(key).filter(holds_it) else { return false };
+
+        // A further delete is compared with the time of the writes, not with that of their repetition.
+        let change = stored.own.and_then(|since| since.change.join(&change, now).ok()).map_or(change, |all| all.value);
+        stored.own = Some(OwnChange { change, ..own.clone() });
+        self.put_back(key, stored);
+        true
+    }
+
+    /// Writes the waiting tombstones that are later than the oldest content of a live key.
+    pub(super) fn remove_awaited(&mut self, now: Now, key: &str) {
+        let Some(waiting) = self.contents.lock().races.waiting.get(key).map(|one| one.tombstones.clone()) else {
+            return;
+        };
+        let Some(stored) = self.lookup(key).filter(|stored| !stored.liveness.deleted) else { return };
+        let since = stored.liveness.since_micros;
+        let Some(due) = waiting.with_stamps(|stamp| stamp >= since).filter(|due| !due.is_empty()) else { return };
+
+        let _replaced = self.contents.lock().races.waiting.remove(key);
+        if let Some(rest) = waiting.with_stamps(|stamp| stamp < since).filter(|rest| !rest.is_empty()) {
+            self.await_creation(now, key, rest);
+        }
+        if let Ok(Some(done)) = self.write(now, key, stored.codec.clone(), Some(stored), &due, combine::merged) {
+            let mut state = self.contents.lock();
+            state.races.fate_mut(key).repeated = done.version;
+            state.outputs.push_back(Output::Amended { key: key.into(), change: done.change });
+        }
+    }
+}
