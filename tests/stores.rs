@@ -15,6 +15,7 @@ mod etcd;
 mod failover;
 mod json_values;
 mod memory;
+mod order;
 mod quorum_loss;
 mod refused_writes;
 mod removals;

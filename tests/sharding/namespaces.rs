@@ -14,9 +14,10 @@ use std::time::Instant;
 use annulus_testkit::child_process::ChildGuard;
 use annulus_testkit::faults::firewall::Firewall;
 use annulus_testkit::measure::samples::Samples;
+use annulus_testkit::network::BRIDGE;
 use annulus_testkit::servers::etcd::Etcd;
 
-use self::network::{BRIDGE, GOSSIP_PORT, Host, in_network};
+use self::network::{GOSSIP_PORT, Host, in_network};
 use self::service::{MESSAGE_PORT, Order, Report, SHARDS, Setup};
 use super::counters::SECOND;
 

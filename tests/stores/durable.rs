@@ -1,14 +1,17 @@
 //! Values in gossip survive a stop of all nodes, whatever state their disks are in.
 
 mod confirming;
+mod devices;
 mod files;
 mod old_disks;
+mod starts;
 
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::ops::Deref;
 use std::path::PathBuf;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::config::Config;
@@ -16,6 +19,7 @@ use annulus::kv::{Kv, LwwMap};
 use annulus::node::{Concern, NotOnDisks};
 use annulus::testing::Cluster;
 use annulus_testkit::cluster::disk_fleet::keys_in;
+use annulus_testkit::faults::device::SimulatedDevice;
 use tempfile::TempDir;
 
 type Map = LwwMap<u32>;
@@ -30,6 +34,8 @@ const WINDOW: Duration = Duration::from_secs(300);
 struct Fleet {
     cluster: Cluster,
     directory: TempDir,
+    /// The device of node 0.
+    device: Arc<SimulatedDevice>,
     /// Applies to every later start.
     configure: Rc<RefCell<Configure>>,
 }
@@ -48,6 +54,10 @@ impl Fleet {
     }
 
     fn with(nodes: usize, configure: Configure) -> Self {
+        Self::on(SimulatedDevice::new(0), nodes, configure)
+    }
+
+    fn on(device: Arc<SimulatedDevice>, nodes: usize, configure: Configure) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let configure = Rc::new(RefCell::new(configure));
         let root = directory.path().to_owned();
@@ -63,8 +73,10 @@ impl Fleet {
             config.memberlist.max_join_retries = 1;
             current.borrow()(number, config);
         });
+        let first = device.clone();
+        let builder = builder.devices(move |node| if node == 0 { first.clone() } else { SimulatedDevice::new(0) });
         let cluster = builder.build_with(|_, builder| builder.values::<Map>(PREFIX)).start();
-        Self { cluster, directory, configure }
+        Self { cluster, directory, device, configure }
     }
 
     fn file(&self, node: usize) -> PathBuf {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulus::Node;
+use annulus::kv::StoreKind;
 use futures_util::StreamExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::SECOND;
 use crate::history::{Answer, Call, Change, TRANSIT, Write};
 use crate::oracle::{Oracle, SharedOracle};
-use crate::values::{COUNTER, Entries, REGISTER, SET, TYPES, ValueType, type_of};
+use crate::values::{COUNTER, Entries, REGISTER, SET, TYPES, ValueType, is_plain, type_of};
 
 /// A client of one node.
 #[derive(Clone)]
@@ -56,6 +57,9 @@ impl Client {
         let call = oracle.end(&self.node, call);
         let answer = match result {
             Ok(true) => Answer::Acknowledged,
+            // Gossip must also remove an entry that has not reached this node yet.
+            Ok(false) if is_plain(key) && call.stores == [StoreKind::Memberlist; 2] => Answer::Acknowledged,
+            Ok(false) if is_plain(key) && call.used_gossip() => Answer::None,
             Ok(false) => Answer::NothingToRemove,
             Err(error) => {
                 self.failed(&mut oracle, key, &call, &error.to_string());
@@ -149,7 +153,7 @@ impl Workload {
         let key = self.choose_key();
         let oracle = clients[0].oracle.lock();
         let (count, spread) =
-            *[(1, 300), (1, 300), (1, 300), (1, 300), (2, 30), (3, 300)].choose(&mut self.rng).unwrap();
+            *[(1, 300), (1, 300), (1, 300), (1, 300), (2, 30), (3, 300), (4, 8)].choose(&mut self.rng).unwrap();
         let request = |_| {
             let index = self.rng.random_range(0..clients.len());
             let delay = SECOND / 1000 * self.rng.random_range(0..spread);

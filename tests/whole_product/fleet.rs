@@ -10,6 +10,7 @@ use annulus::config::{ByteSize, Config, ReadyWithoutSeeds, StoreKind, StoreName}
 use annulus::testing::{Cluster, MemoryBackend, RING};
 use annulus::{Node, Operation};
 use annulus_testkit::cluster::runtime_file::{RuntimeFile, WIRED};
+use annulus_testkit::faults::device::SimulatedDevice;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -24,6 +25,7 @@ pub(crate) const NEIGHBOUR: usize = NODES;
 pub(crate) const LEASE_STORES: [&str; 2] = ["gamma", "delta"];
 /// Also the heartbeat timeout.
 pub(crate) const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(60);
+const LATENCY: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Method {
@@ -128,6 +130,8 @@ pub(crate) struct Fleet {
     /// The old and the new server. Gossip may take the place of either.
     pub(crate) servers: [Arc<Mutex<Server>>; 2],
     pub(crate) lease_stores: [MemoryBackend; 2],
+    /// The device under all disks, which share their power supply.
+    pub(crate) device: Arc<SimulatedDevice>,
 }
 
 impl Fleet {
@@ -164,11 +168,15 @@ impl Fleet {
             let builder = builder.backend("gamma", gamma.clone()).backend("delta", delta.clone());
             values::register(builder).backend("alpha", alpha).backend("beta", beta)
         });
-        let mut cluster = builder.start();
+        let device = SimulatedDevice::new(setup.seed);
+        let shared = device.clone();
+        let mut cluster = builder.devices(move |_| shared.clone()).start();
+        // Quick changes through different nodes miss each other.
+        (1..NODES).for_each(|node| cluster.delay(&[node], &Vec::from_iter(0..node), LATENCY));
         if setup.neighbour.is_some() {
             cluster.add();
         }
-        Self { cluster, deployment, servers, lease_stores }
+        Self { cluster, deployment, servers, lease_stores, device }
     }
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {

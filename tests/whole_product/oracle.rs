@@ -11,15 +11,15 @@ use annulus::Node;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::history::{Answer, Call, Change, History, NEVER, Write, overlap};
-use crate::values::{COUNTER, Entries, NESTED};
+use crate::history::{Answer, Call, Change, History, NEVER, TRANSIT, Write, overlap};
+use crate::values::{COUNTER, Entries, NESTED, is_plain};
 
 pub(crate) type SharedOracle = Arc<Mutex<Oracle>>;
 
 /// A reason why a request may miss an earlier, acknowledged change. `docs/reliability.md` describes these limits.
 #[derive(Clone, Copy, Debug)]
 enum Exemption {
-    /// The change is still on its way between two members.
+    /// The change is still on its way between two members. Without a fault, a plain change does not depend on that.
     GossipInTransit,
     /// The change went to the other store, and has not been mirrored yet.
     NotMirroredYet,
@@ -74,7 +74,10 @@ impl Exemption {
         let unexamined = |event| !history.gate_between(event, now);
         let restore = history.restore.as_ref().filter(|(_, lost)| lost.end <= later.time.end);
         match self {
-            Self::GossipInTransit => later.used_gossip() && call.used_gossip() && elsewhere && now <= transit.end,
+            Self::GossipInTransit => {
+                let may_miss = is_read || !is_plain(key) || history.has_fault(&(transit.start..now + TRANSIT));
+                may_miss && later.used_gossip() && call.used_gossip() && elsewhere && now <= transit.end
+            }
             Self::NotMirroredYet => {
                 !call.shares_store(later)
                     && now <= transit.end

@@ -1,7 +1,8 @@
 //! Kills all nodes at once, just after confirmed changes, and starts them again in any order.
 //!
-//! In gossip, one disk stays intact, and the others may return empty, damaged or old. An old disk may be from before a
-//! rollback of the flip or a downgrade. `ledger` has the rules for the values that the nodes then read.
+//! In gossip, the power fails within a commit, sometimes after a failed sync. One disk stays intact, and the others may
+//! return empty, damaged or old. An old disk may be from before a rollback of the flip or a downgrade. `ledger` has the
+//! rules for the values that the nodes then read.
 
 mod ledger;
 
@@ -25,6 +26,10 @@ use crate::values::{COUNTER, Entries, REGISTER, TYPES, type_of};
 use crate::world::{PATIENCE, World};
 
 const ONLY_COPY: &str = "app/map/only-copy";
+const LAST_CHANGED: &str = "app/map/power-0";
+
+/// More than `memberlist.max_clock_skew`.
+const HOUR_MILLIS: i64 = 3600 * 1000;
 
 /// Longer than the removal window.
 const MONTH_MILLIS: i64 = 30 * 24 * 3600 * 1000;
@@ -105,6 +110,11 @@ impl PowerCut<'_> {
         if self.world.setup.seed % 5 == 1 {
             self.downgrade(&mut old)?;
         }
+        if self.world.rng.random() {
+            self.record("a sync fails");
+            self.world.fleet.device.fail_sync_after(self.world.rng.random_range(0..4));
+            self.cluster().advance(RECOVERY);
+        }
         self.change_keys(&self.running.clone())?;
         self.cluster().advance(RECOVERY);
 
@@ -116,10 +126,28 @@ impl PowerCut<'_> {
         self.change_keys(&writers)?;
 
         let mut last = old.clone();
-        last.extend(self.images()?);
-        self.kill_all();
+        last.extend(self.cut_power(writers[0])?);
         self.cluster().heal();
         self.recover(&old, &last)
+    }
+
+    /// Cuts the power while the nodes save one more change. Returns what remains of their disks.
+    fn cut_power(&mut self, writer: usize) -> Result<BTreeMap<usize, Image>> {
+        let device = self.world.fleet.device.clone();
+        device.cut_power_after(self.world.rng.random_range(0..40));
+        self.round += 1;
+        let version = self.change_key(writer, LAST_CHANGED, 0)?;
+        self.ledger.push(LAST_CHANGED, version);
+        self.cluster().advance(SECOND);
+        device.cut_power_after(0);
+
+        let mut images = self.images()?;
+        self.kill_all();
+        device.reboot();
+        for image in images.values_mut() {
+            image.bytes = fs::read(&image.path)?;
+        }
+        Ok(images)
     }
 
     /// Kills a node that has the only copy of a change, and updates its image. The others run an earlier release until
@@ -161,9 +189,10 @@ impl PowerCut<'_> {
             surviving.extend(self.apply(fate, &old[&slot], &last[&slot])?);
             damaged.extend((fate == Fate::Damaged).then(|| last[&slot].path.display().to_string()));
         }
-        if self.world.rng.random_bool(0.25) {
-            self.record("the fleet is off for a month");
-            self.slots.iter().for_each(|slot| self.cluster().skew(*slot, MONTH_MILLIS));
+        let offset = *[0, 0, MONTH_MILLIS, -HOUR_MILLIS].choose(&mut self.world.rng).unwrap();
+        if offset != 0 {
+            self.record(if offset > 0 { "the fleet is off for a month" } else { "the clocks are an hour behind" });
+            self.slots.iter().for_each(|slot| self.cluster().skew(*slot, offset));
         }
 
         self.start_all()?;

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) type Entries = BTreeMap<String, u64>;
 
 pub(crate) const COUNTER: &str = "app/counter/";
+const CUSTOM: &str = "app/custom/";
 pub(crate) const NESTED: &str = "app/nested/";
 pub(crate) const REGISTER: &str = "app/register/";
 pub(crate) const SET: &str = "app/set/";
@@ -28,11 +29,16 @@ pub(crate) const TYPES: [&dyn ValueType; 8] = [
     &Under::<Counter>(COUNTER, PhantomData),
     &Under::<MergeMap<LwwRegister<u64>>>(NESTED, PhantomData),
     &Under::<(LwwRegister<u64>, LwwMap<u64>)>("app/pair/", PhantomData),
-    &Under::<Custom>("app/custom/", PhantomData),
+    &Under::<Custom>(CUSTOM, PhantomData),
 ];
 
 pub(crate) fn type_of(key: &str) -> &'static dyn ValueType {
     TYPES.into_iter().find(|one| key.starts_with(one.prefix())).unwrap()
+}
+
+/// Returns whether the key has a built-in last-writer-wins type, whose changes need no read.
+pub(crate) fn is_plain(key: &str) -> bool {
+    ![COUNTER, NESTED, CUSTOM].iter().any(|prefix| key.starts_with(prefix))
 }
 
 pub(crate) fn register(builder: NodeBuilder) -> NodeBuilder {
@@ -74,6 +80,10 @@ impl<T: Numbers> ValueType for Under<T> {
                 match number {
                     Some(number) => value.put(node, name, number),
                     None if value.entries().contains_key(name) => value.take(node.now(), name),
+                    None if is_plain(key) => {
+                        value.take(node.now(), name);
+                        return Ok(Some(value));
+                    }
                     None => return Ok(None),
                 }
                 wrote = true;

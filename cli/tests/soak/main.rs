@@ -11,6 +11,7 @@ mod agents;
 mod alerts;
 mod chaos;
 mod compaction;
+mod confirmed;
 mod convergence;
 mod descriptors;
 mod disks;

@@ -283,6 +283,13 @@ impl Agent {
 
 /// HTTP requests to the agent. The status is 0 if there was no response.
 impl Agent {
+    /// Adds the admin token to all further requests.
+    pub fn authorize(&mut self, token: &str) {
+        let header = (reqwest::header::AUTHORIZATION, format!("Bearer {token}").parse().unwrap());
+        let client = http_client().timeout(REQUEST_TIMEOUT).default_headers([header].into_iter().collect());
+        self.client = client.build().unwrap();
+    }
+
     /// Sends a request, and returns the status and body.
     pub async fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         send(&self.client, method, &format!("{}{path}", self.url), body).await

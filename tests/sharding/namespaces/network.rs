@@ -1,52 +1,22 @@
-//! Runs a test in a network namespace with a bridge, and each of its processes in a further namespace on that bridge.
-//! All of them are this test program. The namespaces end with their processes, and have no link to the machine's network.
+//! Runs each process of a test in a network namespace of its own. All of them are this test program.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::process::{ChildStdout, Command, Stdio};
 
 use annulus_testkit::child_process::ChildGuard;
-use annulus_testkit::skip_or_fail;
+use annulus_testkit::network::{ROLE, address, connect, copy_of_test, enter, shell, with_bridge};
 use serde::Serialize;
 
 use super::service::{self, MARK, Order, Report, Setup};
 
-pub(super) const BRIDGE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 254);
 pub(super) const GOSSIP_PORT: u16 = 7946;
-
-/// The variable that selects the part which a copy of the test plays.
-const ROLE: &str = "NAMESPACE_TEST_ROLE";
-
-/// Returns a command that runs the current test again, in new namespaces.
-fn copy_of_test(namespaces: &str, role: &str) -> Command {
-    let mut command = Command::new("unshare");
-    command.arg(namespaces).arg(std::env::current_exe().unwrap()).env(ROLE, role);
-    command.args([std::thread::current().name().unwrap(), "--exact", "--ignored", "--nocapture", "--test-threads=2"]);
-    command
-}
-
-fn shell(script: &str) {
-    assert!(Command::new("sh").args(["-ec", script]).status().unwrap().success(), "{script}");
-}
 
 /// Runs a scenario in a network of its own. The test's other statements run in every copy.
 pub(super) fn in_network(scenario: impl FnOnce()) {
     match std::env::var(ROLE).as_deref() {
         Ok("service") => actix::System::new().block_on(service::run()),
-        Ok(_) => {
-            shell(&format!("ip link set lo up; ip link add br0 up type bridge; ip addr add {BRIDGE}/24 dev br0"));
-            scenario();
-        }
-        Err(_) => {
-            let works = |namespaces: &&str| {
-                let check = [*namespaces, "sh", "-ec", "ip link add type veth; tc qdisc; nft list ruleset"];
-                Command::new("unshare").args(check).output().is_ok_and(|output| output.status.success())
-            };
-            match ["-n", "-Urn"].into_iter().find(works) {
-                Some(namespaces) => assert!(copy_of_test(namespaces, "scenario").status().unwrap().success()),
-                None => skip_or_fail("network namespaces, ip, tc or nft are not available"),
-            }
-        }
+        _ => with_bridge(scenario),
     }
 }
 
@@ -58,7 +28,7 @@ pub(super) struct Host {
 }
 
 fn gossip(number: u8) -> SocketAddr {
-    ([192, 0, 2, number], GOSSIP_PORT).into()
+    (address(number), GOSSIP_PORT).into()
 }
 
 impl Host {
@@ -70,9 +40,7 @@ impl Host {
         // The first report shows that the process has entered its namespace.
         host.receive();
 
-        let pid = host.process.id();
-        shell(&format!("ip link add v{number} up master br0 type veth peer name eth0 netns {pid}"));
-        host.shell(&format!("ip link set lo up; ip link set eth0 up; ip addr add {}/24 dev eth0", gossip(number).ip()));
+        connect(number, host.process.id());
         host
     }
 
@@ -84,9 +52,7 @@ impl Host {
 
     /// Returns a command that runs its arguments in the host's namespace.
     pub(super) fn command(&self) -> Command {
-        let mut command = Command::new("nsenter");
-        command.args(["-n", "-t", &self.process.id().to_string()]);
-        command
+        enter(self.process.id())
     }
 
     pub(super) fn shell(&self, script: &str) {

@@ -91,3 +91,38 @@ fn a_label_rollout_makes_no_disk_foreign_even_if_its_node_missed_it() {
     fleet.assert_entries(FILLED);
     assert_eq!(fleet.findings("disk_"), "");
 }
+
+#[test]
+fn a_file_that_takes_the_place_of_the_open_one_confirms_nothing_and_is_not_overwritten() {
+    let mut fleet = Fleet::new(1);
+    fleet.fill();
+    let copy = fleet.file(0).with_extension("copy");
+    fs::copy(fleet.file(0), &copy).unwrap();
+    fs::rename(&copy, fleet.file(0)).unwrap();
+    let bytes = fs::read(fleet.file(0)).unwrap();
+
+    fleet.remove();
+    assert!(fleet.confirm(0, "one", 1).is_err());
+    fleet.advance(MINUTE);
+    fleet.assert_finding("disk_failed", "another file");
+    fleet.kill(&[0]);
+    assert!(fs::read(fleet.file(0)).unwrap() == bytes);
+    fleet.start(&[0]);
+    fleet.assert_entries(FILLED);
+}
+
+#[test]
+fn an_older_copy_that_is_written_into_the_open_file_is_set_aside() {
+    let mut fleet = Fleet::new(1);
+    fleet.fill();
+    let older = fs::read(fleet.file(0)).unwrap();
+    fleet.remove();
+    fleet.confirm(0, "one", 1).unwrap();
+    fs::write(fleet.file(0), &older).unwrap();
+
+    fleet.confirm(0, "one", 1).unwrap();
+    assert!(fs::read(&fleet.files_set_aside(0)[0]).unwrap() == older);
+    fleet.kill(&[0]);
+    fleet.start(&[0]);
+    fleet.assert_entries(&["kept"]);
+}

@@ -161,17 +161,3 @@ fn an_earlier_power_cut_makes_no_later_restart_look_outdated() {
     fleet.assert_entries(&["kept"]);
     assert_eq!(fleet.findings("disk_"), "");
 }
-
-#[test]
-fn a_clock_that_is_behind_at_the_start_erases_no_delete() {
-    let mut fleet = after_missed_removals(2 * SECOND);
-    fleet.kill(&[0, 1]);
-    fleet.skew(0, -24 * 3_600_000);
-    fleet.start(&[0]);
-    fleet.assert_finding("catch_up_stalled", "clock");
-
-    fleet.kill(&[0]);
-    fleet.skew(0, 0);
-    fleet.start(&[0, 2]);
-    fleet.assert_entries(&["kept"]);
-}
