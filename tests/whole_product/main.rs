@@ -94,6 +94,13 @@ fn an_earlier_load_of_a_disk_does_not_look_outdated_to_nodes_that_started_empty(
     assert!(passed);
 }
 
+/// In this seed, the clocks are behind at boot, and an old disk has the tombstone of an entry that was created again.
+#[test]
+fn a_clock_that_is_behind_does_not_let_an_old_tombstone_erase_a_later_entry() {
+    let (_, passed) = run(60);
+    assert!(passed);
+}
+
 /// Returns the oracle's counts, and whether the seed passed.
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);

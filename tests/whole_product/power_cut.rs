@@ -196,6 +196,11 @@ impl PowerCut<'_> {
         }
 
         self.start_all()?;
+        if offset < 0 {
+            self.record("the clocks are corrected");
+            self.slots.iter().for_each(|slot| self.cluster().skew(*slot, 0));
+            self.cluster().advance(2 * RECOVERY);
+        }
         self.check(surviving)?;
 
         damaged.sort();

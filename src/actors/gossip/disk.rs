@@ -98,8 +98,8 @@ impl GossipShared {
         set(ProblemCode::DiskFailed, &path, failed);
         let set_aside = (!status.set_aside.is_empty()).then(|| {
             format!(
-                "in {path}, {}. Values that no other member has are missing. Restore them with `annulus kv import`, from a \
-                 backup or from `annulus kv export --disk FILE`. Then run `annulus kv catch-up --skip`",
+                "in {path}, {}. Values that no other member has may be missing. Restore them with `annulus kv import`, \
+                 from a backup or from `annulus kv export --disk FILE`. Then run `annulus kv catch-up --skip`",
                 status.set_aside.join("; ")
             )
         });

@@ -20,6 +20,9 @@ const LEAVE_GOSSIP_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a node that leaves with the only copy of its values waits for a seed or a lost peer to respond.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Maximum number of times that it contacts them, as long as one responds.
+const RECONNECT_ATTEMPTS: u32 = 3;
+
 impl System {
     /// Runs all shutdown steps and reports those that did not finish.
     pub(super) async fn leave_gracefully(&self) -> LeaveReport {
@@ -153,14 +156,22 @@ impl System {
     async fn hand_over_values(&self, membership: &Addr<Membership>, limit: Duration) -> Vec<String> {
         let Some(catch_up) = self.primary_catch_up() else { return Vec::new() };
         let handed_over = async {
-            if self.has_only_copy() {
-                let _ = tokio::time::timeout(RECONNECT_TIMEOUT.min(limit / 2), membership.send(Reconnect)).await;
-            }
+            let _ = tokio::time::timeout(RECONNECT_TIMEOUT.min(limit / 2), self.find_successor(membership)).await;
             self.order_transfer(TransferOrder::Leave).await;
             catch_up.handed_over().await;
         };
         let _ = tokio::time::timeout(limit, handed_over).await;
         catch_up.scopes().into_iter().filter_map(|scope| Some(format!("gossip: {}", scope.delays_leave?))).collect()
+    }
+
+    /// Tries the seeds and the lost peers, if this node has the only copy of its values.
+    async fn find_successor(&self, membership: &Addr<Membership>) {
+        // A member that has restarted counts as gone until it refutes that, which the first contact prompts it to do.
+        for _ in 0..RECONNECT_ATTEMPTS {
+            if !self.has_only_copy() || !membership.send(Reconnect).await.is_ok_and(|outcome| outcome.joined > 0) {
+                return;
+            }
+        }
     }
 
     /// Returns `true` if this node has values, and knows no live member that could hold them too.

@@ -21,7 +21,10 @@ use crate::node::Node;
 #[non_exhaustive]
 pub enum NotOnDisks {
     /// This node has neither an application's value under the key, nor its delete.
-    #[error("{0} cannot be confirmed on disks, because it is not the full key of an application's value")]
+    #[error(
+        "{0} cannot be confirmed on disks, because this node has neither an application's value nor a delete under that \
+         full key"
+    )]
     NoValue(String),
     /// An earlier removal that this node had not seen has discarded its change of this key.
     #[error("{0} is not on disks: {DISCARDED}")]

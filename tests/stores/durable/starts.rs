@@ -96,13 +96,19 @@ fn a_rolling_restart_through_the_only_seed_loses_nothing_without_disks() {
         let mut fleet = Fleet::with(nodes, |_, config| {
             config.memberlist.durable = false;
             config.memberlist.join_members.truncate(1);
-            config.rings[0].min_ready_duration = Duration::ZERO;
+            config.rings.clear();
         });
         fleet.fill();
+        // The restarts are over before the next round of pings, and replies overtake gossip.
+        fleet.delay(&[0], &[1, 2], SECOND / 1000);
         for node in 0..nodes {
             assert_eq!(fleet.cluster.leave(node), [""; 0]);
             fleet.cluster.restart(node);
-            fleet.until("the node is ready", || fleet.node(node).ready().is_ok());
+            let is_ready = |_| {
+                fleet.advance(SECOND / 100);
+                fleet.run(async { fleet.node(node).ready().is_ok() })
+            };
+            assert!((0..6000).any(is_ready));
         }
         fleet.advance(2 * SECOND);
         fleet.assert_entries(FILLED);

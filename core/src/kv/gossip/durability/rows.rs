@@ -92,15 +92,15 @@ impl GossipStore {
         Ok(())
     }
 
-    /// Lets a delete from the disk be kept whatever the clock says, and reports a clock that is behind it.
+    /// Lets a row's delete and horizon count whatever the clock says, and reports a clock that is behind the delete.
     fn accept_time(&self, now: Now, pair: &ExtendedPair) {
         let liveness = self.codecs.of_key(&pair.key).and_then(|codec| Liveness::of(pair, &codec).ok());
-        let Some(delete) = liveness.filter(|liveness| liveness.deleted) else { return };
+        let delete = liveness.filter(|liveness| liveness.deleted).unwrap_or_default();
         if let Some(ahead) = delete.ahead(now, self.config.max_clock_skew) {
             self.report_ahead(now, &pair.key, ahead);
         }
         let ledger = &mut self.contents.lock().ledger;
-        ledger.latest_loaded = ledger.latest_loaded.max(delete.secs());
+        ledger.latest_loaded = ledger.latest_loaded.max(delete.secs()).max(pair.added.horizon_secs);
     }
 
     /// Returns the number of pairs that were not merged, for any reason.

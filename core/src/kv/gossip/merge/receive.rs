@@ -153,7 +153,7 @@ impl GossipStore {
         self.report_ahead(now, key, ahead);
         // Reject a delete with a future timestamp if the key is unknown here. Its tombstone would be retained for as
         // long as the sender's clock is ahead.
-        stored.is_some() || !liveness.deleted || liveness.secs() <= self.latest_delete(now.unix_secs())
+        stored.is_some() || !liveness.deleted || liveness.secs() <= self.latest_time(now.unix_secs())
     }
 
     pub(crate) fn report_ahead(&self, now: Now, key: &str, ahead: Duration) {

@@ -72,6 +72,13 @@ impl GossipStore {
         self.has_horizon(codec) && self.contents.lock().fleet.allows_window(self.is_annulus_only(codec))
     }
 
+    /// Returns the latest time that a delete or a horizon can have without being in the future. Those on the disk never
+    /// are, because the clock may be behind after a boot.
+    pub(crate) fn latest_time(&self, unix_secs: i64) -> i64 {
+        let by_clock = unix_secs.saturating_add_unsigned(self.config.max_clock_skew.as_secs());
+        by_clock.max(self.contents.lock().ledger.latest_loaded)
+    }
+
     /// Returns the Unix time in seconds before which removals expire.
     fn expires_before(&self, now: Now) -> i64 {
         if self.contents.lock().fleet.holds_expiry() { 0 } else { self.config.window_start(now) }

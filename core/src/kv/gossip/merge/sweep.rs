@@ -115,7 +115,7 @@ impl GossipStore {
         let heard = stored.deleted_since.map(|since| now.mono.saturating_duration_since(since));
         !timeout.is_zero()
             && heard.is_some_and(|heard| heard > timeout)
-            && (stored.liveness.expired(now, timeout) || stored.liveness.secs() > self.latest_delete(now.unix_secs()))
+            && (stored.liveness.expired(now, timeout) || stored.liveness.secs() > self.latest_time(now.unix_secs()))
     }
 
     /// Returns a key's state for merging a peer's update, without the tombstones that have expired since the last

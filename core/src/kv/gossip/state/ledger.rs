@@ -22,7 +22,7 @@ pub(crate) struct Ledger {
     pub(crate) deletes: BTreeSet<(i64, Arc<str>)>,
     /// Deletes before this time may have been dropped.
     pub(crate) delete_horizon: i64,
-    /// The time of the latest delete that was loaded from the disk.
+    /// The latest time of a delete or a horizon that was loaded from the disk.
     pub(crate) latest_loaded: i64,
     /// The latest horizon of any key.
     pub(crate) entry_horizon: i64,

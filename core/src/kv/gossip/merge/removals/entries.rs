@@ -90,8 +90,7 @@ impl GossipStore {
 
     /// Returns `horizon`, or 0 if it is in the future.
     pub(crate) fn horizon_of(&self, now: Now, horizon: i64) -> i64 {
-        let latest = now.unix_secs().saturating_add_unsigned(self.config.max_clock_skew.as_secs());
-        if (0..=latest).contains(&horizon) { horizon } else { 0 }
+        if (0..=self.latest_time(now.unix_secs())).contains(&horizon) { horizon } else { 0 }
     }
 
     /// Drops the tombstones before a peer's horizon.
@@ -103,6 +102,10 @@ impl GossipStore {
         }
         stored.retained.horizon = horizon;
         stored.encoded = None;
+        stored.value = without_future_tombstones(&stored.value, now, horizon);
+        if let Some(whole) = &mut stored.retained.whole {
+            whole.value = without_future_tombstones(&whole.value, now, horizon);
+        }
         self.age_tombstones(now, key, stored);
         self.fit_tombstones(now, key, stored, horizon);
         self.put_back(key, stored.clone());
@@ -113,7 +116,8 @@ impl GossipStore {
         if sent >= stored.retained.horizon || !self.keeps_removals(&stored.codec) {
             return value.clone();
         }
-        value.without_tombstones(Some(self.expired_before(now, stored).unwrap_or(0))).0
+        let value = value.without_tombstones(Some(self.expired_before(now, stored).unwrap_or(0))).0;
+        without_future_tombstones(&value, now, self.horizon_of(now, stored.retained.horizon))
     }
 
     /// Merges the old tombstones of a pair whose value was just merged. They spread by repair, not by broadcast.
@@ -229,6 +233,18 @@ impl GossipStore {
 /// Returns the time up to which tombstones give way in one step, which takes a quarter of the remaining window.
 pub(crate) fn next_cut(now: Now, oldest: i64) -> i64 {
     oldest + (now.unix_secs() - oldest).max(0) / 4 + 1
+}
+
+/// Drops the tombstones between `now` and `horizon`, which only look recent because the clock is behind. They would
+/// erase entries that were created again. In a last-writer-wins type they cannot, so it keeps them.
+fn without_future_tombstones(value: &Value, now: Now, horizon: i64) -> Value {
+    let future = now.unix_secs() + 1;
+    if horizon <= future || value.with_stamps(|_| true).is_some() {
+        return value.clone();
+    }
+    let rest = value.without_tombstones(Some(horizon)).0;
+    let past = value.without_tombstones(Some(future)).0.join(value, now).ok().and_then(|joined| joined.change);
+    past.and_then(|past| rest.join(&past, now).ok()).map_or(rest, |joined| joined.value)
 }
 
 /// Returns `true` if a tombstone in `whole` removes a live entry of `change`.

@@ -48,7 +48,8 @@ impl GossipStore {
 
     /// Reports the members. Call it at the start, and after every change.
     pub fn set_fleet(&mut self, now: Now, fleet: Fleet) {
-        let announced = fleet.delete_horizons.iter().map(|horizon| self.horizon_of(now, *horizon)).max().unwrap_or(0);
+        let latest = now.unix_secs().saturating_add_unsigned(self.config.max_clock_skew.as_secs());
+        let announced = fleet.delete_horizons.range(0..=latest).next_back().copied().unwrap_or(0);
         let mut state = self.contents.lock();
         if state.fleet.started == 0 {
             state.fleet.started = now.unix_secs();

@@ -14,15 +14,8 @@ impl GossipStore {
     /// Returns `true` if this delete is kept for the window. One with a future timestamp is not, because it would not
     /// expire.
     pub(crate) fn keeps_delete(&self, unix_secs: i64, codec: &KeyCodec, delete: Liveness) -> bool {
-        let latest = self.latest_delete(unix_secs);
+        let latest = self.latest_time(unix_secs);
         self.keeps_removals(codec) && (self.contents.lock().ledger.delete_horizon..=latest).contains(&delete.secs())
-    }
-
-    /// Returns the latest time that a delete can have without being in the future. The deletes on the disk never are,
-    /// because the clock may be behind after a boot.
-    pub(crate) fn latest_delete(&self, unix_secs: i64) -> i64 {
-        let by_clock = unix_secs.saturating_add_unsigned(self.config.max_clock_skew.as_secs());
-        by_clock.max(self.contents.lock().ledger.latest_loaded)
     }
 
     /// Announces the horizon of deleted keys if a peer still offers a delete from before it.
@@ -75,7 +68,7 @@ impl GossipStore {
     pub(crate) fn expire_oldest_delete(&mut self, now: Now) -> bool {
         // Times are in the future after this node's clock was set back.
         let latest = now.unix_secs().saturating_add_unsigned(self.config.max_clock_skew.as_secs());
-        let latest_delete = self.latest_delete(now.unix_secs());
+        let latest_delete = self.latest_time(now.unix_secs());
         let mut state = self.contents.lock();
         if state.ledger.delete_horizon > latest {
             state.ledger.delete_horizon = 0;
