@@ -300,6 +300,22 @@ fn a_change_that_cannot_be_repeated_fails_its_confirmation() {
 }
 
 #[test]
+fn a_later_creation_does_not_shield_content_without_stamps_from_a_delete() {
+    let fleet = Fleet::new();
+    let count = |node: usize, amount| {
+        let writer = fleet.node(node).writer();
+        fleet.update(node, "counter/key", |counter: &mut Counter, _| counter.increment(writer, amount));
+    };
+    count(0, 10);
+    fleet.delete(0, "counter/key");
+    count(1, 1);
+    fleet.advance(20 * SECOND);
+    for node in fleet.nodes() {
+        assert_eq!(fleet.run(node.kv::<Counter>("counter/").get("key")).unwrap().unwrap().value(), 1);
+    }
+}
+
+#[test]
 fn a_change_that_a_later_one_has_replaced_is_confirmed() {
     let fleet = Fleet::new();
     let written = fleet.put(1, "replaced");

@@ -8,7 +8,8 @@
 //! 2. Removing an entry that looks absent leaves a tombstone.
 //! 3. If the whole key looks absent, the tombstone waits at its writer for a creation from before it.
 //! 4. A node that learns of a delete within [`CONNECTED`] repeats its own entries that are stamped after it.
-//! 5. A copy that was created both before and after a delete keeps only the entries that are stamped after it.
+//! 5. A copy that was created both before and after a delete keeps only the entries that are stamped after it. If its
+//!    type has no stamps, it is discarded.
 //!
 //! Stamps decide only between changes that did not see each other. A delete is dated after the entries that it saw, and
 //! a key that was created after it keeps all its entries. Where a change cannot be repeated, the node records the loss
@@ -48,10 +49,9 @@ pub(crate) fn may_precede(removed: i64, changed: i64, now: Now) -> bool {
     removed < changed || removed > micros(now) + TOLERANCE_MICROS
 }
 
-/// Returns the part of a copy that remains when its liveness `own` becomes `latest`, or `None` if rule 5 does not
-/// apply.
-pub(super) fn split(value: &Value, own: Liveness, latest: Liveness) -> Option<Value> {
-    latest.splits(own).then(|| value.with_stamps(|stamp| stamp > latest.delete_micros))?
+/// Returns the entries that are stamped after the last delete, or `None` if the type has no stamps.
+pub(super) fn after_delete(value: &Value, latest: Liveness) -> Option<Value> {
+    value.with_stamps(|stamp| stamp > latest.delete_micros)
 }
 
 /// Returns the latest stamp up to `limit`.
@@ -150,21 +150,17 @@ impl GossipStore {
         let Some((own, current)) = earlier.own.as_ref().zip(self.lookup(key)) else { return };
         let deleted_at = current.liveness.delete_time();
         let has_survived = !current.liveness.deleted && !current.liveness.discards(earlier.liveness);
-        if has_survived && deleted_at <= earlier.liveness.delete_time() {
-            return;
-        }
-        let is_whole = has_survived && current.own.is_some();
-        if !is_whole && !may_precede(deleted_at, own.micros, now) {
+        // The record of the node's changes lasts as long as the content does.
+        let is_intact = has_survived && current.own.is_some();
+        if is_intact || !may_precede(deleted_at, own.micros, now) {
             return;
         }
 
         let is_connected = (micros(now) - CONNECTED_MICROS..=micros(now) + TOLERANCE_MICROS).contains(&deleted_at);
         let may_repeat = has_survived || (is_connected && self.all_discard(&current.codec));
-        let is_repeated = !is_whole
-            && may_repeat
-            && current.liveness.delete_micros > 0
-            && self.repeat(now, key, own, &earlier.value, current);
-        let is_kept = is_whole || (is_repeated && own.unstamped_micros <= deleted_at);
+        let is_repeated =
+            may_repeat && current.liveness.delete_micros > 0 && self.repeat(now, key, own, &earlier.value, current);
+        let is_kept = is_repeated && own.unstamped_micros <= deleted_at;
 
         let version = self.contents.current_version(key);
         let mut state = self.contents.lock();

@@ -230,7 +230,7 @@ impl GossipStore {
         key: &str,
         codec: Arc<KeyCodec>,
         update: Update<'_>,
-        stored: Option<Stored>,
+        mut stored: Option<Stored>,
         origin: Origin,
     ) -> Result<(), Rejection> {
         let sent = update.liveness;
@@ -240,16 +240,20 @@ impl GossipStore {
             return self.join_update(now, key, codec, update, stored, origin);
         }
 
+        // Only one side can be split, because the other has brought the delete.
         let earlier = stored.clone();
-        let sent_part = order::split(update.value, sent, latest);
-        let stored_part = earlier.as_ref().and_then(|stored| order::split(&stored.value, stored.liveness, latest));
-        let mut split_copy = sent_part.is_some().then_some(sent);
-        let mut value = sent_part.unwrap_or_else(|| update.value.clone());
-        let mut stored = stored;
-        if let Some((part, old)) = stored_part.zip(stored.as_mut()) {
-            split_copy = Some(old.liveness);
-            value = if latest.ignores(sent) { part } else { codec.join(&part, &value, now)?.value };
-            // The whole old content gives way to `value`.
+        let mut split_copy = None;
+        let mut value = update.value.clone();
+        if latest.splits(sent) {
+            let Some(part) = order::after_delete(update.value, latest) else { return Ok(()) };
+            split_copy = Some(sent);
+            value = part;
+        } else if let Some(old) = stored.as_mut().filter(|old| latest.splits(old.liveness)) {
+            if let Some(part) = order::after_delete(&old.value, latest) {
+                split_copy = Some(old.liveness);
+                value = if latest.ignores(sent) { part } else { codec.join(&part, &value, now)?.value };
+            }
+            // The old content and its creation give way to the update.
             old.liveness = Liveness::default();
         }
 

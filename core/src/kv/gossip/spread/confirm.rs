@@ -150,10 +150,14 @@ impl GossipStore {
     fn response(&self, now: Now, stored: &Stored, pair: &ExtendedPair) -> Response {
         let held = stored.liveness;
         let Ok(sent) = Liveness::of(pair, &stored.codec) else { return Response::None };
-        let is_merged = stored.codec.id() == pair.codec
-            && !self.codecs.faults().in_quarantine(&pair.key, now.mono)
-            && held.merge(sent, &stored.codec) == held;
-        if !is_merged {
+        let latest = held.merge(sent, &stored.codec);
+        if stored.codec.id() != pair.codec || self.codecs.faults().in_quarantine(&pair.key, now.mono) {
+            return Response::None;
+        }
+        if latest.splits(sent) {
+            return Response::SendState;
+        }
+        if latest != held {
             return Response::None;
         }
 
@@ -167,7 +171,7 @@ impl GossipStore {
         if sent.deleted {
             return if held.deleted { Response::Acknowledge } else { unless_earlier(held.since_micros) };
         }
-        if held.ignores(sent) || held.splits(sent) {
+        if held.ignores(sent) {
             return unless_earlier(held.delete_time());
         }
 
