@@ -44,7 +44,7 @@ impl Key {
     async fn change(&mut self, agent: &Agent, rng: &mut StdRng) -> bool {
         let path = format!("{}?disks=majority-of-5&within_ms=1500", self.path);
         let entry = rng.random_range(0..ENTRIES.len());
-        let number = rng.random_bool(0.7).then(|| self.log.len() as u64);
+        let number = rng.random_bool(0.7).then_some(self.log.len() as u64);
         let deletes = rng.random_bool(0.3);
         let body = if deletes { String::new() } else { json!({ ENTRIES[entry]: number }).to_string() };
         let method = if deletes { "DELETE" } else { "PUT" };

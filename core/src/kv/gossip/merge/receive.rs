@@ -244,7 +244,11 @@ impl GossipStore {
         let earlier = stored.clone();
         let mut split_copy = None;
         let mut value = update.value.clone();
-        if latest.splits(sent) {
+        // The sender would reject a delete that has expired, so the two copies would never become equal.
+        let has_expired = |delete: Liveness| {
+            delete.expired(now, self.config.obsolete_timeout) && !self.keeps_delete(now.unix_secs(), &codec, delete)
+        };
+        if latest.splits(sent) && !earlier.as_ref().is_some_and(|earlier| has_expired(earlier.liveness)) {
             let Some(part) = order::after_delete(update.value, latest) else { return Ok(()) };
             split_copy = Some(sent);
             value = part;

@@ -1,5 +1,4 @@
-//! Tests that one round of push/pull makes all nodes equal, however the network lost, duplicated or reordered their
-//! gossip.
+//! Tests that push/pull makes all nodes equal, however the network lost, duplicated or reordered their gossip.
 
 #![allow(clippy::unwrap_used)]
 
@@ -16,6 +15,7 @@ use crate::kv::gossip::*;
 type Map = LwwMap<u16>;
 
 const NODES: usize = 3;
+const MAX_ROUNDS: usize = 8;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -198,15 +198,15 @@ impl Net {
         }
     }
 
-    /// Drops all in-flight messages, then runs push/pull around the circle of nodes twice: once to gather every change,
-    /// and once to spread it.
+    /// Ignores the messages in flight, and runs push/pull around the circle of nodes until a round changes nothing. The
+    /// first round gathers every change, but a node that learns of a delete or a creation may then repeat its own.
     fn heal(&mut self) {
-        self.in_flight.clear();
-        for _ in 0..2 {
-            for node in 0..NODES {
-                self.push_pull(node, (node + 1) % NODES);
-            }
-        }
+        let is_quiet = |_| {
+            let before: Vec<_> = self.stores.iter().map(GossipStore::local_state).collect();
+            (0..NODES).for_each(|node| self.push_pull(node, (node + 1) % NODES));
+            self.stores.iter().map(GossipStore::local_state).eq(before)
+        };
+        assert!((0..MAX_ROUNDS).any(is_quiet), "the replicas keep changing");
     }
 
     fn run(skew: [u64; NODES], steps: &[Step]) -> Self {

@@ -76,7 +76,11 @@ impl History {
     }
 
     fn repair(&mut self, among: &[usize]) {
-        for _ in 0..6 {
+        for round in 0..12 {
+            // A tombstone that one node has dropped stays on a node with a slower clock until its next sweep.
+            if round == 6 {
+                self.now = self.now + 2 * MINUTE;
+            }
             let sums: BTreeSet<_> = among.iter().map(|number| checksum(&mut self.stores[*number])).collect();
             if sums.len() == 1 {
                 return;

@@ -97,8 +97,8 @@ impl Transfers {
         }
     }
 
-    /// Requests an [`Output::Kept`] with this id once `key`, or else every key, is on the disk. A leaving node does
-    /// not wait for the scopes that it has not loaded.
+    /// Requests an `Output::Kept` with this id once `key`, or else every key, is on the disk. A leaving node does not
+    /// wait for the scopes that it has not loaded.
     pub fn save(&mut self, now: Now, store: &GossipStore, key: Option<String>, id: u64) {
         self.add_waiter(now, store, Waiter::new(store, key, None, id));
     }
