@@ -77,9 +77,9 @@ impl History {
 
     fn repair(&mut self, among: &[usize]) {
         for round in 0..12 {
-            // A tombstone that one node has dropped stays on a node with a slower clock until its next sweep.
+            // A removal that the others have dropped stays on a node until its timeout and its next sweep.
             if round == 6 {
-                self.now = self.now + 2 * MINUTE;
+                self.now = self.now + 7 * MINUTE;
             }
             let sums: BTreeSet<_> = among.iter().map(|number| checksum(&mut self.stores[*number])).collect();
             if sums.len() == 1 {
