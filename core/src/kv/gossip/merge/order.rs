@@ -37,8 +37,8 @@ const CONNECTED_MICROS: i64 = CONNECTED.as_micros() as i64;
 /// A time that is further than this from the local clock says nothing about order, in microseconds.
 const TOLERANCE_MICROS: i64 = 1_000_000;
 
-/// Returns the time for a delete of `seen`. A writer whose clock is even further ahead takes the delete for an old one,
-/// and repeats nothing.
+/// Returns the time for a delete of `seen`: now, or its latest stamp if that is at most [`CONNECTED`] ahead. A later
+/// stamp needs no such care, because its writer's clock makes the delete look too old for rule 4.
 pub(super) fn delete_time(seen: &Value, now: Now) -> i64 {
     let now = micros(now);
     latest_stamp(seen, now + CONNECTED_MICROS).map_or(now, |stamp| stamp.max(now))
@@ -94,7 +94,8 @@ impl OwnChange {
 }
 
 impl GossipStore {
-    /// Returns a key's state for a local operation, which takes the place of one that was discarded.
+    /// Returns a key's state for a local operation. Forgets that the previous operation was discarded, so that a retry
+    /// can be confirmed.
     pub(crate) fn begin_operation(&self, key: &str) -> Option<Stored> {
         let mut state = self.contents.lock();
         if let Some(fate) = state.races.fates.get_mut(key) {
@@ -132,8 +133,8 @@ impl GossipStore {
         self.remove_awaited(now, key);
     }
 
-    /// Deletes a key that rule 5 has emptied, if its creation `copy` follows the delete only because it was moved to
-    /// the millisecond after its cutoff.
+    /// Deletes a key that rule 5 has emptied. This applies only if `copy` was created in the millisecond after its
+    /// cutoff, because such a creation may be dated ahead and so may really precede the delete.
     pub(super) fn finish_delete(&mut self, now: Now, key: &str, copy: Liveness) {
         let Some(stored) = self.lookup(key).filter(|stored| stored.liveness.millis == copy.cutoff + 1) else { return };
         if stored.value.without_tombstones(None).0.is_empty() {
