@@ -3,6 +3,7 @@
 mod application_code;
 mod catch_up;
 mod chaos;
+mod file_locks;
 mod large_workloads;
 mod lifecycle;
 mod problem_codes;

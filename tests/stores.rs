@@ -7,6 +7,7 @@ mod changing_types;
 mod consul_acls;
 mod consul_load;
 mod consul_malformed_responses;
+mod consul_names;
 mod consul_outage;
 mod consul_tls;
 mod contract;

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulus_core::kv::codec::Scope;
 use annulus_core::kv::{StoreError, StoreKind, StoreName, Value};
 use annulus_core::migration::Side;
 use annulus_core::migration::values::{Difference, Overwrite, is_membership};
@@ -27,7 +28,7 @@ const WRITE_REQUESTS: u32 = 2;
 pub enum Keep {
     /// The version in this store. If this store lacks the key, the key is deleted.
     Store(StoreName),
-    /// Neither version: the key is deleted.
+    /// Neither version: the key is deleted, even if a store holds bytes that this node cannot decode.
     Nothing,
 }
 
@@ -72,7 +73,8 @@ impl Node {
     ///
     /// `key` is the full key, as [`Node::parity`] names it. A key on which the stores agree is left alone. Entries that
     /// are written during the call are kept, except that in gossip the deletion of a key, or a change that the value's
-    /// type cannot merge, also discards the writes that have not reached this node yet.
+    /// type cannot merge, also discards the writes that have not reached this node yet. Discarding a folder or an
+    /// undecodable value deletes the key unconditionally.
     ///
     /// A call takes at least half a second, so resolve many keys concurrently. `kv.multi.request_rate` limits the load.
     ///
@@ -136,8 +138,17 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
         shared.pace(side, READ_REQUESTS + if writes { WRITE_REQUESTS } else { 0 }).await;
     }
 
-    let one = shared.read(first, key).await?;
-    let other = shared.read(first.other(), key).await?;
+    let one = shared.read(first, key).await;
+    let other = shared.read(first.other(), key).await;
+    if keep == Keep::Nothing && Scope::of_key(&shared.codecs, key).is_some() {
+        let is_undecodable = [&one, &other].iter().any(|read| matches!(read, Err(StoreError::Decode { .. })));
+        if is_undecodable || shared.has_folder(Side::A, key).await? || shared.has_folder(Side::B, key).await? {
+            return Ok(discard_foreign(shared, key, writes).await?);
+        }
+    }
+
+    let one = one?;
+    let other = other?;
     if one.is_none() && other.is_none() {
         return refuse(format!("neither store has the key {key:?}"));
     }
@@ -165,6 +176,27 @@ async fn resolve(shared: &MirrorShared, key: &str, keep: Keep, writes: bool) -> 
         changes.push(StoreChange { store: name(side), written, removed, deletes_key: kept.is_none() });
         if writes {
             write(shared, side, key, seen, kept.clone()).await?;
+        }
+    }
+    Ok(changes)
+}
+
+/// Deletes a key that holds something other than a value: undecodable bytes, or the empty marker of a folder.
+async fn discard_foreign(shared: &MirrorShared, key: &str, writes: bool) -> Result<Vec<StoreChange>, StoreError> {
+    let primary = shared.views.borrow().primary;
+    let now = shared.env.now();
+    let mut changes = Vec::new();
+    for side in [primary, primary.other()] {
+        let store = shared.side(side);
+        let removed = match shared.read(side, key).await {
+            Ok(Some(value)) => Difference::between(None, Some(&value), now).edits(None, now).1,
+            Ok(None) if !shared.has_folder(side, key).await? => continue,
+            Ok(None) | Err(StoreError::Decode { .. }) => Vec::new(),
+            Err(error) => return Err(error),
+        };
+        changes.push(StoreChange { store: store.name(), written: Vec::new(), removed, deletes_key: true });
+        if writes {
+            store.delete(key).await?;
         }
     }
     Ok(changes)

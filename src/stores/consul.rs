@@ -27,6 +27,7 @@ mod connections;
 mod hidden;
 mod http;
 mod raw;
+mod rejected_names;
 mod staleness;
 #[cfg(test)]
 mod tests;

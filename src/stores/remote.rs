@@ -48,6 +48,16 @@ impl Pair {
     pub(super) fn new(key: String, Versioned { value, version }: Versioned) -> Self {
         Self { key, value, version }
     }
+
+    fn holds_value(&self) -> bool {
+        !is_folder(&self.key, &self.value)
+    }
+}
+
+/// Returns whether a stored key only marks a folder, as in Consul's web interface. A folder is listed, but reads,
+/// writes and watches treat it as absent.
+fn is_folder(key: &str, bytes: &[u8]) -> bool {
+    key.ends_with('/') && bytes.is_empty()
 }
 
 impl From<Pair> for Versioned {

@@ -9,6 +9,7 @@ use annulus::kv::LwwMap;
 use annulus::stores::backend::{Backend as _, Consistency};
 use annulus::testing::Cluster;
 use annulus_testkit::cluster::runtime_file::RuntimeFile;
+use futures_util::StreamExt as _;
 
 use self::server::{PREFIX, Server};
 
@@ -147,6 +148,21 @@ fn the_backfill_names_the_current_error() {
     fleet.cluster.advance(5 * SECOND);
     let reason = fleet.reason("backfill");
     assert!(reason.contains("403") && !reason.contains("429"), "{reason}");
+}
+
+#[test]
+fn a_watch_is_reported_while_it_fails_beside_a_readable_ring() {
+    let fleet = Fleet::start(1, 1, "memberlist", |_| {});
+    let node = fleet.cluster.node(0);
+    let is_reported = || node.problems().iter().any(|problem| problem.code == "store_lost");
+    let _reader = fleet.cluster.spawn(0, node.store().watch_prefix(PREFIX).count());
+    fleet.cluster.advance(90 * SECOND);
+    assert!(!is_reported());
+
+    fleet.old.state().is_forbidden = true;
+    fleet.cluster.until("the watch is reported", is_reported);
+    fleet.old.state().is_forbidden = false;
+    fleet.cluster.until("the problem ends", || !is_reported());
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! A flipped fleet restarts with an old store that is slow or down, in virtual time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use annulus::NotReady;
@@ -11,6 +10,7 @@ use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency
 use annulus::testing::{Cluster, MemoryBackend};
 use annulus_testkit::cluster::runtime_file::{FLIPPED, RuntimeFile};
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 type Map = LwwMap<u32>;
@@ -28,25 +28,36 @@ const READ_TIME: Duration = Duration::from_secs(4);
 #[derive(Clone, Default)]
 struct SlowStore {
     store: MemoryBackend,
-    is_slow: Arc<AtomicBool>,
+    read_time: Arc<Mutex<Duration>>,
+    list_time: Arc<Mutex<Duration>>,
+    /// The batch size that the store declares regardless.
+    max_batch: Arc<Mutex<usize>>,
+}
+
+async fn delay(key: &str, time: &Mutex<Duration>) {
+    let time = *time.lock();
+    if key.starts_with(PREFIX) && !time.is_zero() {
+        tokio::time::sleep(time).await;
+    }
 }
 
 impl Backend for SlowStore {
     fn capabilities(&self) -> Capabilities {
-        Capabilities::default().linearizable(true)
+        Capabilities::default().linearizable(true).max_batch(*self.max_batch.lock())
     }
 
     fn get<'a>(&'a self, key: &'a str, consistency: Consistency) -> BackendFuture<'a, Option<Versioned>> {
         Box::pin(async move {
-            if key.starts_with(PREFIX) && self.is_slow.load(Ordering::Relaxed) {
-                tokio::time::sleep(READ_TIME).await;
-            }
+            delay(key, &self.read_time).await;
             self.store.get(key, consistency).await
         })
     }
 
     fn list<'a>(&'a self, prefix: &'a str, consistency: Consistency) -> BackendFuture<'a, Vec<(String, Option<u64>)>> {
-        self.store.list(prefix, consistency)
+        Box::pin(async move {
+            delay(prefix, &self.list_time).await;
+            self.store.list(prefix, consistency).await
+        })
     }
 
     fn write<'a>(&'a self, key: &'a str, value: Vec<u8>, expected: Option<u64>) -> BackendFuture<'a, Option<u64>> {
@@ -102,7 +113,7 @@ impl Fleet {
     }
 
     fn set_slow(&self, is_slow: bool) {
-        self.old.is_slow.store(is_slow, Ordering::Relaxed);
+        *self.old.read_time.lock() = if is_slow { READ_TIME } else { Duration::ZERO };
     }
 
     fn insert(&self, prefix: &str, key: &str) {
@@ -205,6 +216,27 @@ fn readiness_and_operations_wait_for_a_restore_of_twenty_minutes() {
     fleet.wait_until_ready();
     assert_eq!(fleet.entries(0, LAST), Ok(Some(1)));
     assert_eq!(fleet.listed(0), Some(KEYS + copies - 1));
+}
+
+#[test]
+fn listings_and_batches_that_time_out_do_not_end_the_wait_for_a_restore() {
+    let timeouts: [fn(&mut Config); 2] = [
+        |config| config.kv.multi.mirror_timeout = Duration::from_secs(2),
+        |config| config.kv.multi.mirror_timeout = Duration::from_secs(15),
+    ];
+    for configure in timeouts {
+        let mut fleet = Fleet::crashed(configure);
+        *fleet.old.max_batch.lock() = KEYS;
+        *fleet.old.read_time.lock() = Duration::from_secs(1);
+        *fleet.old.list_time.lock() = Duration::from_secs(5);
+        fleet.cluster.restart(0);
+        fleet.wait_until_halfway();
+        fleet.assert_restoring(0);
+
+        fleet.cluster.advance(MINUTE);
+        assert!(fleet.cluster.node(0).migration().unwrap().restore.is_none(), "the batches stay small enough");
+        assert_eq!(fleet.listed(0), Some(KEYS));
+    }
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Bulk reads and long listings from real Consul and etcd servers.
 
+mod full_etcd;
+
 use std::sync::Arc;
 
 use annulus::kv::{SharedStore, StoreError};
@@ -13,6 +15,8 @@ use annulus_testkit::servers::etcd::{Etcd, VERSIONS};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
+use self::full_etcd::FullEtcd;
+
 fn consul_options(host: String) -> ConsulOptions {
     ConsulOptions { host, http_client_timeout: WAIT_TIMEOUT, ..ConsulOptions::default() }
 }
@@ -23,6 +27,15 @@ fn etcd_options(etcd: &Etcd) -> EtcdOptions {
 
 fn names(range: std::ops::Range<usize>) -> Vec<Arc<str>> {
     range.map(|number| format!("notes/{number:06}").into()).collect()
+}
+
+fn etcd_with_empty_values(keys: &[Arc<str>]) -> Option<Etcd> {
+    let etcd = Etcd::start_with(VERSIONS[0], &["--max-txn-ops=1000".to_owned()])?;
+    for keys in keys.chunks(1000) {
+        let put = |key: &Arc<str>| json!({ "request_put": { "key": BASE64_STANDARD.encode(&**key) } });
+        etcd.call("/v3/kv/txn", &json!({ "success": keys.iter().map(put).collect::<Vec<_>>() }));
+    }
+    Some(etcd)
 }
 
 async fn fill(store: &SharedStore, count: usize) {
@@ -109,6 +122,19 @@ async fn etcd_adapts_to_its_transaction_limit_and_refuses_only_the_denied_keys()
 }
 
 #[tokio::test]
+async fn a_full_etcd_is_listed_in_small_pages_and_read_without_transactions() {
+    let Some(etcd) = etcd_with_empty_values(&names(0..6000)) else { return };
+    let proxy = FullEtcd::start(&etcd).await;
+    let backend = EtcdBackend::new(EtcdOptions { endpoints: vec![proxy.host.clone()], ..etcd_options(&etcd) }).unwrap();
+
+    assert_eq!(backend.list("notes/", Consistency::Leader).await.unwrap().len(), 6000);
+    assert_eq!(proxy.requests(), 3);
+
+    let batch = backend.get_many(&["notes/000001", "absent"], Consistency::Leader).await.unwrap();
+    assert!(matches!(batch[..], [Ok(Some(_)), Ok(None)]), "{batch:?}");
+}
+
+#[tokio::test]
 async fn a_full_batch_of_large_values_is_read_whole() {
     let Some(consul) = Consul::start() else { return };
     let Some(etcd) = Etcd::start() else { return };
@@ -131,15 +157,11 @@ async fn a_full_batch_of_large_values_is_read_whole() {
 #[tokio::test]
 async fn a_hundred_thousand_keys_are_listed() {
     let Some(consul) = Consul::start() else { return };
-    let Some(etcd) = Etcd::start_with(VERSIONS[0], &["--max-txn-ops=1000".to_owned()]) else { return };
     let keys = names(0..100_000);
+    let Some(etcd) = etcd_with_empty_values(&keys) else { return };
     for keys in keys.chunks(64) {
         let writes: Vec<_> = keys.iter().map(|key| format!(r#"{{"KV":{{"Verb":"set","Key":"{key}"}}}}"#)).collect();
         consul.request("PUT", "/v1/txn", format!("[{}]", writes.join(",")).as_bytes());
-    }
-    for keys in keys.chunks(1000) {
-        let put = |key: &Arc<str>| json!({ "request_put": { "key": BASE64_STANDARD.encode(&**key) } });
-        etcd.call("/v3/kv/txn", &json!({ "success": keys.iter().map(put).collect::<Vec<_>>() }));
     }
 
     let stores: [SharedStore; 2] = [

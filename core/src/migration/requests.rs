@@ -8,6 +8,7 @@
 
 pub(super) mod backoff;
 pub(super) mod batch;
+mod batch_limit;
 pub(super) mod budget;
 pub(super) mod job;
 pub(super) mod schedule;
@@ -19,8 +20,9 @@ use std::time::Instant;
 
 use self::backoff::RetryDelays;
 use self::batch::Batch;
+use self::batch_limit::{BatchLimit, SentRead};
 use self::budget::{Budget, REQUESTS_PER_WRITE};
-use self::job::{Job, Requester};
+use self::job::{Job, Requester, RestoreJob};
 use super::config::MultiConfig;
 use super::config::side::Side;
 use super::message::{Task, TaskId, TaskResult};
@@ -51,10 +53,8 @@ struct Queue {
     outage: Option<Outage>,
     /// When the budget has covered the last request.
     paid_at: Option<Instant>,
-    /// The number of keys in the last request.
-    last_batch: usize,
-    /// A lower limit on the keys in a request, after larger ones failed. It grows by one with each request.
-    batch_limit: Option<usize>,
+    /// By side.
+    batch_limits: [BatchLimit; 2],
 }
 
 /// The consecutive outage errors of one requester.
@@ -80,14 +80,15 @@ struct Request {
 enum State {
     Ready,
     Delayed(Instant),
-    InFlight(TaskId),
+    InFlight { id: TaskId, read: Option<SentRead> },
 }
 
 impl Requests {
     /// Submits a request. If the same request is already queued, it keeps its place. If it is in flight, it is sent
     /// again, because its result may predate this call.
     pub(super) fn submit(&mut self, job: Job, side: Side, task: Task) {
-        let waits = |queue: &Queue| queue.open.get(&job).is_some_and(|open| !matches!(open.state, State::InFlight(_)));
+        let waits =
+            |queue: &Queue| queue.open.get(&job).is_some_and(|open| !matches!(open.state, State::InFlight { .. }));
         if !self.queues.get(&job.requester()).is_some_and(waits) {
             self.put(job, side, task, State::Ready);
         }
@@ -115,7 +116,7 @@ impl Requests {
         match request.state {
             State::Ready => _ = queue.ready.remove(&(request.tries, job.clone())),
             State::Delayed(at) => _ = queue.delayed.remove(&(at, job.clone())),
-            State::InFlight(id) => {
+            State::InFlight { id, .. } => {
                 self.in_flight.remove(&id);
                 queue.in_flight -= 1;
             }
@@ -162,9 +163,12 @@ impl Requests {
 
     /// Returns how many mirror timeouts the task may take. A listing cannot be split, so it gets longer at each attempt.
     pub(super) fn timeout_factor(&self, id: TaskId) -> u32 {
-        let request = self.in_flight.get(&id).and_then(|job| self.queues.get(&job.requester())?.open.get(job));
+        let Some(job) = self.in_flight.get(&id) else { return 1 };
+        let request = self.queues.get(&job.requester()).and_then(|queue| queue.open.get(job));
         let listing = request.filter(|request| matches!(request.task, Task::List { .. }));
-        listing.map_or(1, |listing| 2_u32.saturating_pow(listing.tries).min(MAX_TIMEOUT_FACTOR))
+        // A restore would be overdue before its third attempt ends.
+        let growth = if matches!(job, Job::Restore(RestoreJob::Keys(_))) { MAX_TIMEOUT_FACTOR } else { 2 };
+        listing.map_or(1, |listing| growth.saturating_pow(listing.tries).min(MAX_TIMEOUT_FACTOR))
     }
 
     /// Starts the next ready requests under the task IDs after `last_task`, and advances it. Considers only the
@@ -184,6 +188,7 @@ impl Requests {
             queue.promote_due(now);
             let Some(first) = queue.ready_requests().next() else { continue };
             let side = first.side;
+            let is_read = matches!(first.task, Task::Get { .. });
 
             let mut size = 1;
             if requester.is_bulk() {
@@ -191,12 +196,13 @@ impl Requests {
                 size = queue.next_batch_size(side, config.max_batch[side.index()]);
             }
 
+            let read = is_read.then(|| SentRead { keys: size, slow_at: now + config.request_timeout() / 2 });
             let mut tasks = BTreeMap::new();
             for (_, job) in std::iter::from_fn(|| queue.ready.pop_first()).take(size) {
                 let Some(request) = queue.open.get_mut(&job) else { continue };
                 *last_task += 1;
                 let id = TaskId(*last_task);
-                request.state = State::InFlight(id);
+                request.state = State::InFlight { id, read };
                 queue.in_flight += 1;
                 self.in_flight.insert(id, job);
                 tasks.insert(id, request.task.clone());
@@ -220,6 +226,7 @@ impl Requests {
         queue.in_flight -= 1;
         let request = queue.open.get_mut(&job)?;
         let side = request.side;
+        let state = request.state;
         match result {
             Err(error) if error.is_outage() && job.requester().retries_outages() => {
                 request.tries = request.tries.saturating_add(1);
@@ -231,6 +238,9 @@ impl Requests {
                 queue.outage.take_if(|outage| outage.side == side);
                 queue.open.remove(&job);
             }
+        }
+        if let State::InFlight { read: Some(read), .. } = state {
+            queue.adapt_batch_limit(side, read, result.as_ref().err(), now.mono);
         }
         Some(job)
     }
@@ -261,14 +271,10 @@ impl Queue {
     }
 
     /// Returns how many of the ready requests to send together: the leading reads of `side`, or else one.
-    fn next_batch_size(&mut self, side: Side, max_batch: usize) -> usize {
-        if self.outage.is_none() {
-            self.batch_limit = self.batch_limit.map(|limit| limit.saturating_add(1));
-        }
-        let limit = self.batch_limit.map_or(max_batch, |limit| limit.min(max_batch));
+    fn next_batch_size(&self, side: Side, max_batch: usize) -> usize {
+        let limit = self.batch_limits[side.index()].size(max_batch);
         let is_read = |request: &&Request| request.side == side && matches!(request.task, Task::Get { .. });
-        self.last_batch = self.ready_requests().take(limit).take_while(is_read).count().max(1);
-        self.last_batch
+        self.ready_requests().take(limit).take_while(is_read).count().max(1)
     }
 
     /// Pauses the queue after an outage error. Requests that fail within the pause count as one failure.
@@ -278,11 +284,14 @@ impl Queue {
         }
         let failures = self.outage.as_ref().map_or(1, |outage| outage.failures.saturating_add(1));
         self.outage = Some(Outage { side, failures, error: error.clone(), retry_at: now + backoff.delay(failures) });
+    }
 
-        // The values may be too large to read in time, or one key may fail the whole request. A single rejection is
-        // more likely a rate limit, which smaller requests would make worse.
-        if self.last_batch > 1 && (failures > 1 || matches!(error, StoreError::Timeout { .. })) {
-            self.batch_limit = Some(self.last_batch / 2);
+    fn adapt_batch_limit(&mut self, side: Side, read: SentRead, error: Option<&StoreError>, now: Instant) {
+        let failures = self.outage.as_ref().map_or(1, |outage| outage.failures);
+        let limit = &mut self.batch_limits[side.index()];
+        match error.filter(|error| error.is_outage()) {
+            Some(error) => limit.on_failure(read, error, failures, now),
+            None => limit.on_response(read, now),
         }
     }
 

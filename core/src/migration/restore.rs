@@ -126,7 +126,7 @@ impl Run {
     /// Postpones the deadline, unless it has passed or the restore has none.
     fn record_progress(&mut self, shared: &Shared, now: Now) {
         if let Some(until) = self.until.as_mut().filter(|_| !self.is_overdue) {
-            *until = now.mono + shared.config.restore_timeout;
+            *until = now.mono + stall_limit(shared);
         }
     }
 
@@ -194,6 +194,16 @@ impl Run {
         self.until.get_or_insert(now.mono + shared.config.restore_timeout);
         shared.requests.submit(Job::Restore(job), shared.other(), Task::Get { key });
     }
+}
+
+/// Returns how long a restore that has made progress may go without more. A slow batch is no stall, so there must be
+/// time for it to fail, for other requests in flight to end, and for the read of a single key.
+fn stall_limit(shared: &Shared) -> Duration {
+    let config = &shared.config;
+    if config.max_batch[shared.other().index()] == 1 {
+        return config.restore_timeout;
+    }
+    config.restore_timeout.max(config.request_timeout().saturating_mul(3))
 }
 
 /// Returns a ring with only this node's instance, if the node joins the ring and `value` has that instance.

@@ -6,6 +6,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -19,10 +20,17 @@ use crate::config::{Config, ConfigProblem};
 /// node that this process has just dropped may still hold the lock.
 const LOCK_ATTEMPTS: u32 = 100;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
+/// Interval between attempts to take a lock that was impossible at startup.
+const MISSING_LOCK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The locks of a running node.
-#[derive(Debug, Default)]
-pub(crate) struct FileLocks(Mutex<Vec<File>>);
+#[derive(Clone, Debug)]
+pub(crate) struct FileLocks {
+    /// `None` after the release.
+    held: Arc<Mutex<Option<Vec<File>>>>,
+    /// The locks that were impossible at startup.
+    missing: Vec<Lock>,
+}
 
 impl FileLocks {
     /// Creates `node.data_dir` and locks all configured files. If a lock is impossible, because the file system has no
@@ -31,58 +39,104 @@ impl FileLocks {
     /// # Errors
     /// Fails if another running node holds one of the locks.
     pub(crate) fn take(config: &Config, events: &EventHub) -> Result<Self, ConfigProblem> {
-        if !config.node.data_dir.is_empty() {
-            // A failure here is reported when locking fails below.
-            let _ = std::fs::create_dir_all(&config.node.data_dir);
-        }
         let mut held = Vec::new();
-        for (setting, lock) in lock_paths(config) {
-            match lock_file(&lock) {
+        let mut missing = Vec::new();
+        for lock in configured_locks(config) {
+            match lock.take(LOCK_ATTEMPTS) {
                 Ok(file) => held.push(file),
                 Err(TryLockError::WouldBlock) => {
-                    let reason = format!(
-                        "is in use by another node ({} is locked); give each node its own path",
-                        lock.display()
-                    );
-                    return Err(ConfigProblem { key: setting, reason });
+                    return Err(ConfigProblem { reason: lock.conflict(), key: lock.setting });
                 }
-                Err(TryLockError::Error(error)) => events.raise(
-                    ProblemCode::NotLocked,
-                    &lock.display().to_string(),
-                    Severity::Warning,
-                    format!(
-                        "cannot lock {setting}: {error}. If another node uses the same path, this will go undetected. \
-                         Check that the path is writable and that its file system supports locks"
-                    ),
-                ),
+                Err(error) => {
+                    lock.report(&error, events);
+                    missing.push(lock);
+                }
             }
         }
-        Ok(Self(Mutex::new(held)))
+        Ok(Self { held: Arc::new(Mutex::new(Some(held))), missing })
+    }
+
+    /// Takes each missing lock once that is possible, and clears its problem.
+    pub(super) async fn retry_missing(mut self, events: EventHub) {
+        while !self.missing.is_empty() {
+            tokio::time::sleep(MISSING_LOCK_INTERVAL).await;
+            for lock in std::mem::take(&mut self.missing) {
+                let attempt = lock.clone();
+                let Ok(taken) = events.env().spawn_blocking(move || attempt.take(1)).await else { return };
+                match taken {
+                    Ok(file) => {
+                        if let Some(held) = self.held.lock().as_mut() {
+                            held.push(file);
+                        }
+                        events.clear(ProblemCode::NotLocked, &lock.path.to_string_lossy());
+                    }
+                    Err(error) => {
+                        lock.report(&error, &events);
+                        self.missing.push(lock);
+                    }
+                }
+            }
+        }
     }
 
     /// Releases all locks when the node ends.
     pub(crate) fn release(&self) {
-        self.0.lock().clear();
+        *self.held.lock() = None;
     }
 }
 
-/// Returns the lock files, each with the name of its setting.
-fn lock_paths(config: &Config) -> Vec<(String, PathBuf)> {
-    let mut wanted = Vec::new();
+/// The lock file for the path in one setting.
+#[derive(Clone, Debug)]
+struct Lock {
+    setting: String,
+    path: PathBuf,
+    creates_directory: bool,
+}
+
+impl Lock {
+    fn take(&self, attempts: u32) -> Result<File, TryLockError> {
+        if let Some(directory) = self.path.parent().filter(|_| self.creates_directory) {
+            std::fs::create_dir_all(directory).map_err(TryLockError::Error)?;
+        }
+        lock_file(&self.path, attempts)
+    }
+
+    /// Returns the text that follows the setting's name if another node holds the lock.
+    fn conflict(&self) -> String {
+        format!("is in use by another node ({} is locked); give each node its own path", self.path.display())
+    }
+
+    fn report(&self, error: &TryLockError, events: &EventHub) {
+        let setting = &self.setting;
+        let text = match error {
+            TryLockError::WouldBlock => format!("{setting} {}", self.conflict()),
+            TryLockError::Error(error) => format!(
+                "cannot lock {setting}: {error}. If another node uses the same path, this will go undetected. Check \
+                 that the path is writable and that its file system supports locks"
+            ),
+        };
+        events.raise(ProblemCode::NotLocked, &self.path.to_string_lossy(), Severity::Warning, text);
+    }
+}
+
+fn configured_locks(config: &Config) -> Vec<Lock> {
+    let mut locks = Vec::new();
     if !config.node.data_dir.is_empty() {
-        wanted.push(("node.data_dir".to_owned(), Path::new(&config.node.data_dir).join(".lock")));
+        let path = Path::new(&config.node.data_dir).join(".lock");
+        locks.push(Lock { setting: "node.data_dir".to_owned(), path, creates_directory: true });
     }
     for (index, ring) in config.rings.iter().enumerate().filter(|(_, ring)| ring.join) {
         if !ring.tokens_file_path.is_empty() {
-            wanted.push((format!("rings[{index}].tokens_file_path"), format!("{}.lock", ring.tokens_file_path).into()));
+            let path = format!("{}.lock", ring.tokens_file_path).into();
+            locks.push(Lock { setting: format!("rings[{index}].tokens_file_path"), path, creates_directory: false });
         }
     }
-    wanted
+    locks
 }
 
-fn lock_file(path: &Path) -> Result<File, TryLockError> {
+fn lock_file(path: &Path, attempts: u32) -> Result<File, TryLockError> {
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(path).map_err(TryLockError::Error)?;
-    for _ in 1..LOCK_ATTEMPTS {
+    for _ in 1..attempts {
         match file.try_lock() {
             Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_RETRY_DELAY),
             Err(error) => return Err(error),

@@ -1,5 +1,7 @@
 //! Builds a node's actors in dependency order.
 
+mod watch_check;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -115,6 +117,7 @@ impl System {
 
         let spawner = Spawner::new(env.clone(), Tree::new(events.clone()));
         spawner.spawn_supervisor();
+        spawner.spawn_task(file_locks.clone().retry_missing(events.clone()));
         if let Some((name, own)) = extras.advertised_name.zip(own) {
             spawner.spawn_task(host_name_check::run_checks(name, own.ip(), events.clone()));
         }
@@ -189,6 +192,10 @@ impl System {
         let shadow = two_stores.as_ref().filter(|_| config.migration.shadow_lookups > 0.0);
         let shadow = shadow.map(|two_stores| two_stores.store.shadow());
         let mirror = two_stores.as_ref().map(|two_stores| &two_stores.shared);
+        if !stores.others.is_empty() {
+            let pause = config.kv.consul.pause();
+            spawner.spawn_task(watch_check::run_checks(store.store.clone(), mirror.cloned(), pause, events.clone()));
+        }
         let start = |ring| {
             let shadow = shadow.as_ref();
             let gossip = gossip.as_ref().map(|gossip| &*gossip.shared);

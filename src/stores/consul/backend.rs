@@ -13,7 +13,9 @@ use super::bulk::MAX_BATCH;
 use super::client::{Client, Names};
 use super::connections::{Connections, Purpose};
 use super::hidden::hidden_prefix;
+use super::rejected_names::UnstorableNames;
 use super::{ConsulOptions, VALUE_LIMIT, watch};
+use crate::config::consul_key;
 use crate::env::Env;
 use crate::stores::backend::{Backend, BackendFuture, Batch, Capabilities, Consistency, Versioned};
 use crate::stores::remote::feed::Feed;
@@ -36,6 +38,7 @@ pub struct ConsulBackend {
     pub(super) client: Client,
     pub(super) options: ConsulOptions,
     pub(super) connections: Connections,
+    pub(super) unstorable: UnstorableNames,
     /// The time until which bulk reads avoid the transaction API.
     pub(super) single_reads_until: Mutex<Option<Instant>>,
     /// Whether writes use the transaction API. Otherwise they use the key-value API, like dskit.
@@ -77,6 +80,7 @@ impl ConsulBackend {
             client,
             options,
             connections,
+            unstorable: UnstorableNames::default(),
             single_reads_until: Mutex::default(),
             transactions: false,
             absent_index: AtomicU64::new(0),
@@ -97,7 +101,9 @@ impl ConsulBackend {
     }
 
     async fn names(&self, prefix: &str, consistency: Consistency) -> Result<Names, StoreError> {
-        self.request(Operation::List, Purpose::Read, prefix, self.client.keys(prefix, consistency)).await
+        let names = self.request(Operation::List, Purpose::Read, prefix, self.client.keys(prefix, consistency)).await?;
+        self.unstorable.forget(&names.keys);
+        Ok(names)
     }
 }
 
@@ -114,8 +120,11 @@ impl Backend for ConsulBackend {
         Box::pin(async move {
             let target = Target::Key(key.into());
             let purpose = if consistency == Consistency::Leader { Purpose::Write } else { Purpose::Read };
-            let reply =
-                self.request(Operation::Get, purpose, key, self.client.read(&target, consistency, None)).await?;
+            let read = self.client.read(&target, consistency, None);
+            let reply = match self.request(Operation::Get, purpose, key, read).await {
+                Ok(reply) => reply,
+                Err(error) => return Ok(Some(self.check_rejected(key, &error).await?.ok_or(error)?)),
+            };
             let found = reply.pairs.into_iter().next().map(Versioned::from);
             if found.is_none() && consistency != Consistency::Stale {
                 self.absent_index.store(reply.index.unwrap_or(0), Ordering::Relaxed);
@@ -160,9 +169,13 @@ impl Backend for ConsulBackend {
     }
 
     fn delete<'a>(&'a self, key: &'a str) -> BackendFuture<'a, ()> {
-        Box::pin(
-            async move { Ok(self.request(Operation::Delete, Purpose::Write, key, self.client.delete(key)).await?) },
-        )
+        Box::pin(async move {
+            let deleted = self.request(Operation::Delete, Purpose::Write, key, self.client.delete(key)).await;
+            if let Err(error) = &deleted {
+                self.check_rejected(key, error).await?;
+            }
+            Ok(deleted?)
+        })
     }
 
     fn delete_if<'a>(&'a self, key: &'a str, version: u64) -> BackendFuture<'a, bool> {
@@ -209,7 +222,8 @@ impl Remote for ConsulBackend {
     }
 
     fn refuses_key(&self, key: &str) -> Option<String> {
-        self.client.refuses_key(key)
+        let learnt = || self.unstorable.contains(key).then_some("Consul rejected the name");
+        consul_key::refusal(key).or_else(learnt).map(str::to_owned)
     }
 
     /// Writes the value and returns a lower bound of its version. This saves the request for the exact index, which

@@ -49,7 +49,7 @@ struct OperationError {
 }
 
 /// The result of the transactions for one key.
-enum Finding {
+pub(super) enum Finding {
     Present(Versioned),
     Absent,
     Denied,
@@ -93,6 +93,15 @@ impl ConsulBackend {
             }
         }
         Ok(batch)
+    }
+
+    /// Returns the state of one key, if transactions can establish it.
+    pub(super) async fn find_one(&self, key: &str, consistency: Consistency) -> Result<Option<Finding>, StoreError> {
+        let mut findings = BTreeMap::new();
+        match self.find(&[key], consistency, &mut findings).await {
+            Ok(()) | Err(Failure::Rejected(_)) => Ok(findings.remove(key)),
+            Err(Failure::Outage(error)) => Err(error),
+        }
     }
 
     /// Adds a finding for each key whose state the transactions establish.

@@ -3,7 +3,6 @@
 //! Responses are untrusted input. Bodies are read in chunks up to a limit, redirects are not followed, and a response
 //! that does not exactly match the request is an error.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -17,6 +16,7 @@ use tokio::time::Instant;
 
 use super::http::{Http, HttpResponse, escape};
 use super::raw::RawReads;
+use super::rejected_names::is_about_name;
 use super::staleness::Staleness;
 use super::{ConsulOptions, VALUE_LIMIT};
 use crate::config::consul_key;
@@ -60,8 +60,6 @@ pub(super) struct Block {
     pub(super) wait: Duration,
 }
 
-/// Maximum number of rejected key names remembered.
-const MAX_BAD_KEYS: usize = 1024;
 /// The header that Consul sets when ACLs filtered a listing.
 const ACL_FILTERED_HEADER: &str = "x-consul-results-filtered-by-acls";
 /// Minimum interval between warnings about filtered listings.
@@ -80,8 +78,6 @@ const RAW: &str = "raw";
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) http: Http,
-    /// Key names that Consul rejected as invalid.
-    bad_keys: Mutex<BTreeSet<String>>,
     /// When the last warning about a filtered listing was logged.
     hidden_logged: Mutex<Option<Instant>>,
     raw: RawReads,
@@ -116,7 +112,6 @@ impl Client {
     pub(super) fn new(config: &ConsulOptions, socket: Option<&Path>) -> Result<Self, StoreError> {
         Ok(Self {
             http: Http::new(config, socket)?,
-            bad_keys: Mutex::default(),
             hidden_logged: Mutex::default(),
             raw: RawReads::default(),
             staleness: Mutex::default(),
@@ -330,29 +325,6 @@ impl Client {
         }
     }
 
-    /// Returns why Consul cannot store `key`, based on the known naming rules and on earlier rejections.
-    pub(super) fn refuses_key(&self, key: &str) -> Option<String> {
-        let learnt = || {
-            let bad = self.bad_keys.lock();
-            bad.contains(key).then_some("Consul rejected the name")
-        };
-        consul_key::refusal(key).or_else(learnt).map(str::to_owned)
-    }
-
-    /// Remembers a key name that Consul rejected, because versions differ in the names they accept. Ignores bad
-    /// requests with other causes, such as plain HTTP sent to a TLS port.
-    fn remember_bad_key(&self, key: &str, status: StatusCode, text: &str) {
-        let text = text.to_ascii_lowercase();
-        let about_key = ["invalid key", "key name", "non-printable"].iter().any(|part| text.contains(part));
-        let mut bad = self.bad_keys.lock();
-        if status == StatusCode::URI_TOO_LONG || (status == StatusCode::BAD_REQUEST && about_key) {
-            if bad.len() >= MAX_BAD_KEYS {
-                bad.pop_first();
-            }
-            bad.insert(key.to_owned());
-        }
-    }
-
     /// Warns, at most once a minute, that ACLs filtered a listing.
     fn report_hidden(&self, prefix: &str) {
         let mut logged = self.hidden_logged.lock();
@@ -377,9 +349,8 @@ impl Client {
             return Ok(response);
         }
         let reason = format!("{status}: {}", self.error_text(response).await);
-        self.remember_bad_key(key, status, &reason);
-        if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS && status != StatusCode::REQUEST_TIMEOUT
-        {
+        let is_temporary = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT);
+        if (status.is_client_error() && !is_temporary) || is_about_name(&reason) {
             return Err(StoreError::Refused { store: StoreKind::Consul, operation, key: key.to_owned(), reason });
         }
         // Name the key, because a server or proxy may fail for this key alone.

@@ -67,8 +67,10 @@ impl Vanished {
         for keys in unchecked.chunks(backend.max_batch()) {
             let batch = backend.read_batch(keys, consistency).await?;
             for (&key, read) in keys.iter().zip(batch) {
-                hidden += usize::from(read.is_err());
-                feed.set_hidden(key, read.is_err());
+                // The read may have shown that the name is unstorable, and the key therefore absent.
+                let is_hidden = read.is_err() && backend.refuses_key(key).is_none();
+                hidden += usize::from(is_hidden);
+                feed.set_hidden(key, is_hidden);
                 self.0.insert(key.into(), Instant::now());
             }
         }

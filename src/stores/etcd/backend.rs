@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_core::kv::{BoxFuture, FailedServer, StoreError};
 
-use super::channel::{LOG_IN, is_response_too_large};
+use super::channel::{LOG_IN, is_out_of_space, is_response_too_large};
 use super::client::Client;
 use super::{EtcdOptions, watch};
 use crate::config::store_address::is_https;
@@ -83,6 +83,8 @@ impl Backend for EtcdBackend {
                     Err(StoreError::Unavailable { reason, .. }) if is_response_too_large(&reason) => {
                         size = part.len() / 2;
                     }
+                    // Before 3.4.20 and 3.5.7, a full etcd rejects even a transaction that only reads.
+                    Err(StoreError::Unavailable { reason, .. }) if is_out_of_space(&reason) => size = 1,
                     // One denied or invalid key fails the whole transaction, and etcd does not name it.
                     Err(StoreError::Refused { operation, .. }) if operation != LOG_IN => size = 1,
                     Err(error) => return Err(error.into()),

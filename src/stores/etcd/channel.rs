@@ -233,8 +233,7 @@ impl RpcClient {
                 }
                 // The cluster is full, or the response is too large. No other server would do better.
                 Ok(Err(Failure::Status(status)))
-                    if status.message().contains("database space exceeded")
-                        || is_response_too_large(status.message()) =>
+                    if is_out_of_space(status.message()) || is_response_too_large(status.message()) =>
                 {
                     return Err(unavailable(describe(&status)));
                 }
@@ -408,6 +407,11 @@ pub(super) fn is_size_error(message: &str) -> bool {
 /// Returns whether an error message reports a response above [`RESPONSE_LIMIT`].
 pub(super) fn is_response_too_large(message: &str) -> bool {
     message.contains("message length too large")
+}
+
+/// Returns whether an error message reports that etcd is over its space quota.
+pub(super) fn is_out_of_space(message: &str) -> bool {
+    message.contains("database space exceeded")
 }
 
 /// Makes a server without a leader reject the request with "no leader".

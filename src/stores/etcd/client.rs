@@ -25,8 +25,9 @@ use crate::stores::target::Target;
 /// counted separately.
 const REQUEST_OVERHEAD: usize = 128;
 
-/// The number of keys in one page of a listing. Keys of 1 KiB then fit into a response.
-const PAGE_SIZE: i64 = 25_000;
+/// The number of keys in one page of a listing. etcd loads the values of a whole page, even if it returns only the
+/// keys. Smaller pages cost more time, because it counts all remaining keys for each one.
+const PAGE_SIZE: i64 = 2_500;
 
 /// A response's position in the store's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

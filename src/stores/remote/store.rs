@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::feed::Feed;
 use super::shared_feeds::SharedFeeds;
-use super::{Decoding, Prepared, StoreEdit, Tombstones, codec_for, pause, stored_size};
+use super::{Decoding, Prepared, StoreEdit, Tombstones, codec_for, is_folder, pause, stored_size};
 use crate::env::Env;
 use crate::stores::backend::{Backend, BackendError, BackendFuture, Consistency, GuardError, Refusal, Versioned};
 use crate::stores::target::Target;
@@ -196,7 +196,7 @@ impl RemoteStore {
         found: Option<Versioned>,
         decoding: Decoding,
     ) -> Result<Option<Entry>, StoreError> {
-        let Some(found) = found else { return Ok(None) };
+        let Some(found) = found.filter(|found| !is_folder(key, &found.value)) else { return Ok(None) };
         Ok(Some(Entry { value: self.decode(codec, key, &found.value, decoding)?, version: found.version }))
     }
 
@@ -240,7 +240,7 @@ impl RemoteStore {
             // The write checks the version, so this read need not be linearizable.
             let found = self.backend.get(&key, Consistency::Leader).await;
             let found = found.map_err(|error| self.error("read", &key, &error))?;
-            let stored = found.as_ref().map(|found| found.value.as_slice());
+            let stored = found.as_ref().map(|found| found.value.as_slice()).filter(|bytes| !is_folder(&key, bytes));
             let stored =
                 stored.zip(stored.map(|bytes| self.decode(&*codec, &key, bytes, edit.decoding())).transpose()?);
             let Some(Prepared { value, bytes, delta, needs_version }) =

@@ -68,8 +68,9 @@ impl WatchView {
     /// Returns whether a full response has the same keys and versions as the previous one.
     #[cfg(feature = "consul")]
     pub(in crate::stores) fn is_unchanged(&self, pairs: &[Pair]) -> bool {
-        self.keys.values().filter(|shown| shown.index != 0 && !shown.hidden).count() == pairs.len()
-            && pairs.iter().all(|pair| self.keys.get(pair.key.as_str()).is_some_and(|it| it.index == pair.version))
+        let mut pairs = pairs.iter().filter(|pair| pair.holds_value());
+        self.keys.values().filter(|shown| shown.index != 0 && !shown.hidden).count() == pairs.clone().count()
+            && pairs.all(|pair| self.keys.get(pair.key.as_str()).is_some_and(|it| it.index == pair.version))
     }
 
     /// Returns the keys that a full response would report as deleted, or that are hidden.
@@ -106,7 +107,8 @@ impl WatchView {
     /// Applies a response that contains all keys of the target, and returns the changes to deliver. If
     /// `was_unreachable` is set, unchanged keys are reported too.
     pub(in crate::stores) fn found(&mut self, pairs: Vec<Pair>, was_unreachable: bool, now: Now) -> Vec<KeyChange> {
-        let mut pairs: BTreeMap<String, Pair> = pairs.into_iter().map(|pair| (pair.key.clone(), pair)).collect();
+        let pairs = pairs.into_iter().filter(Pair::holds_value);
+        let mut pairs: BTreeMap<String, Pair> = pairs.map(|pair| (pair.key.clone(), pair)).collect();
         for key in pairs.keys() {
             if !self.keys.contains_key(key.as_str()) {
                 self.keys.insert(key.as_str().into(), KeyState::default());
@@ -133,7 +135,7 @@ impl WatchView {
             None => key.into(),
         };
         self.keys.entry(key.clone()).or_default();
-        let news = self.take(&key, pair, false, now);
+        let news = self.take(&key, pair.filter(Pair::holds_value), false, now);
         // Prune only this key: a full scan per event would be slow when many keys change.
         if matches!(self.target, Target::Prefix(_)) && self.keys.get(&key).is_some_and(KeyState::is_gone) {
             self.keys.remove(&key);

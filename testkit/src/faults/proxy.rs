@@ -30,6 +30,8 @@ pub enum Fault {
     SomeLate { method: &'static str, by: Duration, share: f64, seed: u64 },
     /// Responds to requests with this method with the given status, headers and body, without contacting the server.
     Answer { method: &'static str, status: &'static str, headers: String, body: String },
+    /// Responds to requests whose URL contains `part` with the given status and body, without contacting the server.
+    RejectUrl { part: &'static str, status: &'static str, body: &'static str },
     /// Responds to requests with this method with these raw bytes and closes the connection, without contacting the
     /// server.
     Raw { method: &'static str, bytes: Vec<u8> },
@@ -188,10 +190,11 @@ async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: 
         }
         Fault::Answer { method: which, status, headers, body } if which == method => {
             hit();
-            let length = body.len();
-            let answer =
-                format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n{body}");
-            return client.write_all(answer.as_bytes()).await;
+            return respond(&mut client, status, &headers, &body).await;
+        }
+        Fault::RejectUrl { part, status, body } if text.split(' ').nth(1).is_some_and(|url| url.contains(part)) => {
+            hit();
+            return respond(&mut client, status, "", body).await;
         }
         Fault::Raw { method: which, bytes } if which == method => {
             hit();
@@ -249,6 +252,12 @@ async fn serve(mut client: TcpStream, upstream: SocketAddr, fault: Fault, seen: 
         _ => {}
     }
     client.write_all(&answer).await
+}
+
+async fn respond(client: &mut TcpStream, status: &str, headers: &str, body: &str) -> std::io::Result<()> {
+    let length = body.len();
+    let response = format!("HTTP/1.1 {status}\r\nConnection: close\r\nContent-Length: {length}\r\n{headers}\r\n{body}");
+    client.write_all(response.as_bytes()).await
 }
 
 /// Returns whether the fault affects responses to this method.

@@ -60,7 +60,8 @@ async fn delete(
             }
             Ok(None) => {
                 // In gossip, another node may have just created the key.
-                if store.name() == StoreKind::Memberlist && Scope::of_key(&shared.codecs, key).is_some() {
+                let may_exist = store.name() == StoreKind::Memberlist && Scope::of_key(&shared.codecs, key).is_some();
+                if may_exist || shared.has_folder(side, key).await? {
                     store.delete(key).await?;
                 }
                 return Ok(delete_absent(shared, side.other(), key).await);

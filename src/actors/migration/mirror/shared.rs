@@ -115,6 +115,15 @@ impl MirrorShared {
         Ok(store.get_latest(key).await?.map(|entry| entry.value))
     }
 
+    /// Returns whether `key` marks a folder in the store `side`. Such a key reads as absent, but can be deleted.
+    pub(crate) async fn has_folder(&self, side: Side, key: &str) -> Result<bool, StoreError> {
+        let store = self.side(side);
+        if !key.ends_with('/') || store.name() == StoreKind::Memberlist || store.refuses_key(key).is_some() {
+            return Ok(false);
+        }
+        Ok(store.get_bytes(key).await?.is_some_and(|bytes| bytes.is_empty()))
+    }
+
     /// Like [`Self::read`] for as many keys as the store reads in one request, within the mirror timeout.
     pub(crate) async fn read_many(
         &self,
