@@ -98,6 +98,12 @@ pub(crate) struct Client {
     token: Option<String>,
 }
 
+/// The body of a request.
+struct Body {
+    content_type: &'static str,
+    bytes: Vec<u8>,
+}
+
 /// A node's response, both as raw JSON for `--output json` and parsed.
 pub(crate) struct ApiResponse<T> {
     json: Value,
@@ -268,8 +274,23 @@ impl Client {
         path: &str,
         body: Option<String>,
     ) -> anyhow::Result<ApiResponse<T>> {
-        let text = self.read(method, path, body).await?;
-        let json = envelope::parse(&text).with_context(|| {
+        let body = body.map(|json| Body { content_type: "application/json", bytes: json.into_bytes() });
+        self.parse(&self.read(method, path, body).await?)
+    }
+
+    /// Sends bytes that are not JSON, and parses the JSON response.
+    pub(crate) async fn put_bytes<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        bytes: Vec<u8>,
+    ) -> anyhow::Result<ApiResponse<T>> {
+        let body = Body { content_type: "application/octet-stream", bytes };
+        let response = timeout(RESPONSE_TIMEOUT, self.read(Method::PUT, path, Some(body))).await;
+        self.parse(&response.map_err(|_| self.timeout_error())??)
+    }
+
+    fn parse<T: DeserializeOwned>(&self, text: &[u8]) -> anyhow::Result<ApiResponse<T>> {
+        let json = envelope::parse(text).with_context(|| {
             format!("{} did not answer with JSON; is it an annulus node, with its API at this path?", self.url)
         })?;
         let read = T::deserialize(&json);
@@ -281,12 +302,16 @@ impl Client {
 
     /// Like [`get`](Self::get), but returns the body as text.
     pub(crate) async fn text(&self, path: &str) -> anyhow::Result<String> {
-        let body = timeout(RESPONSE_TIMEOUT, self.read(Method::GET, path, None)).await;
-        Ok(String::from_utf8_lossy(&body.map_err(|_| self.timeout_error())??).into_owned())
+        Ok(String::from_utf8_lossy(&self.bytes(path).await?).into_owned())
+    }
+
+    /// Like [`get`](Self::get), but returns the body unchanged.
+    pub(crate) async fn bytes(&self, path: &str) -> anyhow::Result<Vec<u8>> {
+        timeout(RESPONSE_TIMEOUT, self.read(Method::GET, path, None)).await.map_err(|_| self.timeout_error())?
     }
 
     /// Sends a request and reads the whole response body.
-    async fn read(&self, method: Method, path: &str, body: Option<String>) -> anyhow::Result<Vec<u8>> {
+    async fn read(&self, method: Method, path: &str, body: Option<Body>) -> anyhow::Result<Vec<u8>> {
         let response = self.send(method, path, body).await?;
         let body = read_body(response, MAX_LINE).await.map_err(|error| self.explain(&error))?;
         body.with_context(|| format!("the response of {} is larger than the limit of {MAX_LINE} bytes", self.url))
@@ -305,10 +330,10 @@ impl Client {
     }
 
     /// Sends a request. A status other than 2xx becomes an error with the node's message.
-    async fn send(&self, method: Method, path: &str, json: Option<String>) -> anyhow::Result<Response> {
+    async fn send(&self, method: Method, path: &str, body: Option<Body>) -> anyhow::Result<Response> {
         let mut request = self.endpoint.request(method, path);
-        if let Some(json) = json {
-            request = request.header(CONTENT_TYPE, "application/json").body(json);
+        if let Some(Body { content_type, bytes }) = body {
+            request = request.header(CONTENT_TYPE, content_type).body(bytes);
         }
         if let Some(token) = &self.token {
             request = request.bearer_auth(token);

@@ -7,6 +7,7 @@
 //! - [`backup`]: the file format of exported values.
 //! - [`beacons`]: measures gossip propagation delay.
 //! - [`json`]: keeps JSON values encoded in memory, and checks JSON input.
+//! - [`raw`]: holds any bytes in a map of JSON values.
 //! - [`undecodable`]: finds entries that do not decode, and keeps writes from adding any.
 //! - [`laws`]: checks the merge laws for application types.
 //! - [`client`]: the client for applications.
@@ -26,6 +27,7 @@ pub mod laws;
 mod local_cas;
 pub mod pair;
 mod panic_guard;
+pub mod raw;
 pub(crate) mod snappy;
 pub mod store;
 pub mod types;

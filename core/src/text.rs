@@ -114,15 +114,43 @@ pub fn decode_pem(bytes: &[u8]) -> Result<String, TextError> {
     Ok(from_utf16(bytes)?.map_or_else(|| String::from_utf8_lossy(bytes), Cow::Owned).replace(BOM, ""))
 }
 
+/// Checks the first four bytes of a text.
+///
+/// # Errors
+/// Fails if they belong to an unsupported Unicode encoding.
+pub const fn check_encoding(start: &[u8]) -> Result<(), TextError> {
+    match start {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Err(TextError::Encoding("UTF-32")),
+        [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..] => {
+            Err(TextError::Encoding("UTF-16 without a byte order mark"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The number of bytes that [`packing`] needs.
+pub const SIGNATURE_BYTES: usize = 262;
+
+/// Returns the name of the compression or archive format of a file with this start.
+#[must_use]
+pub fn packing(start: &[u8]) -> Option<&'static str> {
+    match start {
+        [0x1f, 0x8b, ..] => Some("gzip"),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Some("zstd"),
+        [0xfd, b'7', b'z', b'X', b'Z', ..] => Some("xz"),
+        [b'B', b'Z', b'h', ..] => Some("bzip2"),
+        [b'P', b'K', 3, 4, ..] => Some("zip"),
+        _ if start.get(256..SIGNATURE_BYTES) == Some(b"\0ustar") => Some("tar"),
+        _ => None,
+    }
+}
+
 /// Decodes UTF-16 with a byte order mark. Returns `None` if the bytes look like neither UTF-16 nor UTF-32.
 fn from_utf16(bytes: &[u8]) -> Result<Option<String>, TextError> {
+    check_encoding(bytes)?;
     let (unit, rest): (fn([u8; 2]) -> u16, _) = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(TextError::Encoding("UTF-32")),
         [0xff, 0xfe, rest @ ..] => (u16::from_le_bytes, rest),
         [0xfe, 0xff, rest @ ..] => (u16::from_be_bytes, rest),
-        [1..=127, 0, 1..=127, 0, ..] | [0, 1..=127, 0, 1..=127, ..] => {
-            return Err(TextError::Encoding("UTF-16 without a byte order mark"));
-        }
         _ => return Ok(None),
     };
     let (pairs, odd) = rest.as_chunks::<2>();

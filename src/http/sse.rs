@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 
 use super::error::ApiError;
@@ -41,20 +41,33 @@ impl Streams {
         node: &Node,
         items: impl Stream<Item = T> + Send + 'static,
     ) -> Result<Response, ApiError> {
-        self.begin_bytes(node, "text/event-stream", frames(items))
+        Ok(self.reserve()?.begin(node, "text/event-stream", frames(items)))
     }
 
+    /// Takes a slot. Call it before any costly preparation of a stream.
+    pub(super) fn reserve(&self) -> Result<StreamSlot, ApiError> {
+        let too_many = |_| ApiError::unavailable("too many streams are open; close some, or try again later");
+        let place = self.places.clone().try_acquire_owned().map_err(too_many)?;
+        Ok(StreamSlot { place, closing: self.closing.clone() })
+    }
+}
+
+/// The right to send one stream.
+pub(super) struct StreamSlot {
+    place: OwnedSemaphorePermit,
+    closing: CancellationToken,
+}
+
+impl StreamSlot {
     /// Like [`Streams::begin`], for a body in any format.
-    pub(super) fn begin_bytes(
-        &self,
+    pub(super) fn begin(
+        self,
         node: &Node,
         content_type: &'static str,
         parts: impl Stream<Item = Bytes> + Send + 'static,
-    ) -> Result<Response, ApiError> {
-        let too_many = |_| ApiError::unavailable("too many streams are open; close some, or try again later");
-        let place = self.places.clone().try_acquire_owned().map_err(too_many)?;
+    ) -> Response {
+        let Self { place, closing } = self;
         let node = node.clone();
-        let closing = self.closing.clone();
         let over = async move {
             tokio::select! {
                 () = closing.cancelled() => {}
@@ -65,7 +78,7 @@ impl Streams {
             let _held_until_the_stream_ends = &place;
             frame
         });
-        Ok(response::stream(content_type, body))
+        response::stream(content_type, body)
     }
 }
 

@@ -14,6 +14,7 @@ pub use self::store::{
     CatchUp, Deleted, GossipedMessage, Imported, Messages, MessagesForgotten, StoreChange, StoreEntry, StoreKeys,
     Written,
 };
+pub use crate::node::backup::import::capacity::ImportCapacity;
 pub use crate::node::backup::import::{ImportOutcome, ImportedKey};
 pub use crate::node::{
     ActorStatus, Explanation, Explanations, Fault, GuideLog, GuideOrder, GuideStatus, GuidedMove, InstanceStatus,

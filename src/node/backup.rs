@@ -4,8 +4,9 @@ mod coverage;
 pub(crate) mod export;
 pub(crate) mod import;
 
+use annulus_core::kv::gossip::Contents;
 use annulus_core::kv::{SharedStore, StoreError, StoreKind};
-use annulus_core::migration::View;
+use annulus_core::migration::{Side, View};
 
 use super::Node;
 use crate::actors::gossip::catch_up::Keys;
@@ -57,6 +58,23 @@ impl Stores {
 
     fn is_gossip(&self) -> bool {
         self.primary.name() == StoreKind::Memberlist
+    }
+
+    /// Returns the secondary's side while writes are mirrored to it.
+    fn mirrored_side(&self) -> Option<Side> {
+        self.view.filter(|view| view.mirror_enabled).map(|view| view.primary.other())
+    }
+
+    /// Returns the stores that an import writes, starting with the primary.
+    fn written(&self) -> Vec<SharedStore> {
+        let secondary = self.node.system.mirror.as_ref().and_then(|mirror| Some(mirror.side(self.mirrored_side()?)));
+        std::iter::once(self.primary.clone()).chain(secondary).collect()
+    }
+
+    /// Returns the contents of the gossip store, if an import writes it.
+    fn written_gossip(&self) -> Option<&Contents> {
+        let gossip = self.node.system.gossip.as_ref()?;
+        self.written().iter().any(|store| store.name() == StoreKind::Memberlist).then_some(&gossip.contents)
     }
 
     /// Runs `work` on the node's runtime. It runs to its end even if the caller is dropped.

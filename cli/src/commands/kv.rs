@@ -2,9 +2,15 @@
 
 mod backup_file;
 mod catch_up;
+mod consul_json;
+mod etcd_json;
 mod export;
 mod import;
+mod import_report;
 mod progress;
+mod raw;
+mod raw_file;
+mod saved_file;
 
 use annulus::http::MAX_BODY;
 use annulus::http::types::{Deleted, StoreChange, StoreEntry, StoreKeys, Written};
@@ -27,6 +33,9 @@ pub(crate) enum KvCommand {
     Get {
         /// The key. Keys under annulus/kv/ hold maps of JSON values.
         key: String,
+        /// Print the bytes of a raw value. Adds no line ending, except on a terminal.
+        #[arg(long)]
+        raw: bool,
     },
     /// Write a key.
     ///
@@ -37,6 +46,9 @@ pub(crate) enum KvCommand {
         key: String,
         /// The value as JSON, or `-` to read it from standard input.
         value: String,
+        /// Store the value's bytes as they are, instead of reading them as JSON. The key must be under annulus/kv/.
+        #[arg(long)]
+        raw: bool,
         /// Write only if the key has this version; 0 means that it must not exist. In gossip this is not a lock: it
         /// checks only the queried node's copy, so writes through different nodes can all succeed.
         #[arg(long, value_name = "N")]
@@ -69,6 +81,9 @@ pub(crate) enum KvCommand {
     Watch {
         /// The key.
         key: String,
+        /// Print the bytes of a raw value and a line ending, instead of JSON.
+        #[arg(long)]
+        raw: bool,
     },
     /// Wait until the node has caught up on the values in gossip, and show its progress.
     ///
@@ -84,7 +99,7 @@ pub(crate) enum KvCommand {
     /// Add the keys of a backup that are missing or were deleted.
     ///
     /// Checks the whole file before it changes anything, and names the keys that it skips because they differ. An
-    /// interrupted import can be repeated.
+    /// interrupted import can be repeated. With --into, copies plain data from Consul or etcd instead.
     #[command(after_help = "Example:\n  annulus kv import values.jsonl --dry-run")]
     Import(import::ImportArgs),
 }
@@ -117,17 +132,21 @@ impl KvCommand {
             Self::CatchUp(args) => args.run(target, output).await,
             Self::Export(args) => args.run(&client).await,
             Self::Import(args) => args.run(&client, output).await,
-            Self::Get { key } => {
+            Self::Get { key, raw: true } => raw::get(&client, &key, output).await,
+            Self::Get { key, raw: false } => {
                 let entry: ApiResponse<StoreEntry> = client.get(&path(&key)?).await?;
                 output.print(&entry, || pretty(&entry.value))
             }
-            Self::Put { key, value, if_version, confirm, disks } => {
+            Self::Put { key, value, raw, if_version, confirm, disks } => {
                 let version = if_version.map(|version| format!("version={version}"));
                 let confirm = confirm.map(|who| format!("confirm={}", encode(&who)));
-                let query: Vec<String> = version.into_iter().chain(confirm).chain(disks.parameter()).collect();
-                let value = json_argument(value)?;
+                let parameters = [version, confirm, disks.parameter(), raw.then(|| "raw=true".to_owned())];
+                let query: Vec<String> = parameters.into_iter().flatten().collect();
                 let path = format!("{}?{}", path(&key)?, query.join("&"));
-                let answer: ApiResponse<Written> = client.request(Method::PUT, &path, Some(value)).await?;
+                let answer: ApiResponse<Written> = match raw {
+                    true => raw::put(&client, &path, value).await?,
+                    false => client.request(Method::PUT, &path, Some(json_argument(value)?)).await?,
+                };
                 output.print(&answer, || {
                     let done = if answer.written { "written" } else { "unchanged" };
                     let by = match answer.confirmed_by.is_empty() {
@@ -140,14 +159,15 @@ impl KvCommand {
             Self::Delete { key, disks } => {
                 let path = format!("{}?{}", path(&key)?, disks.parameter().unwrap_or_default());
                 let answer: ApiResponse<Deleted> = client.request(Method::DELETE, &path, None).await?;
-                output.print(&answer, || format!("deleted {}{}", escape(&key), on_disks(&answer)))
+                output.print(&answer, || format!("{} is now absent{}", escape(&key), on_disks(&answer)))
             }
             Self::List { prefix } => {
                 let answer: ApiResponse<StoreKeys> =
                     client.get(&format!("/api/v1/kv?prefix={}", encode(&prefix))).await?;
                 output.print(&answer, || answer.keys.iter().map(|key| cell(key) + "\n").collect())
             }
-            Self::Watch { key } => {
+            Self::Watch { key, raw: true } => raw::watch(&client, &key, output).await,
+            Self::Watch { key, raw: false } => {
                 let mut changes = client.stream(&format!("{}?watch=true", path(&key)?)).await?;
                 loop {
                     let change: StoreChange = changes.next().await?;
@@ -163,6 +183,16 @@ fn explain_missing_route(error: anyhow::Error) -> anyhow::Error {
     match error.downcast_ref::<NodeError>() {
         Some(NodeError { status: StatusCode::NOT_FOUND, .. }) => {
             error.context("backups need a node of release 0.1.3 or later")
+        }
+        _ => error,
+    }
+}
+
+/// Adds the likely cause to the error of a node that lacks the parameters `raw` and `merge`.
+fn explain_unknown_parameter(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast_ref::<NodeError>() {
+        Some(NodeError { message, .. }) if message.starts_with("unknown parameter") => {
+            error.context("--raw, --into and --merge need a node of release 0.1.4 or later")
         }
         _ => error,
     }

@@ -1,6 +1,10 @@
 //! `annulus kv export` and `annulus kv import`.
 
 mod application;
+mod limits;
+mod merge;
+mod raw;
+mod saved_forms;
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -253,7 +257,7 @@ async fn an_unusable_file_changes_nothing() {
 
     let app = single(|builder| builder.values::<LwwMap<f64>>("map/")).await;
     for (file, reason) in [
-        ("", "not a backup"),
+        ("", "it is empty"),
         ("[\n{\"key\": \"a\", \"flags\": 0, \"value\": \"\"}\n]", "not a backup"),
         (&backup[..backup.rfind('{').unwrap()], "truncated"),
         (&backup.replace("map/99", "map/xx"), "checksum"),
@@ -268,8 +272,6 @@ async fn an_unusable_file_changes_nothing() {
 
     let other_codec = single(|builder| builder.values::<LwwMap<f64>>("map")).await;
     other_codec.import(&backup, "", 1, &["nothing was imported", "the backup has the codec"]);
-    let full = Application::start("a", |config| config.memberlist.max_keys = 150, with_types).await;
-    full.import(&backup, "", 1, &["the import is incomplete", "limit of 150 keys"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -311,7 +313,7 @@ async fn a_version_1_file_is_imported_from_standard_input_with_the_admin_token()
     let report: Value = serde_json::from_str(&expect(import.stdin(File::open(path).unwrap()), 0, &[])).unwrap();
     let expected = json!({
         "dry_run": false, "added": ["annulus/kv/settings"], "unchanged": 0,
-        "replaced": [], "skipped": [], "failed": {}, "warnings": {}
+        "replaced": [], "merged": [], "skipped": [], "refused": {}, "failed": {}, "warnings": {}
     });
     assert_eq!(report, expected);
     app.run("kv get annulus/kv/settings", 0, &["red"]);

@@ -220,7 +220,7 @@ async fn values_and_keys(client: &mut Client) {
     client.once(&["GET /api/v1/export?partial", "annulus kv import tests/data/backup-v1.jsonl --dry-run"]).await;
     let backup = std::fs::read_to_string(root().join("tests/data/backup-v1.jsonl")).unwrap();
     let imported = client.call("POST /api/v1/import?dry_run", "", Some(backup.into())).await;
-    assert_eq!(imported, json!({ "keys": [{ "key": "annulus/kv/settings", "outcome": "added" }] }));
+    assert_eq!(imported["keys"], json!([{ "key": "annulus/kv/settings", "outcome": "added" }]));
     client.once(&["DELETE /api/v1/kv/annulus/kv/b", "annulus kv delete annulus/kv/c", "DELETE /api/v1/messages"]).await;
     let [first, second] = KEYS.map(|key| annulus::wire::Key::from_base64(key).unwrap().id());
     client.call("POST /api/v1/keys", "", Some(json!({ "key": KEYS[1] }))).await;

@@ -207,8 +207,11 @@ fn manifests_match_the_agents_config_ports_and_routes() {
                 (leaving..leaving + 30).contains(&grace),
                 "{folder}: shutdown takes {leaving} s, grace period is {grace} s"
             );
-            let limit = 26 * config.memberlist.max_bytes.0 + (256 << 20);
-            assert!(limit < 1 << 30 && spec["containers"][0]["resources"]["limits"]["memory"] == "1Gi", "{folder}");
+            let limit = 26 * config.memberlist.max_bytes.0 + (824 << 20);
+            assert!(
+                limit < 1536 << 20 && spec["containers"][0]["resources"]["limits"]["memory"] == "1536Mi",
+                "{folder}"
+            );
         }
         let container = &spec["containers"][0];
         for (probe, path) in [("readinessProbe", "/ready"), ("livenessProbe", "/live")] {

@@ -19,6 +19,9 @@ const VERSION: u64 = 1;
 /// Maximum length of a line in bytes: the largest value in Base64, and 64 KiB for its key and codec id.
 pub const MAX_LINE: usize = MAX_VALUE_LEN.div_ceil(3) * 4 + (64 << 10);
 
+/// The number of lines after which a file without a header counts as foreign.
+const MAX_PREAMBLE_LINES: u64 = 100;
+
 /// One key of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
@@ -60,6 +63,12 @@ pub enum BackupError {
         /// A description of the fault.
         reason: String,
     },
+    /// The line with this number has text from another source.
+    #[error(
+        "line {0} has other output, probably from a terminal or standard error. Remove that output, or export again \
+         without a terminal (no -t)"
+    )]
+    OtherOutput(u64),
     /// The exporter wrote this error in place of the trailer.
     #[error("the export failed: {}", crate::escape::printable(.0))]
     Failed(String),
@@ -109,14 +118,19 @@ impl Encoder {
 }
 
 /// Reads a backup in chunks of any size. Its records are unverified until [`Decoder::finish`] succeeds.
+///
+/// It skips blank lines, and the command's progress lines, which a terminal mixes into the backup.
 #[derive(Debug, Default)]
 pub struct Decoder {
     hash: Sha256,
     /// The start of a line whose end has not arrived.
     partial: Vec<u8>,
-    /// The number of lines accepted.
+    /// The number of complete lines.
     lines: u64,
     keys: u64,
+    /// The first line of other output before the header. It is reported only if a header follows.
+    preamble: Option<u64>,
+    has_header: bool,
     has_trailer: bool,
 }
 
@@ -128,9 +142,6 @@ impl Decoder {
     pub fn push(&mut self, chunk: &[u8]) -> Result<Vec<Record>, BackupError> {
         let mut records = Vec::new();
         for piece in chunk.split_inclusive(|byte| *byte == b'\n') {
-            if self.has_trailer {
-                return Err(self.invalid("data follows the checksum"));
-            }
             if self.partial.len() + piece.len() > MAX_LINE {
                 return Err(self.invalid(format!("the line has more than {MAX_LINE} bytes")));
             }
@@ -148,17 +159,21 @@ impl Decoder {
     /// Returns [`BackupError::Truncated`], or [`BackupError::Foreign`] if even the header is missing.
     pub fn finish(mut self) -> Result<(), BackupError> {
         let line = self.lines + 1;
-        // The trailer may lack its line ending.
-        let is_valid = self.has_trailer || self.end_line().is_ok();
-        if is_valid && self.has_trailer {
-            return Ok(());
+        // The last line may lack its line ending.
+        let last = self.end_line();
+        if self.has_trailer {
+            return last.map(drop);
         }
-        Err(if self.lines == 0 { BackupError::Foreign } else { BackupError::Truncated(line) })
+        Err(if self.has_header { BackupError::Truncated(line) } else { BackupError::Foreign })
     }
 
     fn end_line(&mut self) -> Result<Option<Record>, BackupError> {
         let text = std::mem::take(&mut self.partial);
-        let line = serde_json::from_slice(&text).map_err(|_| self.invalid("the line is not a valid record"))?;
+        let Ok(line) = serde_json::from_slice(&text) else {
+            self.skip(String::from_utf8_lossy(&text).trim())?;
+            self.lines += 1;
+            return Ok(None);
+        };
         let record = self.accept(line)?;
 
         // The checksum survives a conversion of the line endings.
@@ -168,13 +183,36 @@ impl Decoder {
         Ok(record)
     }
 
+    /// Checks that a line that is no part of the format can be skipped.
+    fn skip(&mut self, text: &str) -> Result<(), BackupError> {
+        let line = self.lines + 1;
+        if text.is_empty() || is_progress(text) {
+            return Ok(());
+        }
+        if !self.has_header && !text.contains(FORMAT) {
+            self.preamble.get_or_insert(line);
+            return if line < MAX_PREAMBLE_LINES { Ok(()) } else { Err(BackupError::Foreign) };
+        }
+        if !text.starts_with(['{', '"']) || text.contains('\u{1b}') || text.contains("exporting: ") {
+            return Err(BackupError::OtherOutput(line));
+        }
+        let reason =
+            "the line is not a valid record; it may have been wrapped, reformatted or saved in another encoding";
+        Err(BackupError::Damaged { line, reason: reason.to_owned() })
+    }
+
     fn accept(&mut self, line: Line) -> Result<Option<Record>, BackupError> {
         match line {
-            Line::Header { format, version } if self.lines == 0 && format == FORMAT => match version {
-                VERSION => Ok(None),
-                _ => Err(BackupError::Version(version)),
-            },
-            _ if self.lines == 0 => Err(BackupError::Foreign),
+            _ if self.has_trailer => Err(self.invalid("data follows the checksum")),
+            Line::Header { format, version } if !self.has_header && format == FORMAT => {
+                self.has_header = true;
+                match self.preamble {
+                    _ if version != VERSION => Err(BackupError::Version(version)),
+                    Some(line) => Err(BackupError::OtherOutput(line)),
+                    None => Ok(None),
+                }
+            }
+            _ if !self.has_header => Err(BackupError::Foreign),
             Line::Header { .. } => Err(self.invalid("a second backup starts here")),
             Line::Record { key, codec, value } => {
                 let value = BASE64_STANDARD.decode(value).map_err(|_| self.invalid("the value is not Base64"))?;
@@ -185,18 +223,27 @@ impl Decoder {
                 self.has_trailer = true;
                 Ok(None)
             }
-            Line::Trailer { .. } => Err(self.invalid("the checksum or key count does not match the lines before it")),
+            Line::Trailer { .. } => Err(self.invalid(
+                "the checksum or key count does not match the lines before it. They were edited, or a shell converted \
+                 their encoding",
+            )),
             Line::Failure { error } => Err(BackupError::Failed(error)),
         }
     }
 
     /// Returns the error for a fault in the current line.
     fn invalid(&self, reason: impl Into<String>) -> BackupError {
-        match self.lines {
-            0 => BackupError::Foreign,
-            lines => BackupError::Damaged { line: lines + 1, reason: reason.into() },
+        match self.has_header {
+            false => BackupError::Foreign,
+            true => BackupError::Damaged { line: self.lines + 1, reason: reason.into() },
         }
     }
+}
+
+/// Returns `true` for the lines that a successful `annulus kv export` writes to standard error.
+fn is_progress(line: &str) -> bool {
+    let words: Vec<&str> = line.splitn(3, ' ').collect();
+    matches!(words[..], ["exporting:" | "exported", _, "key" | "keys"])
 }
 
 fn checksum(hash: &Sha256) -> String {

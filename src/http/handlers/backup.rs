@@ -1,6 +1,9 @@
 //! Handlers that export and import the application's values.
 
-use annulus_core::kv::backup::{BackupError, Decoder, Encoder};
+use std::fmt::Display;
+
+use annulus_core::kv::backup::{Decoder, Encoder, Record};
+use annulus_core::text;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
 
@@ -10,7 +13,7 @@ use crate::http::response::{Response, json};
 use crate::http::types::Imported;
 use crate::node::backup::BackupFailure;
 use crate::node::backup::export::Records;
-use crate::node::backup::import::ImportOptions;
+use crate::node::backup::import::{ImportOptions, KeyResult, OnDifference};
 
 /// Maximum number of keys that one request imports at once.
 const CONCURRENT_IMPORTS: usize = 16;
@@ -18,8 +21,9 @@ const CONCURRENT_IMPORTS: usize = 16;
 pub(crate) async fn export(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&["prefix", "partial"])?;
     let prefix = call.parameter("prefix").unwrap_or_default().to_owned();
+    let slot = call.streams.reserve()?;
     let records = call.node().export(prefix, call.flag("partial")?).await?;
-    call.streams.begin_bytes(call.node(), "application/x-ndjson", lines(records))
+    Ok(slot.begin(call.node(), "application/x-ndjson", lines(records)))
 }
 
 /// Encodes the backup. The status has been sent by then, so an error takes the place of the trailer.
@@ -35,24 +39,46 @@ fn lines(records: Records) -> impl Stream<Item = Bytes> {
 }
 
 pub(crate) async fn import(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["overwrite", "dry_run"])?;
-    let options = ImportOptions { overwrite: call.flag("overwrite")?, dry_run: call.flag("dry_run")? };
+    let options = import_options(&call)?;
     let node = call.node();
     if node.is_observer() {
         return Err(ApiError::forbidden("this node is an observer (node.observer); use another node"));
     }
 
-    let unusable = |error: BackupError| ApiError::bad_request(format!("the body is unusable: {error}"));
-    let mut decoder = Decoder::default();
-    let records = decoder.push(&call.body).map_err(unusable)?;
-    decoder.finish().map_err(unusable)?;
-
-    let imports = stream::iter(records).map(|record| node.import(record, options));
-    let keys = imports.buffered(CONCURRENT_IMPORTS).try_collect().await?;
+    let imports = stream::iter(records(&call.body)?).map(|record| node.import(record, options));
+    let results: Vec<KeyResult> = imports.buffered(CONCURRENT_IMPORTS).try_collect().await?;
     if !options.dry_run {
         node.sync_imports().await?;
     }
-    Ok(json(&Imported { keys }))
+    let capacity = options.dry_run.then(|| node.import_capacity(&results)).transpose()?;
+    let keys = results.into_iter().map(|result| result.imported).collect();
+    Ok(json(&Imported { keys, capacity }))
+}
+
+fn import_options(call: &Call) -> Result<ImportOptions, ApiError> {
+    call.allow_only(&["overwrite", "dry_run", "merge", "raw"])?;
+    let raw = call.flag("raw")?;
+    let on_difference = match (call.flag("overwrite")?, call.flag("merge")?) {
+        (false, false) => OnDifference::Skip,
+        (true, false) => OnDifference::Overwrite,
+        (false, true) if !raw => OnDifference::Merge,
+        (_, true) => return Err(ApiError::bad_request("merge cannot be combined with overwrite or raw")),
+    };
+    Ok(ImportOptions { on_difference, raw, dry_run: call.flag("dry_run")? })
+}
+
+fn records(body: &[u8]) -> Result<Vec<Record>, ApiError> {
+    if let Some(packing) = text::packing(body) {
+        return Err(unusable(format!("it is packed with {packing}; unpack it first")));
+    }
+    let mut decoder = Decoder::default();
+    let records = decoder.push(text::decode(body).map_err(unusable)?.as_bytes()).map_err(unusable)?;
+    decoder.finish().map_err(unusable)?;
+    Ok(records)
+}
+
+fn unusable(cause: impl Display) -> ApiError {
+    ApiError::bad_request(format!("the body is unusable: {cause}"))
 }
 
 impl From<BackupFailure> for ApiError {

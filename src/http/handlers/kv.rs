@@ -1,5 +1,7 @@
 //! Handlers that read and write store values as JSON.
 
+mod raw;
+
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -9,14 +11,18 @@ use annulus_core::clock::Now;
 use annulus_core::kv::json::{self as json_text, JsonError};
 use annulus_core::kv::pair::{MAX_VALUE_LEN, check_key};
 use annulus_core::kv::types::lww_map::{JsonEdit, LWW_MAP_CODEC};
-use annulus_core::kv::{CasAction, CasOutcome, Codec, Codecs, KeyChange, LwwMap, Store, StoreError, Value, Watch};
+use annulus_core::kv::{
+    CasAction, CasOutcome, Codec, Codecs, Entry, KeyChange, LwwMap, Store, StoreError, Value, Watch,
+};
 use annulus_core::sharding::BOARD_CODEC;
+use bytes::Bytes;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value as Json;
 
 use super::json_form::JsonForm;
+use crate::config::JSON_PREFIX;
 use crate::http::call::Call;
 use crate::http::error::ApiError;
 use crate::http::extended::WithDisks;
@@ -44,6 +50,12 @@ struct StoreChange {
     key: String,
     version: Option<u64>,
     value: Option<JsonForm>,
+}
+
+impl StoreChange {
+    fn new(change: &KeyChange, value: Option<JsonForm>) -> Self {
+        Self { key: change.key.to_string(), version: change.entry.as_ref().map(|entry| entry.version), value }
+    }
 }
 
 pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
@@ -79,12 +91,16 @@ async fn application_keys(node: &Node, prefix: &str) -> Result<Vec<String>, Stor
 }
 
 pub(crate) async fn get(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["watch"])?;
+    call.allow_only(&["watch", "raw"])?;
     let key = call.name("key");
     if call.flag("watch")? {
         codec(call.node(), key)?;
         let store = call.node().store();
         return watch(&call, store.watch_key(key));
+    }
+    if call.flag("raw")? {
+        codec(call.node(), key)?;
+        return raw::response(&entry(call.node(), key).await?.value);
     }
     Ok(json(&read(call.node(), key).await?))
 }
@@ -92,30 +108,32 @@ pub(crate) async fn get(call: Call) -> Result<Response, ApiError> {
 /// Reads a key and converts its value to JSON.
 pub(crate) async fn read(node: &Node, key: &str) -> Result<StoreEntry, ApiError> {
     let codec = codec(node, key)?;
-    let entry = node.store().get(key).await?;
-    let entry = entry.ok_or_else(|| ApiError::not_found(format!("there is no key {key:?}")))?;
+    let entry = entry(node, key).await?;
     let value = JsonForm::of(&*codec, &entry.value)?;
     Ok(StoreEntry { key: key.to_owned(), version: entry.version, codec: codec.id().to_owned(), value })
 }
 
+async fn entry(node: &Node, key: &str) -> Result<Entry, ApiError> {
+    node.store().get(key).await?.ok_or_else(|| ApiError::not_found(format!("there is no key {key:?}")))
+}
+
+/// Streams changes. Skips notifications that only report an unreachable store.
 fn watch(call: &Call, changes: Watch) -> Result<Response, ApiError> {
     let codecs = call.node().codecs();
-    let shown = changes.filter_map(move |change| std::future::ready(show(&codecs, &change)));
+    let is_raw = call.flag("raw")?;
+    let fresh = changes.filter(|change| std::future::ready(change.fresh));
+    let shown = fresh.map(move |change| if is_raw { raw::show(&change) } else { show(&codecs, &change) });
     call.streams.begin(call.node(), shown)
 }
 
-/// Converts a change for a watcher. Skips notifications that only report an unreachable store.
-fn show(codecs: &Codecs, change: &KeyChange) -> Option<StoreChange> {
-    if !change.fresh {
-        return None;
-    }
+/// Converts a change for a watcher.
+fn show(codecs: &Codecs, change: &KeyChange) -> StoreChange {
     let value = match &change.entry {
         // A value without a JSON form is sent as null with a version. A deleted key has no version.
         Some(entry) => codecs.for_key(&change.key).and_then(|codec| JsonForm::of(&*codec, &entry.value).ok()),
         None => None,
     };
-    let version = change.entry.as_ref().map(|entry| entry.version);
-    Some(StoreChange { key: change.key.to_string(), version, value })
+    StoreChange::new(change, value)
 }
 
 pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
@@ -132,16 +150,14 @@ pub(crate) async fn delete(call: Call) -> Result<Response, ApiError> {
 }
 
 pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["version", "confirm", "disks", "within_ms"])?;
+    call.allow_only(&["version", "confirm", "disks", "within_ms", "raw"])?;
     let key = call.name("key");
     let condition = call.number::<u64>("version")?;
     let disks = disks(&call)?;
     let concern = concern(&call, "confirm")?;
     let within = within(&call)?;
-    codec(call.node(), key)?;
-    let body = annulus_core::text::decode(&call.body)
-        .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))?;
-    let outcome = write(call.node(), key, &body, condition).await?;
+    let edit = Edit::of_request(&call, key)?;
+    let outcome = apply(call.node(), key, edit, condition).await?;
     let mut written = written(call.node(), key, &outcome).await?;
     let on_disks = await_disks(&call, Some(&outcome), disks, within).await?;
     if let Some(concern) = concern {
@@ -205,8 +221,12 @@ pub(crate) async fn written(node: &Node, key: &str, outcome: &CasOutcome) -> Res
 
 /// Writes JSON to a key. If `condition` is given, the key must have that version.
 pub(crate) async fn write(node: &Node, key: &str, body: &str, condition: Option<u64>) -> Result<CasOutcome, ApiError> {
+    let edit = Edit::parse(&*codec(node, key)?, key, body)?;
+    apply(node, key, edit, condition).await
+}
+
+async fn apply(node: &Node, key: &str, edit: Edit, condition: Option<u64>) -> Result<CasOutcome, ApiError> {
     let codec = codec(node, key)?;
-    let edit = Edit::parse(&*codec, key, body)?;
     let store = node.store();
     let base = match condition {
         None => None,
@@ -264,14 +284,28 @@ enum Edit {
     Entries(JsonEdit),
     /// A whole value, merged into the current one.
     Join(Value),
+    /// The bytes of a raw value.
+    Raw(Bytes),
 }
 
 impl Edit {
+    fn of_request(call: &Call, key: &str) -> Result<Self, ApiError> {
+        let codec = codec(call.node(), key)?;
+        if !call.flag("raw")? {
+            let body = annulus_core::text::decode(&call.body)
+                .map_err(|error| ApiError::bad_request(format!("the body is not JSON: {error}")))?;
+            return Self::parse(&*codec, key, &body);
+        }
+        if !holds_json_map(&*codec) {
+            let message = format!("key {key:?} cannot hold a raw value; use a key under {JSON_PREFIX}");
+            return Err(ApiError::unprocessable(message));
+        }
+        Ok(Self::Raw(call.body.clone()))
+    }
+
     fn parse(codec: &dyn Codec, key: &str, text: &str) -> Result<Self, ApiError> {
         json_text::check(text).map_err(unusable)?;
-        // Treat the body as edits of map entries only if the codec really holds a `JsonMap`. An application may use the
-        // same codec ID with its own value type, and the body is then in that codec's JSON form.
-        if codec.id() == LWW_MAP_CODEC && codec.encode(&Value::new(JsonMap::new())).is_ok() {
+        if holds_json_map(codec) {
             return JsonEdit::parse(text).map(Self::Entries).map_err(unusable);
         }
         let value = codec.parse_json(serde_json::from_str(text).map_err(JsonError::Syntax).map_err(unusable)?)?;
@@ -288,18 +322,29 @@ impl Edit {
     fn apply(&self, current: Option<&Value>, now: Now) -> Result<Value, ApiError> {
         match self {
             Self::Entries(entries) => {
-                let mut map = match current {
-                    None => JsonMap::new(),
-                    Some(value) => value.downcast_ref::<JsonMap>().cloned().ok_or_else(mismatch)?,
-                };
+                let mut map = json_map(current)?;
                 entries.apply(&mut map, now);
                 Ok(Value::new(map))
             }
+            Self::Raw(bytes) => raw::write(current, bytes, now),
             Self::Join(value) => match current {
                 None => Ok(value.clone()),
                 Some(current) => Ok(current.join(value, now).map_err(|_| mismatch())?.value),
             },
         }
+    }
+}
+
+/// Checks the type as well as the codec's ID, which an application may use with its own value type.
+fn holds_json_map(codec: &dyn Codec) -> bool {
+    codec.id() == LWW_MAP_CODEC && codec.encode(&Value::new(JsonMap::new())).is_ok()
+}
+
+/// Returns a key's map, which is empty if the key is missing.
+fn json_map(current: Option<&Value>) -> Result<JsonMap, ApiError> {
+    match current {
+        None => Ok(JsonMap::new()),
+        Some(value) => value.downcast_ref::<JsonMap>().cloned().ok_or_else(mismatch),
     }
 }
 

@@ -2,21 +2,27 @@
 //!
 //! A backup's entries keep their old timestamps, so a merge would lose to later writes and tombstones. The import
 //! therefore creates or [replaces](Store::replace) the whole key. In gossip, both discard the key's earlier content on
-//! every member.
+//! every member. Only the mode [`OnDifference::Merge`] joins values.
+
+pub(crate) mod capacity;
+mod merge;
+mod own_data;
 
 use std::time::Duration;
 
 use annulus_core::kv::backup::Record;
 use annulus_core::kv::codec::Scope;
-use annulus_core::kv::{CasAction, CasOutcome, Store, StoreError, Value, ValueSize, undecodable};
+use annulus_core::kv::raw::RawValue;
+use annulus_core::kv::{CasAction, CasOutcome, LwwMap, Store, StoreError, Value, ValueSize, undecodable};
 use annulus_core::migration::Side;
 use annulus_core::migration::values::Difference;
 use serde::{Deserialize, Serialize};
 
+use self::capacity::Growth;
 use super::{BackupFailure, Stores};
 use crate::actors::migration::mirror::overwrite::ATTEMPTS;
 use crate::actors::migration::mirror::shared::MirrorShared;
-use crate::actors::protocol::Resolved;
+use crate::actors::protocol::{Resolved, TransferOrder};
 use crate::node::{Node, resolve};
 
 /// How long an import waits for this node's earlier writes of a key to be mirrored, and how often it checks.
@@ -28,8 +34,18 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[derive(Clone, Copy)]
 pub(crate) struct ImportOptions {
-    pub(crate) overwrite: bool,
+    pub(crate) on_difference: OnDifference,
+    /// Whether the records are raw values from another program, whose timestamps have no meaning.
+    pub(crate) raw: bool,
     pub(crate) dry_run: bool,
+}
+
+/// The treatment of a stored key that differs from the backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnDifference {
+    Skip,
+    Overwrite,
+    Merge,
 }
 
 /// The effect of an import on one key.
@@ -41,12 +57,16 @@ pub enum ImportOutcome {
     Added,
     /// The key differed from the backup, and was overwritten.
     Replaced,
-    /// The key already equals the backup.
+    /// The key already equals the backup, or a merge adds nothing to it.
     Unchanged,
     /// The key differs from the backup, and was left alone.
     Skipped,
     /// The key could not be imported.
     Failed,
+    /// The key was joined with the backup, and changed.
+    Merged,
+    /// The raw value is Annulus's own data, such as a ring, and was not imported.
+    Refused,
 }
 
 /// The result of importing one key.
@@ -57,9 +77,22 @@ pub struct ImportedKey {
     pub key: String,
     /// The effect, or in a dry run the expected effect.
     pub outcome: ImportOutcome,
-    /// The cause of a failure, or else a warning.
+    /// The cause of a failure or refusal, or else a warning.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
+}
+
+/// An [`ImportedKey`], and in a dry run the capacity that it needs.
+pub(crate) struct KeyResult {
+    pub(crate) imported: ImportedKey,
+    pub(crate) growth: Growth,
+}
+
+impl KeyResult {
+    fn not_imported(record: &Record, outcome: ImportOutcome, cause: String) -> Self {
+        let imported = ImportedKey { key: record.key.clone(), outcome, message: Some(cause) };
+        Self { imported, growth: Growth::default() }
+    }
 }
 
 /// A store's copy of a key, compared with the backup. The greater of two copies decides the outcome.
@@ -84,10 +117,10 @@ impl Found {
 
 impl Node {
     /// Imports one key. Returns an error only for an outage, which would fail the other keys too.
-    pub(crate) async fn import(&self, record: Record, options: ImportOptions) -> Result<ImportedKey, BackupFailure> {
+    pub(crate) async fn import(&self, record: Record, options: ImportOptions) -> Result<KeyResult, BackupFailure> {
         match self.try_import(&record, options).await {
             Err(error) if !error.is_outage() => {
-                Ok(ImportedKey { key: record.key, outcome: ImportOutcome::Failed, message: Some(error.to_string()) })
+                Ok(KeyResult::not_imported(&record, ImportOutcome::Failed, error.to_string()))
             }
             result => result,
         }
@@ -97,6 +130,7 @@ impl Node {
     pub(crate) async fn sync_imports(&self) -> Result<(), BackupFailure> {
         let sync = |stores: Stores| async move {
             let Some(gossip) = stores.node.system.gossip.as_ref().filter(|_| stores.is_gossip()) else { return Ok(()) };
+            stores.node.system.order_transfer(TransferOrder::Imported).await;
             let synced = gossip.sync_disk(SYNC_TIMEOUT).await;
             synced.map_err(|reason| {
                 BackupFailure::Unavailable(format!("this node's disk did not save the keys: {reason}"))
@@ -105,11 +139,17 @@ impl Node {
         Stores::of(self)?.run(sync).await
     }
 
-    async fn try_import(&self, record: &Record, options: ImportOptions) -> Result<ImportedKey, BackupFailure> {
-        let value = self.decode_record(record)?;
-        let message = undecodable::entries_of(&value).map(|entries| format!("this node cannot decode {entries}"));
-        let import = |stores| Import { stores, key: record.key.clone(), value, options }.run();
-        Ok(ImportedKey { key: record.key.clone(), outcome: Stores::of(self)?.run(import).await?, message })
+    async fn try_import(&self, record: &Record, options: ImportOptions) -> Result<KeyResult, BackupFailure> {
+        let mut value = self.decode_record(record)?;
+        if options.raw {
+            let raw = RawValue::of(&value).ok_or_else(|| BackupFailure::Refused("the value is not raw".to_owned()))?;
+            if let Some(kind) = own_data::kind_of(&record.key, &raw.bytes) {
+                let cause = format!("it is {kind}, which only a migration can move");
+                return Ok(KeyResult::not_imported(record, ImportOutcome::Refused, cause));
+            }
+            value = raw.written_to(LwwMap::new(), self.now());
+        }
+        Stores::of(self)?.run(|stores| Import { stores, key: record.key.clone(), value, options }.run()).await
     }
 
     fn decode_record(&self, Record { key, codec: id, value }: &Record) -> Result<Value, BackupFailure> {
@@ -147,15 +187,25 @@ struct Import {
 }
 
 impl Import {
-    async fn run(self) -> Result<ImportOutcome, BackupFailure> {
+    async fn run(self) -> Result<KeyResult, BackupFailure> {
         self.wait_for_outbox().await?;
-        let secondary = self.stores.view.filter(|view| view.mirror_enabled).map(|view| view.primary.other());
-        let outcome = match self.stores.node.system.mirror.as_ref().zip(secondary) {
+        let outcome = self.write().await?;
+        let growth = if self.options.dry_run { self.growth(outcome)? } else { Growth::default() };
+        self.stores.check_unchanged()?;
+
+        let message = undecodable::entries_of(&self.value).map(|entries| format!("this node cannot decode {entries}"));
+        Ok(KeyResult { imported: ImportedKey { key: self.key, outcome, message }, growth })
+    }
+
+    async fn write(&self) -> Result<ImportOutcome, BackupFailure> {
+        let outcome = match self.stores.node.system.mirror.as_ref().zip(self.stores.mirrored_side()) {
             Some((mirror, secondary)) => self.write_both(mirror, secondary).await?,
             None => self.write_primary(Found::Equal).await?,
         };
-        self.stores.check_unchanged()?;
-        Ok(outcome)
+        match outcome {
+            ImportOutcome::Skipped if self.options.on_difference == OnDifference::Merge => self.merge().await,
+            _ => Ok(outcome),
+        }
     }
 
     /// Waits until this node has mirrored its earlier changes of the key. A queued delete would undo the import.
@@ -178,7 +228,7 @@ impl Import {
         let store = &*self.stores.primary;
         for _ in 0..ATTEMPTS {
             let found = self.compare(store).await?;
-            let outcome = found.max(copy).outcome(self.options.overwrite);
+            let outcome = found.max(copy).outcome(self.options.on_difference == OnDifference::Overwrite);
             let is_done = match found {
                 _ if !self.writes(outcome) => true,
                 Found::Equal => true,
@@ -203,12 +253,15 @@ impl Import {
             return Ok(outcome);
         }
 
-        let copied = self.copy_to(mirror, secondary, copy).await;
-        // After a failure the stores differ, so the last comparison must not keep the gate `parity` open.
-        if let Some(actor) = self.stores.node.system.mirror_actor.as_ref().filter(|_| copied.is_err()) {
+        self.copy_to(mirror, secondary, copy).await.inspect_err(|_| self.distrust_parity())?;
+        Ok(outcome)
+    }
+
+    /// After a failed write the stores may differ, so the last comparison must not keep the gate `parity` open.
+    fn distrust_parity(&self) {
+        if let Some(actor) = &self.stores.node.system.mirror_actor {
             actor.do_send(Resolved);
         }
-        copied.map(|()| outcome)
     }
 
     /// Makes the secondary equal to the primary, which may have newer writes than the backup by now.
@@ -241,15 +294,20 @@ impl Import {
         if let Some(reason) = store.refuses_key(key) {
             return Err(StoreError::refused(store.name(), "the import", key, reason));
         }
-        if let Some(ValueSize { size, limit }) = store.size_of(key, &self.value).filter(ValueSize::is_over) {
-            return Err(StoreError::too_large(store.name(), key, size, limit));
-        }
+        self.check_size(store, &self.value)?;
         match store.get_latest(key).await {
             Ok(entry) if self.equals(entry.as_ref().map(|entry| &entry.value)) => Ok(Found::Equal),
             Ok(Some(entry)) => Ok(Found::Different { version: entry.version }),
             Ok(None) => Ok(Found::Missing),
             Err(StoreError::Decode { .. }) => Ok(Found::Undecodable),
             Err(error) => Err(error),
+        }
+    }
+
+    fn check_size(&self, store: &dyn Store, value: &Value) -> Result<(), StoreError> {
+        match store.size_of(&self.key, value).filter(ValueSize::is_over) {
+            Some(ValueSize { size, limit }) => Err(StoreError::too_large(store.name(), &self.key, size, limit)),
+            None => Ok(()),
         }
     }
 
@@ -268,6 +326,9 @@ impl Import {
     }
 
     fn equals(&self, other: Option<&Value>) -> bool {
+        if self.options.raw {
+            return other.and_then(RawValue::of) == RawValue::of(&self.value);
+        }
         Difference::between(Some(&self.value), other, self.stores.node.now()).is_empty()
     }
 

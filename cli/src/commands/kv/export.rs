@@ -1,6 +1,6 @@
 //! `annulus kv export`: writes a backup of the application's values to standard output.
 
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
 
 use annulus_core::kv::backup::{Decoder, Encoder, Record};
@@ -8,8 +8,9 @@ use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::plural::count;
 use anyhow::{Context as _, Result};
 
-use super::explain_missing_route;
+use super::consul_json::ConsulEncoder;
 use super::progress::Progress;
+use super::{explain_missing_route, raw};
 use crate::client::{Client, encode};
 use crate::output::log::print_stderr;
 
@@ -25,22 +26,45 @@ pub(crate) struct ExportArgs {
     /// Read this file instead of a node: a disk that was set aside, or the values.redb of a stopped node.
     #[arg(long, value_name = "FILE", conflicts_with = "partial")]
     disk: Option<PathBuf>,
+    /// The format of the output.
+    #[arg(long, value_enum, default_value_t)]
+    format: FileFormat,
     /// Read and count the keys, but write no backup.
     #[arg(long)]
     dry_run: bool,
 }
 
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+enum FileFormat {
+    /// A backup for `annulus kv import`.
+    #[default]
+    Annulus,
+    /// JSON for `consul kv import`, with the prefix removed from each key. All values must be raw.
+    Consul,
+}
+
 impl ExportArgs {
-    pub(super) async fn run(self, client: &Client) -> Result<()> {
-        let mut progress = Progress::new("exporting", None);
+    pub(super) async fn run(mut self, client: &Client) -> Result<()> {
+        if self.format == FileFormat::Consul {
+            self.prefix = raw::folder(&self.prefix).context("--format consul")?;
+        }
+        // A terminal, as under `kubectl exec -t`, would mix standard error into the backup.
+        let is_quiet = !self.dry_run && io::stdout().is_terminal() && io::stderr().is_terminal();
+        let mut progress = Progress::new("exporting", None).quiet(is_quiet);
         match &self.disk {
             Some(disk) => self.export_disk(disk, &mut progress)?,
             None => self.export_node(client, &mut progress).await?,
         }
 
-        let verb = if self.dry_run { "would export" } else { "exported" };
-        print_stderr(&format!("{verb} {}", count(progress.done(), "key")));
+        if !is_quiet {
+            let verb = if self.dry_run { "would export" } else { "exported" };
+            print_stderr(&format!("{verb} {}", count(progress.done(), "key")));
+        }
         Ok(())
+    }
+
+    fn consul_encoder(&self) -> Option<ConsulEncoder> {
+        (self.format == FileFormat::Consul).then(|| ConsulEncoder::new(self.prefix.clone()))
     }
 
     async fn export_node(&self, client: &Client, progress: &mut Progress) -> Result<()> {
@@ -49,24 +73,51 @@ impl ExportArgs {
 
         let unusable = || format!("the response of {} is unusable", client.url());
         let mut decoder = Decoder::default();
+        let mut consul = self.consul_encoder();
         while let Some(chunk) = download.chunk().await? {
-            progress.advance(decoder.push(&chunk).with_context(unusable)?.len());
-            self.write(&chunk)?;
+            let records = decoder.push(&chunk).with_context(unusable)?;
+            match &mut consul {
+                Some(consul) => records.iter().try_for_each(|record| self.write_consul(consul, record, progress))?,
+                None => {
+                    progress.advance(records.len());
+                    self.write(&chunk)?;
+                }
+            }
         }
-        decoder.finish().with_context(unusable)
+        decoder.finish().with_context(unusable)?;
+        Ok(self.write(consul.map(ConsulEncoder::finish).unwrap_or_default().as_bytes())?)
     }
 
     fn export_disk(&self, disk: &Path, progress: &mut Progress) -> Result<()> {
         let mut encoder = Encoder::default();
+        let mut consul = self.consul_encoder();
         let mut visit = |KeyValuePair { key, codec, value, .. }| {
             if !key.starts_with(&self.prefix) {
                 return Ok(());
             }
+            let record = Record { key, codec, value: value.into() };
+            if let Some(consul) = &mut consul {
+                return self.write_consul(consul, &record, progress);
+            }
             progress.advance(1);
-            self.write(encoder.record(Record { key, codec, value: value.into() }).as_bytes())
+            self.write(encoder.record(record).as_bytes())
         };
         annulus::read_disk(disk, &mut visit).with_context(|| format!("cannot export {}", disk.display()))?;
-        Ok(self.write(encoder.finish().as_bytes())?)
+        let end = consul.map_or_else(|| encoder.finish(), ConsulEncoder::finish);
+        Ok(self.write(end.as_bytes())?)
+    }
+
+    fn write_consul(&self, encoder: &mut ConsulEncoder, record: &Record, progress: &mut Progress) -> io::Result<()> {
+        if let Some(entry) = encoder.record(record) {
+            progress.advance(1);
+            return self.write(entry.as_bytes());
+        }
+        let fault = format!("the key {:?} is not a raw value with a name under the prefix", record.key);
+        if !self.partial {
+            return Err(io::Error::other(format!("{fault}. Give another prefix, or pass --partial to leave it out")));
+        }
+        print_stderr(&format!("{fault}, and was left out"));
+        Ok(())
     }
 
     fn write(&self, bytes: &[u8]) -> io::Result<()> {

@@ -3,32 +3,44 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use annulus::http::types::{ImportOutcome, Imported, ImportedKey};
+use annulus::http::types::Imported;
 use annulus_core::kv::backup::{Encoder, Record};
-use annulus_core::plural::count;
 use anyhow::{Context as _, Result, ensure};
 use reqwest::Method;
-use serde::Serialize;
 
-use super::backup_file::BackupFile;
-use super::explain_missing_route;
+use super::backup_file::BackupRecords;
+use super::import_report::Report;
 use super::progress::Progress;
+use super::raw_file::RawFile;
+use super::saved_file::SavedFile;
+use super::{explain_missing_route, explain_unknown_parameter, raw};
 use crate::client::Client;
-use crate::output::{Format, escape};
+use crate::output::Format;
 
 /// Maximum number of keys in one request, which a slow store must write within the client's timeout.
 const KEYS_PER_REQUEST: usize = 128;
 
+/// The size at which a request takes no more keys. It then stays within the node's limit, even with the largest value.
+const BYTES_PER_REQUEST: usize = 256 << 10;
+
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportArgs {
-    /// The backup, or `-` to read it from standard input.
+    /// The backup, or `-` to read it from standard input. It may be gzipped.
     file: PathBuf,
-    /// Import only the keys that start with this prefix.
+    /// Import only the keys that start with this prefix in the file.
     #[arg(long)]
     prefix: Option<String>,
     /// Also replace the keys that differ from the backup, counters included. Their later changes are lost.
     #[arg(long)]
     overwrite: bool,
+    /// Also join the keys that differ with the backup, so that counters keep both their saved and their newer
+    /// increments. Later writes and removals of entries stay in force.
+    #[arg(long, conflicts_with_all = ["overwrite", "into"])]
+    merge: bool,
+    /// Read the JSON of `consul kv export` or `etcdctl get -w json`, and store its keys as raw values under this
+    /// prefix, which must be under annulus/kv/. Annulus's own rings, leases and records are refused and named.
+    #[arg(long, value_name = "PREFIX", value_parser = raw::folder)]
+    into: Option<String>,
     /// Report the changes without making them.
     #[arg(long)]
     dry_run: bool,
@@ -38,93 +50,92 @@ impl ImportArgs {
     pub(super) async fn run(self, client: &Client, output: Format) -> Result<()> {
         let untouched = || format!("nothing was imported from {}", self.file.display());
         let prefix = self.prefix.as_deref().unwrap_or_default();
-        let mut backup = BackupFile::open(&self.file, prefix).with_context(untouched)?;
-        ensure!(backup.keys > 0 || prefix.is_empty(), "the backup has no key that starts with {prefix:?}");
+        let mut source = self.open(prefix).with_context(untouched)?;
+        let keys = source.count().with_context(untouched)?;
+        ensure!(keys > 0 || prefix.is_empty(), "the backup has no key that starts with {prefix:?}");
 
-        let mut report = self.send(client, &mut backup, true).await.with_context(untouched)?;
-        if !self.dry_run && report.failed.is_empty() {
-            let sent = self.send(client, &mut backup, false).await;
+        let mut report = self.send(client, &mut source, keys, true).await.with_context(untouched)?;
+        let mut verdict = report.check(keys);
+        if !self.dry_run && verdict.is_ok() {
+            let sent = self.send(client, &mut source, keys, false).await;
             report = sent.context("the import was interrupted, and can be repeated")?;
+            verdict = report.check(keys);
         }
 
         let printed = output.print(&report, || report.text());
-        let effect = if report.dry_run { "nothing was imported" } else { "the import is incomplete" };
-        ensure!(report.failed.is_empty(), "{effect}, because {} failed", count(report.failed.len(), "key"));
-        printed
+        verdict.and(printed)
     }
 
-    async fn send(&self, client: &Client, backup: &mut BackupFile, dry_run: bool) -> Result<Report> {
-        let path = format!("/api/v1/import?overwrite={}&dry_run={dry_run}", self.overwrite);
-        let mut progress = Progress::new(if dry_run { "checking" } else { "importing" }, Some(backup.keys));
-        let mut report = Report { dry_run, ..Report::default() };
+    fn open(&self, prefix: &str) -> Result<Source> {
+        let file = SavedFile::open(&self.file)?;
+        match &self.into {
+            Some(into) => RawFile::read(file, prefix, into).map(Source::Raw),
+            None => Ok(Source::Backup { file, prefix: prefix.to_owned() }),
+        }
+    }
 
-        let mut reader = backup.read()?;
-        while let Some(records) = reader.next_records()? {
-            for batch in records.chunks(KEYS_PER_REQUEST) {
-                let response = client.request::<Imported>(Method::POST, &path, Some(encode(batch))).await;
-                response.map_err(explain_missing_route)?.keys.iter().for_each(|key| report.add(key.clone()));
-                progress.advance(batch.len());
-            }
+    async fn send(&self, client: &Client, source: &mut Source, keys: usize, dry_run: bool) -> Result<Report> {
+        // Release 0.1.3 rejects these two parameters, even if they are false.
+        let merge = if self.merge { "&merge=true" } else { "" };
+        let raw = if self.into.is_some() { "&raw=true" } else { "" };
+        let path = format!("/api/v1/import?overwrite={}&dry_run={dry_run}{merge}{raw}", self.overwrite);
+        let mut progress = Progress::new(if dry_run { "checking" } else { "importing" }, Some(keys));
+        let mut report = Report::new(dry_run, source.warnings());
+
+        let mut records = source.records()?;
+        while let Some(batch) = next_batch(&mut records)? {
+            let response = client.request::<Imported>(Method::POST, &path, Some(batch)).await;
+            let response = response.map_err(explain_missing_route).map_err(explain_unknown_parameter)?;
+            report.add_batch(&response);
+            progress.advance(response.keys.len());
         }
         Ok(report)
     }
 }
 
-/// Encodes a batch as a backup of its own.
-fn encode(batch: &[Record]) -> String {
+type Records<'a> = Box<dyn Iterator<Item = Result<Record>> + 'a>;
+
+/// The keys that were selected for the import.
+enum Source {
+    Backup { file: SavedFile, prefix: String },
+    Raw(RawFile),
+}
+
+impl Source {
+    fn records(&mut self) -> Result<Records<'_>> {
+        match self {
+            Self::Backup { file, prefix } => Ok(Box::new(BackupRecords::new(file, prefix)?)),
+            Self::Raw(file) => Ok(Box::new(file.records.iter().cloned().map(Ok))),
+        }
+    }
+
+    /// Counts the keys, which also verifies a backup's checksum.
+    fn count(&mut self) -> Result<usize> {
+        let mut progress = Progress::new("reading", None);
+        for record in self.records()? {
+            record?;
+            progress.advance(1);
+        }
+        Ok(progress.done())
+    }
+
+    fn warnings(&self) -> BTreeMap<String, String> {
+        match self {
+            Self::Backup { .. } => BTreeMap::new(),
+            Self::Raw(file) => file.warnings.clone(),
+        }
+    }
+}
+
+/// Encodes the next records as a backup of their own. Returns `None` if none is left.
+fn next_batch(records: &mut Records<'_>) -> Result<Option<String>> {
     let mut encoder = Encoder::default();
-    let lines: String = batch.iter().map(|record| encoder.record(record.clone())).collect();
-    lines + &encoder.finish()
-}
-
-/// The outcome of one pass over the backup.
-#[derive(Default, Serialize)]
-struct Report {
-    /// Whether the pass only checked the keys.
-    dry_run: bool,
-    added: Vec<String>,
-    unchanged: u64,
-    replaced: Vec<String>,
-    skipped: Vec<String>,
-    failed: BTreeMap<String, String>,
-    warnings: BTreeMap<String, String>,
-}
-
-impl Report {
-    fn add(&mut self, ImportedKey { key, outcome, mut message, .. }: ImportedKey) {
-        match outcome {
-            ImportOutcome::Added => self.added.push(key.clone()),
-            ImportOutcome::Unchanged => self.unchanged += 1,
-            ImportOutcome::Replaced => self.replaced.push(key.clone()),
-            ImportOutcome::Skipped => self.skipped.push(key.clone()),
-            _ => _ = self.failed.insert(key.clone(), message.take().unwrap_or_default()),
+    let mut lines = String::new();
+    for record in records.take(KEYS_PER_REQUEST) {
+        lines += &encoder.record(record?);
+        if lines.len() >= BYTES_PER_REQUEST {
+            break;
         }
-        self.warnings.extend(message.map(|message| (key, message)));
     }
-
-    fn text(&self) -> String {
-        let tense = if self.dry_run { "would be " } else { "" };
-        let mut lines = Vec::new();
-        if self.dry_run {
-            lines.extend(self.added.iter().map(|key| format!("{key}: would be added")));
-        }
-        lines.extend(self.replaced.iter().map(|key| format!("{key}: {tense}replaced")));
-        lines.extend(
-            self.skipped.iter().map(|key| format!("{key}: {tense}skipped, because it differs from the backup")),
-        );
-        lines.extend(self.warnings.iter().map(|(key, warning)| format!("{key}: WARNING: {warning}")));
-        lines.extend(self.failed.iter().map(|(key, cause)| format!("{key}: FAILED: {cause}")));
-
-        lines.push(format!(
-            "{} {tense}added, {} replaced, {} unchanged, {} skipped",
-            count(self.added.len(), "key"),
-            self.replaced.len(),
-            self.unchanged,
-            self.skipped.len()
-        ));
-        if !self.skipped.is_empty() {
-            lines.push("To replace the skipped keys, pass --overwrite.".to_owned());
-        }
-        lines.iter().map(|line| escape(line) + "\n").collect()
-    }
+    Ok((!lines.is_empty()).then(|| lines + &encoder.finish()))
 }

@@ -13,16 +13,22 @@ pub(super) struct Progress {
     total: Option<usize>,
     done: usize,
     shown_at: Instant,
+    is_quiet: bool,
 }
 
 impl Progress {
     pub(super) fn new(activity: &'static str, total: Option<usize>) -> Self {
-        Self { activity, total, done: 0, shown_at: Instant::now() }
+        Self { activity, total, done: 0, shown_at: Instant::now(), is_quiet: false }
+    }
+
+    /// Keeps counting, but prints nothing if `is_quiet` is set.
+    pub(super) const fn quiet(self, is_quiet: bool) -> Self {
+        Self { is_quiet, ..self }
     }
 
     pub(super) fn advance(&mut self, keys: usize) {
         self.done += keys;
-        if self.shown_at.elapsed() >= INTERVAL {
+        if !self.is_quiet && self.shown_at.elapsed() >= INTERVAL {
             self.shown_at = Instant::now();
             let total = self.total.map(|total| format!(" of {total}")).unwrap_or_default();
             print_stderr(&format!("{}: {}{total}", self.activity, count(self.done, "key")));

@@ -89,9 +89,25 @@ impl Application {
     }
 
     #[track_caller]
-    pub(super) fn import(&self, backup: &str, flags: &str, code: i32, parts: &[&str]) -> String {
+    pub(super) fn import(
+        &self,
+        backup: &(impl AsRef<[u8]> + ?Sized),
+        flags: &str,
+        code: i32,
+        parts: &[&str],
+    ) -> String {
         std::fs::write(self.directory.path().join("backup"), backup).unwrap();
         self.run(&format!("kv import backup {flags}"), code, parts)
+    }
+
+    /// Runs a command with this standard input and, as in a pod, without a temporary directory.
+    #[track_caller]
+    pub(super) fn pipe(&self, input: &[u8], arguments: &str, code: i32, parts: &[&str]) -> String {
+        let path = self.directory.path().join("input");
+        std::fs::write(&path, input).unwrap();
+        let mut command = self.command(arguments);
+        command.env("TMPDIR", self.directory.path().join("absent")).stdin(std::fs::File::open(path).unwrap());
+        expect(&mut command, code, parts)
     }
 
     pub(super) async fn update<T>(&self, key: &str, change: impl Fn(&mut T) + Sync)

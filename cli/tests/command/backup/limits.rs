@@ -1,0 +1,88 @@
+//! Imports and exports at a node's limits, and with a node of release 0.1.3.
+
+use std::net::TcpListener;
+
+use annulus::Config;
+use annulus::http::{Api, Method, in_process};
+use annulus::kv::LwwMap;
+use annulus_testkit::cluster::agent::annulus_command;
+use annulus_testkit::root;
+use annulus_testkit::servers::http::respond_once;
+
+use super::application::{Application, expect, with_types};
+use super::{mirrored, single};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_import_that_exceeds_max_keys_changes_nothing() {
+    let source = single(with_types).await;
+    // Each of the two requests would fit on its own.
+    for number in 0..150 {
+        source.update(&format!("map/{number}"), |map: &mut LwwMap<f64>| map.insert(source.node.now(), "x", 1.0)).await;
+    }
+    let backup = source.export();
+
+    let configure = |config: &mut Config| {
+        mirrored(config, "inmemory", "memberlist");
+        config.memberlist.max_keys = 149;
+    };
+    let small = Application::start("a", configure, with_types).await;
+    for flags in ["--dry-run", ""] {
+        small.import(&backup, flags, 1, &["nothing was imported", "adds 150 keys where memberlist.max_keys"]);
+    }
+    assert_eq!(small.run("kv list map/", 0, &[]), "");
+
+    let exact = Application::start("a", |config| config.memberlist.max_keys = 150, with_types).await;
+    exact.import(&backup, "", 0, &["150 keys added"]);
+    exact.run("kv delete map/1", 0, &["map/1 is now absent"]);
+    exact.import(&backup, "", 0, &["1 key added"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_growth_of_a_value_counts_towards_max_bytes() {
+    let app = Application::start("a", |config| config.memberlist.max_bytes.0 = 1 << 20, |builder| builder).await;
+    let put = |entry: &str| {
+        let value = format!(r#"{{"{entry}":"{}"}}"#, "x".repeat(600_000));
+        app.pipe(value.as_bytes(), "kv put annulus/kv/a -", 0, &[]);
+    };
+    put("saved");
+    let backup = app.export();
+    app.run("kv delete annulus/kv/a", 0, &[]);
+    put("newer");
+
+    app.import(&backup, "--merge", 1, &["nothing was imported", "memberlist.max_bytes"]);
+    app.import(&backup, "--overwrite", 0, &["1 replaced"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_export_takes_its_stream_slot_before_it_checks_the_keys() {
+    let app = single(with_types).await;
+    let api = Api::new(app.node.clone());
+    let get = |path| api.handle(in_process(Method::GET, path, "").unwrap());
+    let mut watches = Vec::new();
+    for _ in 0..256 {
+        watches.push(get("/api/v1/kv/map/a?watch").await);
+    }
+
+    assert_eq!(get("/api/v1/export?prefix=unknown/").await.status(), 503);
+    watches.pop();
+    assert_eq!(get("/api/v1/export?prefix=unknown/").await.status(), 409);
+    assert_eq!(get("/api/v1/export").await.status(), 200);
+}
+
+#[test]
+fn an_older_node_is_named_as_the_cause() {
+    let run = |arguments: &str, status, body, code, message| {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut command = annulus_command();
+        command.args(arguments.split(' ')).arg("--node").arg(listener.local_addr().unwrap().to_string());
+        let server = respond_once(listener, status, body);
+        expect(command.current_dir(root().join("tests/data")), code, &[message]);
+        server.join().unwrap().remove(0)
+    };
+
+    let request = run("kv import backup-v1.jsonl --dry-run", "200 OK", r#"{"keys":[]}"#, 0, "unknown whether");
+    assert!(request.contains("?overwrite=false&dry_run=true "), "{request}");
+    for arguments in ["kv import backup-v1.jsonl --merge", "kv get --raw a", "kv put --raw a b", "kv watch --raw a"] {
+        run(arguments, "400 Bad Request", r#"{"error":"unknown parameter"}"#, 1, "release 0.1.4 or later");
+    }
+}
