@@ -67,7 +67,7 @@ enum Command {
     Agent(agent::Agent),
     /// Show the health verdict, dead instances and the state of every node. Exits with 1 unless the fleet is healthy.
     #[command(after_help = "Example:\n  annulus status --node http://10.0.0.5:8080")]
-    Status(View),
+    Status(commands::status::Status),
     /// List the members of the gossip cluster.
     #[command(after_help = "Examples:\n  annulus members\n  annulus members --where state=dead")]
     Members(View),
@@ -154,7 +154,7 @@ fn run(cli: Cli) -> anyhow::Result<ExitCode> {
         Command::Config(command) => command.run(target.ca_cert(), output),
         Command::Decode(decode) => decode.run(output),
         Command::Deploy(command) => command.run(output),
-        Command::Status(view) => block_on_with_code(view.show(&target, output, commands::status::run)),
+        Command::Status(status) => block_on_with_code(status.run(&target, output)),
         Command::Members(view) => block_on(view.show(&target, output, commands::members::run)),
         Command::Problems(view) => block_on_with_code(view.show(&target, output, commands::problems::run)),
         Command::Explain(explain) => explain.run(output),

@@ -1,7 +1,7 @@
 //! Lists, percentages and ages, as messages, commands and pages show them.
 
 use std::fmt::Display;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 /// Returns the ending of a list that omits `omitted` items: ` and 7 more`, or nothing.
 #[must_use]
@@ -69,6 +69,23 @@ pub fn rounded_millis(millis: u64) -> String {
 pub fn ago(seconds: i64) -> String {
     let apart = rounded_duration(Duration::from_secs(seconds.unsigned_abs()));
     if seconds < 0 { format!("ahead by {apart}") } else { format!("{apart} ago") }
+}
+
+/// Formats a size in B, KiB or MiB.
+#[must_use]
+pub fn bytes(size: usize) -> String {
+    match size {
+        0..1024 => format!("{size} B"),
+        1024..1_048_576 => format!("{:.1} KiB", size as f64 / 1024.0),
+        _ => format!("{:.1} MiB", size as f64 / 1_048_576.0),
+    }
+}
+
+/// Formats a timestamp. It may come from another node's clock, so it is clamped to the end of year 9999.
+#[must_use]
+pub fn rfc3339(unix_ms: u64) -> String {
+    let at = Duration::from_millis(unix_ms).min(Duration::from_secs(253_402_300_799));
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + at).to_string()
 }
 
 #[cfg(test)]

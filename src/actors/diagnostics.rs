@@ -8,6 +8,7 @@ pub(crate) mod history;
 pub(super) mod isolated_ring;
 pub(crate) mod lost_broadcasts;
 pub(crate) mod no_seeds;
+pub(crate) mod notices;
 pub(crate) mod problem_code;
 pub(crate) mod problems;
 pub(crate) mod rejected_peers;

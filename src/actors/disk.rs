@@ -5,6 +5,7 @@ pub(crate) mod file;
 mod identity;
 pub(crate) mod opening;
 mod tables;
+pub(crate) mod trace;
 
 use std::sync::Arc;
 

@@ -86,7 +86,7 @@ impl Gossip {
             self.run_disk_task(task, ctx);
         }
         if let Some(status) = status {
-            self.shared.report_disks(&self.transfers.disk_status(now));
+            self.shared.report_disks(&self.transfers.disk_status(now, &self.shared.contents));
             self.shared.catch_up.publish(&self.shared.events, self.transfers.registered(), status);
             self.send_requests(ctx);
         }

@@ -226,14 +226,19 @@ pub(crate) enum TransferOrder {
     Begin,
     /// Hand over the keys before leaving.
     Leave,
-    /// Accept the local keys as complete.
-    Skip,
+    /// Record that a backup was imported.
+    #[cfg(feature = "http")]
+    Imported,
     /// Request these keys from an older member.
     FetchByName(Vec<String>),
     /// Confirm the write `id` once this key, or every key, is on the disk.
     Save { key: Option<String>, id: u64 },
 }
 message!(TransferOrder => ());
+
+/// Accepts the local keys as complete. Responds with the descriptions of the doubts that this has ended.
+pub(crate) struct SkipCatchUp;
+message!(SkipCatchUp => Vec<String>);
 
 /// Reads or writes the file of values.
 #[cfg_attr(not(feature = "durable"), expect(dead_code, reason = "there is no disk actor"))]

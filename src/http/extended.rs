@@ -11,9 +11,11 @@ use std::ops::Deref;
 use annulus_core::guide::Countdown;
 use annulus_core::ring::fleet::ListedNode;
 use annulus_core::ring::partition::OwnerHealth;
+use annulus_core::wording;
 use serde::{Deserialize, Serialize};
 
 use super::types::{GuideStatus, PartitionRingStatus, Verdict};
+pub use crate::node::durability::Durability;
 
 /// A response with the node's verdict.
 #[derive(Serialize, Deserialize)]
@@ -29,6 +31,46 @@ pub struct WithRoster<T> {
     #[serde(flatten)]
     pub fleet: T,
     pub roster: Option<Vec<ListedNode>>,
+    #[serde(default)]
+    pub durability: FleetDurability,
+}
+
+/// The durability of each node that reports it, by the node's id.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct FleetDurability(pub(super) BTreeMap<String, Durability>);
+
+impl FleetDurability {
+    pub fn has_disks(&self) -> bool {
+        self.0.values().any(|node| node.durable)
+    }
+
+    /// Describes a node's disk for a table.
+    pub fn disk(&self, id: &str) -> String {
+        let Some(node) = self.0.get(id) else { return "unknown".to_owned() };
+        let size = wording::bytes(node.file_bytes.try_into().unwrap_or(usize::MAX));
+        match node.unsynced_ms {
+            _ if !node.durable => "none".to_owned(),
+            0 => format!("{size}, synced"),
+            age @ ..1000 => format!("{size}, {age} ms behind"),
+            age => format!("{size}, {} behind", wording::rounded_millis(age)),
+        }
+    }
+
+    /// Returns a sentence about the last export, unless the fleet uses neither disks nor backups.
+    pub fn last_export(&self) -> Option<String> {
+        match self.0.values().filter_map(|node| u64::try_from(node.exported_unix_s?).ok()).max() {
+            Some(time) => Some(format!("Last complete export: {}.", wording::rfc3339(time.saturating_mul(1000)))),
+            None => self.has_disks().then(|| "Last complete export: none is known.".to_owned()),
+        }
+    }
+}
+
+/// A node's summary with its durability.
+#[derive(Serialize)]
+pub(super) struct WithDurability<T> {
+    #[serde(flatten)]
+    pub(super) body: T,
+    pub(super) durability: Option<Durability>,
 }
 
 /// The response to a change, with a warning about its effects.

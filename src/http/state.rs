@@ -32,6 +32,8 @@ pub(super) struct FleetCache {
     pub(super) peer_rings: Arc<arc_swap::ArcSwap<Vec<crate::node::RingVerdict>>>,
     /// The names of each peer's custom stores in the last fleet query, by node name.
     pub(super) store_names: Arc<arc_swap::ArcSwap<std::collections::BTreeMap<String, annulus_core::kv::StoreNames>>>,
+    /// The durability of each node in the last fleet query.
+    pub(super) durability: Arc<arc_swap::ArcSwap<super::extended::FleetDurability>>,
     /// The uses of the old store that the migration page last listed, and when.
     pub(super) retirement: Arc<Mutex<Option<(Instant, annulus_core::migration::retirement::Retirement)>>>,
     /// Held while a query is running.

@@ -9,9 +9,10 @@ pub use annulus_core::ring::health::verdict::{DeadInstance, Health, RingVerdict}
 use annulus_core::wording::{list_names, rounded_duration};
 use serde::{Deserialize, Serialize};
 
-use super::{Node, NotReady, Problem, readiness};
-use crate::actors::diagnostics::no_seeds;
+use super::{Node, NotReady, Problem, durability, readiness};
+pub use crate::actors::diagnostics::notices::Notice;
 use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::diagnostics::{no_seeds, notices};
 use crate::actors::gossip::removals::short_window_text;
 use crate::actors::ring::watcher::verdict::{code, earlier_merge};
 use crate::actors::system::System;
@@ -42,16 +43,6 @@ pub struct Verdict {
     pub rings: Vec<RingVerdict>,
     /// Advice that does not affect `health`.
     pub notices: Vec<Notice>,
-}
-
-/// Advice about a risk. Unlike a [`Problem`], it affects no verdict, exit code or alert.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Notice {
-    /// The kind of notice, such as `observer`, `no_cluster_label` or `suspected_merge`.
-    pub code: String,
-    /// The risk and how to remove it.
-    pub text: String,
 }
 
 impl Node {
@@ -157,32 +148,24 @@ fn of_readiness(system: &System, reason: &NotReady) -> Finding {
 }
 
 fn notices(system: &System) -> Vec<Notice> {
-    let is_unlabelled = system.transport.as_ref().is_some_and(|transport| transport.wire.options().label.is_empty());
-    let notice = || Notice {
-        code: "no_cluster_label".to_owned(),
-        text: "This gossip cluster has no label, so it can merge with another cluster that reuses one of its \
-               addresses. To add a label without downtime, run `annulus label plan --all --to LABEL`."
-            .to_owned(),
-    };
-    let merges = system.rings.iter().filter_map(|ring| earlier_merge(&ring.shared));
-    let merges = merges.map(|text| Notice { code: ProblemCode::SuspectedMerge.as_str().to_owned(), text });
-    let observer = system.config.node.observer.then(|| Notice {
-        code: "observer".to_owned(),
-        text: "This node is an observer (node.observer). It writes to no store and mirrors nothing.".to_owned(),
-    });
-    let windows = system.contents.iter().flat_map(|contents| contents.short_windows(system.env.now()));
-    let windows =
-        windows.map(|window| Notice { code: "removal_window_short".to_owned(), text: short_window_text(&window) });
-    let disks = system.gossip.iter().flat_map(|gossip| gossip.disk_notices());
-    let disks = disks.map(|(code, text)| Notice { code: code.to_owned(), text });
+    let mut found = Vec::new();
+    if system.config.node.observer {
+        let text = "This node is an observer (node.observer). It writes to no store and mirrors nothing.";
+        found.push(notices::OBSERVER.with(text));
+    }
     let seeds = system.membership_shared.as_deref().and_then(no_seeds::notice);
-    let seeds = seeds.map(|text| Notice { code: "no_seeds".to_owned(), text });
-    observer
-        .into_iter()
-        .chain(seeds)
-        .chain(merges)
-        .chain(windows)
-        .chain(disks)
-        .chain(is_unlabelled.then(notice))
-        .collect()
+    found.extend(seeds.map(|text| notices::NO_SEEDS.with(text)));
+    let merges = system.rings.iter().filter_map(|ring| earlier_merge(&ring.shared));
+    found.extend(merges.map(|text| Notice { code: ProblemCode::SuspectedMerge.as_str().to_owned(), text }));
+    let windows = system.contents.iter().flat_map(|contents| contents.short_windows(system.env.now()));
+    found.extend(windows.map(|window| notices::REMOVAL_WINDOW_SHORT.with(short_window_text(&window))));
+    found.extend(system.gossip.iter().flat_map(|gossip| gossip.disk_notices()));
+    found.extend(durability::notice(system));
+    if system.transport.as_ref().is_some_and(|transport| transport.wire.options().label.is_empty()) {
+        found.push(notices::NO_CLUSTER_LABEL.with(
+            "This gossip cluster has no label, so it can merge with another cluster that reuses one of its \
+             addresses. To add a label without downtime, run `annulus label plan --all --to LABEL`.",
+        ));
+    }
+    found
 }

@@ -68,7 +68,12 @@ pub fn http_client() -> reqwest::ClientBuilder {
 
 /// Calls a node's HTTP handler in process, and returns the status and body.
 pub async fn page(node: &Node, path: &str) -> (u16, String) {
-    let response = Api::new(node.clone()).handle(in_process(Method::GET, path, "").unwrap()).await;
+    api_request(node, Method::GET, path, "").await
+}
+
+/// Like [`page`], for any method and body.
+pub async fn api_request(node: &Node, method: Method, path: &str, body: &str) -> (u16, String) {
+    let response = Api::new(node.clone()).handle(in_process(method, path, body.to_owned()).unwrap()).await;
     let status = response.status().as_u16();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, String::from_utf8(body.to_vec()).unwrap())

@@ -77,7 +77,7 @@ impl Member {
             let outcome = match task {
                 Task::Open => Outcome::Opened(Vec::new()),
                 Task::Read { .. } => Outcome::Read(Vec::new()),
-                Task::Write(_) => Outcome::Written,
+                Task::Write(_) | Task::Trace => Outcome::Written,
             };
             self.transfers.disk_completed(now, &mut self.store, outcome);
         }

@@ -70,9 +70,12 @@ fn a_loss_is_reported_through_new_writes_and_restarts_until_it_is_accepted() {
     assert_eq!(reporters(&cluster), ALL);
 
     delete(&cluster, "default");
+    restart(&mut cluster, &[0, 1]);
+    assert_eq!(reporters(&cluster), ALL);
+
     cluster.run(cluster.node(0).skip_catch_up());
     restart(&mut cluster, &[0, 1]);
-    assert_eq!(reporters(&cluster), [1, 2]);
+    assert!(reporters(&cluster).is_empty());
 
     write(&cluster, "b");
     restart(&mut cluster, &ALL);

@@ -2,6 +2,7 @@
 
 mod confirming;
 mod devices;
+mod doubts;
 mod files;
 mod old_disks;
 mod starts;
@@ -227,6 +228,7 @@ fn a_node_whose_limits_are_too_small_for_its_disk_says_so_and_loses_nothing() {
     fleet.configure.replace(|_, _| ());
     fleet.start(&[0]);
     fleet.assert_entries(FILLED);
+    assert_eq!(fleet.findings("values_lost"), "");
 }
 
 #[test]

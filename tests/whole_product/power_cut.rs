@@ -4,6 +4,7 @@
 //! return empty, damaged or old. An old disk may be from before a rollback of the flip or a downgrade. `ledger` has the
 //! rules for the values that the nodes then read.
 
+mod doubts;
 mod ledger;
 
 use std::collections::BTreeMap;
@@ -106,6 +107,7 @@ impl PowerCut<'_> {
             self.settle()?;
         }
 
+        self.expect_doubts(&[])?;
         let mut old = self.images()?;
         if self.world.setup.seed % 5 == 1 {
             self.downgrade(&mut old)?;
@@ -128,7 +130,8 @@ impl PowerCut<'_> {
         let mut last = old.clone();
         last.extend(self.cut_power(writers[0])?);
         self.cluster().heal();
-        self.recover(&old, &last)
+        self.recover(&old, &last)?;
+        self.incident()
     }
 
     /// Cuts the power while the nodes save one more change. Returns what remains of their disks.
@@ -343,6 +346,7 @@ impl PowerCut<'_> {
         let raised = problems.into_iter().filter(|problem| problem.code == code.as_str());
         let mut subjects: Vec<_> = raised.map(|problem| problem.subject).collect();
         subjects.sort();
+        subjects.dedup();
         subjects
     }
 

@@ -15,7 +15,7 @@ const MAX_WIDTH: usize = 100;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  annulus explain\n  annulus explain store_lost\n  annulus explain AnnulusNodeDown")]
 pub(crate) struct Explain {
-    /// A code that `annulus problems` prints, or the name of an alert or a gate. Omit it to list them all.
+    /// A code that `annulus problems` prints, or the name of a notice, an alert or a gate. Omit it to list them all.
     code: Option<String>,
 }
 
@@ -44,9 +44,12 @@ fn list(all: &Explanations) -> String {
         table.into_text()
     };
     let problems = table("CODE", &all.problems);
+    let notices = table("NOTICE", &all.notices);
     let alerts = table("ALERT", &all.alerts);
     let gates = table("GATE", &all.gates);
-    format!("{problems}\n{alerts}\n{gates}\nFor the remedy, run `annulus explain` with one of these names.\n")
+    format!(
+        "{problems}\n{notices}\n{alerts}\n{gates}\nFor the remedy, run `annulus explain` with one of these names.\n"
+    )
 }
 
 fn text(entry: &Explanation) -> String {

@@ -14,21 +14,48 @@ use crate::output::table::{Highlight, Table, View};
 use crate::output::verdict::{headline, notice};
 use crate::output::{Format, cell, escape, stage};
 
-pub(crate) async fn run(target: &NodeArgs, output: Format, view: &View) -> anyhow::Result<ExitCode> {
+/// The problems that report a doubt about the values.
+const DOUBTS: [ProblemCode; 3] = [ProblemCode::DiskOutdated, ProblemCode::DiskSetAside, ProblemCode::ValuesLost];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Status {
+    #[command(flatten)]
+    view: View,
+    /// Exit with 0 if the only problems are doubts about the values: disk_outdated, disk_set_aside and values_lost.
+    #[arg(long)]
+    allow_doubts: bool,
+}
+
+impl Status {
+    pub(crate) async fn run(self, target: &NodeArgs, output: Format) -> anyhow::Result<ExitCode> {
+        let allowed: &[ProblemCode] = if self.allow_doubts { &DOUBTS } else { &[] };
+        self.view.show(target, output, async |target, output, view| show(target, output, view, allowed).await).await
+    }
+}
+
+async fn show(target: &NodeArgs, output: Format, view: &View, allowed: &[ProblemCode]) -> anyhow::Result<ExitCode> {
     let response: ApiResponse<WithVerdict<WithRoster<Fleet>>> = target.client()?.get("/api/v1/fleet").await?;
-    let fleet = &response.body.fleet;
-    let verdict = response.verdict.as_ref();
     output.try_print(&response, || text(&response, view))?;
-    // Older nodes send no verdict. For those, use their counts of healthy instances.
-    let all_are_fine = || {
-        fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).all(|node| {
-            let is_whole = node.rings.iter().all(|ring| ring.healthy == ring.instances);
-            node.state == "ready" && node.problems.is_empty() && is_whole
-        })
+    let is_fine = match &response.verdict {
+        Some(verdict) if verdict.health == Health::Healthy => true,
+        Some(verdict) if allowed.is_empty() || verdict.rings.iter().any(|ring| ring.health != Health::Healthy) => false,
+        // Older nodes send no verdict.
+        _ => has_only(&response.body, allowed),
     };
-    let fine =
-        verdict.map_or_else(|| fleet.wrong.is_empty() && all_are_fine(), |verdict| verdict.health == Health::Healthy);
-    Ok(if fine { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_fine { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// Returns `true` if the nodes report no fault other than the `allowed` problems.
+fn has_only(WithRoster { fleet, roster, .. }: &WithRoster<Fleet>, allowed: &[ProblemCode]) -> bool {
+    let are_fine = fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).all(|node| {
+        let is_whole = node.rings.iter().all(|ring| ring.healthy == ring.instances);
+        node.state == "ready" && node.problems.iter().all(|problem| is_among(problem, allowed)) && is_whole
+    });
+    are_fine && fleet.wrong.is_empty() && roster.iter().flatten().all(|node| node.state != NodeState::Unreachable)
+}
+
+fn is_among(problem: &Problem, codes: &[ProblemCode]) -> bool {
+    codes.iter().any(|code| code.as_str() == problem.code)
 }
 
 /// Builds the list of nodes from the response of an older node.
@@ -70,7 +97,11 @@ fn repeats(problem: &Problem, verdict: &Verdict) -> bool {
 fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> anyhow::Result<String> {
     let fleet = &response.body.fleet;
     let verdict = response.verdict.as_ref();
-    let mut table = Table::new(&["NODE", "STATE", "RINGS (HEALTHY/ALL)", "STORE", "PROBLEMS", "VERSION"]);
+    let durability = &response.body.durability;
+    let has_disks = durability.has_disks();
+    let mut columns = vec!["NODE", "STATE", "RINGS (HEALTHY/ALL)", "STORE", "PROBLEMS", "VERSION"];
+    columns.extend(has_disks.then_some("DISK"));
+    let mut table = Table::new(&columns);
     let ring_verdicts = verdict.map(|verdict| verdict.rings.as_slice()).unwrap_or_default();
     let roster = response.body.roster.clone().unwrap_or_else(|| derive_roster(fleet, ring_verdicts));
     let listed: usize = roster.iter().map(|node| node.dead_in.len()).sum();
@@ -87,7 +118,8 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> 
         let summary = index.and_then(|index| Some((index, fleet.nodes[index].summary.as_ref()?)));
         let Some((index, said)) = summary.filter(|_| !node.state.is_faulty()) else {
             let state = format!("{}{note}", node.state);
-            let cells = [cell(&node.id), cell(state), cell(dead_rings(node)), cell("-"), cell("-"), cell("-")];
+            let mut cells = vec![cell(&node.id), cell(state), cell(dead_rings(node))];
+            cells.resize(columns.len(), cell("-"));
             table.marked(if is_bad { Highlight::Bad } else { Highlight::Normal }, cells);
             continue;
         };
@@ -99,19 +131,21 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> 
             true => Highlight::Normal,
             false => Highlight::Warning,
         };
-        table.marked(
-            mark,
-            [
-                cell(&node.id),
-                cell(format!("{}{note}", said.state)),
-                cell(rings.collect::<Vec<_>>().join(", ")),
-                cell(format!("{store}{stage}")),
-                cell(said.problems.len()),
-                cell(&said.version),
-            ],
-        );
+        let mut cells = vec![
+            cell(&node.id),
+            cell(format!("{}{note}", said.state)),
+            cell(rings.collect::<Vec<_>>().join(", ")),
+            cell(format!("{store}{stage}")),
+            cell(said.problems.len()),
+            cell(&said.version),
+        ];
+        cells.extend(has_disks.then(|| cell(durability.disk(&said.node))));
+        table.marked(mark, cells);
     }
     let mut text = verdict.map(headline).unwrap_or_default() + &table.arranged(view)?.into_text();
+    if let Some(export) = durability.last_export() {
+        text.push_str(&format!("\n{export}\n"));
+    }
     if unlisted > 0 {
         text.push_str(&format!(
             "\nDead instances not listed: {unlisted}. `annulus ring --where healthy=no` shows all.\n"
@@ -124,11 +158,18 @@ fn text(response: &ApiResponse<WithVerdict<WithRoster<Fleet>>>, view: &View) -> 
         );
     }
     let is_new = |problem: &&Problem| verdict.is_none_or(|verdict| !repeats(problem, verdict));
-    let of_nodes =
-        fleet.nodes.iter().filter_map(|node| node.summary.as_ref()).flat_map(|said| {
-            said.problems.iter().filter(is_new).map(move |problem| format!("{}: {problem}", said.node))
-        });
-    for line in fleet.wrong.iter().cloned().chain(of_nodes) {
+    let mut lines = fleet.wrong.clone();
+    for said in fleet.nodes.iter().filter_map(|node| node.summary.as_ref()) {
+        for problem in said.problems.iter().filter(is_new) {
+            // Every node reports the same doubts.
+            let line =
+                if is_among(problem, &DOUBTS) { problem.to_string() } else { format!("{}: {problem}", said.node) };
+            if !lines.contains(&line) {
+                lines.push(line);
+            }
+        }
+    }
+    for line in lines {
         text.push_str(&format!("\n{}\n", escape(&line)));
     }
     if let Some(unseen) = &fleet.unseen {

@@ -1,10 +1,11 @@
-//! The help texts for problem codes, alerts and gates, as `annulus explain` prints them and `/explain` serves them.
+//! The help texts for problem codes, notices, alerts and gates, which `annulus explain` prints and `/explain` serves.
 
 use std::collections::BTreeSet;
 
 use annulus_core::migration::gate_table::{GATES, Rule};
 use serde::{Deserialize, Serialize};
 
+use super::notices::{self, NoticeKind};
 use super::problem_code::ProblemCode;
 use crate::config::edit_distance;
 
@@ -16,7 +17,7 @@ const MAX_SUGGESTIONS: usize = 3;
 /// Longest input that is compared with the known names. The comparison takes quadratic time.
 const MAX_NAME: usize = 64;
 
-/// The meaning and remedy of a problem code, alert or gate.
+/// The meaning and remedy of a problem code, notice, alert or gate.
 ///
 /// The texts are plain, except that backticks enclose code and lines of three backticks enclose examples. An empty line
 /// separates paragraphs.
@@ -34,7 +35,7 @@ pub struct Explanation {
     pub explanation: String,
     /// The steps that resolve it. For an alert, this is its runbook.
     pub remedy: String,
-    /// The alert that covers the problem. `None` if this is the explanation of an alert or a gate.
+    /// The alert that covers the problem. `None` if this is the explanation of a notice, an alert or a gate.
     pub alert: Option<String>,
     /// The condition under which the problem makes `/ready` return 503, such as `always`. `None` if it never does, or
     /// if the application defines the code.
@@ -52,6 +53,9 @@ pub struct Explanations {
     /// The migration gates, in alphabetical order.
     #[serde(default)]
     pub gates: Vec<Explanation>,
+    /// The codes of notices, in alphabetical order.
+    #[serde(default)]
+    pub notices: Vec<Explanation>,
 }
 
 /// The error for a name that is not a problem code, alert or gate of this version.
@@ -78,6 +82,7 @@ impl Explanation {
             problems,
             alerts: runbooks().map(Self::of_alert).collect(),
             gates: gates().map(Self::of_gate).collect(),
+            notices: notices::ALL.iter().map(Self::of_notice).collect(),
         }
     }
 
@@ -90,8 +95,9 @@ impl Explanation {
         let code = ProblemCode::ALL.iter().copied().find(|code| normalized(code.as_str()) == wanted);
         let alert = || runbooks().find(|(alert, _)| normalized(alert) == wanted).map(Self::of_alert);
         let gate = || gates().find(|gate| normalized(gate) == wanted).map(Self::of_gate);
+        let notice = || notices::ALL.iter().find(|kind| normalized(kind.code) == wanted).map(Self::of_notice);
         let unknown = || UnknownCode { name: name.to_owned(), similar: similar(&wanted) };
-        code.map(Self::of_problem).or_else(alert).or_else(gate).ok_or_else(unknown)
+        code.map(Self::of_problem).or_else(alert).or_else(gate).or_else(notice).ok_or_else(unknown)
     }
 
     /// Returns the first sentence of the explanation.
@@ -119,6 +125,16 @@ impl Explanation {
             remedy: plain(code.remedy()),
             alert: Some(code.alert().to_owned()),
             not_ready: code.not_ready().map(plain),
+        }
+    }
+
+    fn of_notice(kind: &NoticeKind) -> Self {
+        Self {
+            code: kind.code.to_owned(),
+            explanation: plain(kind.explanation),
+            remedy: plain(kind.remedy),
+            alert: None,
+            not_ready: None,
         }
     }
 
@@ -167,7 +183,8 @@ fn similar(wanted: &str) -> Vec<String> {
         let edits = edit_distance(wanted, &known);
         (edits <= (known.len() / 3).clamp(2, 4) || known.contains(wanted)).then_some((edits, name))
     };
-    let mut ranked: Vec<_> = names.chain(gates()).filter_map(rank).collect();
+    let notices = notices::ALL.iter().map(|kind| kind.code);
+    let mut ranked: Vec<_> = names.chain(gates()).chain(notices).filter_map(rank).collect();
     ranked.sort_unstable();
     ranked.into_iter().take(MAX_SUGGESTIONS).map(|(_, name)| name.to_owned()).collect()
 }

@@ -233,8 +233,8 @@ problem_codes! {
     DiskOutdated = "disk_outdated" {
         explanation: "The node in the subject merged an [outdated disk](durability.md#what-a-starting-node-does), \
             because it may have held the only copy of a change. Removed keys and entries may have returned.",
-        remedy: "Check the values and remove them again. Then run `annulus kv catch-up --skip` on each node that \
-            reports the problem.",
+        remedy: "Check the values and remove them again. Then [end the doubt](durability.md#doubt) with `annulus kv \
+            catch-up --skip`.",
     }
     DiskSetAside = "disk_set_aside" {
         explanation: "The file in the subject was damaged or came from another cluster. The node kept it under the \
@@ -690,12 +690,13 @@ problem_codes! {
         remedy: "List the keys with `annulus migrate resolve --all`, then keep one version of each or discard it.",
     }
     ValuesLost = "values_lost" {
-        explanation: "The node held values in gossip under the prefix in the subject, and found none of them after a \
-            restart. Usually [all nodes were stopped](maintenance.md#stopping-all-nodes) without `memberlist.durable`. \
-            Only a node with a `node.data_dir` detects this.",
-        remedy: "Start or reconnect any node that still has the values; the problem clears when they arrive. Otherwise \
-            restore them with `annulus kv import`, and run `annulus kv catch-up --skip` on each node that reports the \
-            problem.",
+        explanation: "Values in gossip under the prefix in the subject may be lost. A node did not find them after a \
+            restart, stopped with changes that it could not save, or could not load a key from its disk. Usually \
+            [all nodes were stopped](maintenance.md#stopping-all-nodes) without `memberlist.durable`. Only a node \
+            with a `node.data_dir` detects this.",
+        remedy: "Start or reconnect any node that still has all the values; the problem then clears. Otherwise \
+            restore them with `annulus kv import`, and [end the doubt](durability.md#doubt) with `annulus kv \
+            catch-up --skip`.",
     }
     ZoneWithoutBridge = "zone_without_bridge" {
         explanation: "The zone has had no live [bridge](maintenance.md#reducing-traffic-between-zones) for ten \

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use annulus_core::clock::Now;
 use annulus_core::kv::gossip::durability::{Batch, Outcome, Task};
@@ -15,6 +15,7 @@ use super::backend::{FailedSync, Writable, locked, read_at};
 use super::identity::{Fingerprint, Identity};
 use super::opening::{builder, guarded, is_damage, open_checked, open_read_only};
 use super::tables;
+use super::trace::Trace;
 use crate::env::device::Device;
 
 /// The unit in which a file is copied. Blocks of zeros are skipped.
@@ -25,6 +26,9 @@ pub(crate) struct ValueFile {
     path: PathBuf,
     device: Arc<dyn Device>,
     failed_sync: Arc<FailedSync>,
+    trace: Trace,
+    /// The length of the file after the last task that succeeded.
+    pub(crate) size: Arc<AtomicU64>,
     expected: Expected,
     open: Option<Open>,
     /// The state of the open file after the last task.
@@ -50,6 +54,8 @@ impl ValueFile {
     pub(crate) fn new(path: PathBuf, device: Arc<dyn Device>) -> Self {
         let failed_sync = Arc::new(FailedSync::of(&path));
         Self {
+            trace: Trace::of(&path),
+            size: Arc::default(),
             path,
             device,
             failed_sync,
@@ -60,7 +66,7 @@ impl ValueFile {
     }
 
     pub(super) fn run(&mut self, now: Now, task: &Task) -> Outcome {
-        let error = match guarded(|| self.try_run(task)) {
+        let error = match guarded(|| self.try_run(now, task)) {
             Ok(outcome) => return outcome,
             Err(error) => error,
         };
@@ -73,6 +79,8 @@ impl ValueFile {
             return Outcome::Failed(error.to_string());
         }
 
+        // The process may end before it has written a new file, or saved its doubt.
+        let _ = self.trace.leave(now, &*self.device);
         let name = format!("values-{}-damaged.redb", now.unix_millis());
         let text = match self.device.rename(&self.path, &self.path.with_file_name(&name)) {
             Ok(()) => format!("the file was moved to {name}, because it is damaged ({error})"),
@@ -89,8 +97,33 @@ impl ValueFile {
         let _ = catch_unwind(AssertUnwindSafe(|| drop(open)));
     }
 
-    fn try_run(&mut self, task: &Task) -> Result<Outcome, Error> {
-        let is_write = matches!(task, Task::Write(_));
+    fn try_run(&mut self, now: Now, task: &Task) -> Result<Outcome, Error> {
+        match task {
+            Task::Open => self.with_database(false, &|_, database| tables::records(database).map(Outcome::Opened)),
+            Task::Read { keys, after } => {
+                self.with_database(false, &|_, database| tables::page(database, keys, after).map(Outcome::Read))
+            }
+            Task::Write(batch) => {
+                self.with_database(true, &|file, database| file.write(database, batch).map(|()| Outcome::Written))?;
+                if !batch.records.is_empty() {
+                    // The batch is safe either way, and the next one tries again.
+                    let _ = self.trace.clear(&*self.device);
+                }
+                Ok(Outcome::Written)
+            }
+            // A failure here is no reason to close the database.
+            Task::Trace => match self.trace.leave(now, &*self.device) {
+                Ok(()) => Ok(Outcome::Written),
+                Err(error) => Ok(Outcome::Failed(error.to_string())),
+            },
+        }
+    }
+
+    fn with_database(
+        &mut self,
+        is_write: bool,
+        work: &dyn Fn(&Self, &Database) -> Result<Outcome, Error>,
+    ) -> Result<Outcome, Error> {
         self.check_path()?;
         if self.expected == Expected::NoFile {
             if !is_write {
@@ -113,12 +146,9 @@ impl ValueFile {
 
         // The database stays in `self`, so that it is not closed while a panic unwinds.
         let Some(Open { database, file, .. }) = &self.open else { return Err(Error::DatabaseClosed) };
-        let outcome = match task {
-            Task::Open => Outcome::Opened(tables::records(database)?),
-            Task::Read { keys, after } => Outcome::Read(tables::page(database, keys, after)?),
-            Task::Write(batch) => self.write(database, batch).map(|()| Outcome::Written)?,
-        };
+        let outcome = work(self, database)?;
         self.fingerprint = Fingerprint::of(file)?;
+        self.size.store(self.fingerprint.len, Ordering::Relaxed);
         self.check_path()?;
         Ok(outcome)
     }

@@ -35,7 +35,7 @@ impl Identity {
 /// Tells one state of a database from another in the same file.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Fingerprint {
-    len: u64,
+    pub(super) len: u64,
     header: Vec<u8>,
 }
 

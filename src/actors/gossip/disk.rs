@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use actix::{ActorFutureExt, AsyncContext, Context, Recipient, WrapFuture};
-use annulus_core::kv::gossip::durability::{Disk, DiskStatus, Outcome, Owner, Primary, Task};
+use annulus_core::kv::gossip::durability::{Disk, DiskStatus, DoubtProblem, Outcome, Owner, Primary, Task};
 use annulus_core::swim::Durable;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -15,6 +16,7 @@ use tokio::sync::oneshot;
 use super::Gossip;
 use super::confirmations::RETRY_INTERVAL;
 use super::shared::GossipShared;
+use crate::actors::diagnostics::notices::{self, Notice};
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::{DiskTask, SetMeta, TransferOrder};
@@ -22,6 +24,10 @@ use crate::actors::protocol::{DiskTask, SetMeta, TransferOrder};
 /// A durable node's connection to its disk.
 pub(crate) struct DiskLink {
     pub(crate) path: PathBuf,
+    /// The length of the file.
+    pub(crate) size: Arc<AtomicU64>,
+    /// When the previous process last had changes that it could not save, in Unix milliseconds.
+    pub(crate) unsaved_at: Option<i64>,
     pub(crate) tasks: Recipient<DiskTask>,
     /// The gossip actor.
     pub(crate) orders: Recipient<TransferOrder>,
@@ -37,7 +43,20 @@ pub(super) type PendingOutcome = Arc<Mutex<oneshot::Receiver<Outcome>>>;
 impl DiskLink {
     pub(super) fn new_disk(&self, shared: &GossipShared) -> Disk {
         let node = Durable::new(&self.owner.node).node;
-        Disk::new(shared.now(), self.owner.clone(), node, shared.events.env().rng().random())
+        let mut disk = Disk::new(shared.now(), self.owner.clone(), node, shared.events.env().rng().random());
+        disk.file = self.path.display().to_string();
+        if let Some(unix_millis) = self.unsaved_at {
+            disk.found_unsaved(unix_millis);
+        }
+        disk
+    }
+}
+
+pub(crate) const fn doubt_code(problem: &DoubtProblem) -> ProblemCode {
+    match problem {
+        DoubtProblem::ValuesLost(_) => ProblemCode::ValuesLost,
+        DoubtProblem::DiskSetAside(_) => ProblemCode::DiskSetAside,
+        DoubtProblem::DiskOutdated(_) => ProblemCode::DiskOutdated,
     }
 }
 
@@ -61,16 +80,17 @@ impl GossipShared {
         }
     }
 
-    /// Returns the code and the text of each notice about this node's disk.
-    pub(crate) fn disk_notices(&self) -> Vec<(&'static str, String)> {
+    /// Returns the notices about this node's disk.
+    pub(crate) fn disk_notices(&self) -> Vec<Notice> {
         let Some(path) = self.disk.get().map(|link| link.path.display()) else { return Vec::new() };
         let status = self.disk_status.lock();
-        let replaced = |text| format!("In {path}, {text}. `annulus kv export --disk FILE` reads that file.");
         let unchecked = status.is_unchecked.then(|| {
-            format!("This node serves the values in {path} without having met another member, so they may be old.")
+            notices::DISK_UNCHECKED.with(format!(
+                "This node serves the values in {path} without having met most of its earlier peers, so they may be old."
+            ))
         });
-        let replaced = status.replaced.iter().map(|text| ("disk_replaced", replaced(text)));
-        replaced.chain(unchecked.map(|text| ("disk_unchecked", text))).collect()
+        let replaced = status.replaced.iter().map(|text| notices::DISK_REPLACED.with(format!("In {path}, {text}.")));
+        replaced.chain(unchecked).collect()
     }
 
     /// Updates the problems and this node's announcement.
@@ -83,8 +103,8 @@ impl GossipShared {
             Some(text) => self.events.raise(code, subject, Severity::Warning, text),
             None => self.events.clear(code, subject),
         };
-        for node in earlier.outdated.keys().chain(status.outdated.keys()) {
-            set(ProblemCode::DiskOutdated, node, status.outdated.get(node).cloned());
+        for problem in earlier.doubts.keys().chain(status.doubts.keys()) {
+            set(doubt_code(problem), problem.subject(), status.doubts.get(problem).cloned());
         }
 
         let Some(link) = self.disk.get() else { return };
@@ -96,14 +116,6 @@ impl GossipShared {
             )
         });
         set(ProblemCode::DiskFailed, &path, failed);
-        let set_aside = (!status.set_aside.is_empty()).then(|| {
-            format!(
-                "in {path}, {}. Values that no other member has may be missing. Restore them with `annulus kv import`, \
-                 from a backup or from `annulus kv export --disk FILE`. Then run `annulus kv catch-up --skip`",
-                status.set_aside.join("; ")
-            )
-        });
-        set(ProblemCode::DiskSetAside, &path, set_aside);
 
         let mut durable = Durable::new(&link.owner.node);
         durable.holds_expiry = status.holds_expiry;

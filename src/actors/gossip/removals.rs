@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::kv::gossip::{Fleet, ShortWindow};
-use annulus_core::swim::{Member, Trailer};
+use annulus_core::swim::{Durable, Member, Trailer};
 use annulus_core::wire::message::{MemberState, NodeName};
 use annulus_core::wording::rounded_duration;
 
@@ -20,18 +20,27 @@ pub(super) fn fleet(members: &[Arc<Member>], own: &NodeName) -> Fleet {
     let mut fleet = Fleet::default();
     for member in members {
         let is_own = member.name == *own;
+        let trailer = Trailer::of(&member.announced);
+        let disk = trailer.as_ref().and_then(|trailer| trailer.durable);
+        let checksum = disk.unwrap_or_else(|| Durable::new(member.name.as_str())).node;
         if member.state == MemberState::Left {
+            fleet.former_holders.insert(checksum);
             fleet.left.insert(member.name.clone());
         }
         if !member.is_live() && !is_own {
             continue;
         }
 
-        let Some(trailer) = Trailer::of(&member.announced) else {
+        let Some(trailer) = trailer else {
             fleet.has_foreign = true;
             fleet.lacks_window |= is_own;
             continue;
         };
+        fleet.is_observer |= is_own && trailer.observer;
+        if trailer.own_types && !trailer.observer {
+            fleet.holders.insert(checksum);
+            fleet.durable_holders.extend(disk.map(|disk| disk.node));
+        }
         // An observer neither writes nor compares digests, so its version and its stores do not matter.
         fleet.lacks_window |= !trailer.observer && trailer.removals.is_none_or(|window| window.central_primary);
         fleet.has_earlier_version |= !trailer.observer && trailer.removals.is_none();

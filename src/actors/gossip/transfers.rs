@@ -11,7 +11,7 @@ use annulus_core::wire::{MemberState, NodeName};
 use super::Gossip;
 use super::backlog::Job;
 use crate::actors::membership::shared::JoinState;
-use crate::actors::protocol::{TransferOrder, TransferRequest};
+use crate::actors::protocol::{SkipCatchUp, TransferOrder, TransferRequest};
 use crate::actors::supervision::ask::{Deferred, deferred};
 use crate::actors::transport::transfer;
 
@@ -84,10 +84,21 @@ impl Handler<TransferOrder> for Gossip {
         match order {
             TransferOrder::Begin => self.transfers.joined(now),
             TransferOrder::Leave => self.transfers.leave(now, &self.shared.store()),
-            TransferOrder::Skip => self.transfers.skip(&self.shared.store()),
+            #[cfg(feature = "http")]
+            TransferOrder::Imported => self.transfers.imported(now, &self.shared.store()),
             TransferOrder::FetchByName(keys) => self.transfers.fetch_by_name(now, &self.shared.store(), keys),
             TransferOrder::Save { key, id } => self.transfers.save(now, &self.shared.store(), key, id),
         }
         self.work(ctx);
+    }
+}
+
+impl Handler<SkipCatchUp> for Gossip {
+    type Result = Vec<String>;
+
+    fn handle(&mut self, _: SkipCatchUp, ctx: &mut Self::Context) -> Self::Result {
+        let ended = self.transfers.skip(self.shared.now(), &self.shared.store());
+        self.work(ctx);
+        ended
     }
 }

@@ -10,6 +10,7 @@ use super::spawner::Spawner;
 use crate::actors::disk::DiskActor;
 use crate::actors::disk::backend::device_of;
 use crate::actors::disk::file::ValueFile;
+use crate::actors::disk::trace::Trace;
 use crate::actors::gossip::Gossip;
 use crate::actors::gossip::disk::DiskLink;
 use crate::config::{Config, StoreKind, VALUES_FILE};
@@ -20,7 +21,9 @@ pub(super) fn start_disk(spawner: &Spawner, config: &Config, env: &Env, gossip: 
     let file = ValueFile::new(path.clone(), device_of(env));
     let primary = if config.kv.store_name() == StoreKind::Memberlist { Primary::Gossip } else { Primary::Central };
     DiskLink {
+        unsaved_at: Trace::of(&path).read(),
         path,
+        size: file.size.clone(),
         tasks: spawner.spawn("disk", DiskActor::new(env.clone(), file)).recipient(),
         orders: gossip.clone().recipient(),
         owner: Owner { node: config.node.id.clone(), root: config.kv.root.clone(), ..Owner::default() },

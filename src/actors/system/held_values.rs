@@ -1,45 +1,56 @@
-//! Saves in `node.data_dir` which prefixes have values in gossip, and reports `values_lost` if a restart finds none.
+//! Saves in `node.data_dir` the record of doubt, and which prefixes have values in gossip.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix::Recipient;
+use annulus_core::kv::gossip::durability::DoubtRecord;
 use annulus_core::kv::gossip::durability::inventory::{Inventory, Record};
 use arc_swap::ArcSwap;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 
 use super::gossip_stack::GossipStack;
 use super::spawner::Spawner;
+use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::membership::members::Members;
 use crate::actors::migration::mirror::shared::MirrorShared;
+use crate::actors::protocol::RearmTimer;
 use crate::config::{Config, StoreKind, state_file};
 use crate::text_file;
 
-const FILE: &str = "held-prefixes.json";
+const PREFIXES_FILE: &str = "held-prefixes.json";
+const DOUBTS_FILE: &str = "doubts.json";
 const MAX_FILE_SIZE: u64 = 16 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Drives an [`Inventory`].
 pub(crate) struct HeldValues {
-    path: PathBuf,
-    is_durable: bool,
+    actor: Recipient<RearmTimer>,
     gossip: Arc<GossipShared>,
     members: Arc<ArcSwap<Members>>,
     mirror: Option<Arc<MirrorShared>>,
-    /// Stays locked while the file is written.
-    state: Mutex<State>,
+    inventory: parking_lot::Mutex<Inventory>,
+    /// Stays locked while a file is written.
+    files: Mutex<Files>,
 }
 
-struct State {
-    inventory: Inventory,
-    /// The file's content, unless it is unreadable or the last write failed.
-    saved: Option<Record>,
-    reported: BTreeSet<String>,
+struct Files {
+    prefixes: SavedFile<Record>,
+    doubts: SavedFile<DoubtRecord>,
+}
+
+/// A JSON file that is rewritten when its content changes.
+struct SavedFile<T> {
+    path: PathBuf,
+    /// The content, or the reason why the file could not be read or written.
+    saved: Result<T, String>,
 }
 
 impl HeldValues {
@@ -55,17 +66,31 @@ impl HeldValues {
             return None;
         }
 
-        let path = Path::new(&config.node.data_dir).join(FILE);
-        let saved = load(&path);
-        let window = config.memberlist.removal_window;
-        let inventory = Inventory::new(gossip.store.now(), window, saved.clone().unwrap_or_default());
+        let directory = Path::new(&config.node.data_dir);
+        let contents = gossip.contents.clone();
+        let node = config.node.id.clone();
+        let now = gossip.store.now();
+
+        let doubts = SavedFile::<DoubtRecord>::load(directory.join(DOUBTS_FILE));
+        match &doubts.saved {
+            Ok(record) => contents.merge_doubts(record),
+            Err(error) => contents.doubts_unreadable(now, &node, doubts.path.display().to_string(), error),
+        }
+        let prefixes = SavedFile::<Record>::load(directory.join(PREFIXES_FILE));
+        if let Err(error) = &prefixes.saved {
+            tracing::warn!(path = %prefixes.path.display(), %error,
+                "cannot read the prefixes that had values, so only other nodes can report a loss");
+        }
+
+        let record = prefixes.saved.clone().unwrap_or_default();
+        let inventory = Inventory::new(contents, node, now, config.memberlist.removal_window, record);
         let held = Arc::new(Self {
-            path,
-            is_durable: config.memberlist.durable,
+            actor: gossip.actor.clone().recipient(),
             gossip: gossip.store.clone(),
             members: gossip.shared.members.clone(),
             mirror: mirror.cloned(),
-            state: Mutex::new(State { inventory, saved, reported: BTreeSet::new() }),
+            inventory: inventory.into(),
+            files: Mutex::new(Files { prefixes, doubts }),
         });
 
         let checked = held.clone();
@@ -78,31 +103,29 @@ impl HeldValues {
         Some(held)
     }
 
-    /// Clears the problem. The next check saves that.
-    pub(crate) async fn accept_loss(&self) {
-        let mut state = self.state.lock().await;
-        state.inventory.accept_loss();
-        self.report(&mut state);
+    /// Looks for the keys of the previous process, and updates the files.
+    pub(crate) async fn check(&self) {
+        self.look_for_keys();
+        let mut files = self.files.lock().await;
+        let events = &self.gossip.events;
+        let prefixes = self.inventory.lock().record().clone();
+        if files.doubts.update(events, self.gossip.contents.doubt_record()).await {
+            files.prefixes.update(events, prefixes).await;
+        }
     }
 
-    /// Updates the problem and the file.
-    pub(super) async fn check(&self) {
-        let mut state = self.state.lock().await;
-        match self.is_only_store() {
-            Some(true) => {
-                let has_peers = self.members.load().list.iter().filter(|member| member.is_live()).count() > 1;
-                let caught_up = self.gossip.catch_up.caught_up();
-                state.inventory.check(self.gossip.now(), &self.gossip.contents, &caught_up, has_peers);
-            }
-            Some(false) => state.inventory.clear(),
-            None => return,
+    /// Returns a prefix whose earlier keys are neither found nor reported as lost yet.
+    pub(crate) fn look_for_keys(&self) -> Option<String> {
+        let caught_up = self.gossip.catch_up.caught_up();
+        let mut inventory = self.inventory.lock();
+        match self.is_only_store()? {
+            true => inventory.check(self.gossip.now(), &caught_up, self.members.load().has_live_peers()),
+            false => inventory.clear(),
         }
-        self.report(&mut state);
-
-        let record = state.inventory.record();
-        if state.saved.as_ref() != Some(record) {
-            state.saved = self.save(record.clone()).await.then(|| record.clone());
+        if self.gossip.contents.has_new_doubts() {
+            self.actor.do_send(RearmTimer);
         }
+        caught_up.into_iter().find(|scope| inventory.is_looking_for(scope)).map(|scope| scope.name)
     }
 
     /// Returns whether values are written only to gossip, or `None` until the node knows its stage.
@@ -112,39 +135,32 @@ impl HeldValues {
         let reads_gossip = mirror.config.name(view.primary) == StoreKind::Memberlist;
         (!view.waiting_for_runtime).then_some(reads_gossip && !view.mirror_enabled)
     }
+}
 
-    fn report(&self, state: &mut State) {
-        let events = &self.gossip.events;
-        let lost: BTreeSet<_> = state.inventory.lost().cloned().collect();
-        for prefix in state.reported.difference(&lost) {
-            events.clear(ProblemCode::ValuesLost, prefix);
+impl<T: Default + PartialEq + Serialize + DeserializeOwned> SavedFile<T> {
+    fn load(path: PathBuf) -> Self {
+        if !path.exists() {
+            return Self { path, saved: Ok(T::default()) };
         }
-
-        let remedy = match self.is_durable {
-            true => "Start the nodes whose disks have them, or look for files values-*.redb that were set aside",
-            false => "Set memberlist.durable: true to keep values through a stop of all nodes",
-        };
-        for prefix in lost.difference(&state.reported) {
-            let text = format!(
-                "this node held values under {prefix:?} before it stopped, and found none of them after its restart. \
-                 {remedy}. Restore lost values with `annulus kv import`, then clear this problem with \
-                 `annulus kv catch-up --skip`"
-            );
-            events.raise(ProblemCode::ValuesLost, prefix, Severity::Warning, text);
-        }
-        state.reported = lost;
+        let text = text_file::read(&path, MAX_FILE_SIZE).map_err(|error| error.to_string());
+        let saved = text.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()));
+        Self { path, saved }
     }
 
-    /// Returns whether the record was saved.
-    async fn save(&self, record: Record) -> bool {
-        let events = &self.gossip.events;
+    /// Returns whether the file has this content now.
+    async fn update(&mut self, events: &EventHub, content: T) -> bool {
+        if self.saved.as_ref() == Ok(&content) {
+            return true;
+        }
         let path = self.path.clone();
-        let write = events.env().spawn_blocking(move || state_file::replace(&path, &serde_json::to_vec(&record)?));
+        let bytes = serde_json::to_vec(&content);
+        let write = events.env().spawn_blocking(move || state_file::replace(&path, &bytes?));
         let result = write.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        self.saved = result.map(|()| content).map_err(|error| error.to_string());
 
         let file = self.path.display().to_string();
-        match &result {
-            Ok(()) => events.clear(ProblemCode::NotSaved, &file),
+        match &self.saved {
+            Ok(_) => events.clear(ProblemCode::NotSaved, &file),
             Err(error) => {
                 let text = format!(
                     "cannot save {file}: {error}. A loss of values may go unnoticed after a stop of all nodes. Check \
@@ -153,20 +169,6 @@ impl HeldValues {
                 events.raise(ProblemCode::NotSaved, &file, Severity::Warning, text);
             }
         }
-        result.is_ok()
+        self.saved.is_ok()
     }
-}
-
-/// Returns the saved record, or `None` if the file is unreadable.
-fn load(path: &Path) -> Option<Record> {
-    if !path.exists() {
-        return Some(Record::default());
-    }
-    let text = text_file::read(path, MAX_FILE_SIZE).map_err(|error| error.to_string());
-    let record = text.and_then(|text| serde_json::from_str(&text).map_err(|error| error.to_string()));
-    if let Err(error) = &record {
-        tracing::warn!(path = %path.display(), %error,
-            "cannot read the prefixes that had values, so only other nodes can report a loss");
-    }
-    record.ok()
 }

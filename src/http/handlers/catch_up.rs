@@ -8,7 +8,7 @@ use crate::node::Node;
 
 pub(crate) async fn show(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    Ok(status(call.node()))
+    Ok(json(&status(call.node())))
 }
 
 pub(crate) async fn fetch(call: Call) -> Result<Response, ApiError> {
@@ -16,20 +16,20 @@ pub(crate) async fn fetch(call: Call) -> Result<Response, ApiError> {
     let body: StoreKeys = serde_json::from_slice(&call.body)
         .map_err(|error| ApiError::bad_request(format!(r#"the body must be {{"keys": ["…"]}}: {error}"#)))?;
     call.node().catch_up_on(body.keys).await;
-    Ok(status(call.node()))
+    Ok(json(&status(call.node())))
 }
 
 pub(crate) async fn skip(call: Call) -> Result<Response, ApiError> {
     call.allow_only(&[])?;
-    call.node().skip_catch_up().await;
-    Ok(status(call.node()))
+    let ended = call.node().skip_and_list_doubts().await;
+    Ok(json(&CatchUp { ended, ..status(call.node()) }))
 }
 
-fn status(node: &Node) -> Response {
-    let mut status = CatchUp { waiting: Vec::new(), problems: Vec::new() };
+fn status(node: &Node) -> CatchUp {
+    let mut status = CatchUp { waiting: Vec::new(), problems: Vec::new(), ended: Vec::new() };
     for scope in node.catch_up_status() {
         status.waiting.extend(scope.progress);
         status.problems.extend(scope.stalled.or(scope.incomplete));
     }
-    json(&status)
+    status
 }

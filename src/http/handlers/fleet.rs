@@ -17,7 +17,7 @@ use super::health::state;
 use super::members::{membership, observers};
 use crate::http::call::Call;
 use crate::http::error::ApiError;
-use crate::http::extended::{WithObservers, WithRoster, WithVerdict};
+use crate::http::extended::{Durability, FleetDurability, WithDurability, WithObservers, WithRoster, WithVerdict};
 use crate::http::response::{Response, add_store_names, json, json_with_names};
 use crate::http::state::FleetCache;
 use crate::http::types::{Fleet, FleetNode, Health, MemberState, RingSummary, Summary, Verdict};
@@ -52,21 +52,23 @@ struct SummaryResponse {
     summary: WithVerdict<Summary>,
     #[serde(default)]
     store_names: StoreNames,
+    durability: Option<Durability>,
 }
 
 /// Returns this node's summary.
 pub(crate) async fn summary(call: Call) -> Result<Response, ApiError> {
-    Ok(json_with_names(
-        &WithVerdict { body: summary_of(call.node()), verdict: Some(call.node().verdict()) },
-        call.node().store_names(),
-    ))
+    let node = call.node();
+    let body = WithDurability { body: summary_of(node), durability: node.durability() };
+    Ok(json_with_names(&WithVerdict { body, verdict: Some(node.verdict()) }, node.store_names()))
 }
 
 /// Returns the summaries of all nodes.
 pub(crate) async fn fleet(call: Call) -> Result<Response, ApiError> {
     let fleet = call.fleet.query(call.node()).await;
     let (verdict, roster) = call.fleet.evaluate(call.node(), &fleet);
-    let response = WithVerdict { body: WithRoster { fleet: &*fleet, roster: Some(roster) }, verdict: Some(verdict) };
+    let durability = FleetDurability::clone(&call.fleet.durability.load());
+    let body = WithRoster { fleet: &*fleet, roster: Some(roster), durability };
+    let response = WithVerdict { body, verdict: Some(verdict) };
     let response = WithObservers { body: response, observers: observers(call.node()) };
     let names: Vec<_> = fleet.nodes.iter().map(|one| call.fleet.names_of(call.node(), &one.name)).collect();
     if names.iter().all(StoreNames::is_empty) {
@@ -107,17 +109,28 @@ impl FleetCache {
                     }
                 }
             };
-            let names = response.as_ref().map(|response| response.store_names).unwrap_or_default();
-            let (summary, verdict) = response.map(|response| (response.summary.body, response.summary.verdict)).unzip();
-            let verdict = verdict.flatten().map(|verdict| (member.name.clone(), verdict));
-            (FleetNode { name: member.name, api: member.api, summary, error }, verdict, names)
+            (FleetNode { name: member.name, api: member.api, summary: None, error }, response)
         });
         let responses: Vec<_> = asked.buffer_unordered(MAX_CONCURRENT).collect().await;
-        self.store_names.store(Arc::new(responses.iter().map(|(one, _, names)| (one.name.clone(), *names)).collect()));
-        let (mut nodes, verdicts): (Vec<FleetNode>, Vec<Option<(String, Verdict)>>) =
-            responses.into_iter().map(|(one, verdict, _)| (one, verdict)).unzip();
-        self.peer_rings.store(Arc::new(unhealthy_rings(verdicts.iter().flatten().map(|(_, verdict)| verdict))));
-        let worst = verdicts.into_iter().flatten().max_by_key(|(name, verdict)| (rank(verdict), Reverse(name.clone())));
+
+        let mut nodes = Vec::new();
+        let mut verdicts = Vec::new();
+        let mut store_names = BTreeMap::new();
+        let mut durability = FleetDurability::default();
+        durability.0.extend(node.durability().map(|own| (node.id().to_owned(), own)));
+        for (mut peer, response) in responses {
+            if let Some(response) = response {
+                store_names.insert(peer.name.clone(), response.store_names);
+                durability.0.extend(response.durability.map(|theirs| (response.summary.body.node.clone(), theirs)));
+                verdicts.extend(response.summary.verdict.map(|verdict| (peer.name.clone(), verdict)));
+                peer.summary = Some(response.summary.body);
+            }
+            nodes.push(peer);
+        }
+        self.store_names.store(Arc::new(store_names));
+        self.durability.store(Arc::new(durability));
+        self.peer_rings.store(Arc::new(unhealthy_rings(verdicts.iter().map(|(_, verdict)| verdict))));
+        let worst = verdicts.into_iter().max_by_key(|(name, verdict)| (rank(verdict), Reverse(name.clone())));
         self.worst_peer.store(worst.map(Arc::new));
         let own = summary_of(node);
         nodes.push(FleetNode { name: own.node.clone(), api: None, summary: Some(own), error: None });

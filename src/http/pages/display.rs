@@ -1,11 +1,11 @@
 //! Formatting of dates, sizes and names for display.
 
 use std::fmt::Write as _;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use annulus_core::escape::is_hidden;
 pub(super) use annulus_core::plural::count;
-pub(super) use annulus_core::wording::{ago, percent, rounded_duration, rounded_millis};
+pub(super) use annulus_core::wording::{ago, bytes, percent, rfc3339, rounded_duration, rounded_millis};
 use maud::{Markup, html};
 
 /// Formats a latency or a configured duration without rounding it.
@@ -13,25 +13,10 @@ pub(super) fn exact_millis(millis: u64) -> String {
     crate::config::format_duration(Duration::from_millis(millis))
 }
 
-/// Formats a timestamp. It may come from another node's clock, so it is clamped to the end of year 9999.
-pub(super) fn rfc3339(unix_ms: u64) -> String {
-    let at = Duration::from_millis(unix_ms).min(Duration::from_secs(253_402_300_799));
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + at).to_string()
-}
-
 /// Renders a date and time.
 pub(super) fn date(unix_ms: u64) -> Markup {
     let at = rfc3339(unix_ms);
     html! { time datetime=(at) { (at.replace('T', " ").replace('Z', " UTC")) } }
-}
-
-/// Formats a size in B, KiB or MiB.
-pub(super) fn bytes(size: usize) -> String {
-    match size {
-        0..1024 => format!("{size} B"),
-        1024..1_048_576 => format!("{:.1} KiB", size as f64 / 1024.0),
-        _ => format!("{:.1} MiB", size as f64 / 1_048_576.0),
-    }
 }
 
 /// Renders an untrusted name, isolating its text direction and escaping hidden characters.

@@ -16,9 +16,15 @@ pub(in crate::http) async fn list(call: Call) -> Result<Response, ApiError> {
         return explain::list(call).await;
     }
     let all = Explanation::all();
+    let sections = [
+        ("Problem codes", &all.problems),
+        ("Notices", &all.notices),
+        ("Alerts", &all.alerts),
+        ("Migration gates", &all.gates),
+    ];
     let body = html! {
         p.lead { "Each entry explains a fault and its remedy. " code { "annulus explain" } " prints the same texts." }
-        @for (title, entries) in [("Problem codes", &all.problems), ("Alerts", &all.alerts), ("Migration gates", &all.gates)] {
+        @for (title, entries) in sections {
             section.card.prose {
                 h2 { (title) }
                 ul {

@@ -12,6 +12,7 @@ use super::parts::{self, Tone, badge, card, message, names, node_link, snippet, 
 use super::{migration, partitions, rings, shards};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
+use crate::http::extended::FleetDurability;
 use crate::http::handlers::fleet::roster::queried;
 use crate::http::response::Response;
 use crate::http::types::{Fleet, FleetNode};
@@ -47,7 +48,7 @@ pub(in crate::http) async fn show(call: Call) -> Result<Response, ApiError> {
         @if !partitioned.is_empty() { (partitions::rings(&partitioned, root)) }
         (shards::summary(node, root))
         div.split {
-            (card("nodes", "Nodes", &nodes(node, &fleet, &roster)))
+            (card("nodes", "Nodes", &nodes(node, &fleet, &roster, &call.fleet.durability.load())))
             (card("this-node", "This node", &facts(node, root)))
         }
     };
@@ -108,7 +109,10 @@ fn problems(node: &Node, root: &str) -> Markup {
 }
 
 /// Renders the table of nodes. Nodes that need attention come first.
-fn nodes(own: &Node, fleet: &Fleet, roster: &[ListedNode]) -> Markup {
+fn nodes(own: &Node, fleet: &Fleet, roster: &[ListedNode], durability: &FleetDurability) -> Markup {
+    let has_disks = durability.has_disks();
+    let mut columns = vec!["Node", "State", "Problems", "Version"];
+    columns.extend(has_disks.then_some("Disk"));
     let result = |node: &ListedNode| queried(fleet, node.member.as_ref()?);
     let mut nodes: Vec<_> = roster.iter().map(|node| (node, result(node))).collect();
     nodes.cold_sort_by_key(|(node, result)| {
@@ -124,7 +128,7 @@ fn nodes(own: &Node, fleet: &Fleet, roster: &[ListedNode]) -> Markup {
                     @if node.id == own.id() { span.quiet { " (this node)" } }
                 }
                 @match summary {
-                    None => td colspan="3" {
+                    None => td colspan=(columns.len() - 1) {
                         @let tone = if node.state.is_faulty() { Tone::Bad } else { Tone::Neutral };
                         (badge(tone, node.state.to_string())) (expired_heartbeats(node))
                         @if node.state == NodeState::Alive && result.is_some() { span.quiet { " no API announced" } }
@@ -135,13 +139,15 @@ fn nodes(own: &Node, fleet: &Fleet, roster: &[ListedNode]) -> Markup {
                         td { (badge(tone, visible(&summary.state))) (expired_heartbeats(node)) }
                         td { @if problems > 0 { (badge(Tone::Warn, problems)) } @else { "none" } }
                         td { (visible(&summary.version)) }
+                        @if has_disks { td { (durability.disk(&summary.node)) } }
                     },
                 }
             }
         }
     };
     html! {
-        (table("Nodes", &["Node", "State", "Problems", "Version"], &rows))
+        (table("Nodes", &columns, &rows))
+        @if let Some(export) = durability.last_export() { p.quiet { (export) } }
         @if nodes.len() > MAX_ROWS { p.quiet { code { "annulus status" } " lists all " (nodes.len()) " nodes." } }
         @if let Some(unseen) = &fleet.unseen { p.quiet { "Note: " (message(unseen)) "." } }
     }

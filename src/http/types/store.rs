@@ -11,7 +11,7 @@ pub struct StoreKeys {
     pub keys: Vec<String>,
 }
 
-/// The response of `/api/v1/catch-up`. Both lists are empty if the node has caught up.
+/// The response of `/api/v1/catch-up`. `waiting` and `problems` are empty if the node has caught up.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CatchUp {
@@ -19,6 +19,9 @@ pub struct CatchUp {
     pub waiting: Vec<String>,
     /// The texts of the problems `catch_up_stalled` and `catch_up_incomplete`.
     pub problems: Vec<String>,
+    /// The doubts about the values that a `DELETE` has ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ended: Vec<String>,
 }
 
 /// The response to `GET /api/v1/kv/{key}`.
@@ -116,4 +119,7 @@ pub struct MessagesForgotten {
 pub struct Imported {
     /// The result for each key, in the order of the backup.
     pub keys: Vec<super::ImportedKey>,
+    /// The needed and the free capacity. Present in a dry run, since release 0.1.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<super::ImportCapacity>,
 }

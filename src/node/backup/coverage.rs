@@ -13,6 +13,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::{BackupFailure, Stores};
 use crate::actors::diagnostics::problem_code::ProblemCode;
+use crate::actors::gossip::disk::doubt_code;
 use crate::actors::gossip::transfers::peers;
 use crate::actors::membership::shared::MembershipShared;
 use crate::actors::migration::mirror::evidence::GUIDE_KEYS;
@@ -20,6 +21,9 @@ use crate::actors::transport::transfer;
 
 /// How long an export waits for a node that has only just started.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+
+/// The time in which members find a seed again after its restart.
+const PEER_WAIT: Duration = Duration::from_secs(3);
 
 /// Maximum concurrent requests to members. An older member responds with up to 20 MiB.
 const CONCURRENT_REQUESTS: usize = 4;
@@ -34,22 +38,44 @@ impl Stores {
     /// Fails if the cluster may have values under `prefix` that this node cannot read.
     pub(super) async fn check_coverage(&self, prefix: &str) -> Result<(), BackupFailure> {
         match self.node.system.membership_shared.as_ref().filter(|_| self.is_gossip()) {
-            Some(membership) => self.check_members(membership, prefix).await,
-            None => self.check_listing(prefix).await,
+            Some(membership) => self.check_members(membership, prefix).await?,
+            None => self.check_listing(prefix).await?,
+        }
+        self.check_doubts()
+    }
+
+    /// Fails while the values are in doubt. A scheduled export must not replace the last good backup after a loss.
+    pub(super) fn check_doubts(&self) -> Result<(), BackupFailure> {
+        let system = &self.node.system;
+        let Some(contents) = &system.contents else { return Ok(()) };
+        let unfound = system.held_values.as_ref().and_then(|held| held.look_for_keys());
+        if let Some((problem, text)) = contents.doubt_problems().first_key_value() {
+            return Err(unchecked(&format!("the cluster has the problem {}: {text}", doubt_code(problem))));
+        }
+        if let Some(prefix) = unfound {
+            return Err(unchecked(&format!("it has not found the values under {prefix:?} since its restart")));
+        }
+        let Some(minority) = contents.minority().filter(|_| self.is_gossip()) else { return Ok(()) };
+        Err(unchecked(&format!("{minority}. If the others are gone for good, run `annulus kv catch-up --skip`")))
+    }
+
+    /// Gives the peers of a seed that has just restarted the time to find it.
+    pub(super) async fn await_peers(&self) {
+        if self.is_gossip() && !self.node.members().has_live_peers() {
+            tokio::time::sleep(PEER_WAIT.saturating_sub(self.node.uptime())).await;
         }
     }
 
     async fn check_members(&self, membership: &MembershipShared, prefix: &str) -> Result<(), BackupFailure> {
+        let Some(contents) = &self.node.system.contents else { return Ok(()) };
         // A node whose only seed is itself is alone too, but is the whole cluster.
         let problems = self.node.problems();
         let has = |code: ProblemCode| problems.iter().any(|problem| problem.code == code.as_str());
         if has(ProblemCode::Alone) && (has(ProblemCode::SeedUnreachable) || has(ProblemCode::SeedUnresolved)) {
             return Err(unchecked("it has reached none of its seeds"));
         }
-        // A scheduled export must not replace the last good backup after a loss.
-        let losses = [ProblemCode::ValuesLost, ProblemCode::DiskSetAside, ProblemCode::GossipStoreFull];
-        if let Some(code) = losses.into_iter().find(|code| has(*code)) {
-            return Err(unchecked(&format!("it has the problem {}", code.as_str())));
+        if has(ProblemCode::GossipStoreFull) {
+            return Err(unchecked("it has the problem gossip_store_full"));
         }
 
         let coverage = &Coverage::new(&self.node.system.codecs, prefix);
@@ -57,12 +83,18 @@ impl Stores {
             let response = transfer::send(membership, coverage.request(&peer)).await;
             let response =
                 response.map_err(|error| unchecked(&format!("a request to {} failed: {error}", peer.name)))?;
+            if let Some(record) = &response.header.doubts {
+                contents.merge_doubts(record);
+            }
             match coverage.uncovered(response, &[RingCodec.id(), PARTITION_RING_CODEC_ID]) {
                 Some(key) => Err(uncovered(&format!("the member {}", peer.name), &key)),
                 None => Ok(()),
             }
         };
         let peers = peers(&self.node.members().list, &membership.local.name).to_vec();
+        if peers.is_empty() && membership.has_seeds() && !contents.has_values() {
+            return Err(unchecked("it has no values, and has met no other member"));
+        }
         stream::iter(peers).map(Ok).try_for_each_concurrent(CONCURRENT_REQUESTS, check).await
     }
 

@@ -10,6 +10,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _, future};
 
 use super::{BackupFailure, Stores};
+use crate::actors::protocol::RearmTimer;
 use crate::node::Node;
 
 /// Maximum number of values that an export holds at once.
@@ -24,9 +25,14 @@ impl Node {
         let stores = Stores::of(self)?;
         let keys = stores.clone().run(|stores| stores.keys(prefix.clone(), partial)).await?;
 
-        let last_check = stores.clone().run(|stores| async move {
+        let last_check = stores.clone().run(move |stores| async move {
             stores.check_caught_up(&prefix).await?;
-            stores.check_unchanged().map(|()| None)
+            stores.check_unchanged()?;
+            if !partial {
+                stores.check_doubts()?;
+                stores.record_export(&prefix);
+            }
+            Ok(None)
         });
         let reads = stream::iter(keys).map(move |key| stores.clone().record(key)).buffered(CONCURRENT_READS);
         Ok(reads.chain(stream::once(last_check)).try_filter_map(future::ok).boxed())
@@ -46,7 +52,10 @@ impl Stores {
         }
         self.check_caught_up(&prefix).await?;
         if !partial {
+            self.await_peers().await;
             self.check_coverage(&prefix).await?;
+            // A seed resumes catching up when it meets its peers again.
+            self.check_caught_up(&prefix).await?;
         }
 
         // The store's access rules may permit listing only the registered prefixes.
@@ -64,6 +73,18 @@ impl Stores {
         }
         keys.retain(|key| Scope::of_key(&codecs, key).is_some());
         Ok(keys)
+    }
+
+    /// Records the time of an export that has covered all values.
+    fn record_export(&self, prefix: &str) {
+        let system = &self.node.system;
+        let is_whole = Scope::all(&system.codecs).iter().all(|scope| scope.name.starts_with(prefix));
+        if let Some((contents, actor)) = system.contents.as_ref().zip(system.gossip_actor.as_ref())
+            && is_whole
+        {
+            contents.exported(self.node.now());
+            actor.do_send(RearmTimer);
+        }
     }
 
     /// Returns `None` if the key was deleted since it was listed. Encodes in the caller's task, not on the node's thread.

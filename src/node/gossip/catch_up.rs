@@ -1,19 +1,32 @@
 //! An operator's ways to end a catch-up that has stalled.
 
-use crate::actors::protocol::TransferOrder;
+use crate::actors::protocol::{SkipCatchUp, TransferOrder};
+use crate::actors::supervision::ask::ask;
 use crate::node::Node;
 
 impl Node {
     /// Stops waiting for values from other members, and accepts this node's keys as complete. This clears the problems
-    /// `catch_up_stalled`, `catch_up_incomplete`, `disk_outdated`, `disk_set_aside` and `values_lost`. A durable node
-    /// that waits for other disks loads its own.
+    /// `catch_up_stalled` and `catch_up_incomplete`. A durable node that waits for other disks loads its own.
     ///
     /// **Keys that have not arrived then read as absent**, and are lost once the members that have them stop.
+    ///
+    /// A node that is not waiting ends the doubts that it knows of, on all members and for good, and logs each one.
+    /// They are the problems `disk_outdated`, `disk_set_aside` and `values_lost`.
     pub async fn skip_catch_up(&self) {
-        self.system.order_transfer(TransferOrder::Skip).await;
-        if let Some(held) = &self.system.held_values {
-            held.accept_loss().await;
+        self.skip_and_list_doubts().await;
+    }
+
+    /// Like [`Node::skip_catch_up`]. Returns the descriptions of the doubts that have ended.
+    pub(crate) async fn skip_and_list_doubts(&self) -> Vec<String> {
+        let Some(actor) = &self.system.gossip_actor else { return Vec::new() };
+        let ended = ask(actor.clone(), u32::MAX, || SkipCatchUp).await.unwrap_or_default();
+        for doubt in &ended {
+            tracing::info!(?doubt, "an operator ended a doubt about the values");
         }
+        if let Some(held) = &self.system.held_values {
+            held.check().await;
+        }
+        ended
     }
 
     /// Requests these keys from the member of an older release that this node is catching up from. Such a member cannot

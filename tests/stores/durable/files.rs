@@ -25,7 +25,8 @@ fn a_damaged_file_is_set_aside_and_the_node_catches_up() {
 
         fleet.start(&[1]);
         fleet.assert_entries(FILLED);
-        fleet.assert_finding("disk_set_aside", fleet.file(1).to_str().unwrap());
+        fleet.assert_finding("disk_replaced", fleet.file(1).to_str().unwrap());
+        assert_eq!(fleet.findings("disk_set_aside"), "", "the peer has supplied everything");
         assert_eq!(fleet.files_set_aside(1).len(), earlier + 1);
     }
     fleet.run(fleet.node(1).skip_catch_up());

@@ -24,7 +24,8 @@ pub(crate) struct CatchUpArgs {
     #[arg(long, value_name = "URL", value_parser = crate::address::url)]
     from: Option<String>,
     /// Stop waiting, and accept the node's keys as complete. Missing keys then read as absent, and are lost once the
-    /// members that have them stop.
+    /// members that have them stop. On a node that is not waiting, end the cluster's known doubts about its values,
+    /// and print them.
     #[arg(long, conflicts_with = "from")]
     skip: bool,
 }
@@ -34,7 +35,8 @@ impl CatchUpArgs {
         let client = target.client()?;
         if self.skip {
             let status: ApiResponse<CatchUp> = client.request(Method::DELETE, PATH, None).await?;
-            return output.print(&status, || "the node serves the keys that it has".to_owned());
+            let ended: String = status.ended.iter().map(|doubt| format!("accepted: {}\n", escape(doubt))).collect();
+            return output.print(&status, || ended + "the node serves the keys that it has");
         }
         if let Some(from) = &self.from {
             let listed = target.client_for(from)?.get::<StoreKeys>("/api/v1/kv").await.context("--from")?;

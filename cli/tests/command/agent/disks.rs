@@ -45,4 +45,11 @@ fn after_a_loss_an_export_fails_and_an_import_reaches_the_disk() {
     let backup = annulus_testkit::root().join("tests/data/backup-v1.jsonl");
     agent.text(&["kv", "import", backup.to_str().unwrap()]);
     assert!(String::from_utf8_lossy(&std::fs::read(file).unwrap()).contains("annulus/kv/settings"));
+
+    assert_eq!(agent.ask(&["status"]).status.code(), Some(1));
+    let status = agent.text(&["status", "--allow-doubts"]);
+    assert!(status.contains("iB, synced") && status.contains("Last complete export: none is known"), "{status}");
+    assert!(agent.text(&["explain", "disk_replaced"]).contains("set aside"));
+    assert!(agent.text(&["kv", "catch-up", "--skip"]).contains("node only could not use"));
+    agent.text(&["kv", "export"]);
 }

@@ -7,6 +7,7 @@
 //! disk has. Confirmations that arrive during a write share the next batch.
 
 pub(super) mod confirm;
+mod findings;
 pub mod inventory;
 pub(super) mod lineage;
 #[cfg(test)]
@@ -16,6 +17,7 @@ pub(super) mod report;
 pub(super) mod rows;
 pub(super) mod saved;
 pub(super) mod status;
+mod suspicion;
 mod task;
 pub(super) mod verdict;
 
@@ -23,10 +25,13 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use self::confirm::Waiter;
+pub use self::findings::DoubtProblem;
 pub use self::record::{Owner, Record};
 use self::saved::{Phase, Saved};
 pub use self::status::DiskStatus;
 pub use self::task::{Batch, Outcome, Replaced, Row, Selection, Task};
+use super::state::doubts::Doubt;
+pub use super::state::doubts::DoubtRecord;
 use super::{GossipConfig, GossipStore};
 use crate::backoff::Backoff;
 use crate::clock::Now;
@@ -56,6 +61,8 @@ pub struct Disk {
     pub owner: Owner,
     /// The primary store, once it is known.
     pub primary: Option<Primary>,
+    /// The path of the file, for messages.
+    pub file: String,
     pub(super) node: u32,
     last_id: u64,
     /// The records on the disk, once it is open.
@@ -69,7 +76,14 @@ pub struct Disk {
     pub(super) failure: Option<String>,
     /// The number of tasks that have failed in a row.
     failures: u32,
-    pub(super) set_aside: Vec<String>,
+    /// When a failed disk next looks for changes that it must leave a trace of.
+    pub(super) next_trace: Instant,
+    /// The store's mark at the last trace.
+    pub(super) traced: u64,
+    /// Whether the previous process left a trace of unsaved changes.
+    pub(super) was_incomplete: bool,
+    /// The doubts about the whole file that wait until the primary is known.
+    suspected: Vec<Doubt>,
     replaced: Vec<String>,
 }
 
@@ -85,6 +99,7 @@ pub(super) enum Work {
     Open,
     Read(Scope),
     Write { records: Vec<Record>, waiters: Vec<Waiter> },
+    Trace { mark: u64 },
 }
 
 impl Disk {
@@ -95,6 +110,7 @@ impl Disk {
         Self {
             owner,
             primary: None,
+            file: String::new(),
             node,
             last_id: seed,
             records: None,
@@ -105,7 +121,10 @@ impl Disk {
             hold_until: now.mono,
             failure: None,
             failures: 0,
-            set_aside: Vec::new(),
+            next_trace: now.mono,
+            traced: 0,
+            was_incomplete: false,
+            suspected: Vec::new(),
             replaced: Vec::new(),
         }
     }
@@ -116,9 +135,8 @@ impl Disk {
         saved.is_unreadable = self.records.is_none() && self.failure.is_some();
     }
 
-    /// Clears the findings that an operator has seen.
+    /// Clears the notices that an operator has seen.
     pub(super) fn acknowledge(&mut self) {
-        self.set_aside.clear();
         self.replaced.clear();
     }
 
@@ -137,6 +155,10 @@ impl Disk {
 
     pub(super) fn remaining_hold(&self, now: Now) -> Duration {
         self.hold_until.saturating_duration_since(now.mono)
+    }
+
+    pub(super) fn next_deadline(&self) -> Instant {
+        if self.failure.is_some() { self.next_check.min(self.next_trace) } else { self.next_check }
     }
 
     pub(super) fn succeeded(&mut self) {

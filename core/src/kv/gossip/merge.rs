@@ -7,4 +7,5 @@ pub(super) mod receive;
 pub(super) mod recreation;
 mod removals;
 mod sweep;
+pub(super) mod update;
 pub(super) mod write;

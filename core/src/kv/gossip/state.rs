@@ -1,14 +1,17 @@
 //! The gossip store's data, kept where it outlives the gossip actor.
 
+pub(super) mod doubts;
 pub(super) mod fleet;
 pub(super) mod history;
 pub(super) mod journal;
 mod key_table;
 pub(super) mod ledger;
 pub(super) mod liveness;
+mod occupancy;
 pub(super) mod peers;
 pub(super) mod races;
 pub(super) mod retained;
+pub(super) mod roster;
 pub(super) mod stored;
 pub(super) mod tombstone_counts;
 mod unknown_keys;
@@ -22,6 +25,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
+use self::doubts::Doubts;
 use self::fleet::FleetView;
 use self::history::{History, RecordedMessage, RecordedMessages};
 use self::journal::Journal;
@@ -69,6 +73,12 @@ impl Contents {
     pub fn has_values(&self) -> bool {
         let state = self.lock();
         state.entries.len() > state.internal.keys
+    }
+
+    /// Returns the time of the oldest change that is not on this node's disk yet.
+    #[must_use]
+    pub fn unsynced_since(&self) -> Option<Instant> {
+        self.lock().journal.as_ref()?.unsynced_since()
     }
 
     /// Returns `true` if the key is deleted and its tombstone is still retained.
@@ -165,6 +175,7 @@ pub(crate) struct State {
     pub(crate) ledger: Ledger,
     pub(crate) fleet: FleetView,
     pub(crate) races: Races,
+    pub(crate) doubts: Doubts,
     /// Set if the node has a disk.
     pub(crate) journal: Option<Journal>,
     pub(crate) stats: GossipStats,

@@ -16,6 +16,7 @@
 
 mod coverage;
 mod disk;
+mod doubts;
 mod exchange;
 mod failures;
 mod message;
@@ -31,6 +32,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use self::doubts::DoubtExchange;
 use self::failures::Failures;
 pub use self::message::{Coverage, Envelope, Request, Response, TransferError, is_transfer};
 use self::message::{MAX_SCOPES, Page, Standing, Summary};
@@ -95,6 +97,8 @@ impl Requests {
 #[derive(Debug)]
 pub struct Transfers {
     name: NodeName,
+    /// The start of this process, in Unix microseconds.
+    started: u64,
     joined: bool,
     leaving: bool,
     /// The store's count of registrations, and its peers, at the last step.
@@ -104,6 +108,7 @@ pub struct Transfers {
     questions: BTreeMap<u64, Question>,
     older: Option<OlderFetch>,
     disk: Option<Disk>,
+    doubts: DoubtExchange,
     failures: Failures,
     requests: Requests,
     has_input: bool,
@@ -119,6 +124,7 @@ impl Transfers {
     pub fn new(now: Now, name: NodeName, store: &GossipStore, has_seeds: bool) -> Self {
         let mut transfers = Self {
             name,
+            started: now.unix.as_micros() as u64,
             joined: false,
             leaving: false,
             registered: 0,
@@ -127,6 +133,7 @@ impl Transfers {
             questions: BTreeMap::new(),
             older: None,
             disk: None,
+            doubts: DoubtExchange::default(),
             failures: Failures::default(),
             requests: Requests::default(),
             has_input: true,
@@ -166,17 +173,21 @@ impl Transfers {
         }
         if let Some(disk) = &mut self.disk {
             disk.next_check = now.mono;
+            disk.next_trace = now.mono;
         }
         self.failures = Failures::default();
         self.questions.clear();
         self.replicas.values_mut().for_each(|replica| replica.leave(now.mono, store));
     }
 
-    /// Ends catching up, and accepts the local keys as complete.
-    pub fn skip(&mut self, store: &GossipStore) {
+    /// Ends catching up, and accepts the local keys as complete. A node that was not waiting ends the known doubts
+    /// instead, and returns their descriptions.
+    pub fn skip(&mut self, now: Now, store: &GossipStore) -> Vec<String> {
         self.has_input = true;
+        let was_waiting = self.replicas.values().any(|replica| replica.standing == Standing::CatchingUp);
         self.replicas.values_mut().for_each(|replica| replica.skip(store));
         self.disk.iter_mut().for_each(Disk::acknowledge);
+        if was_waiting { Vec::new() } else { self.accept_doubts(now, store) }
     }
 
     /// Requests these keys by name from the older member that this node is catching up from, if there is one.
@@ -222,6 +233,7 @@ impl Transfers {
         let summaries = request.scopes.iter().take(MAX_SCOPES).map(summary).collect();
         let mut response =
             Envelope { header: Response { summaries, reports, ..Response::default() }, pairs: Bytes::new() };
+        response.header.doubts = request.exchange_doubts(store);
         response.header.uncovered = request.coverage.as_ref().and_then(|coverage| store.first_uncovered(coverage));
         if let Some(request) = &request.page {
             let page = store.page(request);
@@ -277,6 +289,7 @@ impl Transfers {
             || self.registered != store.codecs.registered()
             || !Arc::ptr_eq(&self.peers, &store.peers)
             || store.fallback.transfer_with.is_some()
+            || store.contents.has_new_doubts()
             || self.next_deadline().is_some_and(|deadline| deadline <= now.mono);
         if !is_due {
             return false;
@@ -296,6 +309,8 @@ impl Transfers {
             // The join has its own limits and problems, so the wait for it is no stall.
             self.replicas.values_mut().for_each(|replica| replica.progress_at = now.mono);
         }
+        self.review_doubts(now, store);
+        self.push_doubts(now.mono, store);
         true
     }
 
@@ -307,9 +322,10 @@ impl Transfers {
     /// Returns when to call [`Transfers::step`] without an input.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let disk = self.disk.as_ref().map(|disk| disk.next_check);
+        let disk = self.disk.as_ref().map(Disk::next_deadline);
         let exchanges = self.replicas.values().map(|replica| replica.exchange.due);
-        [self.next_retry, self.next_recheck, self.next_periodic, disk].into_iter().chain(exchanges).flatten().min()
+        let timers = [self.next_retry, self.next_recheck, self.next_periodic, disk, self.doubts.next_deadline()];
+        timers.into_iter().chain(exchanges).flatten().min()
     }
 
     /// Returns the state of every scope.
@@ -335,6 +351,9 @@ impl Transfers {
     ) -> Result<(), String> {
         if response.summaries.len() != question.scopes.len() {
             return Err("the response does not match the request".to_owned());
+        }
+        if let Some(record) = &response.doubts {
+            self.doubts.pulled(store, &question.peer, record);
         }
         store.update_digests();
         let mut reports = response.reports.into_iter();
@@ -363,7 +382,7 @@ impl Transfers {
         let mut earlier = std::mem::take(&mut self.replicas);
         for scope in Scope::all(&store.codecs) {
             let replica = earlier.remove(&scope).unwrap_or_else(|| {
-                let mut replica = Replica::new(now, scope.clone(), is_initial);
+                let mut replica = Replica::new(now, scope.clone(), is_initial, self.started);
                 self.disk.iter().for_each(|disk| disk.attach(&mut replica.saved));
                 replica
             });
@@ -447,8 +466,10 @@ impl Transfers {
         }
 
         for (peer, scopes) in questions {
+            let doubts_digest = Some(store.contents.lock().doubts.record.digest());
             for scopes in scopes.chunks(MAX_SCOPES) {
-                let header = Request { to: peer.to_string(), scopes: scopes.to_vec(), ..Request::default() };
+                let header =
+                    Request { to: peer.to_string(), scopes: scopes.to_vec(), doubts_digest, ..Request::default() };
                 let id = self.requests.push(&peer, Some(Envelope { header, pairs: Bytes::new() }));
                 self.questions.insert(id, Question { peer: peer.clone(), scopes: scopes.to_vec() });
             }

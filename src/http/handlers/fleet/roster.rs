@@ -4,6 +4,7 @@ use annulus_core::ring::fleet::{ListedNode, NodeState, SeenInstance, SeenMember,
 use annulus_core::swim::Trailer;
 use annulus_core::wording::list_names;
 
+use crate::actors::diagnostics::notices;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::http::types::{Fleet, FleetNode, InstanceState, MemberState, Notice, StoreKind, Verdict};
 use crate::node::{Members, Node, RingHandle};
@@ -80,11 +81,10 @@ pub(super) fn unchecked_settings(node: &Node, roster: &[ListedNode]) -> Option<N
     let is_running = |one: &ListedNode| !one.state.is_faulty() && one.state != NodeState::Unknown;
     let unchecked = roster.iter().filter(|one| one.id != node.id() && is_running(one) && settings(one).is_none());
     let ids: Vec<&str> = unchecked.map(|one| one.id.as_str()).collect();
-    (!ids.is_empty() && !node.rings().is_empty()).then(|| Notice {
-        code: "placement_unchecked".to_owned(),
-        text: format!(
+    (!ids.is_empty() && !node.rings().is_empty()).then(|| {
+        notices::PLACEMENT_UNCHECKED.with(format!(
             "The ring settings of {} are not announced in gossip, so they were not compared with this node's.",
             list_names(ids.iter().copied(), ids.len(), MAX_NAMED)
-        ),
+        ))
     })
 }

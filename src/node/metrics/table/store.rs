@@ -1,8 +1,9 @@
 //! Metrics for the gossip store.
 
 use super::super::Metric;
-use super::super::view::{each, one};
+use super::super::view::{each, one, seconds};
 use super::{bare_counter, counter, gauge, histogram};
+use crate::node::durability::Durability;
 
 pub(super) static METRICS: &[Metric] = &[
     // Broadcasts and push/pulls.
@@ -42,6 +43,25 @@ pub(super) static METRICS: &[Metric] = &[
     counter("memberlist_client_state_pulls_bytes", "Bytes of full states sent", &[], |node| {
         one(node.store_counters()?.state_bytes_sent)
     }),
+    // The disk and backups.
+    gauge("annulus_values_durable", "1 if this node keeps the values in gossip on disk", &[], |node| {
+        one(Durability::of(node.system)?.durable)
+    }),
+    gauge("annulus_values_file_bytes", "Length of values.redb", &[], |node| {
+        one(Durability::of(node.system)?.file_bytes)
+    }),
+    gauge(
+        "annulus_values_unsynced_seconds",
+        "Age of the oldest change that a durable node has not saved, or 0",
+        &[],
+        |node| one(seconds(Durability::of(node.system)?.unsynced_ms)),
+    ),
+    gauge(
+        "annulus_values_last_export_timestamp_seconds",
+        "Unix time of the last complete export through any member, or 0",
+        &[],
+        |node| one(Durability::of(node.system)?.exported_unix_s.unwrap_or(0)),
+    ),
     // Local writes and stored keys.
     counter("memberlist_client_cas_attempt", "Compare-and-swap attempts in the gossip store", &[], |node| {
         one(&node.system.gossip.as_ref()?.cas.attempts)

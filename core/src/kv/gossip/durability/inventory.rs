@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
 use crate::kv::codec::{Codec as _, Scope};
+use crate::kv::gossip::state::doubts::{Cause, Copies, Doubt};
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::{Contents, State};
 
@@ -23,6 +24,12 @@ const PEER_WAIT: Duration = Duration::from_secs(60);
 /// The age at which the time in an unchanged record is renewed, in milliseconds.
 const RENEWAL_MILLIS: i64 = 3_600_000;
 
+/// The age that the record on a working disk can reach, in seconds.
+const RECORD_AGE_SECS: i64 = 15;
+
+/// Maximum number of disks that a holding names.
+const MAX_DISKS: usize = 16;
+
 /// The state that a node saves for its next process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -30,16 +37,20 @@ pub struct Record {
     prefixes: BTreeMap<String, Holding>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Holding {
     /// A time at which the scope had keys, or at which a process started without them.
     unix_millis: i64,
+    /// Release 0.1.3 records a loss here, and requires the field.
     lost: bool,
+    copies: Option<Copies>,
 }
 
 /// See the [module](self).
 #[derive(Debug)]
 pub struct Inventory {
+    contents: Contents,
+    node: String,
     record: Record,
     started: Now,
     removal_window: Duration,
@@ -48,42 +59,40 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// Creates the inventory of a process from the record of the one before.
+    /// Creates the inventory of a process of `node` from the record of the one before.
     #[must_use]
-    pub fn new(started: Now, removal_window: Duration, record: Record) -> Self {
+    pub fn new(contents: Contents, node: String, started: Now, removal_window: Duration, record: Record) -> Self {
+        let held = record.prefixes.iter().map(|(name, holding)| (name.clone(), holding.copies.clone()));
+        contents.lock().doubts.held_before = held.collect_map();
         let unfound = record.prefixes.keys().map(|name| (name.clone(), None)).collect_map();
-        Self { record, started, removal_window, unfound }
+        Self { contents, node, record, started, removal_window, unfound }
     }
 
     /// Compares the record with the store, for the scopes that have caught up. Call it about once a second.
-    pub fn check(&mut self, now: Now, contents: &Contents, caught_up: &[Scope], has_peers: bool) {
+    pub fn check(&mut self, now: Now, caught_up: &[Scope], has_peers: bool) {
         let awaits_peers = self.record.had_peers && !has_peers && now.mono < self.started.mono + PEER_WAIT;
+        let contents = self.contents.clone();
         for scope in caught_up {
-            let state = contents.lock();
+            let mut state = contents.lock();
             if self.is_accounted_for(now, &state, scope) {
                 self.update(now, &state, scope);
             } else if !awaits_peers {
-                self.mark_missing(now, scope);
+                self.mark_missing(now, &mut state, scope);
             }
         }
         self.record.had_peers = (has_peers || awaits_peers) && !self.record.prefixes.is_empty();
     }
 
-    /// Returns the record to save.
+    /// Returns the record to save. Save the doubts first, because it no longer lists the scopes that were lost.
     #[must_use]
     pub const fn record(&self) -> &Record {
         &self.record
     }
 
-    /// Returns the names of the scopes whose keys were lost.
-    pub fn lost(&self) -> impl Iterator<Item = &String> {
-        self.record.prefixes.iter().filter(|(_, holding)| holding.lost).map(|(name, _)| name)
-    }
-
-    /// Stops looking for the keys of earlier processes.
-    pub fn accept_loss(&mut self) {
-        let unfound = std::mem::take(&mut self.unfound);
-        self.record.prefixes.retain(|name, _| !unfound.contains_key(name));
+    /// Returns `true` if the earlier keys of the scope are neither found nor reported as lost yet.
+    #[must_use]
+    pub fn is_looking_for(&self, scope: &Scope) -> bool {
+        self.unfound.contains_key(&scope.name)
     }
 
     /// Forgets all scopes, because another store keeps the values.
@@ -93,36 +102,44 @@ impl Inventory {
     }
 
     fn is_accounted_for(&self, now: Now, state: &State, scope: &Scope) -> bool {
-        let unfound = self.record.prefixes.get(&scope.name).filter(|_| self.unfound.contains_key(&scope.name));
+        let unfound = self.record.prefixes.get(&scope.name).filter(|_| self.is_looking_for(scope));
         let Some(holding) = unfound else { return true };
+        if holding.lost {
+            return false;
+        }
 
         // Once deletes may have expired, only a member that has run ever since shows that there was no full stop.
         let absence = now.unix.saturating_sub(Duration::from_millis(holding.unix_millis.unsigned_abs()));
         let keeps_deletes = absence < self.removal_window && state.fleet.allows_window(true);
-        if !holding.lost && !keeps_deletes && state.fleet.has_peer_from_before(holding.unix_millis / 1000) {
+        if !keeps_deletes && state.fleet.has_peer_from_before(holding.unix_millis / 1000) {
             return true;
         }
 
-        let is_evidence = |key: Liveness| match holding.lost {
-            true => key.millis < holding.unix_millis,
-            // A client may have deleted the keys since this process started.
-            false => key.millis < self.boundary(*holding) || key.deleted || key.cutoff > 0,
-        };
+        // If no member was durable, the keys on a disk are from an earlier time.
+        let run = state.doubts.runs.get(&scope.name).filter(|run| run.has_loaded);
+        if holding.copies.as_ref().zip(run).is_some_and(|(copies, run)| copies.disks.is_empty() && copies.run != run.id)
+        {
+            return false;
+        }
+
+        // A client may have deleted the keys since this process started.
+        let is_evidence = |key: Liveness| key.millis < self.boundary(holding) || key.deleted || key.cutoff > 0;
         state.in_scope(scope, "").any(|(_, stored)| is_evidence(stored.liveness))
     }
 
     /// Returns the time before which a key is from an earlier process, even if the clock has been set back.
-    fn boundary(&self, holding: Holding) -> i64 {
+    fn boundary(&self, holding: &Holding) -> i64 {
         holding.unix_millis.saturating_add(1).max(self.started.unix_millis())
     }
 
-    fn mark_missing(&mut self, now: Now, scope: &Scope) {
+    fn mark_missing(&mut self, now: Now, state: &mut State, scope: &Scope) {
         let since = *self.unfound.entry(scope.name.clone()).or_default().get_or_insert(now.mono);
-        if let Some(holding) = self.record.prefixes.get(&scope.name).filter(|holding| !holding.lost)
-            && now.mono >= since + SETTLE_TIME
+        if now.mono >= since + SETTLE_TIME
+            && let Some(holding) = self.record.prefixes.remove(&scope.name)
         {
-            let lost = Holding { unix_millis: self.boundary(*holding), lost: true };
-            self.record.prefixes.insert(scope.name.clone(), lost);
+            self.unfound.remove(&scope.name);
+            let doubt = Doubt::new(Cause::Lost, self.boundary(&holding), &self.node);
+            state.doubts.raise(Doubt { prefix: Some(scope.name.clone()), copies: holding.copies, ..doubt });
         }
     }
 
@@ -132,8 +149,22 @@ impl Inventory {
         let mut keys = state.entries.live_under(&scope.name);
         let Some((_, first)) = keys.find(|(key, stored)| scope.contains(key, stored.codec.id())) else { return };
 
-        let recent = earlier.filter(|holding| holding.unix_millis > now.unix_millis() - RENEWAL_MILLIS);
-        let renewed = Holding { unix_millis: now.unix_millis().max(first.liveness.millis), lost: false };
-        self.record.prefixes.insert(scope.name.clone(), recent.unwrap_or(renewed));
+        let holding = |unix_millis| Holding { unix_millis, lost: false, copies: copies(state, scope, unix_millis) };
+        let recent = earlier.filter(|earlier| earlier.unix_millis > now.unix_millis() - RENEWAL_MILLIS);
+        let unchanged = recent.filter(|earlier| *earlier == holding(earlier.unix_millis));
+        let current = unchanged.unwrap_or_else(|| holding(now.unix_millis().max(first.liveness.millis)));
+        self.record.prefixes.insert(scope.name.clone(), current);
     }
+}
+
+/// Describes the current copies of a scope, for a holding with this time.
+fn copies(state: &State, scope: &Scope, unix_millis: i64) -> Option<Copies> {
+    let fleet = &state.fleet.current;
+    let reach = state.doubts.record.roster.reach(fleet);
+    Some(Copies {
+        run: state.doubts.runs.get(&scope.name)?.id,
+        disks: fleet.durable_holders.iter().copied().take(MAX_DISKS).collect(),
+        since: unix_millis / 1000 - RECORD_AGE_SECS,
+        was_connected: reach.live > 1 && reach.live == reach.total,
+    })
 }

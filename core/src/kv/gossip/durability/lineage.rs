@@ -70,6 +70,12 @@ impl Lineage {
         self.began = Some(self.began.map_or(time, |began| began.min(time)));
     }
 
+    /// Records that the copy stands on its own, as after an import. It has no removals from before its history, so any
+    /// disk from that time is outdated.
+    pub(crate) fn rebuilt(&mut self) {
+        self.kept_since = self.kept_since.max(self.began.unwrap_or(0));
+    }
+
     /// Records that the removals from before `time` may have been forgotten.
     ///
     /// A disk that was away at that time may have held the only copy of such a removal. The other disks can lack it

@@ -1,10 +1,13 @@
 //! What a disk records about each scope. This is a stored format: add fields, and never reuse a tag.
 
+use std::collections::BTreeMap;
+
 use prost::Message;
 
 use super::lineage::Lineage;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipConfig;
+use crate::kv::gossip::state::doubts::Doubt;
 
 /// The state of a scope when its keys were last written. Times are Unix seconds.
 #[derive(Clone, PartialEq, Message)]
@@ -40,6 +43,12 @@ pub struct Record {
     /// `None` before release 0.1.4.
     #[prost(message, optional, tag = "11")]
     pub(crate) limits: Option<Limits>,
+    /// The open doubts about the scope. They are written with the keys, so that no crash separates the two.
+    #[prost(btree_map = "fixed64, message", tag = "12")]
+    pub(crate) doubts: BTreeMap<u64, Doubt>,
+    /// The id of the run at `time`, or 0 before release 0.1.4.
+    #[prost(fixed64, tag = "13")]
+    pub(crate) run: u64,
 }
 
 impl Record {

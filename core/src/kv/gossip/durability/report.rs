@@ -19,6 +19,9 @@ pub(crate) struct Report {
     /// The number of pairs that the node has rejected since it started.
     #[prost(uint64, tag = "4")]
     pub(crate) rejected: u64,
+    /// The id of the copy's run. `None` before release 0.1.4.
+    #[prost(fixed64, optional, tag = "5")]
+    pub(crate) run: Option<u64>,
 }
 
 /// Fields of the record on a disk that is not loaded yet.

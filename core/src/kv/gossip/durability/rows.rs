@@ -121,8 +121,7 @@ impl GossipStore {
     pub(crate) fn take_rows(&self, is_writable: impl Fn(&str) -> bool) -> Vec<Row> {
         let state = &mut *self.contents.lock();
         let journal = state.journal.get_or_insert_default();
-        let changed = std::mem::take(&mut journal.changed);
-        (journal.writing, journal.changed) = changed.into_iter().partition(|(key, _)| is_writable(key));
+        journal.begin_write(is_writable);
 
         let row = |(key, codec): (&Arc<str>, &Arc<KeyCodec>)| Row {
             key: key.clone(),

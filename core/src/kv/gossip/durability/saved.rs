@@ -17,7 +17,9 @@ pub(crate) struct Saved {
     pub(crate) is_unreadable: bool,
     /// Whether the node has decided to merge keys from its disk.
     pub(crate) has_loaded: bool,
-    /// Whether the disk names other members, and the node has met none since it loaded.
+    /// The record as it was on the disk, once all its keys are loaded.
+    pub(crate) loaded: Option<Record>,
+    /// Whether the disk names other members, and the node has not met most of them since it loaded.
     pub(crate) is_unchecked: bool,
     pub(crate) is_forced: bool,
 }

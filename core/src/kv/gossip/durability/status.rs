@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Disk;
-use super::record::Record;
+use super::findings::DoubtProblem;
 use super::saved::{Phase, Saved};
-use super::verdict::{Reason, Wait};
+use super::verdict::Wait;
 use crate::clock::Now;
-use crate::kv::codec::Scope;
 use crate::plural::count;
 use crate::wording;
 
@@ -21,25 +20,14 @@ const SLOW_TASK: Duration = Duration::from_secs(20);
 pub struct DiskStatus {
     /// Why this node's disk cannot be read or written.
     pub failure: Option<String>,
-    /// The damaged and foreign keys that were set aside.
-    pub set_aside: Vec<String>,
-    /// The keys that were set aside because the cluster has newer ones.
+    /// The damaged file and the outdated keys that were set aside.
     pub replaced: Vec<String>,
-    /// The outdated disks that were merged, by the id of their node.
-    pub outdated: BTreeMap<String, String>,
-    /// Whether the node serves its disk's values without having met another member.
+    /// The open doubts of the whole cluster.
+    pub doubts: BTreeMap<DoubtProblem, String>,
+    /// Whether the node serves its disk's values without having met most of its earlier peers.
     pub is_unchecked: bool,
     /// Whether all members must keep the removals that have left the window.
     pub holds_expiry: bool,
-}
-
-pub(crate) fn outdated_text(node: &str, scope: &Scope) -> String {
-    format!(
-        "node {node} merged its outdated disk (values.redb in its node.data_dir), because no member was known to have \
-         all its changes. Keys and entries under {:?} that were removed while it was away may have returned. Check the \
-         values, remove them again, and then run `annulus kv catch-up --skip`",
-        scope.name
-    )
 }
 
 impl Disk {
@@ -52,25 +40,10 @@ impl Disk {
             self.is_slow(now).then(|| format!("it has not responded for {}", wording::rounded_duration(SLOW_TASK)));
         DiskStatus {
             failure: self.failure.clone().or(slow),
-            set_aside: self.set_aside.clone(),
             replaced: self.replaced.clone(),
             holds_expiry: now.mono < self.hold_until,
             ..DiskStatus::default()
         }
-    }
-
-    pub(crate) fn report_set_aside(&mut self, scope: &Scope, record: &Record, file: &str, reason: Reason) {
-        let cause = match reason {
-            Reason::Superseded => "they were outdated, and the cluster had all their changes".to_owned(),
-            Reason::CentralPrimary => "gossip is not the primary store".to_owned(),
-            Reason::Foreign => format!(
-                "they are from a cluster with memberlist.cluster_label {:?} and kv.root {:?}",
-                String::from_utf8_lossy(&record.owner.label),
-                record.owner.root
-            ),
-        };
-        let findings = if reason == Reason::Foreign { &mut self.set_aside } else { &mut self.replaced };
-        findings.push(format!("the keys under {:?} were moved to {file}, because {cause}", scope.name));
     }
 }
 

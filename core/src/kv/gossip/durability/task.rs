@@ -23,6 +23,9 @@ pub enum Task {
     },
     /// Writes and syncs a batch atomically, and responds with [`Outcome::Written`].
     Write(Batch),
+    /// Leaves a trace that there are unsaved changes, even on a full disk, and responds with [`Outcome::Written`]. The
+    /// next batch with records removes it.
+    Trace,
 }
 
 /// The result of a [`Task`].

@@ -18,7 +18,7 @@
 use std::time::Duration;
 
 use super::combine;
-use super::receive::Update;
+use super::update::Update;
 use crate::clock::Now;
 use crate::kv::codec::KeyCodec;
 use crate::kv::gossip::state::Origin;

@@ -1,56 +1,23 @@
-//! Validation, admission and merging of pairs received from peers.
+//! Validation and admission of pairs received from peers.
 //!
 //! Source: dskit de1ec7541c44, kv/memberlist/memberlist_client.go, `NotifyMsg`, `mergeValueForKey`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use super::combine::{self, Merged};
-use super::order;
-use super::write::CommitError;
+use super::update::{Rejection, Update};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
-use crate::kv::cbor::earlier_releases::beside_earlier_releases;
 use crate::kv::codec::{Codec, KeyCodec};
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::history::Direction;
 use crate::kv::gossip::state::liveness::Liveness;
-use crate::kv::gossip::state::stored::{Stored, new_key};
-use crate::kv::gossip::state::{FUTURE_REPORT_INTERVAL, LIMIT_REPORT_INTERVAL, REFUSED_REPORT_INTERVAL};
+use crate::kv::gossip::state::stored::Stored;
+use crate::kv::gossip::state::{FUTURE_REPORT_INTERVAL, REFUSED_REPORT_INTERVAL};
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
-use crate::kv::pair::{ExtendedPair, MAX_VALUE_LEN, PairError};
-use crate::kv::value::{Value, ValueError};
+use crate::kv::pair::{ExtendedPair, PairError};
+use crate::kv::value::Value;
 use crate::wire::message::UserBroadcast;
-
-/// The admitted part of a peer's update to a key.
-#[derive(Clone, Copy)]
-pub(crate) struct Update<'a> {
-    pub(crate) value: &'a Value,
-    /// The received bytes, if the whole update was admitted.
-    pub(crate) bytes: Option<&'a Bytes>,
-    pub(crate) liveness: Liveness,
-    /// The time before which the peer may have dropped tombstones.
-    pub(crate) horizon: i64,
-}
-
-/// The reason why a peer's pair was rejected.
-pub(crate) enum Rejection {
-    /// The codec refused the value, or its type differs from the stored one.
-    Value,
-    /// Application code panicked.
-    Panicked,
-}
-
-impl From<ValueError> for Rejection {
-    fn from(error: ValueError) -> Self {
-        match error {
-            ValueError::Type(_) => Self::Value,
-            ValueError::Panicked(_) => Self::Panicked,
-        }
-    }
-}
 
 impl GossipStore {
     /// Merges a pair from a peer. If application code panics, drops the pair and quarantines its key.
@@ -221,151 +188,6 @@ impl GossipStore {
             state.outputs.push_back(Output::Refused { key: name, refused, ahead });
         }
         Ok((liveness.deleted || !value.is_empty()).then_some(value))
-    }
-
-    /// Merges an admitted update, and then repeats the local changes that it has wrongly discarded.
-    pub(crate) fn merge_remote(
-        &mut self,
-        now: Now,
-        key: &str,
-        codec: Arc<KeyCodec>,
-        update: Update<'_>,
-        mut stored: Option<Stored>,
-        origin: Origin,
-    ) -> Result<(), Rejection> {
-        let sent = update.liveness;
-        let latest = stored.as_ref().map_or(sent, |stored| stored.liveness.merge(sent, &codec));
-        let is_settled = stored.as_ref().is_some_and(|stored| stored.liveness == latest) && !latest.splits(sent);
-        if is_settled || !codec.holds_values() {
-            return self.join_update(now, key, codec, update, stored, origin);
-        }
-
-        // Only one side can be split, because the other has brought the delete.
-        let earlier = stored.clone();
-        let mut split_copy = None;
-        let mut value = update.value.clone();
-        // The sender would reject a delete that has expired, so the two copies would never become equal.
-        let has_expired = |delete: Liveness| {
-            delete.expired(now, self.config.obsolete_timeout) && !self.keeps_delete(now.unix_secs(), &codec, delete)
-        };
-        if latest.splits(sent) && !earlier.as_ref().is_some_and(|earlier| has_expired(earlier.liveness)) {
-            let Some(part) = order::after_delete(update.value, latest) else { return Ok(()) };
-            split_copy = Some(sent);
-            value = part;
-        } else if let Some(old) = stored.as_mut().filter(|old| latest.splits(old.liveness)) {
-            if let Some(part) = order::after_delete(&old.value, latest) {
-                split_copy = Some(old.liveness);
-                value = if latest.ignores(sent) { part } else { codec.join(&part, &value, now)?.value };
-            }
-            // The old content and its creation give way to the update.
-            old.liveness = Liveness::default();
-        }
-
-        let update = match split_copy {
-            Some(_) => Update { value: &value, bytes: None, liveness: latest, ..update },
-            None => update,
-        };
-        self.join_update(now, key, codec, update, stored, origin)?;
-        self.follow_liveness(now, key, earlier.as_ref());
-        if let Some(copy) = split_copy {
-            self.finish_delete(now, key, copy);
-        }
-        Ok(())
-    }
-
-    fn join_update(
-        &mut self,
-        now: Now,
-        key: &str,
-        codec: Arc<KeyCodec>,
-        update: Update<'_>,
-        stored: Option<Stored>,
-        origin: Origin,
-    ) -> Result<(), Rejection> {
-        let Update { value: incoming, bytes, liveness, horizon } = update;
-        let latest = stored.as_ref().map_or(liveness, |stored| stored.liveness.merge(liveness, &codec));
-        let announced = if origin == Origin::Local { origin } else { Origin::Remote };
-        let (next, merged, origin) = match stored {
-            Some(mut stored) if stored.survives(latest) => {
-                stored.codec = codec;
-                let merged = match latest.ignores(liveness) {
-                    true => None,
-                    false => {
-                        beside_earlier_releases(self.is_beside_earlier_version(), || stored.merged(incoming, now))?
-                    }
-                };
-                let expired = self.expired_before(now, &stored);
-                let merged = merged.and_then(|merged| merged.without_expired(Some(&stored.value), expired));
-                let turned = latest != stored.liveness;
-                stored.liveness = latest;
-                let merged = match merged {
-                    Some(merged) => merged,
-                    None if turned => Merged::whole(stored.value.clone()),
-                    None => return Ok(()),
-                };
-                self.follow_entry_removals(now, key, &stored, &merged.change);
-                (stored, merged, announced)
-            }
-            discarded => {
-                let origin = if discarded.is_some() { announced } else { origin };
-                let mut next = match discarded {
-                    Some(old) => Stored { codec, value: incoming.clone(), ..old.restarted(latest, now) },
-                    None => new_key(codec, incoming.clone(), latest),
-                };
-                next.retained.horizon = horizon;
-                let first = combine::first(&*next.codec, incoming, now)?
-                    .and_then(|first| first.without_expired(None, self.expired_before(now, &next)));
-                let merged = match first {
-                    Some(merged) => merged,
-                    // Store the key even without entries, because the deleted value or the removed entries may still
-                    // arrive from another peer.
-                    None if latest.deleted || latest.cutoff > 0 || self.keeps_removals(&next.codec) => {
-                        Merged::whole(incoming.without_tombstones(None).0)
-                    }
-                    None => return Ok(()),
-                };
-                (next, merged, origin)
-            }
-        };
-        let bytes = bytes.filter(|_| next.codec.is_all_of(&merged.change, incoming)).cloned();
-        self.commit_remote(now, key, next, merged, bytes, origin)
-    }
-
-    /// Commits a peer's update, and reports it if it exceeds a limit.
-    pub(crate) fn commit_remote(
-        &mut self,
-        now: Now,
-        key: &str,
-        next: Stored,
-        merged: Merged,
-        bytes: Option<Bytes>,
-        origin: Origin,
-    ) -> Result<(), Rejection> {
-        match self.commit(now, key, next, merged, bytes, origin) {
-            Ok(_) => {}
-            Err(CommitError::Encode | CommitError::Unreadable(_)) => return Err(Rejection::Value),
-            Err(CommitError::Panicked(_)) => return Err(Rejection::Panicked),
-            Err(CommitError::TooLarge(size)) => {
-                self.report_limit(
-                    now,
-                    key,
-                    format!("the merged value would have {size} bytes, more than the limit of {MAX_VALUE_LEN}"),
-                );
-            }
-            Err(CommitError::NoRoom(reason)) => self.report_limit(now, key, reason),
-        }
-        Ok(())
-    }
-
-    /// Counts and reports a valid update that was dropped because of a store limit.
-    fn report_limit(&mut self, now: Now, key: &str, reason: String) {
-        self.stats.dropped += 1;
-        let mut state = self.contents.lock();
-        if state.limit_reported_at.is_none_or(|told| now.mono.saturating_duration_since(told) >= LIMIT_REPORT_INTERVAL)
-        {
-            state.limit_reported_at = Some(now.mono);
-            state.outputs.push_back(Output::NoRoom { key: key.into(), reason });
-        }
     }
 }
 

@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use super::sketch::{FIRST_SYMBOLS, MAX_SYMBOLS};
 use crate::clock::Now;
 use crate::kv::codec::Codec;
-use crate::kv::gossip::merge::receive::Update;
+use crate::kv::gossip::merge::update::Update;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
 use crate::kv::pair::{ExtendedPair, append_state, read_state};

@@ -30,6 +30,14 @@ pub struct Fleet {
     pub left: BTreeSet<NodeName>,
     /// The announced horizons of deleted keys.
     pub delete_horizons: BTreeSet<i64>,
+    /// The checksums of the ids of the live members that hold values, including this node.
+    pub holders: BTreeSet<u32>,
+    /// Those among them that have a disk.
+    pub durable_holders: BTreeSet<u32>,
+    /// The checksums of the members that have left on purpose.
+    pub former_holders: BTreeSet<u32>,
+    /// Whether this node is an observer.
+    pub is_observer: bool,
 }
 
 /// This node's knowledge of the fleet. The window is in force at first, because a dropped tombstone cannot be restored.

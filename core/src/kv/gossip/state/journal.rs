@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use super::Origin;
 use crate::clock::Now;
@@ -19,6 +20,10 @@ pub(crate) struct Journal {
     pub(crate) mark: u64,
     /// Whether the node is leaving. The members that stay have the updates that it still receives.
     pub(crate) is_leaving: bool,
+    /// The time of the oldest change in `changed`.
+    changed_since: Option<Instant>,
+    /// The time of the oldest change in `writing`.
+    writing_since: Option<Instant>,
 }
 
 impl Journal {
@@ -29,14 +34,34 @@ impl Journal {
     }
 
     pub(crate) fn committed(&mut self, now: Now, codec: &KeyCodec, origin: Origin) {
-        if codec.holds_values() && (origin == Origin::Local || !self.is_leaving) {
+        if !codec.holds_values() {
+            return;
+        }
+        if self.changed.is_empty() || self.changed_since.is_none() {
+            self.changed_since = Some(now.mono);
+        }
+        if origin == Origin::Local || !self.is_leaving {
             self.advance(now);
         }
     }
 
+    pub(crate) fn unsynced_since(&self) -> Option<Instant> {
+        self.writing_since.or(self.changed_since.filter(|_| !self.changed.is_empty()))
+    }
+
+    /// Moves the changed keys that `is_writable` accepts to `writing`.
+    pub(crate) fn begin_write(&mut self, is_writable: impl Fn(&str) -> bool) {
+        self.writing_since = self.unsynced_since();
+        let changed = std::mem::take(&mut self.changed);
+        (self.writing, self.changed) = changed.into_iter().partition(|(key, _)| is_writable(key));
+        self.changed_since.take_if(|_| self.changed.is_empty());
+    }
+
     pub(crate) fn end_write(&mut self, has_succeeded: bool) {
         let keys = std::mem::take(&mut self.writing);
+        let since = self.writing_since.take();
         if !has_succeeded {
+            self.changed_since = since.or(self.changed_since);
             self.changed.extend(keys);
         }
     }

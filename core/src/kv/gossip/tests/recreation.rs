@@ -250,3 +250,26 @@ fn random_histories_converge_and_then_compare_equal() {
         assert_eq!(differences(&cluster), before, "seed {seed}");
     }
 }
+
+#[test]
+fn a_copy_that_an_expired_delete_splits_is_accepted_because_its_sender_rejects_that_delete() {
+    let mut cluster = Cluster::counting(0);
+    for store in &mut cluster.stores {
+        store.set_fleet(cluster.now, Fleet { lacks_window: true, ..Fleet::default() });
+    }
+    let pull = |cluster: &mut Cluster, to: usize, from: usize| {
+        let bytes = cluster.stores[from].local_state();
+        cluster.stores[to].handle(cluster.now, Input::RemoteState { bytes, join: false });
+    };
+    cluster.add(0, &[("before", 1)]);
+    pull(&mut cluster, 1, 0);
+    cluster.now = cluster.now + SECOND;
+    cluster.delete(1);
+    cluster.add(2, &[("after", 1)]);
+    pull(&mut cluster, 0, 2);
+
+    cluster.now = cluster.now + GossipConfig::default().obsolete_timeout + MINUTE;
+    pull(&mut cluster, 1, 0);
+    pull(&mut cluster, 0, 1);
+    assert_eq!(cluster.held(0), cluster.held(1));
+}

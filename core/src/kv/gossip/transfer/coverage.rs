@@ -16,10 +16,16 @@ impl Coverage {
         Self { prefix: prefix.to_owned(), scopes: Scope::of_prefix(codecs, prefix) }
     }
 
-    /// Returns the request for a member. An older member can only respond with its state, up to 20 MiB.
+    /// Returns the request for a member, which also pulls its record of doubt. An older member can only respond with
+    /// its state, up to 20 MiB.
     #[must_use]
     pub fn request(&self, peer: &Peer) -> Outgoing {
-        let header = Request { to: peer.name.to_string(), coverage: Some(self.clone()), ..Request::default() };
+        let header = Request {
+            to: peer.name.to_string(),
+            coverage: Some(self.clone()),
+            doubts_digest: Some(0),
+            ..Request::default()
+        };
         Outgoing { id: 0, to: peer.name.clone(), message: peer.pages.then(|| Envelope { header, pairs: Bytes::new() }) }
     }
 

@@ -13,11 +13,10 @@ use super::replica::Replica;
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
 use crate::kv::codec::Scope;
-use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::durability::confirm::Waiter;
 use crate::kv::gossip::durability::saved::Phase;
-use crate::kv::gossip::durability::status::outdated_text;
 use crate::kv::gossip::durability::{Batch, Disk, DiskStatus, Outcome, Running, Selection, Task, Work};
+use crate::kv::gossip::{Contents, GossipStore};
 use crate::kv::pair::read_state;
 use crate::wire::NodeName;
 
@@ -26,6 +25,9 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(750);
 
 /// Interval at which the records are written while no key changes.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Interval at which a failed disk renews the trace of its unsaved changes.
+const TRACE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Maximum number of requests that wait for the next write.
 const MAX_WAITERS: usize = 16_384;
@@ -48,7 +50,7 @@ impl Transfers {
     /// Returns the next task, unless one is running.
     pub fn poll_disk(&mut self, now: Now, store: &GossipStore) -> Option<Task> {
         let disk = self.disk.as_mut()?;
-        let (work, task) = disk.next_task(now, store, &mut self.replicas)?;
+        let (work, task) = disk.next_task(now, store, &mut self.replicas).or_else(|| disk.next_trace(now, store))?;
         disk.running = Some(Running { since: now.mono, work });
         Some(task)
     }
@@ -59,6 +61,12 @@ impl Transfers {
         let Some(Running { work, .. }) = disk.running.take() else { return };
 
         let has_failed = matches!(outcome, Outcome::Failed(_));
+        if let Work::Trace { mark } = work {
+            if !has_failed {
+                disk.traced = mark;
+            }
+            return;
+        }
         let is_write = matches!(work, Work::Write { .. });
         self.has_input |= !matches!(outcome, Outcome::Written) || disk.failure.is_some();
         if !is_write {
@@ -68,13 +76,21 @@ impl Transfers {
         match (work, outcome) {
             (_, Outcome::Failed(reason)) => disk.failed(now, store, reason),
             (_, Outcome::Lost(text)) => {
-                disk.set_aside = vec![text];
+                let is_loaded = |scope| self.replicas.get(scope).is_some_and(|replica| !replica.saved.is_pending());
+                let is_in_memory = disk
+                    .records
+                    .as_ref()
+                    .is_some_and(|records| records.values().all(|record| !record.has_keys || is_loaded(&record.scope)));
+                disk.found_damage(now, &text, is_in_memory);
                 disk.records = Some(BTreeMap::new());
                 self.replicas.values_mut().for_each(|replica| replica.begin_new(now, store, disk));
             }
             (Work::Open, Outcome::Opened(records)) => {
                 disk.succeeded();
-                records.iter().for_each(|record| disk.hold_expiry_for(now, &store.config, record));
+                for record in &records {
+                    disk.hold_expiry_for(now, &store.config, record);
+                    store.contents.lock().doubts.merge_open(&record.doubts);
+                }
                 disk.records = Some(records.into_iter().map(|record| (record.scope.clone(), record)).collect_map());
             }
             (Work::Read(scope), Outcome::Read(pairs)) => {
@@ -130,14 +146,12 @@ impl Transfers {
 
     /// Returns the current findings about disks. A node without a disk may report those of its peers.
     #[must_use]
-    pub fn disk_status(&self, now: Now) -> DiskStatus {
+    pub fn disk_status(&self, now: Now, contents: &Contents) -> DiskStatus {
         let mut status = self.disk.as_ref().map(|disk| disk.status(now)).unwrap_or_default();
+        status.doubts = contents.doubt_problems();
         for replica in self.replicas.values() {
             status.is_unchecked |= replica.saved.is_unchecked;
             status.holds_expiry |= replica.saved.is_pending() && !replica.saved.is_unreadable;
-            for node in &replica.exchange.outdated {
-                status.outdated.insert(node.clone(), outdated_text(node, &replica.scope));
-            }
         }
         status
     }
@@ -174,6 +188,15 @@ impl Disk {
             return self.next_write(now, store, replicas).or(read);
         }
         read
+    }
+
+    fn next_trace(&mut self, now: Now, store: &GossipStore) -> Option<(Work, Task)> {
+        if self.failure.is_none() || now.mono < self.next_trace {
+            return None;
+        }
+        self.next_trace = now.mono + TRACE_INTERVAL;
+        let mark = store.journal(|journal| (!journal.changed.is_empty()).then_some(journal.mark))?;
+        (self.running.is_none() && mark != self.traced).then_some((Work::Trace { mark }, Task::Trace))
     }
 
     fn next_write(&mut self, now: Now, store: &GossipStore, replicas: &mut Replicas) -> Option<(Work, Task)> {

@@ -1,6 +1,5 @@
 //! Keeps a replica's [`Lineage`] current, and passes it on. Nodes without a disk take part too.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,25 +11,25 @@ use super::replica::{PeerCopy, Replica, View};
 use crate::clock::Now;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::durability::lineage::Lineage;
+use crate::kv::gossip::durability::lineage::{Lineage, Load};
 use crate::kv::gossip::durability::report::{Report, Unloaded};
 use crate::wire::NodeName;
 
-/// Interval at which a node compares its lineage with the next peer, if any member has a disk.
+/// Interval at which a node compares its lineage with the next peer, if there are disks or a record of doubt.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The time in which the removals on a loaded disk reach the other members, in seconds.
 const SPREAD_SECS: i64 = 60;
 
-/// Maximum number of outdated disks reported for a scope.
-const MAX_OUTDATED: usize = 16;
+/// How long a copy with keys must have run to count as rebuilt without an import.
+const REBUILT_AFTER: Duration = Duration::from_secs(3600);
 
 /// See the [module](self).
 #[derive(Debug, Default)]
 pub(super) struct Exchange {
     pub(super) lineage: Lineage,
-    /// The nodes whose outdated disks were merged.
-    pub(super) outdated: BTreeSet<String>,
+    /// The loads of outdated disks that the next step raises as doubts.
+    pub(super) outdated: Vec<Load>,
     pub(super) delivery: Option<Delivery>,
     pub(super) due: Option<Instant>,
     /// The latest time in the lineage on this node's disk. After a boot, the clock may be behind it.
@@ -50,11 +49,7 @@ pub(super) struct Delivery {
 
 impl Exchange {
     pub(super) fn meet(&mut self, other: &Lineage) {
-        for load in self.lineage.meet(other) {
-            if self.outdated.len() < MAX_OUTDATED {
-                self.outdated.insert(load.node);
-            }
-        }
+        self.outdated.extend(self.lineage.meet(other));
     }
 
     /// Like [`Exchange::meet`], for the lineage on this node's disk.
@@ -96,7 +91,8 @@ impl Exchange {
     /// Returns the peer to compare with, if that is due.
     pub(super) fn next_peer(&mut self, view: View<'_>) -> Option<NodeName> {
         let was_due = self.due.take_if(|due| *due <= view.now.mono).is_some();
-        if !self.lineage.marks.is_empty() || view.store.peers.iter().any(|peer| peer.durable.is_some()) {
+        let has_disks = !self.lineage.marks.is_empty() || view.store.peers.iter().any(|peer| peer.durable.is_some());
+        if has_disks || !view.store.contents.lock().doubts.record.is_blank() {
             self.due.get_or_insert(view.now.mono + EXCHANGE_INTERVAL);
         }
         if !was_due {
@@ -115,8 +111,17 @@ impl Replica {
         if self.standing == Standing::Source || (self.standing == Standing::Unchecked && knows_loads) {
             self.exchange.observe(now, store);
         }
+        if now.mono >= self.created + REBUILT_AFTER && store.contents.has_values() {
+            self.exchange.lineage.rebuilt();
+        }
         self.exchange.lineage.add_marks(self.saved.id().map(|id| (id, store.mark())));
         self.exchange.lineage.clone()
+    }
+
+    /// See [`Lineage::rebuilt`].
+    pub(super) fn rebuilt(&mut self, now: Now, store: &GossipStore) {
+        self.lineage(now, store);
+        self.exchange.lineage.rebuilt();
     }
 
     /// Handles the lineage in a peer's summary. `is_equal` is whether the two copies have the same digests.
@@ -158,6 +163,7 @@ impl Transfers {
             unloaded: replica.saved.unloaded(),
             has_loaded: replica.saved.has_loaded,
             rejected: store.rejected(),
+            run: Some(replica.run),
         }
     }
 

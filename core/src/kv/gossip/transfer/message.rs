@@ -9,6 +9,7 @@ use prost::Message;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::durability::lineage::Lineage;
 use crate::kv::gossip::durability::report::Report;
+use crate::kv::gossip::state::doubts::DoubtRecord;
 use crate::wire::compact::MAGIC;
 
 /// The first bytes of every message: a kind of the compact encoding that packets never use.
@@ -98,6 +99,11 @@ pub struct Request {
     pub(super) page: Option<PageRequest>,
     #[prost(message, optional, tag = "4")]
     pub(super) delivered: Option<Delivered>,
+    #[prost(message, optional, tag = "5")]
+    pub(super) doubts: Option<DoubtRecord>,
+    /// Requests the record of doubt, unless it has this digest.
+    #[prost(fixed64, optional, tag = "6")]
+    pub(super) doubts_digest: Option<u64>,
     #[prost(message, optional, tag = "15")]
     pub(super) coverage: Option<Coverage>,
 }
@@ -156,6 +162,9 @@ pub struct Response {
     /// One report for each summary.
     #[prost(message, repeated, tag = "4")]
     pub(super) reports: Vec<Report>,
+    /// The responder's record of doubt, if it was requested.
+    #[prost(message, optional, tag = "5")]
+    pub doubts: Option<DoubtRecord>,
     /// A live key that the request's [`Coverage`] omits.
     #[prost(string, optional, tag = "15")]
     pub(super) uncovered: Option<String>,

@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod disk;
+mod doubts;
 mod leave;
 mod repair;
 
@@ -110,6 +111,8 @@ pub(super) struct Replica {
     /// Whether readiness waits even before a member is known to have keys.
     pub(super) is_initial: bool,
     pub(super) created: Instant,
+    /// The id of the copy's [`Run`](crate::kv::gossip::state::doubts::Run).
+    pub(super) run: u64,
     pub(super) progress_at: Instant,
     pub(super) pass: Option<Pass>,
     /// Where an interrupted pass with a source stopped.
@@ -134,12 +137,13 @@ pub(super) struct Replica {
 }
 
 impl Replica {
-    pub(super) fn new(now: Instant, scope: Scope, is_initial: bool) -> Self {
+    pub(super) fn new(now: Instant, scope: Scope, is_initial: bool, run: u64) -> Self {
         Self {
             scope,
             standing: Standing::CatchingUp,
             is_initial,
             created: now,
+            run,
             progress_at: now,
             pass: None,
             resume: Position::default(),

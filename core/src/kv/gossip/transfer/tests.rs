@@ -102,7 +102,7 @@ fn a_source_that_stops_responding_stalls_the_catch_up_until_it_is_skipped() {
     assert!(fleet.status(member).stalled.unwrap().contains("requests to n0 fail: connection refused"));
 
     let stalled = &mut fleet.members[member];
-    stalled.transfers.skip(&stalled.store);
+    stalled.transfers.skip(fleet.now, &stalled.store);
     fleet.pass(SECOND);
     assert_eq!(fleet.status(member), ScopeStatus::default());
 }
@@ -244,7 +244,7 @@ fn a_quick_restart_of_the_only_source_does_not_hide_the_loss() {
     fleet.members[restarted].firewalled = true;
     fleet.catch_up(restarted);
     let process = &mut fleet.members[restarted];
-    process.transfers.skip(&process.store);
+    process.transfers.skip(fleet.now, &process.store);
     fleet.members.swap(0, restarted);
     fleet.set_live(restarted, false);
     fleet.members[0].firewalled = false;

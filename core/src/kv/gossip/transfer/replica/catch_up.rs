@@ -120,7 +120,6 @@ impl Replica {
 
     /// Accepts the local copy as complete.
     pub(crate) fn skip(&mut self, store: &GossipStore) {
-        self.exchange.outdated.clear();
         self.exchange.saved_until = 0;
         let loads_first = self.saved.force();
         if !loads_first && (self.standing == Standing::CatchingUp || self.unreachable.is_some()) {

@@ -12,6 +12,7 @@ use crate::kv::gossip::durability::record::{DurableMember, Limits, Record};
 use crate::kv::gossip::durability::saved::{Loading, Phase, RejectedRow, Saved};
 use crate::kv::gossip::durability::verdict::{Evidence, Reason, Verdict, Wait, Witness};
 use crate::kv::gossip::durability::{Disk, Primary, Replaced, Selection};
+use crate::kv::gossip::state::doubts::Cause;
 use crate::kv::gossip::transfer::message::Standing;
 use crate::kv::gossip::transfer::pass::{Direction, Pass, Position};
 
@@ -55,13 +56,19 @@ impl Replica {
         }
 
         match (&self.saved.phase, disk.primary) {
-            (Phase::Rejected(_), _) if self.saved.is_forced => self.end_loading(view.now, view.store, disk),
+            (Phase::Rejected(row), _) if self.saved.is_forced => {
+                disk.end_rejections(view.now, view.store, &self.scope);
+                disk.raise(view.now, view.store, Cause::RowSkipped, &self.scope, &row.key);
+                self.end_loading(view.now, view.store, disk);
+            }
             (Phase::Waiting(_), Some(Primary::Central)) => self.replace(view, disk, Reason::CentralPrimary),
             (Phase::Waiting(_), Some(Primary::Gossip)) if self.pass.is_none() => self.apply_verdict(view, disk),
             _ => {}
         }
         self.saved.is_unreadable |= disk.is_slow(view.now);
-        self.saved.is_unchecked &= view.store.peers.is_empty();
+        if self.saved.is_unchecked {
+            self.saved.is_unchecked = view.store.peers.is_empty() || view.store.contents.minority().is_some();
+        }
     }
 
     fn apply_verdict(&mut self, view: View<'_>, disk: &mut Disk) {
@@ -113,11 +120,11 @@ impl Replica {
     fn begin_loading(&mut self, now: Now, disk: &Disk, has_source: bool, cluster: &Lineage) {
         let record = &mut self.saved.record;
         let is_outdated = record.contact < cluster.kept_since;
+        let load = Load { at: now.unix_secs(), node: disk.owner.node.clone(), contact: record.contact };
         if is_outdated {
-            self.exchange.outdated.insert(disk.owner.node.clone());
+            self.exchange.outdated.push(load.clone());
         }
         if is_outdated || !has_source || record.contact < now.unix_secs() - BRIEF_STOP_SECS {
-            let load = Load { at: now.unix_secs(), node: disk.owner.node.clone(), contact: record.contact };
             record.lineage.add_loads([load]);
         }
         self.exchange.meet_saved(&record.lineage);
@@ -134,10 +141,15 @@ impl Replica {
         let Phase::Loading(loading) = &mut self.saved.phase else { return };
         self.progress_at = now.mono;
         if pairs.is_empty() {
-            return match loading.rejected.take() {
-                Some(row) => self.saved.phase = Phase::Rejected(row),
-                None => self.end_loading(now, store, disk),
-            };
+            disk.end_rejections(now, store, &self.scope);
+            if let Some(row) = loading.rejected.take() {
+                disk.raise(now, store, Cause::RowRejected, &self.scope, &row.key);
+                self.saved.phase = Phase::Rejected(row);
+            } else {
+                self.saved.loaded = Some(self.saved.record.clone());
+                self.end_loading(now, store, disk);
+            }
+            return;
         }
 
         loading.keys += pairs.len();
@@ -176,7 +188,7 @@ impl Replica {
         let is_kept = record.has_keys && (record.was_primary || reason == Reason::Foreign);
         let file = is_kept.then(|| format!("values-{}-{:08x}.redb", record.time, disk.new_id() as u32));
         if let Some(file) = &file {
-            disk.report_set_aside(&self.scope, &record, file, reason);
+            disk.report_set_aside(view.now, view.store, &record, file, reason);
         }
 
         let keys = Selection { scope: self.scope.clone(), codecs: view.store.codecs.clone() };
@@ -202,6 +214,8 @@ impl Replica {
         record.hold_secs = disk.remaining_hold(now).as_secs();
         record.has_keys |= store.contents.lock().in_scope(&self.scope, "").next().is_some();
         record.was_primary |= disk.primary == Some(Primary::Gossip);
+        record.doubts.clone_from(&store.contents.lock().doubts.record.open);
+        record.doubts.retain(|_, doubt| doubt.prefix.as_ref().is_none_or(|name| *name == self.scope.name));
 
         // Otherwise, stale keys would look current.
         if self.standing != Standing::CatchingUp {
@@ -211,6 +225,7 @@ impl Replica {
                 .filter_map(|peer| peer.durable.map(|node| DurableMember { name: peer.name.to_string(), node }));
             record.members = durable.take(MAX_MEMBERS).collect();
             record.time = now.unix_secs();
+            record.run = self.run;
         }
         if self.standing == Standing::Source && !store.peers.is_empty() {
             record.contact = now.unix_secs();

@@ -1,0 +1,127 @@
+//! Keeps the record of doubt current, and passes it on.
+//!
+//! A node pushes each change to a few peers, which do the same. A request for summaries also pulls the record if it
+//! differs, so a new node has it before it serves values, and a lost push is repaired.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::Transfers;
+use super::message::{Envelope, Request};
+use crate::clock::Now;
+use crate::kv::gossip::GossipStore;
+use crate::kv::gossip::state::doubts::{Cause, Doubt, DoubtRecord};
+use crate::wire::NodeName;
+
+/// How long the live members must stay the same before failed ones no longer count. A node notices a partition one
+/// member at a time.
+const STABLE_AFTER: Duration = Duration::from_secs(60);
+
+/// Minimum interval between pushes. After a loss, all nodes raise doubts at once.
+const PUSH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// See the [module](self).
+#[derive(Debug, Default)]
+pub(super) struct DoubtExchange {
+    /// The peers that need the record.
+    behind: BTreeSet<NodeName>,
+    paused_until: Option<Instant>,
+    /// The live members at the last step.
+    holders: BTreeSet<u32>,
+    unstable_until: Option<Instant>,
+}
+
+impl DoubtExchange {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.paused_until.into_iter().chain(self.unstable_until).min()
+    }
+
+    /// Merges the record in a peer's response.
+    pub(super) fn pulled(&mut self, store: &GossipStore, peer: &NodeName, record: &DoubtRecord) {
+        let doubts = &mut store.contents.lock().doubts;
+        doubts.merge(record);
+        if !doubts.record.agrees_with(record) {
+            self.behind.insert(peer.clone());
+        }
+    }
+}
+
+impl Request {
+    /// Merges the record that the request pushes. Returns the local record if the request pulls it.
+    pub(super) fn exchange_doubts(&self, store: &GossipStore) -> Option<DoubtRecord> {
+        let doubts = &mut store.contents.lock().doubts;
+        if let Some(record) = &self.doubts {
+            doubts.merge(record);
+        }
+        (self.doubts_digest? != doubts.record.digest()).then(|| doubts.record.clone())
+    }
+}
+
+impl Transfers {
+    /// Reports that a backup was imported. It has no removals, so a disk from before this cluster is then outdated.
+    pub fn imported(&mut self, now: Now, store: &GossipStore) {
+        self.replicas.values_mut().for_each(|replica| replica.rebuilt(now, store));
+    }
+
+    /// Ends all known doubts, and accepts the live members as the whole cluster. Returns a description of each.
+    pub(super) fn accept_doubts(&mut self, now: Now, store: &GossipStore) -> Vec<String> {
+        let ended = store.contents.lock().doubts.end(now, |_| true);
+        if ended.iter().any(|doubt| doubt.cause() == Cause::Lost) {
+            self.imported(now, store);
+        }
+
+        let minority = store.contents.minority();
+        if minority.is_some() {
+            let state = &mut *store.contents.lock();
+            state.doubts.record.roster.replace(now.unix_millis(), &state.fleet.current.holders);
+            state.doubts.has_news = true;
+        }
+        ended.iter().map(Doubt::describe).chain(minority).collect()
+    }
+
+    pub(super) fn review_doubts(&mut self, now: Now, store: &GossipStore) {
+        if let Some(disk) = &mut self.disk {
+            disk.raise_suspected(store);
+        }
+        let state = &mut *store.contents.lock();
+        for replica in self.replicas.values_mut() {
+            replica.review_doubts(now, state, self.disk.as_ref());
+        }
+
+        let exchange = &mut self.doubts;
+        let fleet = &state.fleet.current;
+        if exchange.holders != fleet.holders {
+            exchange.holders.clone_from(&fleet.holders);
+            exchange.unstable_until = Some(now.mono + STABLE_AFTER);
+        }
+        exchange.unstable_until.take_if(|until| *until <= now.mono);
+        state.doubts.record.roster.follow(now.unix_millis(), fleet, exchange.unstable_until.is_none());
+    }
+
+    pub(super) fn push_doubts(&mut self, now: Instant, store: &GossipStore) {
+        let state = &mut *store.contents.lock();
+        let exchange = &mut self.doubts;
+        if std::mem::take(&mut state.doubts.has_news) {
+            // Each node's list starts after itself and ends in another zone, so these reach all nodes in few hops.
+            let is_chosen = |place: usize| place.is_power_of_two() || place == store.peers.len();
+            let chosen = (1..).zip(store.peers.iter()).filter(|(place, peer)| peer.pages && is_chosen(*place));
+            exchange.behind.extend(chosen.map(|(_, peer)| peer.name.clone()));
+        }
+        if state.fleet.current.is_observer {
+            exchange.behind.clear();
+        }
+
+        exchange.paused_until.take_if(|until| *until <= now || self.leaving);
+        if exchange.paused_until.is_some() {
+            return;
+        }
+        for peer in std::mem::take(&mut exchange.behind) {
+            let doubts = Some(state.doubts.record.clone());
+            let header = Request { to: peer.to_string(), doubts, ..Request::default() };
+            self.requests.push(&peer, Some(Envelope { header, pairs: Bytes::new() }));
+            exchange.paused_until = Some(now + PUSH_INTERVAL);
+        }
+    }
+}

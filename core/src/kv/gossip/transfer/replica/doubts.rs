@@ -1,0 +1,55 @@
+//! Raises the doubts about outdated disks, and ends those for which this copy is evidence.
+
+use super::Replica;
+use crate::clock::Now;
+use crate::kv::gossip::durability::Disk;
+use crate::kv::gossip::state::State;
+use crate::kv::gossip::state::doubts::{Cause, Copies, Doubt, Run};
+use crate::kv::gossip::transfer::message::Standing;
+
+impl Replica {
+    pub(crate) fn review_doubts(&mut self, now: Now, state: &mut State, disk: Option<&Disk>) {
+        let name = &self.scope.name;
+        let pulled = self.copies.values().filter(|copy| copy.is_pulled());
+        self.run = pulled.filter_map(|copy| copy.report.run).fold(self.run, u64::min);
+        state.doubts.runs.insert(name.clone(), Run { id: self.run, has_loaded: self.saved.has_loaded });
+
+        for load in std::mem::take(&mut self.exchange.outdated) {
+            let doubt = Doubt::new(Cause::Outdated, load.at.saturating_mul(1000), &load.node);
+            state.doubts.raise(Doubt { prefix: Some(name.clone()), ..doubt });
+        }
+
+        let open = state.doubts.record.open.values();
+        let refuted: Vec<Doubt> = open.filter(|doubt| self.refutes(doubt, state, disk)).cloned().collect();
+        if !refuted.is_empty() {
+            state.doubts.end(now, |doubt| refuted.contains(doubt));
+        }
+    }
+
+    /// Returns `true` if this copy has everything that the doubt's node held. Some of its keys are no evidence.
+    fn refutes(&self, doubt: &Doubt, state: &State, disk: Option<&Disk>) -> bool {
+        let Some(copies) = &doubt.copies else { return false };
+        let is_complete = self.standing != Standing::CatchingUp && self.expected.is_none();
+        if !is_complete || doubt.prefix.as_ref() != Some(&self.scope.name) {
+            return false;
+        }
+
+        let stayed_in_memory = self.run == copies.run;
+        let was_kept = stayed_in_memory || disk.is_some_and(|disk| self.has_loaded_one_of(copies, disk));
+        match doubt.cause() {
+            // Another disk need not have the changes that only the damaged one confirmed before a power cut.
+            Cause::SetAside => stayed_in_memory,
+            Cause::Unsaved => was_kept,
+            Cause::Lost => {
+                let mut keys = state.in_scope(&self.scope, "");
+                was_kept && keys.any(|(_, stored)| stored.liveness.millis < doubt.unix_millis)
+            }
+            _ => false,
+        }
+    }
+
+    fn has_loaded_one_of(&self, copies: &Copies, disk: &Disk) -> bool {
+        let Some(record) = self.saved.loaded.as_ref().filter(|_| !disk.was_incomplete) else { return false };
+        record.run == copies.run && record.time >= copies.since && copies.disks.contains(&disk.node)
+    }
+}
