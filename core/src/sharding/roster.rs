@@ -62,7 +62,7 @@ pub(super) struct Member {
     pub(super) beats: u32,
     /// Whether this node has seen the member's process recover from a crash.
     pub(super) restarted: bool,
-    changed_at: Duration,
+    pub(super) changed_at: Duration,
     /// Set when a live member is declared dead. Only a new claim revives it, because its instance may return without
     /// running the table.
     declared_dead: bool,

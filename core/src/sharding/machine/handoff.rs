@@ -111,6 +111,14 @@ impl ShardMachine {
             }
             let is_waiting = is_target != slot.run.is_some() && self.stage == Stage::Active;
             slot.waiting_since = is_waiting.then(|| slot.waiting_since.unwrap_or(now));
+            // A holder with another view is not refusing to release the shard. Only its silence uses up the timeout.
+            if is_waiting
+                && is_target
+                && let Some(holder) = slot.holder.as_ref().and_then(|holder| self.roster.members.get(&holder.id))
+                && holder.claim.view != self.view
+            {
+                slot.waiting_since = slot.waiting_since.max(Some(holder.changed_at));
+            }
             let overdue = slot.waiting_since.is_some_and(|since| now >= since + timeout);
             let is_free = slot.holder.is_none();
             let may_start = is_waiting && now >= slot.restart_at;

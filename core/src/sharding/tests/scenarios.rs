@@ -228,3 +228,17 @@ fn an_instance_that_returns_without_the_table_loses_its_claim() {
     world.check_settled().unwrap();
     assert_eq!(world.status(1).instances.len(), 2);
 }
+
+#[test]
+fn a_node_that_alone_sees_a_crash_takes_no_shard_from_a_responsive_owner() {
+    for (victim, witness) in (0..5).flat_map(|victim| (1..5).map(move |step| (victim, (victim + step) % 5))) {
+        let mut world = World::settled(1, 5, false);
+        let lag = 3 * world.config.handoff_timeout;
+        world.nodes.iter_mut().for_each(|node| node.detection_lag = lag);
+        world.nodes[witness].detection_lag = ms(0);
+        world.kill(victim);
+        world.advance(2 * lag);
+        world.history.check(world.now).unwrap();
+        world.check_settled().unwrap();
+    }
+}

@@ -85,6 +85,8 @@ pub(super) struct Node {
     pub(super) unloadable: BTreeSet<u32>,
     /// The speed of the node's clock, in thousandths of true time.
     pub(super) rate: u32,
+    /// How much longer than `World::death_timeout` this node takes to detect a crash.
+    pub(super) detection_lag: Duration,
     pub(super) paused_until: Duration,
     pub(super) hung_until: Duration,
     pub(super) store_cut_until: Duration,
@@ -429,7 +431,10 @@ impl World {
         let heartbeat = now.as_secs() as i64 / 2;
         node.heard.insert(node.id.clone(), (heartbeat, now));
         let pulses = node.heard.iter().map(|(peer, (heartbeat, at))| {
-            (peer.clone(), Pulse { heartbeat: *heartbeat, healthy: now < *at + self.death_timeout })
+            (
+                peer.clone(),
+                Pulse { heartbeat: *heartbeat, healthy: now < *at + self.death_timeout + node.detection_lag },
+            )
         });
         let ring = RingView {
             instances: pulses.collect(),
