@@ -377,7 +377,7 @@ impl Value {
     }
 
     /// Returns the entries and tombstones whose stamps `keep` accepts, or `None` unless the type is last-writer-wins.
-    pub(super) fn with_stamps(&self, mut keep: impl FnMut(i64) -> bool) -> Option<Self> {
+    pub(crate) fn with_stamps(&self, mut keep: impl FnMut(i64) -> bool) -> Option<Self> {
         self.0.with_stamps(&mut keep)
     }
 

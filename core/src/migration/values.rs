@@ -179,7 +179,11 @@ impl Overwrite {
             return Edit::Replace(None);
         };
         let is_wanted = |value: &Value| Difference::between(Some(&wanted), Some(value), now).is_empty();
-        if is_wanted(current) {
+        // Without stamps, a tombstone that outlasts a delete would reject the entry when it is created again.
+        let is_unordered_delete = with.is_none() && current.with_stamps(|_| true).is_none();
+        if is_unordered_delete && minus(Some(current), Some(&wanted), now).is_some() {
+            Edit::Replace(Some(wanted))
+        } else if is_wanted(current) {
             Edit::Done
         } else if is_wanted(&merged(current, &wanted, now)) {
             Edit::Merge(wanted)

@@ -9,7 +9,7 @@ use super::rules::Harness;
 use super::stores::Stores;
 use super::world::{millis, secs, to};
 use crate::clock::Now;
-use crate::kv::{Counter, LwwSet, MergeMap, StoreError, StoreKind, Value, Writer};
+use crate::kv::{Counter, LwwRegister, LwwSet, MergeMap, StoreError, StoreKind, Value, Writer};
 
 /// A value with tombstones, generations, and parts that cannot be removed.
 type Mixed = (LwwSet, (Counter, MergeMap<Counter>));
@@ -131,4 +131,17 @@ fn a_write_after_a_flip_waits_for_the_earlier_writes_of_its_key() {
     assert!(node.core.durable().queued(Side::B, "k").applied_to(None, node.now).is_some());
     node.task_done(node.tasks()[0].0, Ok(TaskResult::Created));
     assert!(runs(&node));
+}
+
+#[test]
+fn a_delete_that_spares_an_entry_leaves_no_tombstone_that_would_reject_a_new_one() {
+    let now = Now::read();
+    let mut map = MergeMap::<LwwRegister<u8>>::new();
+    map.update("removed", |entry| entry.set(now, 1));
+    map.remove(now, "removed");
+    let delete = Overwrite { seen: Value::new(map.clone()), with: None };
+    map.update("concurrent", |entry| entry.set(now, 2));
+
+    let edit = delete.edit(Some(&Value::new(map)), now);
+    assert!(matches!(&edit, Edit::Replace(Some(left)) if left.content() == ["concurrent"]), "{edit:?}");
 }
