@@ -23,6 +23,7 @@ mod spawner;
 mod start;
 mod stores;
 mod tls_setup;
+mod watch_check;
 
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;

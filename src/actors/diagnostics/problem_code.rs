@@ -398,7 +398,7 @@ problem_codes! {
         explanation: "The node cannot take the file lock that keeps other nodes from using its `node.data_dir` or a \
             tokens file.",
         remedy: "Create the directory and make it writable. If the file system has no locks, make sure that each node \
-            has its own directory.",
+            has its own directory. The node retries every 5 s.",
     }
     NotSaved = "not_saved" {
         explanation: "The node could not save a file that it needs for its next start: its tokens, its read-only flag, \
@@ -594,7 +594,7 @@ problem_codes! {
     }
     StoreLost = "store_lost" {
         explanation: "A ring's store is unreachable or has no leader, or its data cannot be read. Lookups use the last \
-            known ring.",
+            known ring. With the subject `watch of values`, another watch keeps failing, and the log names its key.",
         remedy: "Check that the store is running, has a quorum, and is reachable from this node.",
         alert: "AnnulusStoreFailure",
     }

@@ -1,7 +1,5 @@
 //! Builds a node's actors in dependency order.
 
-mod watch_check;
-
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -48,6 +46,7 @@ use crate::actors::supervision::supervisor::Tree;
 use crate::actors::system::file_locks::FileLocks;
 use crate::actors::system::held_values::HeldValues;
 use crate::actors::system::host_name_check;
+use crate::actors::system::watch_check;
 use crate::actors::transport::tls::certificates::Expiries;
 use crate::config::runtime::RuntimeLoader;
 use crate::config::{Config, JSON_PREFIX, StoreKind, StoreName};

@@ -12,17 +12,18 @@ use crate::http::error::ApiError;
 use crate::http::response::{Response, json};
 use crate::http::types::Imported;
 use crate::node::backup::BackupFailure;
-use crate::node::backup::export::Records;
+use crate::node::backup::export::{ExportOptions, Records};
 use crate::node::backup::import::{ImportOptions, KeyResult, OnDifference};
 
 /// Maximum number of keys that one request imports at once.
 const CONCURRENT_IMPORTS: usize = 16;
 
 pub(crate) async fn export(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["prefix", "partial"])?;
+    call.allow_only(&["prefix", "partial", "dry_run"])?;
+    let options = ExportOptions { partial: call.flag("partial")?, dry_run: call.flag("dry_run")? };
     let prefix = call.parameter("prefix").unwrap_or_default().to_owned();
     let slot = call.streams.reserve()?;
-    let records = call.node().export(prefix, call.flag("partial")?).await?;
+    let records = call.node().export(prefix, options).await?;
     Ok(slot.begin(call.node(), "application/x-ndjson", lines(records)))
 }
 

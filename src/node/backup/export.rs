@@ -19,9 +19,16 @@ const CONCURRENT_READS: usize = 4;
 /// The records of an export, in key order. The export is complete if the stream ends without an error.
 pub(crate) type Records = BoxStream<'static, Result<Record, BackupFailure>>;
 
+pub(crate) struct ExportOptions {
+    pub(crate) partial: bool,
+    /// Whether the client keeps no backup, so that the time of the export is not recorded.
+    pub(crate) dry_run: bool,
+}
+
 impl Node {
     /// Exports the values under `prefix`. Unless `partial` is set, fails if the cluster may have others there.
-    pub(crate) async fn export(&self, prefix: String, partial: bool) -> Result<Records, BackupFailure> {
+    pub(crate) async fn export(&self, prefix: String, options: ExportOptions) -> Result<Records, BackupFailure> {
+        let ExportOptions { partial, dry_run } = options;
         let stores = Stores::of(self)?;
         let keys = stores.clone().run(|stores| stores.keys(prefix.clone(), partial)).await?;
 
@@ -30,6 +37,8 @@ impl Node {
             stores.check_unchanged()?;
             if !partial {
                 stores.check_doubts()?;
+            }
+            if !partial && !dry_run {
                 stores.record_export(&prefix);
             }
             Ok(None)
@@ -97,14 +106,6 @@ impl Stores {
     }
 
     async fn value(self, key: String) -> Result<Option<Value>, BackupFailure> {
-        match self.primary.get_latest(&key).await {
-            // A folder in Consul is an empty key.
-            Err(StoreError::Decode { .. }) if key.ends_with('/') && self.is_empty(&key).await => Ok(None),
-            entry => Ok(entry?.map(|entry| entry.value)),
-        }
-    }
-
-    async fn is_empty(&self, key: &str) -> bool {
-        self.primary.get_bytes(key).await.is_ok_and(|bytes| bytes.is_none_or(|bytes| bytes.is_empty()))
+        Ok(self.primary.get_latest(&key).await?.map(|entry| entry.value))
     }
 }

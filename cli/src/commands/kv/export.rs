@@ -7,11 +7,12 @@ use annulus_core::kv::backup::{Decoder, Encoder, Record};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::plural::count;
 use anyhow::{Context as _, Result};
+use reqwest::StatusCode;
 
 use super::consul_json::ConsulEncoder;
 use super::progress::Progress;
 use super::{explain_missing_route, raw};
-use crate::client::{Client, encode};
+use crate::client::{Client, Download, NodeError, encode};
 use crate::output::log::print_stderr;
 
 #[derive(Debug, clap::Args)]
@@ -67,9 +68,22 @@ impl ExportArgs {
         (self.format == FileFormat::Consul).then(|| ConsulEncoder::new(self.prefix.clone()))
     }
 
-    async fn export_node(&self, client: &Client, progress: &mut Progress) -> Result<()> {
+    async fn download<'a>(&self, client: &'a Client) -> Result<Download<'a>> {
         let path = format!("/api/v1/export?prefix={}&partial={}", encode(&self.prefix), self.partial);
-        let mut download = client.download(&path).await.map_err(explain_missing_route)?;
+        // Neither of these may count as the last complete backup.
+        if self.dry_run || self.format == FileFormat::Consul {
+            match client.download(&format!("{path}&dry_run=true")).await {
+                // Release 0.1.3 rejects the parameter, and records no exports.
+                Err(error)
+                    if matches!(error.downcast_ref(), Some(NodeError { status: StatusCode::BAD_REQUEST, .. })) => {}
+                download => return download,
+            }
+        }
+        client.download(&path).await
+    }
+
+    async fn export_node(&self, client: &Client, progress: &mut Progress) -> Result<()> {
+        let mut download = self.download(client).await.map_err(explain_missing_route)?;
 
         let unusable = || format!("the response of {} is unusable", client.url());
         let mut decoder = Decoder::default();

@@ -51,5 +51,9 @@ fn after_a_loss_an_export_fails_and_an_import_reaches_the_disk() {
     assert!(status.contains("iB, synced") && status.contains("Last complete export: none is known"), "{status}");
     assert!(agent.text(&["explain", "disk_replaced"]).contains("set aside"));
     assert!(agent.text(&["kv", "catch-up", "--skip"]).contains("node only could not use"));
+    agent.text(&["kv", "export", "--dry-run"]);
+    let is_unknown = || agent.blocking_request("GET", "/metrics", "").1.contains("last_export_timestamp_seconds 0");
+    assert!(is_unknown());
     agent.text(&["kv", "export"]);
+    assert!(!is_unknown());
 }
