@@ -50,6 +50,7 @@ impl FleetDurability {
         let size = wording::bytes(node.file_bytes.try_into().unwrap_or(usize::MAX));
         match node.unsynced_ms {
             _ if !node.durable => "none".to_owned(),
+            0 if node.failed => format!("{size}, failed"),
             0 => format!("{size}, synced"),
             age @ ..1000 => format!("{size}, {age} ms behind"),
             age => format!("{size}, {} behind", wording::rounded_millis(age)),

@@ -7,6 +7,7 @@ use annulus_core::wording;
 use serde::{Deserialize, Serialize};
 
 use crate::actors::diagnostics::notices::{self, Notice};
+use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::system::System;
 
 /// Maximum number of members that the notice names.
@@ -18,6 +19,8 @@ const MAX_NAMED: usize = 5;
 pub struct Durability {
     /// Whether the node has `memberlist.durable`.
     pub durable: bool,
+    /// Whether it reports `disk_failed`.
+    pub failed: bool,
     /// The length of `values.redb`.
     pub file_bytes: u64,
     /// The age of the oldest change that is not in that file yet, or 0.
@@ -35,6 +38,7 @@ impl Durability {
         let unsynced = now.saturating_duration_since(gossip.contents.unsynced_since().unwrap_or(now));
         Some(Self {
             durable: disk.is_some(),
+            failed: system.events.is_raised(ProblemCode::DiskFailed),
             file_bytes: disk.map_or(0, |link| link.size.load(Ordering::Relaxed)),
             unsynced_ms: unsynced.as_millis().try_into().unwrap_or(u64::MAX),
             exported_unix_s: gossip.contents.exported_at(),

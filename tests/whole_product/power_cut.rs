@@ -68,6 +68,8 @@ struct PowerCut<'a> {
     ledger: Ledger,
     /// The disks that have missed a break in the removal window.
     outdated: Vec<Disk>,
+    /// Whether most nodes or disks were lost, and the operator has not accepted that yet. Exports may then fail.
+    lacks_majority: bool,
     round: u32,
 }
 
@@ -82,8 +84,15 @@ pub(crate) fn run(world: &mut World, mut nodes: BTreeMap<usize, Identity>) -> Re
 
     slots.shuffle(&mut world.rng);
     let uses_gossip = world.setup.new == StoreKind::Memberlist;
-    let mut cut =
-        PowerCut { world, running: slots.clone(), slots, ledger: Ledger::default(), outdated: Vec::new(), round: 0 };
+    let mut cut = PowerCut {
+        world,
+        running: slots.clone(),
+        slots,
+        ledger: Ledger::default(),
+        outdated: Vec::new(),
+        lacks_majority: false,
+        round: 0,
+    };
     let result = if uses_gossip { cut.in_gossip() } else { cut.beside_a_server() };
     result.map_err(|error| anyhow!("in the power cut, {error}"))
 }
@@ -107,7 +116,9 @@ impl PowerCut<'_> {
             self.settle()?;
         }
 
+        self.lacks_majority = self.world.oracle.lock().counts.get("restart: new id") >= Some(&2);
         self.expect_doubts(&[])?;
+        self.accept_doubts()?;
         let mut old = self.images()?;
         if self.world.setup.seed % 5 == 1 {
             self.downgrade(&mut old)?;
@@ -204,6 +215,7 @@ impl PowerCut<'_> {
             self.slots.iter().for_each(|slot| self.cluster().skew(*slot, 0));
             self.cluster().advance(2 * RECOVERY);
         }
+        self.lacks_majority = 2 * surviving.len() <= NODES;
         self.check(surviving)?;
 
         damaged.sort();

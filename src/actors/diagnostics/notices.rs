@@ -47,7 +47,7 @@ pub(crate) const DISK_REPLACED: NoticeKind = NoticeKind {
 
 pub(crate) const DISK_UNCHECKED: NoticeKind = NoticeKind {
     code: "disk_unchecked",
-    explanation: "The node serves the values on its disk without having met most of its earlier peers, so they may \
+    explanation: "The node serves the values on its disk but does not reach most of its earlier peers, so they may \
         be old.",
     remedy: "Start the other nodes.",
 };

@@ -27,7 +27,7 @@ pub(crate) struct ValueFile {
     device: Arc<dyn Device>,
     failed_sync: Arc<FailedSync>,
     trace: Trace,
-    /// The length of the file after the last task that succeeded.
+    /// The length of the file after the last task.
     pub(crate) size: Arc<AtomicU64>,
     expected: Expected,
     open: Option<Open>,
@@ -72,6 +72,7 @@ impl ValueFile {
         };
         // The database refuses all work after an error, until it is opened again.
         self.abandon();
+        self.size.store(fs::metadata(&self.path).map_or(0, |metadata| metadata.len()), Ordering::Relaxed);
         if self.failed_sync.is_set().unwrap_or(false) {
             self.failed_sync.set();
         }

@@ -12,18 +12,22 @@ use crate::http::error::ApiError;
 use crate::http::response::{Response, json};
 use crate::http::types::Imported;
 use crate::node::backup::BackupFailure;
-use crate::node::backup::export::{ExportOptions, Records};
+use crate::node::backup::export::Records;
 use crate::node::backup::import::{ImportOptions, KeyResult, OnDifference};
 
 /// Maximum number of keys that one request imports at once.
 const CONCURRENT_IMPORTS: usize = 16;
 
 pub(crate) async fn export(call: Call) -> Result<Response, ApiError> {
-    call.allow_only(&["prefix", "partial", "dry_run"])?;
-    let options = ExportOptions { partial: call.flag("partial")?, dry_run: call.flag("dry_run")? };
+    call.allow_only(&["prefix", "partial", "saved"])?;
     let prefix = call.parameter("prefix").unwrap_or_default().to_owned();
+    // Only the client knows whether the backup reached its file, and a backup job may have no right to write.
+    if call.flag("saved")? {
+        call.node().export_saved(&prefix);
+        return Ok(json(&serde_json::Map::new()));
+    }
     let slot = call.streams.reserve()?;
-    let records = call.node().export(prefix, options).await?;
+    let records = call.node().export(prefix, call.flag("partial")?).await?;
     Ok(slot.begin(call.node(), "application/x-ndjson", lines(records)))
 }
 

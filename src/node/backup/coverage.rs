@@ -56,7 +56,10 @@ impl Stores {
             return Err(unchecked(&format!("it has not found the values under {prefix:?} since its restart")));
         }
         let Some(minority) = contents.minority().filter(|_| self.is_gossip()) else { return Ok(()) };
-        Err(unchecked(&format!("{minority}. If the others are gone for good, run `annulus kv catch-up --skip`")))
+        Err(unchecked(&format!(
+            "{minority}. Start or reconnect the others, with their disks. If they are gone for good, run \
+             `annulus kv catch-up --skip`"
+        )))
     }
 
     /// Gives the peers of a seed that has just restarted the time to find it.

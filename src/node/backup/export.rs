@@ -19,16 +19,9 @@ const CONCURRENT_READS: usize = 4;
 /// The records of an export, in key order. The export is complete if the stream ends without an error.
 pub(crate) type Records = BoxStream<'static, Result<Record, BackupFailure>>;
 
-pub(crate) struct ExportOptions {
-    pub(crate) partial: bool,
-    /// Whether the client keeps no backup, so that the time of the export is not recorded.
-    pub(crate) dry_run: bool,
-}
-
 impl Node {
     /// Exports the values under `prefix`. Unless `partial` is set, fails if the cluster may have others there.
-    pub(crate) async fn export(&self, prefix: String, options: ExportOptions) -> Result<Records, BackupFailure> {
-        let ExportOptions { partial, dry_run } = options;
+    pub(crate) async fn export(&self, prefix: String, partial: bool) -> Result<Records, BackupFailure> {
         let stores = Stores::of(self)?;
         let keys = stores.clone().run(|stores| stores.keys(prefix.clone(), partial)).await?;
 
@@ -38,13 +31,22 @@ impl Node {
             if !partial {
                 stores.check_doubts()?;
             }
-            if !partial && !dry_run {
-                stores.record_export(&prefix);
-            }
             Ok(None)
         });
         let reads = stream::iter(keys).map(move |key| stores.clone().record(key)).buffered(CONCURRENT_READS);
         Ok(reads.chain(stream::once(last_check)).try_filter_map(future::ok).boxed())
+    }
+
+    /// Records that a client has saved a complete export of `prefix`, if that covers all values.
+    pub(crate) fn export_saved(&self, prefix: &str) {
+        let system = &self.system;
+        let is_whole = Scope::all(&system.codecs).iter().all(|scope| scope.name.starts_with(prefix));
+        if let Some((contents, actor)) = system.contents.as_ref().zip(system.gossip_actor.as_ref())
+            && is_whole
+        {
+            contents.exported(self.now());
+            actor.do_send(RearmTimer);
+        }
     }
 }
 
@@ -82,18 +84,6 @@ impl Stores {
         }
         keys.retain(|key| Scope::of_key(&codecs, key).is_some());
         Ok(keys)
-    }
-
-    /// Records the time of an export that has covered all values.
-    fn record_export(&self, prefix: &str) {
-        let system = &self.node.system;
-        let is_whole = Scope::all(&system.codecs).iter().all(|scope| scope.name.starts_with(prefix));
-        if let Some((contents, actor)) = system.contents.as_ref().zip(system.gossip_actor.as_ref())
-            && is_whole
-        {
-            contents.exported(self.node.now());
-            actor.do_send(RearmTimer);
-        }
     }
 
     /// Returns `None` if the key was deleted since it was listed. Encodes in the caller's task, not on the node's thread.

@@ -149,8 +149,13 @@ fn old_files_neither_end_nor_hide_a_loss() {
 
 #[test]
 fn a_disk_from_before_a_restore_is_merged_and_raises_a_doubt() {
-    let mut fleet = Fleet::new(3);
+    let mut fleet = Fleet::with(3, |_, config| {
+        config.memberlist.removal_window = 100 * WINDOW;
+        config.memberlist.join_members.truncate(1);
+    });
     fleet.fill();
+    fleet.kill(ALL);
+    fleet.start(ALL);
     fleet.cluster.leave(2);
     fleet.remove();
     let backup = fleet.export(0).unwrap();
@@ -159,13 +164,15 @@ fn a_disk_from_before_a_restore_is_merged_and_raises_a_doubt() {
     fleet.wipe(1);
     fleet.advance(10 * SECOND);
 
-    fleet.start(&[0, 1]);
+    fleet.cluster.restart(0);
+    fleet.cluster.restart(1);
     assert_eq!(fleet.run(api_request(fleet.node(0), Method::POST, "/api/v1/import", &backup)).0, 200);
     fleet.deploy(&[0, 1]);
     fleet.assert_no_doubt();
     fleet.start(&[2]);
     fleet.assert_entries(FILLED);
     fleet.assert_doubt(ALL, "disk_outdated");
+    assert!(!fleet.findings("disk_outdated").contains("node-0"), "its earlier start was harmless");
 }
 
 #[test]
@@ -196,6 +203,8 @@ fn a_minority_exports_nothing_and_new_nodes_do_not_make_it_a_majority() {
     let mut fleet = Fleet::new(3);
     fleet.fill();
     fleet.kill(ALL);
+    // A node that dies early has not saved this file yet.
+    fs::remove_file(fleet.file(0).with_file_name("doubts.json")).unwrap();
     fleet.start(&[0]);
     let new = [fleet.cluster.add(), fleet.cluster.add()];
     fleet.advance(2 * MINUTE);
@@ -205,6 +214,35 @@ fn a_minority_exports_nothing_and_new_nodes_do_not_make_it_a_majority() {
     }
     assert!(fleet.skip(0).contains("only 1 of the 3 members"));
     fleet.export(new[1]).unwrap();
+}
+
+#[test]
+fn nodes_that_stopped_early_wait_for_the_last_one_even_beside_a_new_node() {
+    let mut fleet = Fleet::new(3);
+    fleet.fill();
+    for node in ALL {
+        fleet.cluster.leave(*node);
+        fleet.advance(2 * SECOND);
+    }
+    fleet.cluster.restart(0);
+    fleet.cluster.add();
+    fleet.start(&[1]);
+    assert!(fleet.export(0).unwrap_err().contains("only 1 of the 2 members"));
+    fleet.start(&[2]);
+    fleet.assert_no_doubt();
+}
+
+#[test]
+fn a_member_with_an_empty_disk_counts_only_if_a_peer_kept_running() {
+    let mut fleet = Fleet::new(2);
+    fleet.fill();
+    for killed in [&[1][..], &[0, 1]] {
+        fleet.kill(killed);
+        fleet.wipe(1);
+        fleet.advance(MINUTE);
+        fleet.start(killed);
+        assert_eq!(fleet.export(0).is_ok(), killed == [1], "{killed:?}");
+    }
 }
 
 #[test]
@@ -238,11 +276,11 @@ fn the_time_of_a_complete_export_reaches_all_nodes_and_outlasts_them() {
     let mut fleet = Fleet::new(2);
     let metric = |fleet: &Fleet, name| metric_value(&fleet.run(async { fleet.node(1).metrics() }), name);
     fleet.fill();
-    fleet.run(page(fleet.node(1), "/api/v1/export?partial=true"));
-    fleet.run(page(fleet.node(1), "/api/v1/export?prefix=app/o"));
+    fleet.export(1).unwrap();
+    fleet.run(page(fleet.node(1), "/api/v1/export?prefix=app/o&saved=true"));
     assert_eq!(metric(&fleet, "annulus_values_last_export_timestamp_seconds"), 0.0);
 
-    fleet.export(0).unwrap();
+    fleet.run(page(fleet.node(0), "/api/v1/export?saved=true"));
     let time = fleet.node(0).now().unix_secs();
     fleet.advance(2 * SECOND);
     fleet.kill(&[0, 1]);

@@ -108,15 +108,18 @@ impl PowerCut<'_> {
     }
 
     /// Checks that the doubts outlast a deploy, and that one command ends them on all nodes.
-    fn accept_doubts(&mut self) -> Result<()> {
+    pub(super) fn accept_doubts(&mut self) -> Result<()> {
         let doubts = Vec::from_iter(self.doubts()?);
-        if doubts.is_empty() {
+        if doubts.is_empty() && !self.lacks_majority {
             return Ok(());
         }
-        self.record("a deploy under doubt");
-        self.roll_out(Persistence::Durable);
-        self.expect_doubts(&doubts)?;
+        if !doubts.is_empty() {
+            self.record("a deploy under doubt");
+            self.roll_out(Persistence::Durable);
+            self.expect_doubts(&doubts)?;
+        }
         self.cluster().run(self.first().skip_catch_up());
+        self.lacks_majority = false;
         self.cluster().advance(SECOND);
         self.expect_doubts(&[])
     }
@@ -132,6 +135,7 @@ impl PowerCut<'_> {
         for node in self.nodes() {
             ensure!(codes_of(node) == codes, "{} reports {:?} instead of {codes:?}", node.id(), codes_of(node));
             match self.export(node) {
+                Err(_) if self.lacks_majority => {}
                 export if codes.is_empty() => drop(export?),
                 export => ensure!(export.is_err(), "{} exports beside {codes:?}", node.id()),
             }

@@ -7,12 +7,11 @@ use annulus_core::kv::backup::{Decoder, Encoder, Record};
 use annulus_core::kv::pair::KeyValuePair;
 use annulus_core::plural::count;
 use anyhow::{Context as _, Result};
-use reqwest::StatusCode;
 
 use super::consul_json::ConsulEncoder;
 use super::progress::Progress;
 use super::{explain_missing_route, raw};
-use crate::client::{Client, Download, NodeError, encode};
+use crate::client::{Client, encode};
 use crate::output::log::print_stderr;
 
 #[derive(Debug, clap::Args)]
@@ -68,22 +67,9 @@ impl ExportArgs {
         (self.format == FileFormat::Consul).then(|| ConsulEncoder::new(self.prefix.clone()))
     }
 
-    async fn download<'a>(&self, client: &'a Client) -> Result<Download<'a>> {
-        let path = format!("/api/v1/export?prefix={}&partial={}", encode(&self.prefix), self.partial);
-        // Neither of these may count as the last complete backup.
-        if self.dry_run || self.format == FileFormat::Consul {
-            match client.download(&format!("{path}&dry_run=true")).await {
-                // Release 0.1.3 rejects the parameter, and records no exports.
-                Err(error)
-                    if matches!(error.downcast_ref(), Some(NodeError { status: StatusCode::BAD_REQUEST, .. })) => {}
-                download => return download,
-            }
-        }
-        client.download(&path).await
-    }
-
     async fn export_node(&self, client: &Client, progress: &mut Progress) -> Result<()> {
-        let mut download = self.download(client).await.map_err(explain_missing_route)?;
+        let path = format!("/api/v1/export?prefix={}&partial={}", encode(&self.prefix), self.partial);
+        let mut download = client.download(&path).await.map_err(explain_missing_route)?;
 
         let unusable = || format!("the response of {} is unusable", client.url());
         let mut decoder = Decoder::default();
@@ -99,7 +85,13 @@ impl ExportArgs {
             }
         }
         decoder.finish().with_context(unusable)?;
-        Ok(self.write(consul.map(ConsulEncoder::finish).unwrap_or_default().as_bytes())?)
+        if let Some(consul) = consul {
+            self.write(consul.finish().as_bytes())?;
+        } else if !self.partial && !self.dry_run {
+            // The backup is good even if its time is not recorded, as by release 0.1.3.
+            let _ = client.download(&format!("{path}&saved=true")).await;
+        }
+        Ok(())
     }
 
     fn export_disk(&self, disk: &Path, progress: &mut Progress) -> Result<()> {
@@ -126,7 +118,8 @@ impl ExportArgs {
             progress.advance(1);
             return self.write(entry.as_bytes());
         }
-        let fault = format!("the key {:?} is not a raw value with a name under the prefix", record.key);
+        let cause = if record.key == self.prefix { "has no name without the prefix" } else { "is not a raw value" };
+        let fault = format!("the key {:?} {cause}", record.key);
         if !self.partial {
             return Err(io::Error::other(format!("{fault}. Give another prefix, or pass --partial to leave it out")));
         }

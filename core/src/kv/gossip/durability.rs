@@ -67,6 +67,8 @@ pub struct Disk {
     last_id: u64,
     /// The records on the disk, once it is open.
     pub(super) records: Option<BTreeMap<Scope, Record>>,
+    /// Whether the disk had any when it was opened.
+    pub(super) had_records: bool,
     pub(super) running: Option<Running>,
     pub(super) waiters: Vec<Waiter>,
     /// When to look for changes, or to retry.
@@ -114,6 +116,7 @@ impl Disk {
             node,
             last_id: seed,
             records: None,
+            had_records: false,
             running: None,
             waiters: Vec::new(),
             next_check: now.mono,

@@ -24,6 +24,7 @@ mod older;
 mod pages;
 mod pass;
 mod replica;
+mod roster;
 mod status;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -38,6 +39,7 @@ pub use self::message::{Coverage, Envelope, Request, Response, TransferError, is
 use self::message::{MAX_SCOPES, Page, Standing, Summary};
 use self::older::OlderFetch;
 use self::replica::{Replica, View};
+use self::roster::RosterTimers;
 pub use self::status::ScopeStatus;
 use super::durability::Disk;
 use super::state::peers::Peer;
@@ -109,6 +111,7 @@ pub struct Transfers {
     older: Option<OlderFetch>,
     disk: Option<Disk>,
     doubts: DoubtExchange,
+    roster: RosterTimers,
     failures: Failures,
     requests: Requests,
     has_input: bool,
@@ -134,6 +137,7 @@ impl Transfers {
             older: None,
             disk: None,
             doubts: DoubtExchange::default(),
+            roster: RosterTimers::default(),
             failures: Failures::default(),
             requests: Requests::default(),
             has_input: true,
@@ -324,7 +328,14 @@ impl Transfers {
     pub fn next_deadline(&self) -> Option<Instant> {
         let disk = self.disk.as_ref().map(Disk::next_deadline);
         let exchanges = self.replicas.values().map(|replica| replica.exchange.due);
-        let timers = [self.next_retry, self.next_recheck, self.next_periodic, disk, self.doubts.next_deadline()];
+        let timers = [
+            self.next_retry,
+            self.next_recheck,
+            self.next_periodic,
+            disk,
+            self.doubts.next_deadline(),
+            self.roster.next_deadline(),
+        ];
         timers.into_iter().chain(exchanges).flatten().min()
     }
 

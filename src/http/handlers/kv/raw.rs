@@ -32,5 +32,5 @@ pub(super) fn write(current: Option<&Value>, bytes: &[u8], now: Now) -> Result<V
 }
 
 fn read(value: &Value) -> Result<RawValue, ApiError> {
-    RawValue::of(value).ok_or_else(|| ApiError::conflict("the key's value is not raw; repeat this without `raw`"))
+    RawValue::of(value).ok_or_else(|| ApiError::conflict("the key's value is not raw; omit --raw or raw=true"))
 }

@@ -76,7 +76,7 @@ impl Doubt {
 
 impl Reach {
     pub(crate) fn describe(self) -> String {
-        format!("this node reaches only {} of the {} that the cluster last had", self.live, count(self.total, "member"))
+        format!("this node reaches only {} of the {} that last held the values", self.live, count(self.total, "member"))
     }
 }
 

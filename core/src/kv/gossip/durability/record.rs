@@ -1,13 +1,11 @@
 //! What a disk records about each scope. This is a stored format: add fields, and never reuse a tag.
 
-use std::collections::BTreeMap;
-
 use prost::Message;
 
 use super::lineage::Lineage;
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipConfig;
-use crate::kv::gossip::state::doubts::Doubt;
+use crate::kv::gossip::state::doubts::DoubtRecord;
 
 /// The state of a scope when its keys were last written. Times are Unix seconds.
 #[derive(Clone, PartialEq, Message)]
@@ -43,9 +41,9 @@ pub struct Record {
     /// `None` before release 0.1.4.
     #[prost(message, optional, tag = "11")]
     pub(crate) limits: Option<Limits>,
-    /// The open doubts about the scope. They are written with the keys, so that no crash separates the two.
-    #[prost(btree_map = "fixed64, message", tag = "12")]
-    pub(crate) doubts: BTreeMap<u64, Doubt>,
+    /// The roster and the open doubts about the scope. They are written with the keys, so no crash separates them.
+    #[prost(message, required, tag = "12")]
+    pub(crate) doubts: DoubtRecord,
     /// The id of the run at `time`, or 0 before release 0.1.4.
     #[prost(fixed64, tag = "13")]
     pub(crate) run: u64,

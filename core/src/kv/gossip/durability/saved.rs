@@ -19,7 +19,7 @@ pub(crate) struct Saved {
     pub(crate) has_loaded: bool,
     /// The record as it was on the disk, once all its keys are loaded.
     pub(crate) loaded: Option<Record>,
-    /// Whether the disk names other members, and the node has not met most of them since it loaded.
+    /// Whether the disk names other members, and the node has met none since it loaded.
     pub(crate) is_unchecked: bool,
     pub(crate) is_forced: bool,
 }

@@ -24,7 +24,7 @@ pub struct DiskStatus {
     pub replaced: Vec<String>,
     /// The open doubts of the whole cluster.
     pub doubts: BTreeMap<DoubtProblem, String>,
-    /// Whether the node serves its disk's values without having met most of its earlier peers.
+    /// Whether the node serves its disk's values while it does not reach most of its earlier peers.
     pub is_unchecked: bool,
     /// Whether all members must keep the removals that have left the window.
     pub holds_expiry: bool,

@@ -131,6 +131,13 @@ impl DoubtRecord {
         digest(self)
     }
 
+    /// Returns the roster, and the open doubts that can concern the scope with this name.
+    pub(crate) fn part_for(&self, name: &str) -> Self {
+        let mut open = self.open.clone();
+        open.retain(|_, doubt| doubt.prefix.as_ref().is_none_or(|prefix| prefix == name));
+        Self { open, roster: self.roster.clone(), ..Self::default() }
+    }
+
     /// Returns `true` if there is nothing but the roster.
     pub(crate) fn is_blank(&self) -> bool {
         self.open.is_empty() && self.ended.is_empty() && self.exported_at.is_none()
@@ -182,7 +189,7 @@ impl Doubts {
         self.has_news |= !self.record.agrees_with(&before);
     }
 
-    pub(crate) fn merge_open(&mut self, open: &BTreeMap<u64, Doubt>) {
+    fn merge_open(&mut self, open: &BTreeMap<u64, Doubt>) {
         // The id and its framing count too.
         let size = |doubt: &Doubt| doubt.encoded_len() + 16;
         let mut bytes: usize = self.record.open.values().map(size).sum();

@@ -3,7 +3,7 @@
 //! Members are named by the checksum of their id. Only a node that reaches most of them may add or drop one, so nodes
 //! that join a minority do not make it a majority.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeSet;
 
 use prost::Message;
@@ -23,6 +23,9 @@ pub(crate) struct Roster {
     founded: i64,
     #[prost(int64, tag = "3")]
     changed: i64,
+    /// The members that returned from a stop of all nodes with an empty disk. They do not count as reached.
+    #[prost(fixed32, repeated, tag = "4")]
+    emptied: Vec<u32>,
 }
 
 /// The part of a [`Roster`] that is alive.
@@ -40,12 +43,14 @@ impl Reach {
 
 impl Roster {
     pub(crate) fn reach(&self, fleet: &Fleet) -> Reach {
-        let live = self.members.iter().filter(|member| fleet.holders.contains(member)).count();
+        let counts = |member: &&u32| fleet.holders.contains(member) && !self.emptied.contains(member);
+        let live = self.members.iter().filter(counts).count();
         Reach { live, total: self.remaining(fleet).count() }
     }
 
-    /// Adds new members and drops those that have left. Failed ones are dropped once the fleet `is_stable`.
-    pub(crate) fn follow(&mut self, unix_millis: i64, fleet: &Fleet, is_stable: bool) {
+    /// Adds new members and drops those that have left. Failed ones are dropped once the fleet `is_stable`. `run` is
+    /// the time since which some member has always been running.
+    pub(crate) fn follow(&mut self, unix_millis: i64, fleet: &Fleet, is_stable: bool, run: i64) {
         if self.reach(fleet).is_minority() {
             self.members = self.remaining(fleet).collect();
             return;
@@ -54,26 +59,41 @@ impl Roster {
         if !is_stable {
             members.extend(self.remaining(fleet));
         }
-        self.replace(unix_millis, &members);
+        let is_current = self.emptied.is_empty() && self.changed >= run.min(unix_millis);
+        if !is_current || !members.iter().take(MAX_MEMBERS).eq(&self.members) {
+            self.replace(unix_millis, &members);
+        }
+    }
+
+    /// Returns `true` if the roster counts on the disk that `member` had before the run that began at this time.
+    pub(crate) fn counts_on(&self, member: u32, run: i64) -> bool {
+        self.changed < run && self.members.contains(&member) && !self.emptied.contains(&member)
+    }
+
+    pub(crate) fn add_emptied(&mut self, members: &[u32]) {
+        let is_emptied = |member: &u32| members.contains(member) || self.emptied.contains(member);
+        self.emptied = self.members.iter().copied().filter(is_emptied).collect();
     }
 
     pub(crate) fn replace(&mut self, unix_millis: i64, members: &BTreeSet<u32>) {
-        let members: Vec<u32> = members.iter().copied().take(MAX_MEMBERS).collect();
-        if members == self.members {
-            return;
-        }
         if self.founded == 0 {
             self.founded = unix_millis;
         }
         self.changed = unix_millis.max(self.changed.saturating_add(1));
-        self.members = members;
+        self.members = members.iter().copied().take(MAX_MEMBERS).collect();
+        self.emptied.clear();
     }
 
     /// Keeps the latest version of the oldest roster. That of a node that has just started alone means nothing.
     pub(crate) fn merge(&mut self, other: &Self) {
         let rank = |roster: &Self| (roster.founded > 0, Reverse(roster.founded), roster.changed);
-        if other.members.len() <= MAX_MEMBERS && rank(other) > rank(self) {
-            self.clone_from(other);
+        if other.members.len().max(other.emptied.len()) > MAX_MEMBERS {
+            return;
+        }
+        match rank(other).cmp(&rank(self)) {
+            Ordering::Greater => self.clone_from(other),
+            Ordering::Equal => self.add_emptied(&other.emptied),
+            Ordering::Less => {}
         }
     }
 

@@ -87,9 +87,10 @@ impl Transfers {
             }
             (Work::Open, Outcome::Opened(records)) => {
                 disk.succeeded();
+                disk.had_records = !records.is_empty();
                 for record in &records {
                     disk.hold_expiry_for(now, &store.config, record);
-                    store.contents.lock().doubts.merge_open(&record.doubts);
+                    store.contents.merge_doubts(&record.doubts);
                 }
                 disk.records = Some(records.into_iter().map(|record| (record.scope.clone(), record)).collect_map());
             }
@@ -149,6 +150,7 @@ impl Transfers {
     pub fn disk_status(&self, now: Now, contents: &Contents) -> DiskStatus {
         let mut status = self.disk.as_ref().map(|disk| disk.status(now)).unwrap_or_default();
         status.doubts = contents.doubt_problems();
+        status.is_unchecked = self.disk.is_some() && contents.has_values() && contents.minority().is_some();
         for replica in self.replicas.values() {
             status.is_unchecked |= replica.saved.is_unchecked;
             status.holds_expiry |= replica.saved.is_pending() && !replica.saved.is_unreadable;

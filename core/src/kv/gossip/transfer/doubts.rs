@@ -9,15 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Transfers;
-use super::message::{Envelope, Request};
+use super::message::{Envelope, Request, Standing};
 use crate::clock::Now;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::state::doubts::{Cause, Doubt, DoubtRecord};
 use crate::wire::NodeName;
-
-/// How long the live members must stay the same before failed ones no longer count. A node notices a partition one
-/// member at a time.
-const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// Minimum interval between pushes. After a loss, all nodes raise doubts at once.
 const PUSH_INTERVAL: Duration = Duration::from_millis(250);
@@ -28,14 +24,11 @@ pub(super) struct DoubtExchange {
     /// The peers that need the record.
     behind: BTreeSet<NodeName>,
     paused_until: Option<Instant>,
-    /// The live members at the last step.
-    holders: BTreeSet<u32>,
-    unstable_until: Option<Instant>,
 }
 
 impl DoubtExchange {
-    pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.paused_until.into_iter().chain(self.unstable_until).min()
+    pub(super) const fn next_deadline(&self) -> Option<Instant> {
+        self.paused_until
     }
 
     /// Merges the record in a peer's response.
@@ -62,7 +55,9 @@ impl Request {
 impl Transfers {
     /// Reports that a backup was imported. It has no removals, so a disk from before this cluster is then outdated.
     pub fn imported(&mut self, now: Now, store: &GossipStore) {
-        self.replicas.values_mut().for_each(|replica| replica.rebuilt(now, store));
+        for replica in self.replicas.values_mut().filter(|replica| replica.standing != Standing::CatchingUp) {
+            replica.exchange.rebuilt(now, store);
+        }
     }
 
     /// Ends all known doubts, and accepts the live members as the whole cluster. Returns a description of each.
@@ -89,15 +84,7 @@ impl Transfers {
         for replica in self.replicas.values_mut() {
             replica.review_doubts(now, state, self.disk.as_ref());
         }
-
-        let exchange = &mut self.doubts;
-        let fleet = &state.fleet.current;
-        if exchange.holders != fleet.holders {
-            exchange.holders.clone_from(&fleet.holders);
-            exchange.unstable_until = Some(now.mono + STABLE_AFTER);
-        }
-        exchange.unstable_until.take_if(|until| *until <= now.mono);
-        state.doubts.record.roster.follow(now.unix_millis(), fleet, exchange.unstable_until.is_none());
+        self.review_roster(now, state);
     }
 
     pub(super) fn push_doubts(&mut self, now: Instant, store: &GossipStore) {

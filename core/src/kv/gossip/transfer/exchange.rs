@@ -49,7 +49,11 @@ pub(super) struct Delivery {
 
 impl Exchange {
     pub(super) fn meet(&mut self, other: &Lineage) {
-        self.outdated.extend(self.lineage.meet(other));
+        let began = self.lineage.began.max(other.began);
+        let loads = self.lineage.meet(other);
+        // A disk from before a rebuild also lists the harmless starts of the earlier cluster.
+        let since = began.min(loads.iter().map(|load| load.at).max());
+        self.outdated.extend(loads.into_iter().filter(|load| Some(load.at) >= since));
     }
 
     /// Like [`Exchange::meet`], for the lineage on this node's disk.
@@ -67,6 +71,12 @@ impl Exchange {
         self.lineage.begin_by(store.history_start().min(now.unix_secs()));
         self.lineage.forget_before(store.kept_since(now), SPREAD_SECS);
         self.lineage.kept_since = self.lineage.kept_since.min(present);
+    }
+
+    /// See [`Lineage::rebuilt`].
+    pub(super) fn rebuilt(&mut self, now: Now, store: &GossipStore) {
+        self.observe(now, store);
+        self.lineage.rebuilt();
     }
 
     pub(super) fn pass_ended(&mut self, store: &GossipStore, pass: &Pass) {
@@ -116,12 +126,6 @@ impl Replica {
         }
         self.exchange.lineage.add_marks(self.saved.id().map(|id| (id, store.mark())));
         self.exchange.lineage.clone()
-    }
-
-    /// See [`Lineage::rebuilt`].
-    pub(super) fn rebuilt(&mut self, now: Now, store: &GossipStore) {
-        self.lineage(now, store);
-        self.exchange.lineage.rebuilt();
     }
 
     /// Handles the lineage in a peer's summary. `is_equal` is whether the two copies have the same digests.

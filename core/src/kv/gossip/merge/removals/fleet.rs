@@ -15,6 +15,13 @@ use crate::wire::NodeName;
 const DETECTION_SECS: i64 = 60;
 
 impl GossipConfig {
+    /// Returns the Unix second since which removals are always kept, or `None` if they never expire. Half of their
+    /// lifetime is left for them to spread.
+    pub(crate) fn recent_since(&self, now: Now) -> Option<i64> {
+        let timeouts = [self.left_timeout, self.obsolete_timeout].into_iter().filter(|timeout| !timeout.is_zero());
+        Some(now.unix_secs().saturating_sub_unsigned(timeouts.min()?.as_secs() / 2))
+    }
+
     fn kept_since(&self, now: Now, state: &State) -> i64 {
         let fleet = &state.fleet;
         // Removals in a central store need not reach gossip at all.
@@ -22,10 +29,7 @@ impl GossipConfig {
             return now.unix_secs();
         }
 
-        let timeouts = [self.left_timeout, self.obsolete_timeout].into_iter().filter(|timeout| !timeout.is_zero());
-        let Some(timeout) = timeouts.min() else { return fleet.kept_since };
-        // Recent removals are always kept. Half of their lifetime is left for them to spread.
-        let recent = now.unix_secs().saturating_sub_unsigned(timeout.as_secs() / 2);
+        let Some(recent) = self.recent_since(now) else { return fleet.kept_since };
         let dropped = match fleet.allows_window(!self.own_types_to_all) {
             true => state.ledger.entry_horizon.max(state.ledger.delete_horizon) + DETECTION_SECS,
             false => recent,

@@ -66,9 +66,7 @@ impl Replica {
             _ => {}
         }
         self.saved.is_unreadable |= disk.is_slow(view.now);
-        if self.saved.is_unchecked {
-            self.saved.is_unchecked = view.store.peers.is_empty() || view.store.contents.minority().is_some();
-        }
+        self.saved.is_unchecked &= view.store.peers.is_empty();
     }
 
     fn apply_verdict(&mut self, view: View<'_>, disk: &mut Disk) {
@@ -90,7 +88,7 @@ impl Replica {
         match evidence.judge(&self.saved.record) {
             Verdict::Wait(wait) => self.saved.phase = Phase::Waiting(wait),
             Verdict::Replace(reason) => self.replace(view, disk, reason),
-            Verdict::Merge => self.begin_loading(view.now, disk, has_source, &lineage),
+            Verdict::Merge => self.begin_loading(view, disk, has_source, &lineage),
         }
     }
 
@@ -117,14 +115,25 @@ impl Replica {
         }
     }
 
-    fn begin_loading(&mut self, now: Now, disk: &Disk, has_source: bool, cluster: &Lineage) {
+    /// Returns `true` if the peers have run through a stop so short that they still have every removal since. The disk
+    /// is then no older than the memory of a node that was cut off, even during a flip.
+    fn was_briefly_away(&self, view: View<'_>) -> bool {
+        let record = &self.saved.record;
+        let is_recent = Some(record.contact) >= view.store.config.recent_since(view.now);
+        is_recent && self.copies.values().any(|copy| copy.is_source() && copy.report.run == Some(record.run))
+    }
+
+    fn begin_loading(&mut self, view: View<'_>, disk: &Disk, has_source: bool, cluster: &Lineage) {
+        let now = view.now;
+        let is_brief = self.saved.record.contact >= now.unix_secs() - BRIEF_STOP_SECS;
+        let is_excused = is_brief && has_source && self.was_briefly_away(view);
         let record = &mut self.saved.record;
-        let is_outdated = record.contact < cluster.kept_since;
+        let is_outdated = record.contact < cluster.kept_since && !is_excused;
         let load = Load { at: now.unix_secs(), node: disk.owner.node.clone(), contact: record.contact };
         if is_outdated {
             self.exchange.outdated.push(load.clone());
         }
-        if is_outdated || !has_source || record.contact < now.unix_secs() - BRIEF_STOP_SECS {
+        if is_outdated || !has_source || !is_brief {
             record.lineage.add_loads([load]);
         }
         self.exchange.meet_saved(&record.lineage);
@@ -214,8 +223,7 @@ impl Replica {
         record.hold_secs = disk.remaining_hold(now).as_secs();
         record.has_keys |= store.contents.lock().in_scope(&self.scope, "").next().is_some();
         record.was_primary |= disk.primary == Some(Primary::Gossip);
-        record.doubts.clone_from(&store.contents.lock().doubts.record.open);
-        record.doubts.retain(|_, doubt| doubt.prefix.as_ref().is_none_or(|name| *name == self.scope.name));
+        record.doubts = store.contents.lock().doubts.record.part_for(&self.scope.name);
 
         // Otherwise, stale keys would look current.
         if self.standing != Standing::CatchingUp {
