@@ -86,7 +86,7 @@ impl GossipShared {
         let status = self.disk_status.lock();
         let unchecked = status.is_unchecked.then(|| {
             notices::DISK_UNCHECKED.with(format!(
-                "This node serves the values in {path} but does not reach most of its earlier peers, so they may be old."
+                "This node serves the values in {path} but does not reach most of its earlier peers. They may be old."
             ))
         });
         let replaced = status.replaced.iter().map(|text| notices::DISK_REPLACED.with(format!("In {path}, {text}.")));

@@ -141,7 +141,9 @@ async fn a_truncated_file_is_set_aside_and_the_ring_keeps_working() {
     file.set_len(4096).unwrap();
     fleet.start().await;
 
-    assert_problem(&fleet, "disk_set_aside").await;
+    // The peers end the doubt, so only the notice is certain to remain.
+    let notices = fleet.agent(FAULTY).get_json("/api/v1/verdict").await["notices"].to_string();
+    assert!(notices.contains("disk_replaced") && notices.contains("damaged"), "{notices}");
     assert_eq!(file.metadata().unwrap().nlink(), 1, "the damaged file was deleted");
     assert_all_have(&fleet, "before").await;
     write(fleet.agent(FAULTY), "after", NODES).await;
