@@ -101,6 +101,13 @@ fn a_clock_that_is_behind_does_not_let_an_old_tombstone_erase_a_later_entry() {
     assert!(passed);
 }
 
+/// In this seed, the clocks are behind at boot, and an outdated disk first meets a member that cannot tell its age.
+#[test]
+fn a_clock_that_is_behind_does_not_make_a_long_stop_look_brief() {
+    let (_, passed) = run(1266);
+    assert!(passed);
+}
+
 /// Returns the oracle's counts, and whether the seed passed.
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);

@@ -125,7 +125,8 @@ impl Replica {
 
     fn begin_loading(&mut self, view: View<'_>, disk: &Disk, has_source: bool, cluster: &Lineage) {
         let now = view.now;
-        let is_brief = self.saved.record.contact >= now.unix_secs() - BRIEF_STOP_SECS;
+        // A clock that is behind the disk does not show how long the stop was.
+        let is_brief = (now.unix_secs() - BRIEF_STOP_SECS..=now.unix_secs()).contains(&self.saved.record.contact);
         let is_excused = is_brief && has_source && self.was_briefly_away(view);
         let record = &mut self.saved.record;
         let is_outdated = record.contact < cluster.kept_since && !is_excused;
