@@ -380,7 +380,7 @@ async fn documented_acl_policy_is_sufficient_and_the_token_file_is_reloaded() {
         }
     };
     // Use the exact policy from the documentation.
-    let page = include_str!("../../../../docs/operations.md");
+    let page = include_str!("../../../../docs/stores.md");
     let rules = page.split("```hcl\n").nth(1).unwrap().split("```").next().unwrap();
     assert!(rules.contains("key_prefix"), "{rules}");
     manage("policy", serde_json::json!({ "Name": "annulus", "Rules": rules })).await;

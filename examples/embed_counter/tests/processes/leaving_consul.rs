@@ -35,7 +35,7 @@ impl Clients {
 
 /// Runs the manual's clean-up command, and checks that exactly the seals remain.
 fn clean_up(consul: &Consul) {
-    let page = std::fs::read_to_string(annulus_testkit::root().join("docs/labels.md")).unwrap();
+    let page = std::fs::read_to_string(annulus_testkit::root().join("docs/stores.md")).unwrap();
     let script: Vec<_> =
         page.lines().filter(|line| line.contains("except_seals") && !line.contains("etcdctl")).collect();
     let path = format!("{}:/usr/bin:/bin", consul::program().unwrap().parent().unwrap().display());
