@@ -1,19 +1,22 @@
 //! Runs one actix actor per shard.
 
 mod pump;
+mod stop;
 mod threads;
 
+use std::any::Any;
 use std::fmt::{self, Display};
 use std::marker::PhantomData;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actix::{Actor, Addr, Context, Handler, MailboxError, Message};
+use actix::{Actor, Addr, Context, Handler, Message};
 use annulus_core::sharding::StopReason;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 
 use self::pump::Running;
+use self::stop::Reply;
 use self::threads::Threads;
 use super::builder::checked;
 use super::{OwnedShard, Sharding, ShardingBuilder, ShardingError};
@@ -26,7 +29,8 @@ const MAX_THREADS: usize = 1024;
 /// The message that a shard's actor receives before it is stopped, after the shard's requests have finished.
 ///
 /// Save the shard's state in the handler. Return an `AtomicResponse` to do so asynchronously: the shard is released when
-/// the response completes. The message is not sent if the shard is [lost](StopReason::Lost).
+/// the response completes, and no timer, future or message of the actor runs after that. The message is not sent if the
+/// shard is [lost](StopReason::Lost).
 ///
 /// Avoid `ResponseFuture` and spawned tasks in all of the actor's handlers. They run outside the actor, so they are not
 /// cancelled with it and can write after the next owner has started.
@@ -171,28 +175,31 @@ where
     ticket.finish(clean);
 }
 
-/// The unfinished response to [`StopShard`].
-type Reply = Option<LocalBoxFuture<'static, Result<(), MailboxError>>>;
-
 /// Runs the actor inside the shard's task, so that cancelling the task also ends the actor.
-async fn run_actor<A>(ticket: &Ticket, actor: A, reply: &mut Reply) -> Result<(), String>
+async fn run_actor<A>(ticket: &Ticket, actor: A, reply: &mut Option<Reply>) -> Result<(), String>
 where
     A: Actor<Context = Context<A>> + Handler<StopShard>,
 {
+    let stopped_early = || "the actor stopped by itself".to_owned();
     let (mut actor, address) = Running::new(ticket, actor);
-    ticket.serve(address.clone());
-    let stop = async {
-        let reason = ticket.run.stopping().await;
-        let stopped = reply.insert(Box::pin(address.send(StopShard { reason }))).await;
-        *reply = None;
-        stopped
+    ticket.serve(address);
+    let reason = tokio::select! {
+        biased;
+        reason = when_woken(ticket.run.stopping()) => reason,
+        () = &mut actor => return Err(stopped_early()),
     };
-    let mut stop = std::pin::pin!(when_woken(stop));
+
+    let reply = reply.insert(stop::send(&actor, reason));
     let stopped = tokio::select! {
         biased;
-        stopped = &mut stop => Some(stopped),
+        stopped = reply.clone() => Some(stopped),
         // The actor may have stopped itself in its handler for `StopShard`.
-        () = &mut actor => stop.as_mut().now_or_never(),
+        () = &mut actor => reply.clone().now_or_never(),
     };
-    stopped.and_then(Result::ok).ok_or_else(|| "the actor stopped by itself".to_owned())
+    stopped.and_then(Result::ok).ok_or_else(stopped_early)
+}
+
+/// Takes the value out of `option` if that is an `Option<T>`.
+pub(super) fn take<T: 'static>(option: &mut dyn Any) -> Option<T> {
+    option.downcast_mut::<Option<T>>()?.take()
 }

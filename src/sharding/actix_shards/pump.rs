@@ -5,13 +5,14 @@
 
 use std::any::Any;
 use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{self, Poll};
 
 use actix::dev::channel::{AddressReceiver, channel};
-use actix::dev::{AsyncContextParts as _, ContextFut, ContextParts, EnvelopeProxy as _};
+use actix::dev::{AsyncContextParts as _, ContextFut, ContextParts, Envelope, EnvelopeProxy as _};
 use actix::{Actor, ActorContext as _, ActorFuture, Addr, AsyncContext as _, Context, fut};
 use futures_util::{FutureExt as _, StreamExt as _};
 
@@ -30,6 +31,8 @@ pub(super) struct Running<A: Actor<Context = Context<A>>> {
 
 struct Shared<A: Actor> {
     envelopes: AddressReceiver<A>,
+    /// These come before the messages in `envelopes`.
+    queued: VecDeque<Envelope<A>>,
     /// Alternates, so that neither source of messages starves the other.
     is_inbox_turn: bool,
     run: Arc<Run>,
@@ -47,6 +50,7 @@ impl<A: Actor<Context = Context<A>>> Running<A> {
         *context.parts() = ContextParts::new(envelopes.sender_producer());
         let shared = Rc::new(RefCell::new(Shared {
             envelopes,
+            queued: VecDeque::new(),
             is_inbox_turn: false,
             run: ticket.run.clone(),
             slice: Slice::new(&ticket.run),
@@ -67,6 +71,13 @@ impl<A: Actor<Context = Context<A>>> Running<A> {
             scope,
         };
         (running, Addr::new(sender))
+    }
+
+    /// Queues an envelope behind the messages that were sent so far. Poll the actor afterwards.
+    pub(super) fn enqueue(&self, envelope: Envelope<A>) {
+        let Shared { envelopes, queued, .. } = &mut *self.shared.borrow_mut();
+        queued.extend(std::iter::from_fn(|| envelopes.next().now_or_never().flatten()));
+        queued.push_back(envelope);
     }
 }
 
@@ -121,7 +132,7 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
             shared.is_inbox_turn = has_inbox && !(has_envelopes && shared.is_inbox_turn);
             if shared.is_inbox_turn {
                 has_inbox = shared.deliver(actor, context, cx);
-            } else if let Poll::Ready(Some(mut envelope)) = shared.envelopes.poll_next_unpin(cx) {
+            } else if let Poll::Ready(Some(mut envelope)) = shared.poll_envelope(cx) {
                 shared.run.meter.advance();
                 envelope.handle(actor, context);
             } else {
@@ -134,6 +145,13 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
 }
 
 impl<A: Actor> Shared<A> {
+    fn poll_envelope(&mut self, cx: &mut task::Context<'_>) -> Poll<Option<Envelope<A>>> {
+        match self.queued.pop_front() {
+            Some(envelope) => Poll::Ready(Some(envelope)),
+            None => self.envelopes.poll_next_unpin(cx),
+        }
+    }
+
     /// Handles the next ask or tell, or returns `false` if there is none.
     #[cfg_attr(not(feature = "messages"), allow(unused_variables, reason = "there is no inbox"))]
     fn deliver(&mut self, actor: &mut dyn Any, context: &mut dyn Any, cx: &task::Context<'_>) -> bool {

@@ -1,6 +1,5 @@
 //! Registers message handlers, and configures a table's message port.
 
-use std::any::Any;
 use std::fmt::{self, Display};
 use std::net::SocketAddr;
 
@@ -16,6 +15,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use crate::actors::sharding::messages::handler::{Outcome, Target};
 use crate::actors::sharding::messages::scope::{Handling, Scoped};
 use crate::actors::sharding::messages::sockets::Listener;
+use crate::sharding::actix_shards::take;
 use crate::sharding::{ActorsBuilder, OwnedShard, ShardMessage, Sharding, ShardingBuilder, ShardingError};
 
 impl ShardingBuilder {
@@ -141,11 +141,6 @@ fn start_response<A, M>(
     } else if let Some(response) = response {
         MessageResponse::<A, M>::handle(response, context, Some(sender));
     }
-}
-
-/// Takes the value out of `option` if that is an `Option<T>`.
-fn take<T: 'static>(option: &mut dyn Any) -> Option<T> {
-    option.downcast_mut::<Option<T>>()?.take()
 }
 
 type Start<T> = dyn FnOnce(ShardingBuilder) -> BoxFuture<'static, Result<Sharding<T>, ShardingError>> + Send + Sync;
