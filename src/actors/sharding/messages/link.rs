@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use annulus_core::sharding::frame::{Frame, MAX_WHOLE_STATE, Request, RequestId, Verb};
-use annulus_core::sharding::{Endpoint, Input};
+use annulus_core::sharding::{Endpoint, Input, ShardTable};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -244,6 +244,23 @@ impl Link {
         Some((caller, was_sent))
     }
 
+    /// Returns the unsent messages whose shard has another owner to their callers, which then send them there. Only the
+    /// link's task may call this, so that no message is sent meanwhile.
+    fn return_misdirected(&self, owners: &ShardTable) {
+        let is_misdirected = |request: &Outgoing| {
+            matches!(request.verb, Verb::ASK | Verb::TELL)
+                && owners.owner_of_shard(request.shard).is_some_and(|owner| owner.id != self.endpoint.peer.id)
+        };
+        let state = self.state.lock();
+        let unsent = state.pending.iter().filter(|(id, _)| !state.was_sent(**id));
+        let ids: Vec<u64> = unsent.filter(|(_, (request, _))| is_misdirected(request)).map(|(id, _)| *id).collect();
+        drop(state);
+
+        for (caller, _) in ids.into_iter().filter_map(|id| self.remove(id)) {
+            let _ = caller.send(Err(Fault::IN_TRANSIT));
+        }
+    }
+
     /// Fails all requests. Those that may have reached the peer get the kind `if_sent`.
     fn close(&self, fault: &Fault, if_sent: Kind) {
         let mut state = self.state.lock();
@@ -305,7 +322,7 @@ impl Driver {
         let ended = tokio::select! {
             biased;
             ended = self.converse() => ended,
-            () = when_woken(self.replaced()) => Err(io::Error::other("the process has been replaced")),
+            () = when_woken(self.follow_table()) => Err(io::Error::other("the process has been replaced")),
         };
         if ended.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
             && let Some(table) = self.table.upgrade()
@@ -319,12 +336,16 @@ impl Driver {
         sleep(RECONNECT_DELAY).await;
     }
 
-    /// Waits until the instance has another process. A machine that has vanished does not close its connections.
-    async fn replaced(&self) {
+    /// Lets unsent messages follow their shards, and returns when the instance has another process. A machine that has
+    /// vanished does not close its connections.
+    async fn follow_table(&self) {
         let endpoint = &self.link.endpoint;
         let is_current =
             |table: &Arc<Table>| table.machine.lock().endpoint(&endpoint.peer.id).as_ref() == Some(endpoint);
-        while let Some(mut changes) = self.table.upgrade().filter(is_current).map(|table| table.changed.subscribe()) {
+        while let Some(table) = self.table.upgrade().filter(is_current) {
+            let mut changes = table.changed.subscribe();
+            self.link.return_misdirected(&table.owners.load());
+            drop(table);
             let _ = timeout(CHECK_INTERVAL, changes.changed()).await;
         }
     }
