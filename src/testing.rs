@@ -4,7 +4,7 @@
 //!
 //! A [`Cluster`] consists of real nodes with their actors, stores and rings. They run on the test's thread and
 //! communicate over an in-memory network. Time advances whenever all nodes are idle, so readiness delays, suspicion and
-//! heartbeat timeouts take almost no real time. The same seed gives the same run.
+//! heartbeat timeouts cost only the nodes' processor time. The same seed gives the same run.
 //!
 //! ```
 //! use std::time::Duration;
@@ -74,6 +74,9 @@ pub const RING: &str = "ring";
 
 /// The wall-clock time at which a cluster starts, in Unix seconds (15 January 2027).
 pub const BEGIN: u64 = 1_800_000_000;
+
+/// The default number of seeds.
+const SEEDS: usize = 3;
 
 /// The timeout of [`Cluster::until`], in virtual time.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -312,6 +315,16 @@ impl Cluster {
         self.run(running.leave())
     }
 
+    /// Begins a graceful shutdown and returns at once, like SIGTERM. The leave can then overlap with other leaves and
+    /// with faults. Call [`leave`](Self::leave) later, to wait for its end and to stop the service.
+    ///
+    /// # Panics
+    /// Panics if the node is not running.
+    pub fn begin_leave(&self, number: usize) {
+        let node = self.node(number).clone();
+        self.spawn(number, async move { node.leave().await });
+    }
+
     /// Suspends a node and its service, like SIGSTOP. Their clocks keep running, and incoming packets and connections
     /// queue up until [`resume`](Self::resume) is called.
     ///
@@ -353,7 +366,7 @@ impl Cluster {
         let mut config = Config::default();
         config.node.id = format!("node-{number}");
         config.node.address = address(number, 80).to_string();
-        config.memberlist.join_members = (0..3.min(self.slots.len())).map(|seed| gossip(seed).to_string()).collect();
+        config.memberlist.join_members = self.seeds(number).into_iter().map(|seed| gossip(seed).to_string()).collect();
         config.rings = vec![RingConfig::named(RING)];
         // An invalid name is reported when the node starts.
         if let Some(Ok(name)) = self.setup.backends.first().map(|(name, _)| name.parse::<crate::config::StoreName>()) {
@@ -394,6 +407,26 @@ impl Cluster {
         self.slots[number].running = Some(Running { node, transport, host, process, service, mains });
     }
 
+    /// Returns the default seeds of a node that is about to start.
+    fn seeds(&self, starting: usize) -> Vec<usize> {
+        let numbers = 0..self.slots.len();
+        let is_running = |number: &usize| self.slots[*number].running.is_some();
+        let mut seeds: Vec<_> = numbers.clone().take(SEEDS).collect();
+        if starting >= SEEDS && !seeds.iter().any(is_running) {
+            seeds.extend(numbers.filter(is_running).take(SEEDS));
+        }
+        seeds
+    }
+
+    /// Returns a node's gossip address. To make the node a seed, list the address in `memberlist.join_members` with
+    /// [`ClusterBuilder::configure`].
+    ///
+    /// The default seeds are nodes 0 to 2. While those are stopped, other nodes start with running nodes as seeds too.
+    #[must_use]
+    pub fn gossip_address(number: usize) -> SocketAddr {
+        gossip(number)
+    }
+
     /// Returns a node's access to the simulated network, for the calls of your service.
     ///
     /// # Panics
@@ -422,8 +455,13 @@ impl Cluster {
 
     /// Blocks traffic between two groups of nodes, in both directions. Existing network partitions stay in place.
     pub fn cut(&self, some: &[usize], others: &[usize]) {
-        let [some, others] = [some, others].map(|side| side.iter().copied().map(gossip).collect::<Vec<_>>());
-        self.network.partition(&some, &others);
+        self.network.partition(&gossip_of(some), &gossip_of(others));
+    }
+
+    /// Blocks traffic from one group of nodes to another until [`heal`](Self::heal). Gossip packets still travel the
+    /// other way. Connections stall in both directions, as TCP does without acknowledgements.
+    pub fn cut_one_way(&self, from: &[usize], to: &[usize]) {
+        self.network.cut_one_way(&gossip_of(from), &gossip_of(to));
     }
 
     /// Removes all network partitions.
@@ -434,8 +472,7 @@ impl Cluster {
     /// Delays gossip and service traffic between two groups of nodes by `one_way` in each direction. A delay of zero
     /// restores the links.
     pub fn delay(&self, some: &[usize], others: &[usize], one_way: Duration) {
-        let [some, others] = [some, others].map(|side| side.iter().copied().map(gossip).collect::<Vec<_>>());
-        self.network.set_delay(&some, &others, one_way);
+        self.network.set_delay(&gossip_of(some), &gossip_of(others), one_way);
     }
 
     /// Limits the total rate at which a node sends on its connections. 0 removes the limit. Gossip packets are not
@@ -516,4 +553,8 @@ fn address(number: usize, port: u16) -> SocketAddr {
 
 fn gossip(number: usize) -> SocketAddr {
     address(number, 7946)
+}
+
+fn gossip_of(numbers: &[usize]) -> Vec<SocketAddr> {
+    numbers.iter().copied().map(gossip).collect()
 }

@@ -58,7 +58,7 @@ struct Hub {
     down: HashSet<SocketAddr>,
     /// Addresses that accept streams but receive no packets.
     packets_blocked: HashSet<SocketAddr>,
-    /// Address pairs that cannot reach each other. Each pair is stored as both `(a, b)` and `(b, a)`.
+    /// The blocked directions, as pairs of sender and receiver.
     cut: HashSet<(SocketAddr, SocketAddr)>,
     /// One-way delays by address pair. Each pair is stored as both `(a, b)` and `(b, a)`.
     delays: HashMap<(SocketAddr, SocketAddr), Duration>,
@@ -148,12 +148,15 @@ impl MemoryNetwork {
     /// Blocks traffic in both directions between the addresses in `one` and those in `other`. Existing partitions
     /// remain.
     pub fn partition(&self, one: &[SocketAddr], other: &[SocketAddr]) {
+        self.cut_one_way(one, other);
+        self.cut_one_way(other, one);
+    }
+
+    /// Blocks traffic from `senders` to `receivers`.
+    pub(crate) fn cut_one_way(&self, senders: &[SocketAddr], receivers: &[SocketAddr]) {
         self.change_faults(|hub| {
-            for a in one.iter().copied().map(canonical) {
-                for b in other.iter().copied().map(canonical) {
-                    hub.cut.insert((a, b));
-                    hub.cut.insert((b, a));
-                }
+            for from in senders.iter().copied().map(canonical) {
+                hub.cut.extend(receivers.iter().map(|to| (from, canonical(*to))));
             }
         });
     }
@@ -249,9 +252,9 @@ impl Hub {
         self.delays.get(&(from, to)).copied().unwrap_or_default()
     }
 
-    /// Returns `Ready` if `from` can reach `to`. Otherwise the task is woken when the faults change.
+    /// Returns `Ready` if both directions are open, as TCP needs. Otherwise the task is woken when the faults change.
     fn poll_link(&mut self, from: SocketAddr, to: SocketAddr, cx: &Context<'_>) -> Poll<()> {
-        if self.reaches(from, to) {
+        if self.reaches(from, to) && self.reaches(to, from) {
             return Poll::Ready(());
         }
         if !self.stalled.iter().any(|waker| waker.will_wake(cx.waker())) {

@@ -228,3 +228,46 @@ fn counter_keeps_increments_of_a_node_that_restarts_without_its_seeds() {
     cluster.heal();
     cluster.until("every node has both increments", || (0..3).all(|number| hits(&cluster, number) == 13));
 }
+
+#[test]
+fn a_one_way_cut_passes_packets_the_other_way_and_stalls_connections() {
+    let cluster = Cluster::builder(2).service(echo).build_with(|_, node| node.values::<Counter>("hits/")).start();
+    let mut connection = connect(&cluster, 1, 0);
+    cluster.advance(5 * SECOND);
+    cluster.cut_one_way(&[0], &[1]);
+    for node in cluster.nodes() {
+        let count = |counter: &mut Counter| {
+            counter.increment(node.writer(), 1);
+            Ok::<_, Infallible>(())
+        };
+        cluster.run(node.kv::<Counter>("hits/").update(node.id(), count)).unwrap();
+    }
+    cluster.advance(SECOND);
+    let has = |number, key| cluster.run(cluster.node(number).kv::<Counter>("hits/").get(key)).unwrap().is_some();
+    assert!(has(0, "node-1") && !has(1, "node-0"));
+    assert_eq!(round_trip(&cluster, &mut connection), None);
+
+    cluster.heal();
+    assert!(round_trip(&cluster, &mut connection).is_some());
+}
+
+#[test]
+fn a_node_joins_after_the_first_three_have_left_together() {
+    let mut cluster = Cluster::new(4);
+    (0..3).for_each(|number| cluster.begin_leave(number));
+    cluster.until("all three are leaving", || (0..3).all(|number| cluster.node(number).is_leaving()));
+    for number in 0..3 {
+        assert_eq!(cluster.leave(number), [""; 0]);
+    }
+    let added = cluster.add();
+    cluster.complete();
+    assert_eq!(healthy(cluster.node(added)), 2);
+}
+
+#[test]
+fn any_node_can_be_the_only_seed() {
+    let seeds = vec![Cluster::gossip_address(3).to_string()];
+    let cluster =
+        Cluster::builder(4).configure(move |_, config| config.memberlist.join_members.clone_from(&seeds)).start();
+    assert_eq!(healthy(cluster.node(0)), 4);
+}
