@@ -9,6 +9,8 @@
 //! because a view has only one target. B saw a claim of A with view W and without the shard, so A published W before it
 //! moved to V. Likewise, B published V before it moved to W. But a node's terms only grow, so each view's term would
 //! have to exceed the other's, which is impossible.
+//!
+//! Under a view in which no node accepts shards, a shard's last owner can take the place of its target; see `reclaim`.
 
 mod activity;
 mod conflicts;
@@ -21,6 +23,7 @@ mod pace;
 mod partners;
 mod ports;
 mod publish;
+mod reclaim;
 mod report;
 mod standby;
 mod states;
@@ -45,6 +48,7 @@ use self::partners::Partners;
 pub use self::partners::{Search, Source};
 use self::ports::Ports;
 use self::publish::Publisher;
+use self::reclaim::Reclaims;
 use self::standby::Standby;
 pub use self::states::State;
 use self::states::States;
@@ -140,6 +144,7 @@ pub struct ShardMachine {
     stores: Stores,
     activity: Activity,
     states: States,
+    reclaims: Reclaims,
     pace: Pace,
     partners: Partners,
     losses: Losses,
@@ -193,6 +198,7 @@ impl ShardMachine {
             stores: Stores::default(),
             activity: Activity::default(),
             states: States::default(),
+            reclaims: Reclaims::default(),
             pace: Pace::default(),
             partners: Partners::default(),
             losses: Losses::default(),
@@ -292,6 +298,7 @@ impl ShardMachine {
         let started = self.counters.started;
         self.update_partners(now);
         self.update_pace(now);
+        self.update_reclaims(now);
         let wanted = self.move_shards(now);
         self.update_contact(now, self.counters.started > started);
         self.step_leases(now, wanted);
@@ -333,10 +340,12 @@ impl ShardMachine {
         self.config.weight.filter(|_| !self.must_shed_shards() && !self.declines_for_port()).unwrap_or(0)
     }
 
+    const fn is_departing(&self) -> bool {
+        self.draining || self.roster.ring.read_only || self.leaving_since.is_some()
+    }
+
     fn must_shed_shards(&self) -> bool {
-        self.draining
-            || self.roster.ring.read_only
-            || self.leaving_since.is_some()
+        self.is_departing()
             || (self.minority && self.config.stop_in_minority)
             || (self.leases.is_some() && self.session().is_none())
             || self.is_on_standby()

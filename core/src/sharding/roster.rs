@@ -38,6 +38,8 @@ pub struct RingView {
     pub awaits_name: bool,
     /// Whether this node's instance is read-only.
     pub read_only: bool,
+    /// Whether this node is catching up on the values in its primary store, so that reading them would wait.
+    pub catching_up: bool,
 }
 
 /// An instance's last heartbeat.

@@ -84,7 +84,7 @@ impl CatchUp {
     }
 
     /// Returns `true` if an operation on these keys need not wait.
-    pub(super) fn has(&self, keys: Keys<'_>) -> bool {
+    pub(crate) fn has(&self, keys: Keys<'_>) -> bool {
         self.complete_at.load(Ordering::Acquire) == self.codecs.registered()
             || matches!(self.outcome(&self.published.borrow(), keys), Some(Ok(())))
     }

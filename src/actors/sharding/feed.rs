@@ -12,6 +12,7 @@ use futures_util::StreamExt as _;
 use super::epoch_file;
 use super::registry::Registry;
 use super::table::Table;
+use crate::actors::gossip::catch_up::Keys;
 use crate::actors::supervision::exit::ended;
 
 /// The shortest and the longest interval between two readings of the ring. Large rings change with every heartbeat.
@@ -56,7 +57,10 @@ async fn watch_ring(registry: &Registry, table: &Table) {
             table.send(Input::Ring(ring));
         }
         tokio::time::sleep(MIN_RING_INTERVAL).await;
-        let _ = tokio::time::timeout(MAX_RING_INTERVAL, published.changed()).await;
+        // The end of a catch-up does not change the ring.
+        if !last.catching_up {
+            let _ = tokio::time::timeout(MAX_RING_INTERVAL, published.changed()).await;
+        }
     }
 }
 
@@ -76,6 +80,7 @@ fn read_ring(registry: &Registry, table: &Table, has_cluster: bool) -> RingView 
         alone: membership.is_some() && !has_peer(registry),
         awaits_name,
         read_only: own.is_some_and(|own| own.read_only),
+        catching_up: registry.primary_gossip().is_some_and(|(gossip, _)| !gossip.catch_up.has(Keys::Prefix(""))),
     }
 }
 

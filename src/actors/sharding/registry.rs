@@ -115,7 +115,10 @@ impl Registry {
                 unfinished.push(format!("shard table {}: the handoff did not finish in time", table.name));
             }
             let losses = table.machine.lock().departure_losses();
-            unfinished.extend(losses.iter().map(|loss| format!("shard table {}: {loss}", table.name)));
+            for loss in losses {
+                tracing::warn!(table = %table.name, %loss, "shards lost state during the leave");
+                unfinished.push(format!("shard table {}: {loss}", table.name));
+            }
         }
         unfinished
     }

@@ -45,6 +45,8 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
     |notes| &mut notes.port.pins,
     |notes| &mut notes.paces,
     |notes| &mut notes.leaving,
+    |notes| &mut notes.catching_up,
+    |notes| &mut notes.caught_up,
 ];
 
 /// Facts about a participant. A release that does not know a field publishes its default.
@@ -70,6 +72,10 @@ pub(in crate::sharding) struct Notes {
     pub(in crate::sharding) paces: bool,
     /// The participant has a message port and is leaving, as opposed to being drained.
     pub(in crate::sharding) leaving: bool,
+    /// The participant is in its first catch-up on values. It accepts shards if no peer that has `caught_up` does.
+    pub(in crate::sharding) catching_up: bool,
+    /// The participant has finished that catch-up. Before it leaves, it waits for a peer that is `catching_up`.
+    pub(in crate::sharding) caught_up: bool,
     pub(in crate::sharding) stores: LeaseStores,
     /// The [`query_id`]s of the renewals that the participant requests from its witnesses.
     pub(in crate::sharding) queries: BTreeSet<u32>,

@@ -93,19 +93,25 @@ impl ShardMachine {
         self.counters.stopped += 1;
     }
 
+    /// Returns `true` if the shard should run on this node.
+    fn is_target(&self, shard: u32) -> bool {
+        let target = self.slots[shard as usize].target.as_ref();
+        target.is_some_and(|target| target.id == self.config.own.id) || self.reclaims.is_due(shard)
+    }
+
     /// Stops and cancels shards, and starts those that need no lease. Returns the shards that need one.
     pub(super) fn move_shards(&mut self, now: Duration) -> Vec<u32> {
         let timeout = self.config.handoff_timeout;
         let may_start_shards = self.may_start_shards();
         let mut wanted = Vec::new();
         for shard in 0..self.config.shards {
+            let is_target = self.is_target(shard);
             let slot = &mut self.slots[shard as usize];
             let serving_since = slot.run.as_ref().and_then(|run| run.serving_since);
             let is_served = serving_since.is_some_and(|since| now >= since + RESTART_DELAY) || slot.holder.is_some();
             if is_served || self.stage != Stage::Active {
                 slot.served_at = now;
             }
-            let is_target = slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
             if !is_target && slot.holder.is_some() {
                 slot.failed = None;
             }
@@ -156,7 +162,7 @@ impl ShardMachine {
         let slot = &self.slots[shard as usize];
         let must_leave = self.leaving_since.is_some_and(|since| now >= since + self.config.agreement_timeout());
         let Some(target) = slot.target.clone() else {
-            let is_last = self.leaving_since.is_some() && !self.misses_successor();
+            let is_last = self.leaving_since.is_some() && !self.expects_successor();
             return (must_leave || is_last).then_some(StopReason::Shutdown);
         };
         // Wait until the target can start the shard. Stopping earlier would only leave the shard without an owner for
@@ -207,8 +213,7 @@ impl ShardMachine {
             match event {
                 LeaseEvent::Granted { shard, epoch, own_since, tenure } => {
                     let slot = &self.slots[shard as usize];
-                    let is_target = slot.target.as_ref().is_some_and(|target| target.id == self.config.own.id);
-                    if is_target && slot.run.is_none() && valid == Some(tenure) && !self.is_lease_ending() {
+                    if self.is_target(shard) && slot.run.is_none() && valid == Some(tenure) && !self.is_lease_ending() {
                         self.check_resumption(shard, own_since);
                         self.start(shard, epoch, valid);
                     }
@@ -232,7 +237,8 @@ impl ShardMachine {
             keep: runs.filter(|run| is_kept(run)).map(|run| run.held.shard).collect(),
             live: self.roster.live().filter_map(|member| member.claim.session).map(|one| (one.id, one)).collect(),
             renew: self.stage != Stage::Waiting && now <= self.alive_at + lease / 3,
-            close: self.leaving_since.is_some(),
+            // Reclaiming a shard needs the session.
+            close: self.leaving_since.is_some() && !self.has_undelivered_state(),
             ..self.store_goal(leases)
         };
         goal.keep.extend(&self.suspension.shards);
@@ -268,6 +274,7 @@ impl ShardMachine {
         slot.epoch = epoch;
         slot.unclean = false;
         slot.waiting_since = None;
+        self.reclaims.record_start(shard);
         self.counters.started += 1;
         self.counters.takeovers += u64::from(matches!(origin, Origin::Failed(_) | Origin::TimedOut(_)));
         self.outputs.push_back(Output::Start { shard, epoch, origin });

@@ -136,8 +136,7 @@ impl ShardMachine {
     }
 
     pub(super) fn report_losses(&mut self, now: Duration) {
-        let is_departing = self.draining || self.roster.ring.read_only || self.leaving_since.is_some();
-        self.losses.departing_since = is_departing.then(|| self.losses.departing_since.unwrap_or(now));
+        self.losses.departing_since = self.is_departing().then(|| self.losses.departing_since.unwrap_or(now));
 
         if std::mem::take(&mut self.losses.is_changed) {
             let recent = self.losses.describe(now.saturating_sub(LOSS_REPORTED_FOR));

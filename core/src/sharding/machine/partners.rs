@@ -109,9 +109,10 @@ impl ShardMachine {
         member.claim.weight == 0 && self.is_missing(member)
     }
 
-    /// Returns `true` if a missing peer would accept shards.
-    pub(super) fn misses_successor(&self) -> bool {
+    /// Returns `true` if a missing peer would accept shards, or a peer that is catching up will once no other does.
+    pub(super) fn expects_successor(&self) -> bool {
         self.roster.members.values().any(|member| member.claim.weight > 0 && self.is_missing(member))
+            || self.roster.live().any(|member| member.claim.notes.catching_up)
     }
 
     /// Returns `true` if a shard should not start yet, because its owner's drain was interrupted and may continue.

@@ -139,6 +139,8 @@ impl ShardMachine {
             paces: self.config.message_port.is_some(),
             leaving: self.config.message_port.is_some() && self.leaving_since.is_some(),
             recovering: self.is_recovering(),
+            catching_up: self.is_catching_up() && !self.is_departing(),
+            caught_up: !self.is_catching_up(),
             failing: self.is_failing(),
             isolated: self.was_isolated(),
             port: self.port_notes(),

@@ -81,7 +81,7 @@ impl ShardMachine {
             settled: is_placed && (is_router || self.stage == Stage::Left || self.agreement == Agreement::Full),
             draining: self.draining,
             drained: self.is_drained(),
-            has_successor: self.misses_successor()
+            has_successor: self.expects_successor()
                 || self.roster.live().any(|member| member.claim.weight > 0 || member.claim.notes.recovering),
             left: (self.stage == Stage::Left && (is_published || self.leave_overdue)).then_some(!self.leave_overdue),
         }

@@ -1,12 +1,13 @@
-//! Decides when this node leaves its share of the shards to healthier peers: after a crash, and while its loads fail.
+//! Decides when this node leaves its share of the shards to healthier peers: after a crash, during its first catch-up, and while
+//! its loads fail.
 //!
 //! A node on *standby* publishes weight 0, so nodes of all versions still compute the same placement. It does so only
 //! while a healthier peer accepts shards.
 
 use std::time::Duration;
 
-use super::ShardMachine;
 use super::handoff::{Phase, RESTART_DELAY, Slot};
+use super::{ShardMachine, Stage};
 
 /// How much longer than the lease the failover after one crash may take.
 const FAILOVER_MARGIN: Duration = Duration::from_secs(3);
@@ -27,6 +28,8 @@ const FAILURE_MEMORY: Duration = Duration::from_secs(60);
 pub(super) struct Standby {
     /// If the previous process crashed, the time until which this one has to prove itself.
     recovering_until: Option<Duration>,
+    /// Whether this node has had all values at some time since it became active.
+    has_caught_up: bool,
     /// When a load last succeeded.
     loaded_at: Option<Duration>,
     /// Since when a peer has been accepting shards without failing to load them.
@@ -83,6 +86,7 @@ impl ShardMachine {
     }
 
     pub(super) fn update_standby(&mut self, now: Duration) {
+        self.standby.has_caught_up |= self.stage == Stage::Active && !self.roster.ring.catching_up;
         if self.standby.recovering_until.is_none() && self.follows_crash() {
             let time = self.config.lease.map_or(self.config.agreement_timeout(), |lease| lease + FAILOVER_MARGIN);
             self.standby.recovering_until = Some(self.began + time);
@@ -146,10 +150,17 @@ impl ShardMachine {
         self.standby.failing.as_ref().is_some_and(|failing| self.now < failing.standby_until)
     }
 
+    pub(super) const fn is_catching_up(&self) -> bool {
+        self.roster.ring.catching_up && !self.standby.has_caught_up
+    }
+
+    /// A peer that gives way to this node must not count here, or both would keep changing their weights.
     pub(super) fn is_on_standby(&self) -> bool {
+        let peers = || self.roster.accepting().filter(|one| !one.claim.notes.failing);
         // Nodes that recover together do not count for each other, or the first to recover would get every shard.
-        let has_steady_peer = || self.roster.accepting().any(|one| !one.restarted && !one.claim.notes.failing);
-        self.is_resting() || (self.is_recovering() && has_steady_peer())
+        let has_steady_peer = || peers().any(|one| !one.restarted && !one.claim.notes.catching_up);
+        let has_ready_peer = || peers().any(|one| one.claim.notes.caught_up && !one.claim.notes.port.blocked);
+        self.is_resting() || (self.is_catching_up() && has_ready_peer()) || (self.is_recovering() && has_steady_peer())
     }
 
     /// Describes repeated failures to load.

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{ShardMachine, Stage};
+use super::{ShardMachine, Stage, StopReason};
 use crate::sharding::frame::{MAX_WHOLE_STATE, Verb, from_payload};
 use crate::sharding::transfer::{CHUNK, FIRST_CHUNK, LOST, Manifest, Position, Query, WINDOW};
 
@@ -42,6 +42,10 @@ pub(super) struct Offer {
     pub(super) since: Duration,
     /// The planned successor.
     pub(super) to: Option<Arc<str>>,
+    /// Whether the run stopped with `Shutdown`, and so knew that no other run might follow.
+    is_shut_down: bool,
+    /// Whether a peer may have received the state.
+    was_requested: bool,
     /// The number of bytes that are known to have arrived.
     delivered: usize,
     /// The latest query that was accepted.
@@ -56,6 +60,11 @@ pub(super) struct Offer {
 impl Offer {
     fn size(&self) -> usize {
         self.state.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// Returns `true` if the application expects another run to get this state, and none can have received it.
+    pub(super) fn needs_run(&self) -> bool {
+        self.size() > 0 && !self.is_shut_down && !self.was_requested
     }
 
     pub(super) fn in_transit(&self) -> usize {
@@ -93,14 +102,17 @@ impl ShardMachine {
     }
 
     /// Offers the state of a stopping run to the next run. Call it before [`Input::Stopped`](super::Input::Stopped).
-    pub fn offer_state(&mut self, now: Duration, shard: u32, state: State, to: Option<Arc<str>>) {
+    pub fn offer_state(&mut self, now: Duration, shard: u32, state: State, reason: &StopReason) {
         self.pace.record_size(state.as_ref().map_or(0, Bytes::len));
-        let to = to.filter(|to| *to != self.config.own.id);
-        self.add_offer(now, shard, state, to);
+        self.add_offer(now, shard, state, Some(reason));
     }
 
-    fn add_offer(&mut self, now: Duration, shard: u32, state: State, to: Option<Arc<str>>) {
+    fn add_offer(&mut self, now: Duration, shard: u32, state: State, reason: Option<&StopReason>) {
         let Some(run) = self.slots.get(shard as usize).and_then(|slot| slot.run.as_ref()) else { return };
+        let to = match reason {
+            Some(StopReason::Handoff(peer)) if peer.id != self.config.own.id => Some(peer.id.clone()),
+            _ => None,
+        };
         self.states.count += 1;
         let offer = Offer {
             id: self.config.incarnation.wrapping_add(self.states.count),
@@ -109,6 +121,8 @@ impl ShardMachine {
             epoch: run.held.epoch,
             since: now,
             to,
+            is_shut_down: reason == Some(&StopReason::Shutdown),
+            was_requested: false,
             delivered: 0,
             query: None,
             claimants: BTreeSet::new(),
@@ -169,6 +183,7 @@ impl ShardMachine {
             lost: offer.state.clone().err(),
             wants_report: self.losses.is_departing() && offer.size() > 0,
         };
+        offer.was_requested = true;
         offer.delivered = 0;
         // Only participants become readers, which bounds their number.
         offer.query = self.roster.members.contains_key(&*query.reader).then_some(query);
@@ -202,13 +217,14 @@ impl ShardMachine {
 
     /// Returns a state in the form that release 0.1.2 reads.
     fn whole_state(&mut self, shard: u32) -> Result<Bytes, String> {
-        let offer = self.states.offers.get(&shard).ok_or(NO_STATE)?;
+        let offer = self.states.offers.get_mut(&shard).ok_or(NO_STATE)?;
         // The request does not name its sender, but a claimant of a later release must be another node.
         let is_later = |id: &str| self.roster.members.get(id).is_some_and(|member| member.claim.notes.paces);
         if offer.claimants.iter().any(|id| is_later(id) && !offer.readers.contains(&**id)) {
             return Err(NO_STATE.to_owned());
         }
 
+        offer.was_requested = true;
         let state = offer.state.clone().ok().filter(|state| state.len() <= MAX_WHOLE_STATE);
         if offer.size() > MAX_WHOLE_STATE {
             self.record_loss(shard, "the state exceeds 16 MiB, the limit of the next owner's release");
@@ -235,7 +251,7 @@ impl ShardMachine {
         // A stop of all instances ends the table as planned.
         let mut peers = self.roster.members.values().filter(|member| member.peer.id != self.config.own.id);
         if self.stage == Stage::Left && peers.all(|peer| peer.claim.left || peer.claim.notes.leaving) {
-            self.states.offers.clear();
+            self.states.offers.retain(|_, offer| !offer.is_shut_down);
         }
 
         let timeout = self.config.handoff_timeout;
@@ -276,11 +292,14 @@ impl ShardMachine {
         }
     }
 
-    /// Returns `true` if a peer is expected to fetch one of this node's states.
+    /// Returns `true` if another run is expected to take one of this node's states.
     pub(super) fn has_undelivered_state(&self) -> bool {
         self.states.offers.iter().any(|(shard, offer)| {
             let slot = &self.slots[*shard as usize];
-            slot.holder.is_some() || slot.target.is_some() || (offer.size() > 0 && self.misses_successor())
+            slot.holder.is_some()
+                || slot.target.is_some()
+                || self.reclaims.is_due(*shard)
+                || (offer.size() > 0 && self.expects_successor())
         })
     }
 

@@ -238,7 +238,46 @@ fn a_node_that_alone_sees_a_crash_takes_no_shard_from_a_responsive_owner() {
         world.nodes[witness].detection_lag = ms(0);
         world.kill(victim);
         world.advance(2 * lag);
+        world.check_settled().unwrap();
         world.history.check(world.now).unwrap();
+    }
+}
+
+/// Returns a fleet in which node 0 runs all shards, because the other two are in their first catch-up.
+fn catching_up(leases: bool) -> World {
+    let mut world = World::new(1, 3, leases);
+    for node in 0..3 {
+        world.start(node);
+        world.nodes[node].catching_up = node > 0;
+    }
+    world.advance(ms(20_000));
+    assert_eq!(world.history.held_by(0).len(), SHARDS as usize);
+    world
+}
+
+#[test]
+fn only_the_first_catch_up_keeps_shards_away() {
+    for leases in [false, true] {
+        let mut world = catching_up(leases);
+        for is_catching_up in [false, true] {
+            world.nodes[1].catching_up = is_catching_up;
+            world.advance(ms(10_000));
+            world.check_settled().unwrap();
+            assert!(!world.history.held_by(1).is_empty() && world.nodes[2].starts.is_empty());
+        }
+    }
+}
+
+#[test]
+fn nodes_that_are_catching_up_take_the_shards_of_the_last_other_node() {
+    for leases in [false, true] {
+        let mut world = catching_up(leases);
+        world.input(0, Input::Leave);
+        while world.nodes[0].machine.is_some() {
+            world.advance(ms(10));
+        }
+        assert!(world.nodes[1].starts.len() + world.nodes[2].starts.len() >= SHARDS as usize, "the leave waits");
+        world.advance(ms(10_000));
         world.check_settled().unwrap();
     }
 }

@@ -35,7 +35,7 @@ fn old_owner(size: usize) -> ShardMachine {
 
     machine.handle(NOW, Input::Drain(true));
     machine.step(NOW);
-    machine.offer_state(NOW, 0, Ok(vec![7; size].into()), None);
+    machine.offer_state(NOW, 0, Ok(vec![7; size].into()), &StopReason::Shutdown);
     machine
 }
 

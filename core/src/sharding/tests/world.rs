@@ -87,6 +87,7 @@ pub(super) struct Node {
     pub(super) rate: u32,
     /// How much longer than `World::death_timeout` this node takes to detect a crash.
     pub(super) detection_lag: Duration,
+    pub(super) catching_up: bool,
     pub(super) paused_until: Duration,
     pub(super) hung_until: Duration,
     pub(super) store_cut_until: Duration,
@@ -439,6 +440,7 @@ impl World {
         let ring = RingView {
             instances: pulses.collect(),
             joined: true,
+            catching_up: node.catching_up,
             alone: node.seedless && node.heard.len() == 1,
             ..RingView::default()
         };

@@ -90,7 +90,10 @@ impl Fetch<'_> {
             let deadline = Instant::now() + source.patience;
             match self.insist(&source, deadline, || self.open(&source, &query, deadline)).await {
                 Ok(opened) => return self.complete(opened).await,
-                Err(fault) if fault.kind == Kind::Unsupported || query.is_takeover => failure = Some(fault),
+                // An owner that has left may have passed the state to a peer whose claim this node missed.
+                Err(fault) if matches!(fault.kind, Kind::Unsupported | Kind::Closed) || query.is_takeover => {
+                    failure = Some(fault);
+                }
                 Err(fault) => return Err(fault),
             }
         }

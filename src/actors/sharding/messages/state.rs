@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use annulus_core::sharding::frame::{from_payload, to_payload};
 use annulus_core::sharding::transfer::MAX_STATE;
-use annulus_core::sharding::{Source, State, StopReason};
+use annulus_core::sharding::{Source, State};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -165,11 +165,7 @@ impl Ticket {
                 Err(cause)
             }
         };
-        let to = match run.reason.get() {
-            Some(StopReason::Handoff(peer)) => Some(peer.id.clone()),
-            Some(_) => None,
-            None => return,
-        };
-        table.machine.lock().offer_state(table.clock.now(), run.shard, left, to);
+        let Some(reason) = run.reason.get() else { return };
+        table.machine.lock().offer_state(table.clock.now(), run.shard, left, reason);
     }
 }
