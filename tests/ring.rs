@@ -7,6 +7,7 @@ mod hand_over;
 mod instance_problems;
 mod lookups;
 mod operations;
+mod partition_owners;
 mod partition_vectors;
 mod range_changes;
 mod restarts;

@@ -223,8 +223,8 @@ impl PartitionRing {
         }
         let shared = self.shared.clone();
         let work = async move {
-            match shared.keeper.get().filter(|_| shared.remove_owner) {
-                Some(keeper) => shared.edit(|ring, _| Ok(ring.and_then(|ring| keeper.leave(ring)))).await.map(drop),
+            match shared.own.as_ref().filter(|_| shared.remove_owner) {
+                Some(own) => shared.edit(|ring, now| Ok(Some(own.leave(ring, now)))).await.map(drop),
                 None => Ok(()),
             }
         };

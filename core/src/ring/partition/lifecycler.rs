@@ -38,6 +38,29 @@ impl PartitionConfig {
             delete_inactive_partition_after: Duration::from_secs(13 * 3600),
         }
     }
+
+    /// Returns the ring after the instance has given up its partitions at `now` (Unix seconds).
+    ///
+    /// Each owner entry becomes a tombstone even if `current` lacks it, because in gossip a peer may have an entry that
+    /// this node has not received.
+    #[must_use]
+    pub fn leave(&self, current: Option<&PartitionRingDesc>, now: i64) -> PartitionRingDesc {
+        let mut ring = current.cloned().unwrap_or_default();
+        for &partition in &self.partitions {
+            let id = self.owner_id(partition);
+            let known = ring.owners.get(&*id).cloned().unwrap_or_default();
+            let updated_timestamp = now.max(known.updated_timestamp.saturating_add(1));
+            let tombstone = PartitionOwner { partition, state: OwnerState::Deleted, updated_timestamp, ..known };
+            ring.owners.insert(id.into(), tombstone);
+        }
+        ring
+    }
+
+    /// Returns the instance's owner id for a partition.
+    fn owner_id(&self, partition: i32) -> String {
+        let instance = &self.instance;
+        if self.several { format!("{instance}/{partition}") } else { instance.clone() }
+    }
 }
 
 /// Maintains an instance's partitions.
@@ -104,24 +127,8 @@ impl PartitionLifecycler {
         (ring != *current).then_some(ring)
     }
 
-    /// Returns the ring without this instance's owner entries, or `None` if it has none.
-    #[must_use]
-    pub fn leave(&self, current: &PartitionRingDesc) -> Option<PartitionRingDesc> {
-        let mut ring = current.clone();
-        for number in &self.config.partitions {
-            ring.owners.remove(&*self.owner_id(*number));
-        }
-        (ring.owners.len() < current.owners.len()).then_some(ring)
-    }
-
-    /// Returns the instance's owner id for a partition.
-    fn owner_id(&self, partition: i32) -> String {
-        let instance = &self.config.instance;
-        if self.config.several { format!("{instance}/{partition}") } else { instance.clone() }
-    }
-
     fn own(&self, ring: &mut PartitionRingDesc, partition: i32, now: i64) {
-        let id = self.owner_id(partition);
+        let id = self.config.owner_id(partition);
         let known = ring.owners.get(&*id);
         // Keep the timestamp, which records how long the instance has owned the partition.
         if known.is_some_and(|known| known.partition == partition && !known.is_deleted()) {
@@ -144,8 +151,9 @@ impl PartitionLifecycler {
     fn obsolete_owners(&self, ring: &PartitionRingDesc) -> Vec<Arc<str>> {
         let instance = &*self.config.instance;
         let is_ours = |id: &str, partition: i32| id == instance || instance_of(id, partition) == instance;
-        let is_wanted =
-            |id: &str, partition: i32| self.config.partitions.contains(&partition) && self.owner_id(partition) == id;
+        let is_wanted = |id: &str, partition: i32| {
+            self.config.partitions.contains(&partition) && self.config.owner_id(partition) == id
+        };
         let ours =
             ring.live_owners().filter(|(id, owner)| is_ours(id, owner.partition) && !is_wanted(id, owner.partition));
         ours.map(|(id, _)| id.clone()).collect()

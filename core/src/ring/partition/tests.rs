@@ -243,8 +243,10 @@ fn partition_activates_with_enough_owners_and_is_deleted_when_inactive_and_unown
     ring = other.reconcile(Some(&ring), 1110).unwrap();
     ring.change_state(0, Inactive, 1200).unwrap();
     assert_eq!(other.reconcile(Some(&ring), 1400), None, "the partition still has an owner");
-    ring = second.leave(&first.leave(&ring).unwrap()).unwrap();
-    assert_eq!(first.leave(&ring), None);
+    for instance in ["a-0", "b-0"] {
+        ring = PartitionConfig::new(instance, 0).leave(Some(&ring), 1200);
+    }
+    assert_eq!(ring.remove_tombstones(None), 2);
     assert_eq!(other.reconcile(Some(&ring), 1300), None);
     let without = other.reconcile(Some(&ring), 1301).unwrap();
     assert!(!without.partitions.contains_key(&0));
@@ -259,6 +261,21 @@ fn partition_activates_with_enough_owners_and_is_deleted_when_inactive_and_unown
     ring.join(&delta, now);
     assert_eq!((ring.partitions[&0].state, ring.live_owners().count()), (Pending, 2));
     assert_eq!(ring.remove_tombstones(None), 0, "no tombstones remain after recreation");
+}
+
+#[test]
+fn owner_that_leaves_from_a_stale_view_is_removed_from_its_peers_rings() {
+    let config = PartitionConfig { several: true, partitions: vec![0, 1], ..PartitionConfig::new("a", 0) };
+    let current = PartitionLifecycler::new(config.clone()).reconcile(None, 1000).unwrap();
+    let now = Now { unix: Duration::from_secs(1000), ..Now::read() };
+    for view in [None, Some(ring(&[(0, Active, 900)])), Some(config.leave(None, 900)), Some(current.clone())] {
+        let delta = config.leave(view.as_ref(), 1000).delta(view.as_ref(), now).unwrap();
+        let mut annulus = current.clone();
+        annulus.join(&delta, now);
+        let mut dskit = current.clone();
+        merge_partitions_dskit(&mut dskit, &delta, false, 1000);
+        assert_eq!([annulus.live_owners().count(), dskit.live_owners().count()], [0, 0], "{view:?}");
+    }
 }
 
 #[test]
