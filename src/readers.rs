@@ -5,5 +5,5 @@
 mod gossip;
 mod store;
 
-pub use self::gossip::{GossipReader, GossipState, GossipTls, resolve_seed};
+pub use self::gossip::{GossipError, GossipReader, GossipState, GossipTls, resolve_seed};
 pub use self::store::{StoreOptions, StoreReader};

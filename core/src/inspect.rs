@@ -14,7 +14,8 @@
 //! # Layout
 //! - `input`, `report`: the types that the caller provides and receives.
 //! - `inspection`: the recorded data.
-//! - `observation`: the heartbeats and differences seen in one ring's samples.
+//! - `discovery`: the addresses at which further processes may run.
+//! - `observation`, `overwrites`: the heartbeats, differences and lost entries seen in one ring's samples.
 //! - `stage`, `fleet`: the stage of each process, of each ring and of the fleet.
 //! - `check`, `gates`, `label`: the conditions of the next step, and the rounds of the cluster label.
 //! - `convergence`: the stage on which a fleet between stages should settle.
@@ -26,6 +27,7 @@
 mod advice;
 mod check;
 mod convergence;
+mod discovery;
 mod evaluation;
 mod fleet;
 mod gates;
@@ -33,6 +35,7 @@ mod input;
 mod inspection;
 mod label;
 mod observation;
+mod overwrites;
 mod ownership;
 mod report;
 mod rollback;
@@ -41,14 +44,14 @@ mod state;
 #[cfg(test)]
 mod tests;
 
+pub use self::discovery::{Lead, LeadSource};
 pub use self::input::{
     GossipSettings, Metrics, MultiClient, Process, ProcessRing, Program, Replication, RingSpec, RingValue, RuntimeFile,
-    StoreBlock, StoreClient,
+    SeedResponse, Storage, StoreBlock, StoreClient,
 };
 pub use self::inspection::Inspection;
 pub use self::ownership::{Movement, MovementStatus, Ownership, OwnershipError, RingMovement};
 pub use self::report::{
     Change, ConfigFile, GateReport, LabelReport, LabelRound, ProcessReport, Report, RingReport, RollbackReport, Safety,
-    Unchecked,
 };
 pub use self::stage::{Stage, Step};

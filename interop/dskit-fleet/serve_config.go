@@ -38,6 +38,8 @@ type serveConfig struct {
 	Limits struct {
 		IngestionRateStrategy string `yaml:"ingestion_rate_strategy,omitempty"`
 	} `yaml:"limits"`
+	// BlocksStorage is only shown at /config.
+	BlocksStorage map[string]any       `yaml:"blocks_storage,omitempty"`
 	RuntimeConfig runtimeconfig.Config `yaml:"runtime_config"`
 	Memberlist    memberlist.KVConfig  `yaml:"memberlist"`
 }

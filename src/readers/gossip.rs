@@ -11,7 +11,7 @@ use annulus_core::wire::grafana::Connection;
 use annulus_core::wire::{
     Keyring, Label, PacketOptions, PushNode, PushPull, StreamDecoder, StreamMessage, StreamSide, encode_request,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
 use crate::actors::membership::seeds::Seeds;
 use crate::config::TransportKind;
@@ -46,6 +46,18 @@ pub struct GossipState {
     pub pairs: Vec<KeyValuePair>,
 }
 
+/// The reason why a member's state could not be read.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum GossipError {
+    /// No connection was established, or no response arrived in time.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The peer accepted the connection, but did not send a valid state.
+    #[error("{0}")]
+    Rejected(String),
+}
+
 /// A client that can only read the state of gossip members.
 pub struct GossipReader {
     connector: Connector,
@@ -75,16 +87,26 @@ impl GossipReader {
         address: SocketAddr,
         transport: TransportKind,
         label: &Label,
+    ) -> Result<GossipState, GossipError> {
+        let uri = format!("http://{address}").parse();
+        let uri = uri.map_err(|_| GossipError::Unreachable("the address is not supported".to_owned()))?;
+        let stream = self.connector.connect(uri).await.map_err(|error| {
+            GossipError::Unreachable(causes(&*error).last().map(ToString::to_string).unwrap_or_default())
+        })?;
+        self.push_pull(stream, transport, label).await.map_err(GossipError::Rejected)
+    }
+
+    async fn push_pull(
+        &self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin,
+        transport: TransportKind,
+        label: &Label,
     ) -> Result<GossipState, String> {
         let options = PacketOptions { label: label.clone(), keyring: self.keyring.clone(), ..PacketOptions::default() };
         let mut request = if transport == TransportKind::Tcp { vec![Connection::Stream.byte()] } else { Vec::new() };
         let empty = StreamMessage::PushPull(PushPull::default());
         request.extend_from_slice(&encode_request(&empty, &options, &mut Env::default().rng()));
 
-        let uri = format!("http://{address}").parse().map_err(|_| "the address is not supported".to_owned())?;
-        let connected = self.connector.connect(uri).await;
-        let mut stream =
-            connected.map_err(|error| causes(&*error).last().map(ToString::to_string).unwrap_or_default())?;
         stream.write_all(&request).await.map_err(|error| error.to_string())?;
         stream.flush().await.map_err(|error| error.to_string())?;
 

@@ -12,6 +12,8 @@
 //! | `process.rs`, `metrics.rs` | a process's configuration, metrics and runtime configuration |
 //! | `stores.rs`, `server.rs` | choose and read the stores |
 //! | `gossip.rs`, `view.rs` | choose and read the gossip members |
+//! | `seeds.rs` | checks the seeds that are not gossip members |
+//! | `leads.rs` | queries the hosts that `--http-port` finds |
 //! | `gossip_page.rs` | reads gossip from a process's HTTP port |
 //! | `kubernetes.rs` | finds and reaches the pods of `--namespace` |
 //! | `fleet.rs` | finds the processes and rings, and observes them |
@@ -30,10 +32,12 @@ mod gossip;
 mod gossip_page;
 mod http;
 mod kubernetes;
+mod leads;
 mod metrics;
 mod options;
 mod outcome;
 mod process;
+mod seeds;
 mod server;
 mod stores;
 mod text;

@@ -2,6 +2,7 @@
 //!
 //! Every inspection also checks that Consul receives no write and that no member lists the inspector.
 
+mod clusters;
 mod namespace;
 mod operator;
 mod pods;
@@ -39,6 +40,9 @@ async fn solo(program: Program, size: usize) -> Option<DskitFleet> {
     let mut fleet = DskitFleet::new(program, size).await?;
     fleet.configure(&short_timeouts(program));
     fleet.configure("memberlist: {cluster_label: prod}");
+    if size == 1 && program == Program::Mimir {
+        fleet.configure("ingester: {ring: {replication_factor: 1}}");
+    }
     Some(fleet)
 }
 

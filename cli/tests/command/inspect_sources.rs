@@ -112,6 +112,8 @@ fn gossip_address(node: &Agent) -> String {
 fn cortex_config(consul: &Mock, gossip: Option<&Agent>) -> String {
     let config = recorded("config.yaml").replace("127.23.4.100:8500", &consul.host);
     let config = config.replace("localhost:8500", &consul.host);
+    // Most of the served rings have one instance.
+    let config = config.replace("replication_factor: 3", "replication_factor: 1");
     let Some(address) = gossip.map(gossip_address) else { return config.replace("store: multi", "store: consul") };
     let config = (1..=3).fold(config, |config, host| config.replace(&format!("127.23.4.{host}:7946"), &address));
     let port = address.rsplit(':').next().unwrap();
@@ -442,4 +444,25 @@ fn rollback_prints_its_yaml_and_marks_it_while_it_is_not_confirmed() {
     assert!(run.stdout.contains("Not confirmed as safe: Read consul and write to both stores"), "{}", run.stdout);
     assert!(run.stdout.contains("primary: consul") && !run.stdout.contains("next step"), "{}", run.stdout);
     assert_eq!(inspect(&[&process.host, "--rollback"]).json()["rolling_back"], true);
+}
+
+#[test]
+fn a_ring_that_is_overwritten_between_two_samples_blocks_a_rollback() {
+    let member = node("cx1", "transport: tcp");
+    member.eventually_in_ring("ACTIVE");
+    let mut reads = 0;
+    let consul = Mock::start(move |path| {
+        if path.trim_end_matches("?raw") != "/v1/kv/collectors/ring" {
+            return response("404 Not Found", "");
+        }
+        reads += usize::from(!path.ends_with("?raw"));
+        let value = BASE64_STANDARD.encode(ring(&[(if reads == 2 { "lone" } else { "cx1" }, 1)]));
+        response("200 OK", json!([{ "Key": "collectors/ring", "Value": value, "ModifyIndex": 7 }]).to_string())
+    });
+    let process = cortex(cortex_config(&consul, Some(&member)), "3-flipped");
+    // With this period, the window has samples only at its start and its end.
+    let flags = ["--rollback", "--window=5s", "--heartbeat-period=10s"];
+    let output = annulus_command().args(["inspect", &process.host]).args(flags).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.code() == Some(1) && text.contains("vanished from consul and returned: cx1"), "{text}");
 }

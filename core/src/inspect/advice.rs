@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::check::group;
 use super::fleet::{Fleet, Node, RingView, User};
-use super::gates::{gossiping, unused_blocks};
+use super::gates::{gossiping, remedy_for_unqueried, unused_blocks};
 use super::input::{Process, ProcessRing, Program};
 use super::observation::Store;
 use super::report::{Change, ConfigFile, LabelRound};
@@ -13,7 +13,11 @@ use crate::kv::StoreKind;
 use crate::migration::summarize_names;
 
 /// The placeholder for a cluster label.
-const LABEL: &str = "ENVIRONMENT.APPLICATION";
+pub(super) const PLACEHOLDER_LABEL: &str = "ENVIRONMENT.APPLICATION";
+
+/// The rounds that replace a verified label.
+pub(super) const RELABEL: &str =
+    "restart your processes three times: with verification disabled, with a new label, and with verification";
 
 const RESTART: &str = "Merge this into the configuration of every process that registers in or reads these \
     rings, and restart the processes one at a time. A command-line flag takes precedence over the file.";
@@ -21,6 +25,11 @@ const RESTART: &str = "Merge this into the configuration of every process that r
 const NEW_LABEL: &str = "No cluster_label is included, because some processes may gossip already, and a label would cut \
     them off. If none does, set one now: adding it later takes three more restarts. If some do, use their label and \
     join_members.";
+
+const ONLY_OWN_PROCESSES: &str = "Apply this to all of your own processes, and to none of another cluster. If \
+    two clusters have merged, forget each one's instances on the other's ring pages after the last round.";
+
+const REJOIN: &str = "Also set memberlist.rejoin_interval, for example to 1m, so that an evicted member returns.";
 
 const UNUSED_BLOCKS: &str = "This includes blocks that a process does not use now, so that a ring that is turned on \
     later does not need the old store. Apply it to all processes.";
@@ -118,19 +127,22 @@ fn static_change(fleet: &Fleet<'_>, stage: Stage, users: &[(&RingView<'_>, &User
         match label {
             Some(label) => gossip.push(("cluster_label", quoted(label))),
             None if !may_gossip(fleet) => {
-                gossip.push(("cluster_label", quoted(LABEL)));
-                notes.push(format!("Replace {LABEL} with a name that no other cluster uses."));
+                gossip.push(("cluster_label", quoted(PLACEHOLDER_LABEL)));
+                notes.push(format!("Replace {PLACEHOLDER_LABEL} with a name that no other cluster uses."));
             }
             None => notes.extend(gossiping(fleet).is_empty().then(|| NEW_LABEL.to_owned())),
         }
     }
-    if joining.iter().any(|process| !process.gossip.has_join_members) {
+    if joining.iter().any(|process| !process.gossip.has_seeds()) {
         gossip.push(("join_members", "[\"dns+GOSSIP_HOST:7946\"]".to_owned()));
         notes.push("Replace GOSSIP_HOST with a name that resolves to the addresses of the processes.".to_owned());
         if joining.iter().any(|process| process.program == Program::Loki) {
             keep_loki_stores(fleet, &mut blocks);
             notes.push(LOKI_INHERITANCE.to_owned());
         }
+    }
+    if joining.iter().any(|process| process.gossip.never_rejoins) {
+        notes.push(REJOIN.to_owned());
     }
     if stage < Stage::Flipped && users.iter().any(|(_, user)| user.stage.is_ok_and(|from| from >= Stage::Flipped)) {
         notes.push(STAYS_JOINING.to_owned());
@@ -179,7 +191,7 @@ fn may_gossip(fleet: &Fleet<'_>) -> bool {
             node.gossips()
                 || node.endpoint.metrics().is_some_and(|metrics| metrics.has_gossip_peers)
                 || node.process.other_rings.iter().any(ProcessRing::has_gossip)
-                || (node.process.gossip.has_join_members && !is_complete)
+                || (node.process.gossip.has_seeds() && !is_complete)
         })
 }
 
@@ -237,12 +249,15 @@ pub(super) fn label_round(fleet: &Fleet<'_>, round: LabelRound, label: Option<&s
         LabelRound::Verify => ("Verify the cluster label", true, true),
     };
     let settings = vec![
-        ("cluster_label", quoted(if is_sent { label.unwrap_or(LABEL) } else { "" })),
+        ("cluster_label", quoted(if is_sent { label.unwrap_or(PLACEHOLDER_LABEL) } else { "" })),
         ("cluster_label_verification_disabled", (!is_verified).to_string()),
     ];
     let mut notes = vec!["Restart every process with these settings, one at a time, before the next round.".to_owned()];
     if is_sent && label.is_none() {
-        notes.push(format!("Replace {LABEL} with a name that no other cluster uses."));
+        notes.push(format!("Replace {PLACEHOLDER_LABEL} with a name that no other cluster uses."));
+    }
+    if remedy_for_unqueried(fleet, &[]).is_some() {
+        notes.push(ONLY_OWN_PROCESSES.to_owned());
     }
     notes.extend(lost_tokens(fleet.nodes.iter().copied()));
     let yaml = yaml(&Blocks::from([("memberlist", settings)]));

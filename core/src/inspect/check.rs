@@ -4,9 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::fleet::RingView;
 use super::report::GateReport;
-use crate::cold::ColdSort as _;
 use crate::migration::gates::{GATES, Transition};
 use crate::migration::{GateState, summarize_names};
+use crate::wording::list_with;
+
+/// Maximum number of groups of processes that a gate describes.
+pub(super) const MAX_GROUPS: usize = 4;
 
 /// Returns the position of a gate in the table, which is also its order in a report.
 pub(super) fn position(gate: &GateReport) -> Option<usize> {
@@ -61,6 +64,15 @@ impl<'a> Check<'a> {
         }
     }
 
+    /// Closes the gate because processes differ in their label, and lists each label with its processes. Blames those
+    /// without the most common label, and none in a tie.
+    pub(super) fn blame_labels(&mut self, fault: &str, labels: &BTreeMap<&str, Vec<&'a str>>) {
+        self.fail(GateState::Closed, format!("{fault}: {}", list_labels(labels)));
+        if let Some(common) = most_common(labels) {
+            self.closed.blame.extend(labels.iter().filter(|(label, _)| *label != common).flat_map(|(_, names)| names));
+        }
+    }
+
     /// Records a condition of `names` that does not block, if there are any.
     pub(super) fn warn<'n>(
         &mut self,
@@ -91,6 +103,7 @@ impl<'a> Check<'a> {
             blame: blame.into_iter().map(str::to_owned).collect(),
             warning: (!self.warnings.is_empty()).then(|| self.warnings.join("; ")),
             overridden: false,
+            messages: [reasons, self.warnings].concat(),
         }
     }
 
@@ -111,10 +124,25 @@ pub(super) fn group<'a, T: Ord>(values: impl Iterator<Item = (T, &'a str)>) -> B
 /// Returns the names whose value differs from the most common one. If several values are the most common, returns all
 /// names.
 pub(super) fn minority<'a, T: Ord>(values: impl Iterator<Item = (T, &'a str)>) -> Vec<&'a str> {
-    let mut groups: Vec<_> = group(values).into_values().collect();
-    groups.cold_sort_by_key(Vec::len);
-    if !matches!(&groups[..], [.., second, first] if second.len() == first.len()) {
-        groups.pop();
-    }
-    groups.concat()
+    let groups = group(values);
+    let common = most_common(&groups);
+    groups.iter().filter(|(value, _)| Some(*value) != common).flat_map(|(_, names)| names).copied().collect()
+}
+
+/// Returns the value with the most names, or `None` in a tie.
+pub(super) fn most_common<'g, T>(groups: &'g BTreeMap<T, Vec<&str>>) -> Option<&'g T> {
+    let most = groups.values().map(Vec::len).max()?;
+    let mut values = groups.iter().filter(|(_, names)| names.len() == most).map(|(value, _)| value);
+    values.next().filter(|_| values.next().is_none())
+}
+
+/// Lists the first few names in alphabetical order.
+pub(super) fn list_names<'n>(names: impl IntoIterator<Item = &'n str>) -> String {
+    summarize_names(names.into_iter()).map(|(_, list)| list).unwrap_or_default()
+}
+
+/// Lists each label with its processes.
+pub(super) fn list_labels(labels: &BTreeMap<&str, Vec<&str>>) -> String {
+    let groups = labels.iter().map(|(label, names)| format!("{label:?} on {}", list_names(names.iter().copied())));
+    list_with(" and ", groups, MAX_GROUPS)
 }

@@ -8,12 +8,11 @@ use super::gates;
 use super::inspection::Inspection;
 use super::label::Labels;
 use super::ownership::{Ownership, SampledRing};
-use super::report::{Change, GateReport, Report, Safety, Unchecked};
+use super::report::{Change, GateReport, Report, Safety};
 use super::stage::{Stage, Step};
 use super::state::UNKNOWN_STAGE;
 use super::{advice, rollback};
 use crate::clock::Now;
-use crate::cold::CollectMap as _;
 use crate::migration::gates::{LABEL, STAGE};
 
 const DURING_ROLLBACK: &str = "If a rollback is under way, do not apply this. Inspect with --rollback instead.";
@@ -36,12 +35,12 @@ impl Inspection {
         gates::next_scrape(&Fleet::of(self))
     }
 
-    /// Returns the live instances that belong to no added process, in id order.
+    /// Returns the keys of the rings that should also be read from the old store between samples, because a wrong
+    /// value may last only until the next mirror write.
     #[must_use]
-    pub fn unchecked(&self) -> Vec<Unchecked> {
+    pub fn watched_rings(&self) -> Vec<String> {
         let fleet = Fleet::of(self);
-        let found = fleet.rings.iter().flat_map(|ring| ring.unchecked()).collect_map();
-        found.into_iter().map(|(id, addr)| Unchecked { id: id.to_owned(), addr: addr.to_owned() }).collect()
+        fleet.rings.iter().filter(|ring| ring.is_mirrored_back()).map(|ring| ring.key.to_owned()).collect()
     }
 
     /// Evaluates the observation. The gates named in `overrides` do not block.
@@ -72,10 +71,9 @@ impl Inspection {
 impl Report {
     /// Returns the verdict on the next step of the migration.
     fn of(fleet: &Fleet<'_>, overrides: &[&str]) -> Self {
-        let mut labels = Labels::of(fleet);
-        let mut gates = gates::evaluate(fleet);
-        gates.extend(labels.gate.take());
-        let mut gates: Vec<_> = gates.into_iter().map(|gate| gate.with_overrides(overrides)).collect();
+        let mut gates: Vec<_> = gates::evaluate(fleet).into_iter().map(|gate| gate.with_overrides(overrides)).collect();
+        let mut labels = Labels::of(fleet, overrides, gates::has_merged(&gates));
+        gates.extend(labels.gate.take().map(|gate| gate.with_overrides(overrides)));
         let convergence = Convergence::of(fleet, &gates);
         let stages = gates::stages::before_step(fleet, &convergence);
         gates.extend(stages.into_iter().map(|gate| gate.with_overrides(overrides)));
@@ -84,7 +82,7 @@ impl Report {
         let (changes, remedy) = changes(fleet, &report.gates, &labels, &convergence);
         Self {
             step,
-            summary: summary(fleet, report.verdict, step),
+            summary: gates::with_missing_roles(fleet, summary(fleet, report.verdict, step)),
             label: labels.report,
             changes,
             remedy,
@@ -114,6 +112,9 @@ fn changes(
     labels: &Labels,
     convergence: &Convergence<'_>,
 ) -> (Vec<Change>, bool) {
+    if gates::has_merged(gates) {
+        return (Vec::new(), false);
+    }
     let label = labels.report.as_ref().and_then(|report| report.label.as_deref());
     let is_closed = |name: &str| gates.iter().any(|gate| gate.name == name && gate.is_closed());
     let mut remedies = Vec::new();

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::input::{Process, ProcessRing, Program, Replication};
+use super::input::{Process, ProcessRing, Program, Replication, SeedResponse};
 use super::inspection::{Endpoint, Inspection, Members, Ring};
 use super::observation::{Findings, RingLog, Store, Timing};
 use super::ownership::Replicas;
 use super::stage::Stage;
 use crate::clock::Now;
 use crate::kv::StoreKind;
+use crate::migration::Peer;
 use crate::ring::{Desc, Placement};
 
 /// An inspection, evaluated at one moment.
@@ -19,6 +20,8 @@ pub(super) struct Fleet<'a> {
     pub(super) nodes: Vec<Node<'a>>,
     pub(super) rings: Vec<RingView<'a>>,
     pub(super) members: Option<&'a Members>,
+    pub(super) seeds: &'a BTreeMap<String, SeedResponse>,
+    pub(super) unqueried: &'a BTreeMap<String, String>,
     /// The range of stages in the rings that [count](RingView::counts).
     pub(super) stages: Option<Stages>,
     /// Whether the operator has selected some of the rings.
@@ -88,6 +91,8 @@ impl<'a> Fleet<'a> {
             nodes,
             rings,
             members: inspection.members.as_ref(),
+            seeds: &inspection.seeds,
+            unqueried: &inspection.unqueried,
             stages,
             is_partial: inspection.is_partial,
         }
@@ -101,6 +106,12 @@ impl<'a> Fleet<'a> {
     /// Returns `true` if the ring with this key is inspected.
     pub(super) fn has_ring(&self, key: &str) -> bool {
         self.rings.iter().any(|ring| ring.key == key)
+    }
+
+    /// Returns `true` if any of these members is in the observed gossip cluster.
+    pub(super) fn has_any_member(&self, peers: &[Peer]) -> bool {
+        let mut members = self.members.iter().flat_map(|members| members.latest.iter().flatten());
+        members.any(|member| peers.iter().any(|peer| peer.name == member.name))
     }
 
     /// Iterates over the users of all rings.
@@ -247,6 +258,21 @@ impl<'a> RingView<'a> {
         self.is_compared() && self.stage.is_some_and(Stage::mirrors)
     }
 
+    /// Returns `true` if a process replaces the ring in the old store with its own view of gossip.
+    pub(super) fn is_mirrored_back(&self) -> bool {
+        self.users.iter().any(|user| user.stage == Ok(Stage::Flipped))
+    }
+
+    /// Iterates over the ring's value in each readable store, with the primary first.
+    pub(super) fn values(&self) -> impl Iterator<Item = &'a Desc> + use<'a> {
+        [self.primary, self.primary.other()].map(|store| self.log.store(store).value()).into_iter().flatten()
+    }
+
+    /// Returns the ids of the queried processes that register in the ring.
+    pub(super) fn queried_ids(&self) -> BTreeSet<&'a str> {
+        self.users.iter().filter_map(|user| user.ring.instance_id.as_deref()).collect()
+    }
+
     /// Returns the id and address of each live instance. A partition ring has none.
     pub(super) fn instances(&self) -> &[(&'a str, &'a str)] {
         if self.log.is_partition_ring { &[] } else { &self.findings.live }
@@ -254,7 +280,7 @@ impl<'a> RingView<'a> {
 
     /// Returns the id and address of each live instance that belongs to no known process.
     pub(super) fn unchecked(&self) -> Vec<(&'a str, &'a str)> {
-        let known: BTreeSet<_> = self.users.iter().filter_map(|user| user.ring.instance_id.as_deref()).collect();
+        let known = self.queried_ids();
         self.instances().iter().copied().filter(|(id, _)| !known.contains(id)).collect()
     }
 

@@ -1,10 +1,12 @@
 //! The facts about a fleet that the caller collects.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Serialize;
 
 use crate::kv::StoreKind;
+use crate::migration::Peer;
 use crate::ring::Desc;
 use crate::ring::partition::PartitionRingDesc;
 
@@ -48,12 +50,38 @@ pub struct Process {
     pub other_rings: Vec<ProcessRing>,
     /// Every `kvstore` block that mentions Consul or etcd, including those of `rings` and `other_rings`.
     pub blocks: Vec<StoreBlock>,
-    /// Whether the process runs a querier.
-    pub is_querier: bool,
+    /// The components that the process runs, such as `querier`.
+    pub roles: Vec<String>,
+    /// The components that a cluster with this configuration must run, and that depend on a ring.
+    pub required_roles: Vec<&'static str>,
+    /// The long-term storage, if the process has a role that uses it.
+    pub storage: Option<Storage>,
     /// The `memberlist` section.
     pub gossip: GossipSettings,
     /// Whether `runtime_config.file` is set.
     pub has_runtime_file: bool,
+}
+
+/// The place where a cluster keeps its blocks or chunks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Storage {
+    /// The backend with its bucket and prefix, such as `s3:blocks/prod`.
+    pub location: String,
+    /// Whether the location is a directory, whose path may differ between the hosts of one cluster.
+    pub is_directory: bool,
+}
+
+/// The result of requesting the gossip state from a seed whose address belongs to no member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SeedResponse {
+    /// The seed listed these live members.
+    Members(Vec<Peer>),
+    /// The seed accepted the connection but not the request, as a member with another label does.
+    Rejected,
+    /// The connection failed or timed out.
+    Unreachable,
+    /// The seed was not contacted, for example because its name has no address here.
+    Skipped,
 }
 
 /// The settings for Consul or for etcd in one `kvstore` block.
@@ -80,8 +108,10 @@ pub struct GossipSettings {
     pub label: Option<String>,
     /// Whether the process accepts traffic with any label.
     pub verification_disabled: bool,
-    /// Whether `join_members` is set.
-    pub has_join_members: bool,
+    /// The items of `join_members`.
+    pub seeds: BTreeSet<String>,
+    /// Whether `rejoin_interval` is 0.
+    pub never_rejoins: bool,
     /// Whether a ring that the process's target uses needs memberlist. These programs start it only on demand.
     pub is_needed: bool,
 }
@@ -203,6 +233,10 @@ pub enum RingValue {
 }
 
 impl Process {
+    pub(super) fn runs(&self, role: &str) -> bool {
+        self.roles.iter().any(|own| own == role)
+    }
+
     /// Returns `true` if the process applies `multi_kv_config` from its runtime file to `ring`.
     pub(super) fn follows_runtime_file(&self, ring: &ProcessRing) -> bool {
         self.has_runtime_file
@@ -222,7 +256,13 @@ impl Process {
 
     /// Returns `true` if the configuration suggests that this process or another one runs memberlist.
     pub(super) fn mentions_gossip(&self) -> bool {
-        self.gossip.is_needed || self.gossip.has_join_members || self.other_rings.iter().any(ProcessRing::has_gossip)
+        self.gossip.is_needed || self.gossip.has_seeds() || self.other_rings.iter().any(ProcessRing::has_gossip)
+    }
+}
+
+impl GossipSettings {
+    pub(super) fn has_seeds(&self) -> bool {
+        !self.seeds.is_empty()
     }
 }
 

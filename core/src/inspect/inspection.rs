@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::input::{Metrics, Process, ProcessRing, RingSpec, RingValue};
+use super::input::{Metrics, Process, ProcessRing, RingSpec, RingValue, SeedResponse};
 use super::observation::{RingLog, Timing};
 use crate::clock::Now;
 use crate::kv::StoreKind;
@@ -14,7 +14,8 @@ use crate::migration::Peer;
 /// 1. Add the processes and any further rings.
 /// 2. Record each process's metrics.
 /// 3. Record the gossip members and every ring. Repeat this for as long as [`Inspection::next_sample`] returns a delay.
-/// 4. Record the metrics again. Repeat this for as long as [`Inspection::next_scrape`] returns a delay.
+///    During each delay, also record the rings of [`Inspection::watched_rings`] from the old store.
+/// 4. Record the seeds. Record the metrics again, for as long as [`Inspection::next_scrape`] returns a delay.
 /// 5. Call [`Inspection::report`].
 ///
 /// Only the latest sample of each ring and store is kept, so memory does not grow with the number of samples.
@@ -23,6 +24,10 @@ pub struct Inspection {
     pub(super) processes: BTreeMap<String, Endpoint>,
     pub(super) rings: BTreeMap<String, Ring>,
     pub(super) members: Option<Members>,
+    /// The seeds that are not listed as members, by address.
+    pub(super) seeds: BTreeMap<String, SeedResponse>,
+    /// The reason why no process was added, by the URL of a lead that need not have one.
+    pub(super) unqueried: BTreeMap<String, String>,
     pub(super) is_partial: bool,
 }
 
@@ -77,6 +82,11 @@ impl Inspection {
             .insert(url.to_owned(), Endpoint { process, first_metrics: None, last_metrics: None, scraped: 0 });
     }
 
+    /// Records why a lead gave no process. Unlike an error in [`Inspection::add_process`], this does not block.
+    pub fn add_unqueried(&mut self, url: &str, reason: &str) {
+        self.unqueried.insert(url.to_owned(), reason.to_owned());
+    }
+
     /// Adds a ring that need not belong to any added process. Its known settings replace those of the processes.
     pub fn add_ring(&mut self, spec: RingSpec, old_store: Option<StoreKind>) {
         let ring = self.rings.entry(spec.key.clone()).or_default();
@@ -103,6 +113,18 @@ impl Inspection {
     pub fn record_members(&mut self, label: &str, members: Result<Vec<Peer>, String>) {
         let previous = self.members.take().and_then(|members| members.latest.ok()).unwrap_or_default();
         self.members = Some(Members { label: label.to_owned(), latest: members, previous });
+    }
+
+    /// Records the responses of the seeds that are not listed as members, by address.
+    pub fn record_seeds(&mut self, seeds: BTreeMap<String, SeedResponse>) {
+        self.seeds = seeds;
+    }
+
+    /// Records a read of the old store between two samples.
+    pub fn record_old_ring(&mut self, key: &str, value: RingValue) {
+        if let Some(ring) = self.rings.get_mut(key) {
+            ring.log.record_old(value);
+        }
     }
 
     /// Records a ring's value in the old store (Consul or etcd) and in gossip. An error counts only at the stages that

@@ -1,6 +1,7 @@
 //! The rounds of restarts that give a gossip cluster its label.
 
-use super::check::{Check, group, minority};
+use super::advice::{PLACEHOLDER_LABEL, RELABEL};
+use super::check::{Check, group, most_common};
 use super::fleet::Fleet;
 use super::gates::{gossiping, remedy_for_unqueried};
 use super::report::{GateReport, LabelReport, LabelRound, Safety};
@@ -48,7 +49,8 @@ impl LabelRound {
 }
 
 impl Labels {
-    pub(super) fn of(fleet: &Fleet<'_>) -> Self {
+    /// Evaluates the labels. A fleet that [has merged](super::gates::has_merged) must not be given a common label.
+    pub(super) fn of(fleet: &Fleet<'_>, overrides: &[&str], has_merged: bool) -> Self {
         let mut check = Check::of_fleet(LABEL);
         let mut processes = Vec::new();
         let mut unsupported = Vec::new();
@@ -78,11 +80,17 @@ impl Labels {
         };
 
         let labels =
-            || processes.iter().filter(|(_, label, _)| !label.is_empty()).map(|&(_, label, name)| (label, name));
-        let label = group(labels()).into_iter().max_by_key(|(_, names)| names.len()).map(|(label, _)| label);
-        let deviating = minority(labels());
-        let has_one_label = deviating.is_empty();
-        check.blame(Closed, deviating, |_, list| format!("the cluster label of {list} differs from the others"));
+            group(processes.iter().filter(|(_, label, _)| !label.is_empty()).map(|&(_, label, name)| (label, name)));
+        let label = most_common(&labels).copied();
+        if labels.len() > 1 {
+            check.blame_labels("the cluster labels differ", &labels);
+        }
+        if labels.contains_key(PLACEHOLDER_LABEL) {
+            check.note(format!(
+                "the label is still the placeholder {PLACEHOLDER_LABEL}, which another cluster may have too"
+            ));
+            check.note(format!("to change it, {RELABEL}"));
+        }
 
         // Processes that are two rounds apart are already cut off from each other, so the minority joins the majority.
         let is_split = low != high && low.next() != Some(high);
@@ -104,12 +112,12 @@ impl Labels {
             }
         }
         let (next_round, target) = match current.next() {
-            _ if !has_one_label => (Some(Safety::Unsafe), None),
+            _ if has_merged || labels.len() > 1 => (Some(Safety::Unsafe), None),
             _ if !is_uniform => (Some(Safety::Unsafe), Some(current)),
             None => (None, None),
             // The first round only widens what a process accepts, so it is safe whatever the others do.
             Some(LabelRound::Accept) => (Some(Safety::Safe), Some(LabelRound::Accept)),
-            Some(next) => match remedy_for_unqueried(fleet) {
+            Some(next) => match remedy_for_unqueried(fleet, overrides) {
                 None => (Some(Safety::Safe), Some(next)),
                 Some(remedy) => {
                     check.note(format!("the next round is safe only if every member has completed this one. {remedy}"));

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::input::RingValue;
+use super::overwrites::Overwrites;
 use super::stage::Stage;
 use crate::clock::Now;
 use crate::migration::{Evidence, Extra, Track, live_entry};
@@ -97,6 +98,7 @@ pub(super) struct RingLog {
     to_gossip: CopyLog,
     to_old: CopyLog,
     differences: Differences,
+    overwrites: Overwrites,
 }
 
 /// The observations of one ring in one store.
@@ -173,11 +175,24 @@ impl RingLog {
             self.is_partition_ring |= matches!(value, Ok(RingValue::Partitions(_)));
             log.record(now.mono, value.map(into_desc));
         }
+        if let Ok(old) = self.old.value() {
+            self.overwrites.record(old);
+        }
         if let (Ok(old), Ok(gossip)) = (self.old.value(), self.gossip.value()) {
             self.differences.update(old, gossip, now.mono);
             self.to_gossip.record(&self.old, old, gossip, timing, now);
             self.to_old.record(&self.gossip, gossip, old, timing, now);
         }
+    }
+
+    /// Records a read of the old store between two samples.
+    pub(super) fn record_old(&mut self, value: RingValue) {
+        self.overwrites.record(&into_desc(value));
+    }
+
+    /// Iterates over the entries that the old store lost for a while, although gossip had them in every sample.
+    pub(super) fn overwritten(&self) -> impl Iterator<Item = &str> {
+        self.overwrites.returned().filter(|id| self.gossip.heartbeats.get(*id).is_some_and(|one| !one.is_new))
     }
 
     pub(super) const fn store(&self, store: Store) -> &StoreLog {

@@ -74,6 +74,9 @@ pub struct GateReport {
     pub warning: Option<String>,
     /// Whether the gate is not open and the operator has overridden it.
     pub overridden: bool,
+    /// The separate faults and warnings that `reason` and `warning` combine, for text output.
+    #[serde(skip)]
+    pub messages: Vec<String>,
 }
 
 /// The stage of one ring.
@@ -104,15 +107,6 @@ pub struct ProcessReport {
     pub stage: Option<Stage>,
     /// The reason why its settings or metrics could not be read.
     pub error: Option<String>,
-}
-
-/// A live instance whose process was not queried.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Unchecked {
-    /// The instance's id.
-    pub id: String,
-    /// The instance's address in the ring, whose port serves gRPC.
-    pub addr: String,
 }
 
 /// A change to one configuration file.

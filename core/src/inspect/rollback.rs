@@ -13,10 +13,10 @@ use super::stage::Stage;
 use super::state::UNKNOWN_STAGE;
 use crate::migration::GateState;
 use crate::migration::gates::Transition;
-use crate::migration::gates::{LEFTOVERS, OTHERS, READERS, RING, SOURCES, STAGE};
+use crate::migration::gates::{ISLANDS, LEFTOVERS, MERGE, OTHERS, READERS, RING, SOURCES, STAGE};
 
-/// The gates that show which store every process reads.
-const COMPLETION_GATES: [&str; 4] = [SOURCES, STAGE, RING, OTHERS];
+/// The gates that show which store every process reads, and that the processes are one cluster.
+const COMPLETION_GATES: [&str; 6] = [SOURCES, MERGE, STAGE, RING, ISLANDS, OTHERS];
 
 /// Returns whether a fleet that is migrating to `stage` could roll back instead, given the gates of its next step.
 pub(super) fn outlook(fleet: &Fleet<'_>, stage: Stage, gates: &[GateReport]) -> Option<RollbackReport> {
@@ -63,11 +63,12 @@ pub(super) fn report(fleet: &Fleet<'_>, overrides: &[&str]) -> Report {
     let must_mirror = report.gates.iter().any(|gate| gate.name == STAGE && gate.is_closed());
     let changes = match report.stage {
         Some(Stage::Finished) => Vec::new(),
+        _ if gates::has_merged(&report.gates) => Vec::new(),
         _ => return_to(fleet, if must_mirror { Stage::Flipped } else { Stage::Dual }),
     };
     Report {
         rolling_back: true,
-        summary: summary(fleet, report.verdict),
+        summary: gates::with_missing_roles(fleet, summary(fleet, report.verdict)),
         remedy: must_mirror && !changes.is_empty(),
         changes,
         ..report
@@ -85,12 +86,11 @@ fn into_warning(gate: GateReport) -> GateReport {
     if gate.state == GateState::Open {
         return gate;
     }
-    let messages: Vec<_> = [Some(gate.reason), gate.warning].into_iter().flatten().collect();
     GateReport {
         state: GateState::Open,
         reason: "the rollback does not depend on this gate".to_owned(),
         blame: Vec::new(),
-        warning: Some(messages.join("; ")),
+        warning: Some(gate.messages.join("; ")),
         ..gate
     }
 }
@@ -106,6 +106,7 @@ fn summary(fleet: &Fleet<'_>, verdict: Safety) -> String {
         (true, Safety::Unsafe) => format!("It is not safe to return reads to {old}."),
         (true, Safety::Unknown) => format!("It is not known whether it is safe to return reads to {old}."),
         (false, Safety::Safe) => format!("The rollback is complete: the migrating rings are read from {old}."),
-        (false, _) => "It is not known whether the rollback is complete.".to_owned(),
+        (false, Safety::Unsafe) => format!("The queried processes read {old}, but a fault remains."),
+        (false, Safety::Unknown) => "It is not known whether the rollback is complete.".to_owned(),
     }
 }

@@ -3,8 +3,10 @@
 #![allow(clippy::unwrap_used)]
 
 mod advice;
+mod clusters;
 mod convergence;
 mod coverage;
+mod discovery;
 mod evidence;
 mod faults;
 mod layouts;

@@ -4,6 +4,7 @@
 
 mod blocks;
 mod prune;
+mod storage;
 #[cfg(test)]
 mod tests;
 
@@ -79,7 +80,7 @@ pub struct StoreServer {
     pub tls: bool,
 }
 
-/// The addresses at which a process and its peers accept gossip.
+/// The address at which a process accepts gossip.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GossipEndpoint {
@@ -87,8 +88,6 @@ pub struct GossipEndpoint {
     pub host: Option<String>,
     /// The port that belongs to `host`.
     pub port: u16,
-    /// The seeds, as in `memberlist.join_members`.
-    pub join_members: Vec<String>,
     /// Whether TLS is enabled.
     pub tls: bool,
 }
@@ -149,7 +148,9 @@ impl RunningConfig {
             rings,
             other_rings,
             blocks: blocks::find(&settings, dialect),
-            is_querier: settings.runs("querier"),
+            roles: settings.targets.clone(),
+            required_roles: required_roles(&settings, dialect.rings.iter().filter(exists)),
+            storage: storage::find(&settings, program),
             gossip: gossip_settings(&settings, dialect, gossips),
             has_runtime_file: !runtime_paths.is_empty(),
         };
@@ -247,6 +248,18 @@ fn dialect(program: Program) -> &'static Dialect {
         Program::Loki => super::Program::Loki.dialect(),
         Program::Tempo => super::Program::Tempo.dialect(),
     }
+}
+
+/// Returns the components that a cluster with these rings must run, and that depend on one of them.
+fn required_roles<'a>(settings: &Settings, rings: impl Iterator<Item = &'a Ring>) -> Vec<&'static str> {
+    let shared: Vec<_> = rings.filter(|ring| !settings.is(&format!("{}.store", ring.store()), "inmemory")).collect();
+    // Tempo 3 has live stores instead of ingesters.
+    let has_live_stores = shared.iter().any(|ring| ring.component == "live-store" && ring.form == RingKind::Partitions);
+    let mut roles = vec!["distributor", if has_live_stores { "live-store" } else { "ingester" }, "querier"];
+    if shared.iter().any(|ring| ring.readers.contains(&"query-frontend")) {
+        roles.push("query-frontend");
+    }
+    roles
 }
 
 fn list(settings: &Settings, key: &str) -> Vec<String> {
@@ -353,11 +366,13 @@ fn gossip_settings(settings: &Settings, dialect: &Dialect, is_needed: bool) -> G
     // The member's name defaults to the host name. So does the ID in a ring that the process does not join.
     let mut unjoined = dialect.rings.iter().filter(|ring| !settings.runs(ring.component));
     let host_name = || unjoined.find_map(|ring| settings.text(&id_key(ring)));
+    let rejoin_interval = settings.text("memberlist.rejoin_interval").and_then(|text| duration(&text));
     GossipSettings {
         node_name: settings.text("memberlist.node_name").or_else(host_name).unwrap_or_default(),
         label: settings.values.get("memberlist.cluster_label").and_then(plain),
         verification_disabled: settings.is_on("memberlist.cluster_label_verification_disabled"),
-        has_join_members: settings.is_set("memberlist.join_members"),
+        seeds: list(settings, "memberlist.join_members").into_iter().collect(),
+        never_rejoins: rejoin_interval.is_some_and(|interval| interval.is_zero()),
         is_needed,
     }
 }
@@ -371,7 +386,6 @@ fn gossip_endpoint(settings: &Settings) -> GossipEndpoint {
     GossipEndpoint {
         host: advertised.or_else(|| list(settings, "memberlist.bind_addr").into_iter().find(is_specific)),
         port: advertised_port.or_else(|| port("memberlist.bind_port")).unwrap_or(DEFAULT_GOSSIP_PORT),
-        join_members: list(settings, "memberlist.join_members"),
         tls: settings.is_on("memberlist.tls_enabled"),
     }
 }

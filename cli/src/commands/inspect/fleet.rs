@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use annulus_core::clock::Now;
 use annulus_core::cold::CollectMap as _;
-use annulus_core::inspect::{Inspection, RingSpec, RingValue};
-use annulus_core::migration::PeerKind;
+use annulus_core::inspect::{Inspection, LeadSource, RingSpec, RingValue};
 use annulus_core::ring::codec::RING_CODEC_ID;
 use annulus_core::ring::partition::PARTITION_RING_CODEC_ID;
 use annulus_core::wording::list;
@@ -15,14 +14,13 @@ use futures_util::future::join_all;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
-use super::contacts::{self, host_of, host_port};
 use super::context::Context;
 use super::gossip::Gossip;
-use super::http::concurrently;
 use super::process::{self, Discovered, Found, Process, Scraped};
 use super::server::Server;
 use super::stores::{self, Choice, decode, names_partitions};
 use super::view::View;
+use super::{contacts, leads, seeds};
 use crate::output::{Format, whole_seconds};
 
 const DEFAULT_PREFIXES: [&str; 3] = ["collectors/", "rulers/", "alertmanagers/"];
@@ -32,6 +30,9 @@ const MAX_LISTED_KEYS: usize = 64;
 
 /// Maximum number of times that `--http-port` follows the rings. Each time, new processes may reveal new rings.
 const MAX_EXPANSIONS: usize = 3;
+
+/// The pause between the reads of the old store that fill the time between two samples.
+const WATCH_PAUSE: Duration = Duration::from_millis(200);
 
 /// The key that stands for the rings that a failed listing may have missed.
 const UNLISTED: &str = "*";
@@ -44,7 +45,9 @@ pub(super) struct Fleet<'a> {
     processes: Vec<Process>,
     /// The URLs that cannot be used, with the reason.
     failures: BTreeMap<String, String>,
-    /// All URLs that have been tried.
+    /// The URLs of seeds and old ring entries that gave no process, with the reason.
+    unqueried: BTreeMap<String, String>,
+    /// All other URLs that have been tried.
     tried: BTreeSet<String>,
     /// By key.
     rings: BTreeMap<String, Ring>,
@@ -61,8 +64,15 @@ struct Ring {
 impl<'a> Fleet<'a> {
     /// Finds the rings, and with `--http-port` the other processes.
     pub(super) async fn survey(context: &'a Context<'a>, found: Vec<Found>) -> Self {
-        let (processes, failures, tried, rings) = Default::default();
-        let mut fleet = Self { context, processes, failures, tried, rings, gossip: None };
+        let mut fleet = Self {
+            context,
+            processes: Vec::new(),
+            failures: BTreeMap::new(),
+            unqueried: BTreeMap::new(),
+            tried: BTreeSet::new(),
+            rings: BTreeMap::new(),
+            gossip: None,
+        };
         fleet.add(found);
         fleet.find_rings().await;
         if let Some(port) = context.options.http_port.filter(|_| context.cluster.is_none()) {
@@ -112,8 +122,10 @@ impl<'a> Fleet<'a> {
         self.processes.retain(|process| {
             let program = process.config.process.program;
             if program != first {
-                let reason =
-                    format!("it runs {program}, but the first process runs {first}; inspect one cluster at a time");
+                let reason = format!(
+                    "it runs {program}, but the first process runs {first}; inspect one cluster at a time. If the two \
+                     have merged, see `annulus explain merge`"
+                );
                 self.failures.insert(process.target.url.clone(), reason);
             }
             program == first
@@ -263,52 +275,31 @@ impl<'a> Fleet<'a> {
 
     /// Queries the processes that no URL has reached at `port` of their hosts. Returns whether any process was added.
     async fn expand(&mut self, port: u16) -> bool {
-        let context = self.context;
-        let timeout = self.context.options.timeout;
         let mut inspection = self.inspection();
         let view = self.sample(&mut inspection).await;
-        let is_https = self.processes.iter().any(|process| process.target.url.starts_with("https://"));
-        let scheme = if is_https { "https" } else { "http" };
-        let hosts = inspection.unchecked().into_iter().filter_map(|instance| host_of(&instance.addr));
-        let hosts = hosts.chain(view.map(|view| self.hosts_outside_rings(&view)).unwrap_or_default());
-        let path = self.processes.first().map_or("", |process| process.config.path_prefix.as_str());
-        let urls = hosts.map(|host| format!("{scheme}://{}{path}", host_port(&host, port)));
-        let urls: BTreeSet<String> = urls.filter(|url| !self.tried.contains(url)).collect();
-
-        let is_local = self.is_local().await;
-        let checks = concurrently(urls.iter().map(|url| contacts::check(url, is_local, timeout))).await;
-        let mut targets = Vec::new();
-        for (url, check) in urls.into_iter().zip(checks) {
-            let check = check.map_err(|reason| format!("the address in the ring {reason}; pass the process's URL"));
-            match check.and_then(|()| context.http.target(&url).map_err(|error| format!("{error:#}"))) {
-                Ok(target) => targets.push(target),
-                Err(reason) => {
-                    self.tried.insert(url.clone());
-                    self.failures.insert(url, reason);
-                }
-            }
-        }
+        self.check_seeds(&mut inspection, view).await;
+        let mut leads = leads::by_url(inspection.leads(), &self.processes, port);
+        leads.retain(|url, sources| {
+            !self.tried.contains(url) && (sources.contains(&LeadSource::Live) || !self.unqueried.contains_key(url))
+        });
+        let followed = leads::follow(self.context, &leads, self.is_local().await).await;
+        self.unqueried.retain(|url, _| !leads.contains_key(url));
+        self.unqueried.extend(followed.unqueried);
+        self.tried.extend(followed.refused.keys().cloned());
+        self.failures.extend(followed.refused);
         let before = self.processes.len();
-        self.add(process::discover(context, targets).await);
+        self.add(followed.found);
         self.processes.len() != before
     }
 
-    /// Returns the hosts of the gossip members that are in no ring and have not been reached, such as queriers.
-    fn hosts_outside_rings(&self, view: &View) -> Vec<String> {
-        let names = self.processes.iter().map(|process| process.config.process.gossip.node_name.as_str());
-        let names: BTreeSet<&str> = names.collect();
-        let mut in_rings = BTreeSet::new();
-        for key in self.rings.keys() {
-            if let Ok(RingValue::Instances(ring)) = gossiped(view, key) {
-                in_rings.extend(ring.instances.iter().filter_map(|(_, instance)| host_of(&instance.addr)));
-            }
+    /// Records the seeds that `view` does not list. `--gossip` replaces the seeds, which must not get its credentials.
+    async fn check_seeds(&self, inspection: &mut Inspection, view: Option<View>) {
+        if let Some(Gossip::Ports(ports)) = &self.gossip
+            && let Some(view) = view
+            && self.context.access.gossip.is_empty()
+        {
+            inspection.record_seeds(seeds::check(self.context, &self.processes, ports, &view).await);
         }
-        // dskit appends a random suffix to a member's name.
-        let is_reached =
-            |name: &str| names.contains(name) || name.rsplit_once('-').is_some_and(|(stem, _)| names.contains(stem));
-        let members =
-            view.members.iter().filter(|member| member.kind == PeerKind::Foreign && !is_reached(&member.name));
-        members.filter_map(|member| Some(member.ip?.to_string())).filter(|host| !in_rings.contains(host)).collect()
     }
 
     /// Returns whether all processes and stores are on loopback, so that the rings' loopback addresses are valid here.
@@ -336,6 +327,9 @@ impl<'a> Fleet<'a> {
         for (url, reason) in &self.failures {
             inspection.add_process(url, Err(reason.clone()));
         }
+        for (url, reason) in &self.unqueried {
+            inspection.add_unqueried(url, reason);
+        }
         let heartbeat_period = options.heartbeat_period;
         let heartbeat_timeout = options.heartbeat_timeout;
         for (key, ring) in &self.rings {
@@ -359,8 +353,8 @@ impl<'a> Fleet<'a> {
         let fixed = self.context.options.window;
         let bar = progress_bar(output);
         let start = Instant::now();
-        loop {
-            self.sample(&mut inspection).await;
+        let view = loop {
+            let view = self.sample(&mut inspection).await;
             let wanted = inspection.next_sample(Now::read());
             let wait = match fixed {
                 Some(window) => {
@@ -369,9 +363,11 @@ impl<'a> Fleet<'a> {
                 }
                 None => wanted,
             };
-            let Some(wait) = wait.filter(|_| !self.rings.is_empty()) else { break };
-            show_progress(&bar, start, fixed.unwrap_or_else(|| inspection.window()), wait).await;
-        }
+            let Some(wait) = wait.filter(|_| !self.rings.is_empty()) else { break view };
+            let window = fixed.unwrap_or_else(|| inspection.window());
+            tokio::join!(show_progress(&bar, start, window, wait), self.watch_old_store(&mut inspection, wait));
+        };
+        self.check_seeds(&mut inspection, view).await;
         loop {
             self.record_metrics(&mut inspection, process::scrape(&self.processes, Some(&start_times)).await);
             let Some(wait) = inspection.next_scrape().filter(|_| fixed.is_none()) else { break };
@@ -380,6 +376,21 @@ impl<'a> Fleet<'a> {
         bar.finish_and_clear();
         let window = fixed.unwrap_or_else(|| inspection.window());
         (inspection, window)
+    }
+
+    /// Reads the watched rings from the old store repeatedly for `time`. Errors are left to the next sample.
+    async fn watch_old_store(&self, inspection: &mut Inspection, time: Duration) {
+        let end = Instant::now() + time;
+        let keys = inspection.watched_rings();
+        while !keys.is_empty() && Instant::now() + WATCH_PAUSE < end {
+            sleep(WATCH_PAUSE).await;
+            let rings = || self.rings.iter().filter(|(key, _)| keys.contains(key));
+            let values = join_all(rings().map(|(key, ring)| ring.read(self.context, key))).await;
+            for ((key, _), value) in rings().zip(values) {
+                let Ok(value) = value else { return };
+                inspection.record_old_ring(key, value);
+            }
+        }
     }
 
     /// Records one scrape of each process, and returns their start times.

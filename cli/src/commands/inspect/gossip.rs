@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use annulus::config::{TransportKind, format_duration};
-use annulus::readers::{GossipReader, GossipState, resolve_seed};
+use annulus::readers::{GossipError, GossipReader, GossipState, resolve_seed};
 use annulus_core::cold::ColdSort as _;
 use annulus_core::wire::Label;
 use futures_util::future::join_all;
@@ -17,7 +17,7 @@ use super::contacts::{host_of, host_port, may_follow};
 use super::context::Context;
 use super::gossip_page::Pages;
 use super::process::Process;
-use super::view::{BATCH, MAX_MEMBERS, View, live_peers};
+use super::view::{BATCH, MAX_MEMBERS, View};
 
 /// Maximum number of labels that are tried at one address.
 const MAX_LABELS: usize = 3;
@@ -104,8 +104,9 @@ impl Ports {
                 let host = endpoint.host.clone().or_else(|| host_of(&process.target.url));
                 seeds.extend(host.map(|host| seed(process, host_port(&host, endpoint.port))));
             }
-            if let Some((process, endpoint)) = ordered.first() {
-                seeds.extend(endpoint.join_members.iter().take(MAX_MEMBERS).map(|name| seed(process, name.clone())));
+            if let Some((process, _)) = ordered.first() {
+                let names = &process.config.process.gossip.seeds;
+                seeds.extend(names.iter().take(MAX_MEMBERS).map(|name| seed(process, name.clone())));
             }
         }
         let transports = match access.transport {
@@ -187,20 +188,30 @@ impl Ports {
                 let route = Route { address, transport, label: label.clone() };
                 match self.pull(context, &route).await {
                     Ok(view) => return Ok((route, view)),
-                    Err(reason) => first_error = first_error.or(Some(reason)),
+                    Err(error) => first_error = first_error.or_else(|| Some(error.to_string())),
                 }
             }
         }
         Err(format!("{address}: {}", first_error.unwrap_or_default()))
     }
 
-    async fn pull(&self, context: &Context<'_>, route: &Route) -> Result<View, String> {
-        let reader = self.reader.as_ref().map_err(String::clone)?;
+    /// Reads the member at `address` with the transport and label that gave the latest view, if there is one.
+    pub(super) async fn read_at(
+        &self,
+        context: &Context<'_>,
+        address: SocketAddr,
+    ) -> Option<Result<View, GossipError>> {
+        let route = Route { address, ..self.preferred.clone()? };
+        Some(self.pull(context, &route).await)
+    }
+
+    async fn pull(&self, context: &Context<'_>, route: &Route) -> Result<View, GossipError> {
+        let reader = self.reader.as_ref().map_err(|reason| GossipError::Unreachable(reason.clone()))?;
         let limit = context.options.timeout;
         let state = timeout(limit, reader.read(route.address, route.transport, &route.label)).await;
-        let GossipState { members, pairs, .. } =
-            state.map_err(|_| format!("no complete response within {} (--timeout)", format_duration(limit)))??;
-        let label = String::from_utf8_lossy(route.label.as_bytes()).into_owned();
-        Ok(View { label, members: live_peers(members), pairs })
+        let GossipState { members, pairs, .. } = state.map_err(|_| {
+            GossipError::Unreachable(format!("no complete response within {} (--timeout)", format_duration(limit)))
+        })??;
+        Ok(View::new(String::from_utf8_lossy(route.label.as_bytes()).into_owned(), members, pairs))
     }
 }

@@ -17,7 +17,7 @@ use super::context::Context;
 use super::http::{ANY_TYPE, Target, concurrently};
 use super::process::Process;
 use super::stores::names_partitions;
-use super::view::{BATCH, MAX_MEMBERS, View, live_peers};
+use super::view::{BATCH, MAX_MEMBERS, View};
 use crate::client::encode;
 
 const MAX_BODY_BYTES: usize = 64 << 20;
@@ -147,9 +147,5 @@ async fn read_view(target: &Target, label: &str, prefixes: &BTreeSet<String>) ->
         state: Some(MemberState::Alive),
         vsn: None,
     };
-    Ok(View {
-        label: label.to_owned(),
-        members: live_peers(page.sorted_members.into_iter().map(node).collect()),
-        pairs,
-    })
+    Ok(View::new(label.to_owned(), page.sorted_members.into_iter().map(node).collect(), pairs))
 }

@@ -28,8 +28,8 @@ pub(crate) struct Inspect {
     #[arg(value_name = "URL", required_unless_present_any = ["consul", "etcd", "gossip", "namespace"])]
     pub(super) urls: Vec<String>,
 
-    /// Also query all other ring instances and gossip members, at this port. These requests carry no credentials.
-    /// With --namespace, query the pods at this port instead of the one that they declare.
+    /// Also query all other ring instances, gossip members and seeds, at this port. These requests carry no
+    /// credentials. With --namespace, query the pods at this port instead of the one that they declare.
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     pub(super) http_port: Option<u16>,
 

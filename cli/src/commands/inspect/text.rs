@@ -73,10 +73,10 @@ fn names(names: &[String]) -> String {
 /// they give the same reason or blame the same processes.
 fn gates(gates: &[GateReport], rings: usize) -> String {
     let mut causes: Vec<Vec<&GateReport>> = Vec::new();
-    for gate in gates.iter().filter(|gate| !messages(gate).is_empty()) {
+    for gate in gates.iter().filter(|gate| !gate.messages.is_empty()) {
         let is_related = |other: &&GateReport| {
             state(other).0 == state(gate).0
-                && (messages(other) == messages(gate) || (!gate.blame.is_empty() && other.blame == gate.blame))
+                && (other.messages == gate.messages || (!gate.blame.is_empty() && other.blame == gate.blame))
         };
         match causes.iter_mut().find(|cause| cause.iter().any(is_related)) {
             Some(cause) => cause.push(gate),
@@ -88,8 +88,8 @@ fn gates(gates: &[GateReport], rings: usize) -> String {
         let (state, mark) = state(cause[0]);
         let names = distinct(cause.iter().map(|gate| gate.name));
         let _ = writeln!(out, "{}", paint((&format!("{state}: {}", names.join(", ")), mark)));
-        for message in distinct(cause.iter().copied().flat_map(messages)) {
-            let with_message = cause.iter().filter(|gate| messages(gate).contains(&message));
+        for message in distinct(cause.iter().flat_map(|gate| &gate.messages).map(String::as_str)) {
+            let with_message = cause.iter().filter(|gate| gate.messages.iter().any(|own| own == message));
             let keys = distinct(with_message.filter_map(|gate| gate.ring.as_deref()));
             let scope = match keys.len() {
                 0 => String::new(),
@@ -105,12 +105,6 @@ fn gates(gates: &[GateReport], rings: usize) -> String {
         let _ = writeln!(out, "open: {}", open.join(", "));
     }
     out
-}
-
-/// Returns a gate's reason unless the gate is open, and its warning.
-fn messages(gate: &GateReport) -> Vec<&str> {
-    let reason = (gate.state != GateState::Open).then_some(gate.reason.as_str());
-    reason.into_iter().chain(gate.warning.as_deref()).collect()
 }
 
 const fn state(gate: &GateReport) -> (&'static str, Highlight) {

@@ -87,6 +87,9 @@ fn migration_is_not_complete_while_any_block_or_client_uses_consul() {
         inspect(&[&process.host, "--consul", &consul.host, "--gossip", &gossip_address(&member)])
     };
     assert_gate(&run("loki/finished", |page| page), "leftovers", "closed", "common.ring.kvstore");
+    let loki = replay("loki/finished", "404 Not Found", |page| page);
+    let text = inspect_with(&[], &[&loki.host, "--consul", &consul.host, "--gossip", &gossip_address(&member)]).stdout;
+    assert!(text.contains("\n  block common.ring.kvstore\n"), "{text}");
     let moved = run("loki/finished", |page| page.replace("store: consul", "store: memberlist"));
     assert_gate(&moved, "leftovers", "open", "");
 

@@ -7,19 +7,21 @@ use std::collections::BTreeSet;
 
 use crate::inspect::check::{Check, group};
 use crate::inspect::fleet::{Fleet, Node};
-use crate::inspect::input::{StoreBlock, StoreClient};
+use crate::inspect::input::{Program, StoreBlock, StoreClient};
 use crate::inspect::report::GateReport;
 use crate::inspect::stage::Stage;
 use crate::kv::StoreKind;
 use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::gates::LEFTOVERS;
 use crate::plural::counted;
-use crate::wording;
 
-/// Maximum number of blocks that one message names.
+/// Maximum number of blocks that are listed for one store.
 const MAX_PATHS: usize = 32;
 
 const OTHER_SERVER: &str = "If that is another server, use --override leftovers=REASON";
+
+const MOVE_HA_TRACKER: &str =
+    "to move it, take distributor.ha_tracker.kvstore through the five steps, and restart the distributors for each";
 
 /// The blocks and clients that belong to no inspected ring of their process, but use the old store.
 #[derive(Default)]
@@ -91,17 +93,24 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Option<GateReport> {
         let paths: BTreeSet<_> =
             blocks.iter().filter(|(_, block)| block.store == store).map(|(_, block)| &block.path).collect();
         let subject = counted(paths.len(), "other block still selects", "other blocks still select");
-        let describe = |list: String| format!("{subject} {store} on {list}: {}", wording::list(&paths, MAX_PATHS));
+        let lines = paths.iter().take(MAX_PATHS).map(|path| format!("block {path}"));
         if is_final {
-            check.blame(Closed, names, |_, list| {
-                format!(
-                    "{}. Set store: memberlist in the unused blocks, and migrate the others. {OTHER_SERVER}",
-                    describe(list)
-                )
-            });
+            check.blame(Closed, names, |_, list| format!("{subject} {store} on {list}"));
+            let remedy = format!("set store: memberlist in the unused blocks, and migrate the others. {OTHER_SERVER}");
+            lines.chain([remedy]).for_each(|line| check.fail(Closed, line));
         } else {
-            check.warn(names, |_, list| format!("{}. Keep {store} running until none is left", describe(list)));
+            check.warn(names, |_, list| format!("{subject} {store} on {list}"));
+            lines.chain([format!("keep {store} running until none is left")]).for_each(|line| check.note(line));
         }
+    }
+
+    let trackers = clients.iter().filter(|(_, client)| client.is_ha_tracker).map(|(node, _)| node);
+    let configured = blocks.iter().filter(|(_, block)| block.path.contains(".ha_tracker.")).map(|(node, _)| node);
+    if let Some(release) = trackers.chain(configured).find_map(|node| ha_tracker_gossips_since(node.process.program)) {
+        check.note(format!(
+            "the HA tracker supports memberlist from {release} on. An earlier version must keep its store"
+        ));
+        check.note(MOVE_HA_TRACKER.to_owned());
     }
 
     if !is_final {
@@ -121,6 +130,15 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Option<GateReport> {
         }
     }
     Some(check.finish("no other kvstore block or store client blocks this step"))
+}
+
+/// Returns the first release whose HA tracker can use memberlist, or `None` if the program has no HA tracker.
+const fn ha_tracker_gossips_since(program: Program) -> Option<&'static str> {
+    match program {
+        Program::Cortex => Some("Cortex 1.21 (experimental)"),
+        Program::Mimir => Some("Mimir 2.17"),
+        Program::Loki | Program::Tempo => None,
+    }
 }
 
 /// Returns the paths of the rings' blocks that select the old store although no process uses them. Returns none if a

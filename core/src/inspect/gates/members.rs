@@ -10,7 +10,7 @@ use crate::inspect::report::GateReport;
 use crate::inspect::stage::Stage;
 use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::gates::{MEMBERS, OTHERS};
-use crate::migration::{Match, Objection, Peer, match_instances};
+use crate::migration::{Match, Objection, Peer, live_entry, match_instances};
 use crate::plural::counted;
 use crate::ring::fleet::without_random_suffix;
 
@@ -73,12 +73,18 @@ pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
 }
 
 /// Returns the remedy if a gossip member or a live instance belongs to no process whose responses are complete.
-pub(in crate::inspect) fn remedy_for_unqueried(fleet: &Fleet<'_>) -> Option<&'static str> {
-    let is_complete = fleet.endpoints.values().all(|endpoint| endpoint.error().is_none())
-        && fleet.rings.iter().all(|ring| ring.primary_value().is_some() && ring.unchecked().is_empty());
+/// With an override of `others`, only the added processes must have responded.
+pub(in crate::inspect) fn remedy_for_unqueried(fleet: &Fleet<'_>, overrides: &[&str]) -> Option<&'static str> {
+    if fleet.endpoints.values().any(|endpoint| endpoint.error().is_some()) {
+        return Some("Make every process readable, or leave out those of another cluster");
+    }
+    if overrides.contains(&OTHERS) {
+        return None;
+    }
+    let is_complete = fleet.rings.iter().all(|ring| ring.primary_value().is_some() && ring.unchecked().is_empty());
     match attribute(fleet) {
         Some(members) if is_complete && members.unmatched.is_empty() => (!members.restarted.is_empty()).then_some(WAIT),
-        _ => Some("Add the URLs of all gossip members"),
+        _ => Some("Add the URLs of all gossip members, or use --override others=REASON if the rest are not yours"),
     }
 }
 
@@ -86,6 +92,26 @@ pub(in crate::inspect) fn remedy_for_unqueried(fleet: &Fleet<'_>) -> Option<&'st
 pub(in crate::inspect) fn gossiping<'a>(fleet: &Fleet<'a>) -> Vec<Node<'a>> {
     let expected = fleet.nodes.iter().copied().filter(|node| node.gossips());
     expected.chain(attribute(fleet).unwrap_or_default().unexpected).collect()
+}
+
+/// Returns the processes that responded throughout the observation and should gossip, but have no member.
+pub(super) fn cut_off<'a>(fleet: &Fleet<'a>) -> Vec<&'a str> {
+    let Some(Members { latest: Ok(latest), previous, .. }) = fleet.members else { return Vec::new() };
+    let mut candidates = BTreeMap::new();
+    for node in fleet.nodes.iter().filter(|node| node.gossips() && node.endpoint.error().is_none()) {
+        let mut candidate = Candidate { name: node.name(), ..Candidate::of(node) };
+        if let Some(id) = node.instance() {
+            let entry = fleet.rings.iter().flat_map(RingView::values).find_map(|value| live_entry(value, id));
+            candidate.addr = entry.map_or(candidate.addr, |entry| &*entry.addr);
+            if candidate.member.is_empty() {
+                candidate.member = id;
+            }
+        }
+        candidates.insert(candidate.member, candidate);
+    }
+    let candidates: Vec<_> = candidates.into_values().collect();
+    let (missing, _) = unmatched(&candidates, latest, previous, |one| !one.member.is_empty());
+    missing
 }
 
 fn instances_are_members<'a>(ring: &RingView<'a>, members: &Members) -> Option<GateReport> {

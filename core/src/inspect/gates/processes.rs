@@ -1,4 +1,4 @@
-//! The gates on the processes' own settings and metrics: `sources`, `agreement`, `runtime` and `readers`.
+//! The gates on the processes' own settings and metrics: `sources`, `agreement` and `runtime`.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use crate::inspect::report::GateReport;
 use crate::inspect::stage::Stage;
 use crate::kv::StoreKind;
 use crate::migration::GateState::{Closed, Unknown};
-use crate::migration::gates::{AGREEMENT, READERS, RUNTIME, SOURCES};
+use crate::migration::gates::{AGREEMENT, RUNTIME, SOURCES};
 use crate::plural::counted;
 
 /// Maximum number of URLs whose errors the `sources` gate quotes.
@@ -19,33 +19,13 @@ const NO_RUNTIME_METRICS: &str =
 
 pub(super) fn evaluate(fleet: &Fleet<'_>) -> Vec<GateReport> {
     let mut gates = Vec::new();
-    if !fleet.endpoints.is_empty() || fleet.rings.is_empty() {
+    if !fleet.endpoints.is_empty() || !fleet.unqueried.is_empty() || fleet.rings.is_empty() {
         gates.push(sources(fleet));
     }
     if !fleet.nodes.is_empty() {
         gates.extend([agreement(fleet), runtime(fleet)]);
     }
-    if !fleet.nodes.is_empty() && fleet.has_reached(Stage::Dual) {
-        gates.push(readers(fleet));
-    }
     gates
-}
-
-/// Reports the limit of the evidence: an unwired process that only reads a ring appears in no store.
-fn readers(fleet: &Fleet<'_>) -> GateReport {
-    let mut check = Check::of_fleet(READERS);
-    let old = fleet.old_store_name();
-    let queriers = fleet.nodes.iter().filter(|node| node.process.is_querier).count();
-    let risk =
-        format!("An unwired querier or ruler cannot be discovered, and loses its rings when writes to {old} stop");
-    if queriers == 0 && fleet.has_reached(Stage::Flipped) {
-        let remedy = "Add the URLs of the queriers, or use --override readers=REASON";
-        check.fail(Unknown, format!("no querier was queried. {risk}. {remedy}"));
-    } else {
-        let queried = counted(queriers, "querier was", "queriers were");
-        check.note(format!("{queried} queried. {risk}. Check that none is missing"));
-    }
-    check.finish("the readers whose URLs are known were queried")
 }
 
 fn sources(fleet: &Fleet<'_>) -> GateReport {
@@ -56,6 +36,13 @@ fn sources(fleet: &Fleet<'_>) -> GateReport {
             failed.iter().take(MAX_QUOTED_ERRORS).map(|(url, error)| format!("{url}: {error}")).collect();
         format!("{} not be read: {}", counted(count, "process could", "processes could"), quoted.join("; "))
     });
+    for (reason, urls) in group(fleet.unqueried.iter().map(|(url, reason)| (reason, url.as_str()))) {
+        check.warn(urls, |count, list| {
+            let addresses =
+                counted(count, "address of a seed or an old entry was", "addresses of seeds or old entries were");
+            format!("{addresses} not queried: {list} ({reason})")
+        });
+    }
     if fleet.rings.is_empty() && failed.is_empty() {
         check.fail(Unknown, "no ring was found. Give the URL of a process that uses a shared ring".to_owned());
     }

@@ -1,9 +1,10 @@
 //! The gates on a ring's samples: `sources`, `ring`, `health`, `heartbeats`, `foreign` and `parity`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::inspect::check::{Check, group};
 use crate::inspect::fleet::{Fleet, RingView};
+use crate::inspect::input::Program;
 use crate::inspect::observation::Store;
 use crate::inspect::ownership::{moved_keys, share};
 use crate::inspect::report::GateReport;
@@ -11,7 +12,7 @@ use crate::inspect::stage::Stage;
 use crate::kv::StoreKind;
 use crate::migration::GateState::{Closed, Unknown};
 use crate::migration::gates::{FOREIGN, HEALTH, HEARTBEATS, PARITY, RING, SOURCES};
-use crate::migration::{Objection, live_entry, ppm, would_move};
+use crate::migration::{Objection, live_entry, ppm, summarize_names, would_move};
 use crate::plural::{count, counted};
 use crate::ring::{Desc, InstanceState};
 
@@ -66,7 +67,7 @@ fn content(fleet: &Fleet<'_>, ring: &RingView<'_>, primary: &Desc, fleet_has_ins
     let store = ring.store_name(ring.primary);
     // Mimir's querier ring is on memberlist by default. Until the first step adds seeds, each process has its own copy.
     let needs_seeds = !ring.counts && ring.primary == Store::Gossip && !fleet.has_reached(Stage::Wired);
-    let sharing = ring.users.iter().filter(|user| !needs_seeds || user.node.process.gossip.has_join_members);
+    let sharing = ring.users.iter().filter(|user| !needs_seeds || user.node.process.gossip.has_seeds());
     let ids: Vec<_> = sharing.filter_map(|user| user.ring.instance_id.as_deref()).collect();
     let entries = primary.live().count();
     if entries > 0 {
@@ -74,6 +75,9 @@ fn content(fleet: &Fleet<'_>, ring: &RingView<'_>, primary: &Desc, fleet_has_ins
         check.blame(Unknown, absent, |_, list| {
             format!("the ring in {store} lacks {list}. The process may be starting or stopping, or use another server")
         });
+        if let Some(fault) = missing_quorum(ring, primary) {
+            check.fail(Closed, fault);
+        }
     } else if ids.is_empty() && !ring.users.is_empty() && fleet_has_instances {
         check.note(format!("the ring is empty or absent in {store}, and no queried process registers in it"));
     } else {
@@ -83,6 +87,28 @@ fn content(fleet: &Fleet<'_>, ring: &RingView<'_>, primary: &Desc, fleet_has_ins
         );
     }
     check.finish(format!("{store} has {}", counted(entries, "entry", "entries")))
+}
+
+/// Describes the fault if the ingester ring has too few live instances or zones for any write to succeed. The other
+/// rings work with fewer instances than replicas, and so do ingesters that consume partitions.
+fn missing_quorum(ring: &RingView<'_>, primary: &Desc) -> Option<String> {
+    let replication = ring.replication?;
+    let process = ring.users.iter().find(|user| user.ring.spec.name == "ingester")?.node.process;
+    if process.rings.iter().chain(&process.other_rings).any(|one| one.spec.name.starts_with("ingester-partitions")) {
+        return None;
+    }
+    let factor = replication.factor;
+    let quorum = if process.program == Program::Tempo && factor == 2 { 1 } else { factor / 2 + 1 };
+    let places = ring.instances().iter().map(|&(id, _)| {
+        let zone = live_entry(primary, id).map(|entry| &*entry.zone);
+        zone.filter(|zone| replication.zone_aware && !zone.is_empty()).unwrap_or(id)
+    });
+    let available = places.collect::<BTreeSet<_>>().len();
+    (available < quorum).then(|| {
+        let available = count(available, if replication.zone_aware { "live zone" } else { "live instance" });
+        let store = ring.store_name(ring.primary);
+        format!("the ring in {store} has {available}, but writes with replication factor {factor} need {quorum}")
+    })
 }
 
 fn health(ring: &RingView<'_>) -> GateReport {
@@ -203,6 +229,12 @@ fn parity(ring: &RingView<'_>, primary: &Desc, secondary: &Desc) -> GateReport {
             let remedy = if ring.log.is_partition_ring { REWRITE_PARTITIONS } else { REWRITE_INSTANCES };
             check.fail(Closed, remedy.to_owned());
         }
+    }
+    if let Some((entries, list)) = summarize_names(ring.log.overwritten()).filter(|_| ring.is_mirrored_back()) {
+        let old = ring.store_name(Store::Old);
+        check
+            .fail(Closed, format!("{} vanished from {old} and returned: {list}", counted(entries, "entry", "entries")));
+        check.fail(Closed, format!("a process that is cut off from gossip may be mirroring its own ring to {old}"));
     }
     check.blame(Unknown, found.settling.iter().copied(), |_, list| {
         format!("a change to {list} has not reached {copy} yet")

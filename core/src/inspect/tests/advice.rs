@@ -55,7 +55,7 @@ fn add_compactor(process: &mut Process, store: StoreKind) {
 fn wiring_adds_a_label_unless_a_process_may_gossip() {
     let wire = |hint: fn(&mut World)| {
         let mut world = World::at(Stage::Solo);
-        world.configure = |process| process.gossip.has_join_members = true;
+        world.configure = |process| process.gossip.seeds = ["gossip:7946".to_owned()].into();
         world.members.iter_mut().for_each(|member| member.label = "");
         hint(&mut world);
         world.inspect().changes.remove(0)

@@ -69,7 +69,7 @@ fn last_mirroring_process_is_not_sealed_while_readers_are_unknown() {
     let mut world = with_one_at(Stage::Sealed, Stage::Flipped);
     world.run(secs(15));
     assert!(yaml(&world.inspect()).contains("mirror_enabled: false"));
-    world.has_queriers = false;
+    world.missing_role = Some("querier");
     assert!(world.inspect().changes.is_empty());
 }
 

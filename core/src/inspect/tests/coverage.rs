@@ -61,7 +61,7 @@ fn seal_is_unknown_without_a_querier_and_the_limit_is_always_shown() {
         let readers = report.gates.iter().find(|gate| gate.name == "readers").unwrap();
         assert!(!readers.blocks() && readers.warning.as_ref().unwrap().contains("3 queriers were queried"));
 
-        world.has_queriers = false;
+        world.missing_role = Some("querier");
         let inspection = world.inspect_during(|_, _| {});
         let report = inspection.report(&[]);
         assert_eq!(gates(&report, Unknown), if stage == Stage::Dual { vec![] } else { vec!["readers"] });

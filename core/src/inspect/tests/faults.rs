@@ -43,7 +43,7 @@ fn reader_is_checked_like_an_instance() {
     assert_unknown(&world.inspect(), "others", "1 gossip member was not queried");
     world.members[3].is_given = true;
     world.members[3].is_isolated = true;
-    assert_unsafe(&world.inspect(), &["members"], &["http://10.0.0.3:8080"]);
+    assert_unsafe(&world.inspect(), &["members", "islands"], &["http://10.0.0.3:8080"]);
     world.members[3].stages = [Stage::Solo; 2];
     assert_unsafe(&world.inspect(), &["stage"], &["http://10.0.0.3:8080"]);
 }
@@ -240,11 +240,11 @@ fn label_rollout_is_guided_round_by_round() {
 
     world.members.iter_mut().for_each(|member| member.verifies = true);
     let report = world.inspect();
-    assert_unsafe(&report, &["label"], &["i2"]);
+    assert_unsafe(&report, &["label", "islands"], &["i2"]);
     assert!(reasons(&report).contains("cannot communicate") && report.changes[0].yaml == settings("prod", false));
 
     world.members[2].label = "staging";
-    assert_unsafe(&world.inspect(), &["label"], &["i2"]);
+    assert_unsafe(&world.inspect(), &["label", "islands"], &["i2"]);
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn ring_on_memberlist_need_not_be_shared_before_the_first_step_adds_seeds() {
     world.run(secs(15));
     assert_eq!(gates(&world.inspect(), Unknown), ["ring"]);
 
-    world.configure = |process| process.gossip.has_join_members = false;
+    world.configure = |process| process.gossip.seeds.clear();
     let report = world.inspect();
     assert_eq!((report.verdict, report.stage), (Safety::Safe, Some(Stage::Solo)), "{}", reasons(&report));
 }

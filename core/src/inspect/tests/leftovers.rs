@@ -31,7 +31,12 @@ fn blocks_on_the_old_store_are_named_before_the_seal_and_prevent_completion() {
         let yaml = |report: &Report| report.changes.iter().map(|change| &*change.yaml).collect::<String>();
         let report = inspection.report(&[]);
         assert_eq!(report.verdict, verdict, "{stage}: {}", reasons(&report));
-        assert!(messages(&report).contains(": common.ring.kvstore, new.kvstore. "), "{}", messages(&report));
+        assert!(
+            messages(&report).contains("i2; block common.ring.kvstore; block new.kvstore; "),
+            "{}",
+            messages(&report)
+        );
+        assert!(!messages(&report).contains("unconfigured") && !messages(&report).contains("elsewhere"));
         assert_eq!(
             (yaml(&report).contains("common:"), yaml(&report).contains("new:")),
             (stage == Stage::Sealed, false)
@@ -70,6 +75,7 @@ fn client_of_the_old_store_blocks_the_seal_unless_it_is_the_ha_tracker() {
             });
             let report = world.inspect();
             assert_eq!(messages(&report).contains("of i1 uses"), store == Consul);
+            assert_eq!(messages(&report).contains("from Mimir 2.17 on"), store == Consul && is_ha_tracker);
             report.verdict
         });
         assert_eq!(verdicts, expected);

@@ -13,7 +13,7 @@ use rand::{RngExt, SeedableRng};
 use crate::clock::Now;
 use crate::inspect::{
     GossipSettings, Inspection, Metrics, MultiClient, Process, ProcessRing, Program, Replication, Report, RingSpec,
-    RingValue, RuntimeFile, Stage, StoreBlock, StoreClient,
+    RingValue, RuntimeFile, SeedResponse, Stage, Storage, StoreBlock, StoreClient,
 };
 use crate::kv::StoreKind::{Consul, Memberlist, Multi};
 use crate::migration::{Peer, PeerKind};
@@ -26,6 +26,8 @@ pub(super) const RINGS: [(&str, &str, &str); 2] = [
     ("ingester", "collectors/ring", "ingester.lifecycler.ring.kvstore"),
     ("distributor", "collectors/distributor", "distributor.ring.kvstore"),
 ];
+
+pub(super) const ROLES: [&str; 3] = ["distributor", "ingester", "querier"];
 
 pub(super) const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -48,7 +50,15 @@ pub(super) struct Member {
     /// Whether the process's rings follow from its target.
     pub(super) has_known_rings: bool,
     pub(super) is_frozen: bool,
+    /// Whether the process is alone in its own gossip cluster.
     pub(super) is_isolated: bool,
+    /// Whether the other processes' seeds resolve to this process.
+    pub(super) is_seed: bool,
+    /// The only item of `join_members`.
+    pub(super) seed: &'static str,
+    /// The bucket, or the directory if it starts with a slash.
+    pub(super) storage: Option<&'static str>,
+    pub(super) zone: &'static str,
     /// Whether the inspector is given the process's URL.
     pub(super) is_given: bool,
     /// The share of mirror writes that fail.
@@ -80,7 +90,8 @@ pub(super) struct World {
     pub(super) now: Now,
     pub(super) rng: SmallRng,
     pub(super) program: Program,
-    pub(super) has_queriers: bool,
+    /// A required role that no process runs.
+    pub(super) missing_role: Option<&'static str>,
     /// Changes each process's configuration before the inspector reads it.
     pub(super) configure: fn(&mut Process),
     pub(super) members: Vec<Member>,
@@ -108,7 +119,7 @@ impl World {
             now: Now { unix, ..Now::read() },
             rng,
             program: Program::Mimir,
-            has_queriers: true,
+            missing_role: None,
             configure: |_| {},
             members: Vec::new(),
             stores: Default::default(),
@@ -153,6 +164,10 @@ impl World {
             has_known_rings: true,
             is_frozen: false,
             is_isolated: false,
+            is_seed: false,
+            seed: "gossip:7946",
+            storage: Some("s3:ours"),
+            zone: "",
             is_given: true,
             failure_rate: 0.0,
             label: "prod",
@@ -201,13 +216,21 @@ impl World {
             let stage = member.stages[ring];
             let reads_gossip = stage >= Stage::Flipped;
             let mut value = if reads_gossip { stores.gossip.clone() } else { stores.consul.clone() };
-            value.instances.retain(|id, one| !one.state.is_left() && **id != *member.id);
+            let is_alone = reads_gossip && member.is_isolated;
+            value.instances.retain(|id, one| !is_alone && !one.state.is_left() && **id != *member.id);
             if is_registered {
                 let addr = format!("{}:9095", member.ip).into();
                 let tokens = member.tokens.clone();
                 value.instances.insert(
                     member.id.as_str().into(),
-                    Instance { addr, timestamp: now, tokens, state: member.state, ..Instance::default() },
+                    Instance {
+                        addr,
+                        timestamp: now,
+                        tokens,
+                        state: member.state,
+                        zone: member.zone.into(),
+                        ..Instance::default()
+                    },
                 );
             }
             let fails = stage.mirrors() && self.rng.random_bool(member.failure_rate);
@@ -229,12 +252,17 @@ impl World {
             rings: Vec::new(),
             other_rings: Vec::new(),
             blocks: Vec::new(),
-            is_querier: self.has_queriers,
+            roles: ROLES.into_iter().filter(|role| Some(*role) != self.missing_role).map(str::to_owned).collect(),
+            required_roles: ROLES.into(),
+            storage: member
+                .storage
+                .map(|name| Storage { location: name.to_owned(), is_directory: name.starts_with('/') }),
             gossip: GossipSettings {
                 node_name: member.id.clone(),
                 label: Some(member.label.to_owned()),
                 verification_disabled: !member.verifies,
-                has_join_members: member.stages != [Stage::Solo; 2],
+                seeds: (member.stages != [Stage::Solo; 2]).then(|| member.seed.to_owned()).into_iter().collect(),
+                never_rejoins: false,
                 is_needed: member.has_known_rings && member.stages != [Stage::Solo; 2],
             },
             has_runtime_file: true,
@@ -303,6 +331,13 @@ impl World {
         let gossip_fails = self.gossip_fails || peers.is_empty();
         let label = self.members.first().map_or("", |member| member.label);
         inspection.record_members(label, if gossip_fails { Err("connection refused".to_owned()) } else { Ok(peers) });
+        let seeds = self.members.iter().filter(|member| member.is_seed && !gossips(member) && !gossip_fails);
+        let response = |member: &Member| match member.stages {
+            [Stage::Solo, Stage::Solo] => SeedResponse::Unreachable,
+            _ if member.label == label => SeedResponse::Members(vec![peer(member)]),
+            _ => SeedResponse::Rejected,
+        };
+        inspection.record_seeds(seeds.map(|member| (format!("{}:7946", member.ip), response(member))).collect());
         let read = |fails: bool, ring: Option<&Desc>| match ring.filter(|ring| !ring.instances.is_empty()) {
             _ if fails => Err("connection refused".to_owned()),
             Some(ring) => Ok(RingValue::Instances(ring.clone())),
@@ -321,11 +356,25 @@ impl World {
             event(self, round);
             self.sample(inspection);
             match inspection.next_sample(self.inspector_time()) {
-                Some(delay) => self.run(delay),
+                Some(delay) => self.watch(inspection, delay),
                 None => return,
             }
         }
         panic!("the observation does not end");
+    }
+
+    /// Runs the fleet, and records the watched rings from Consul after each tick.
+    fn watch(&mut self, inspection: &mut Inspection, time: Duration) {
+        let watched = inspection.watched_rings();
+        let end = self.now.mono + time;
+        while self.now.mono < end {
+            self.run(TICK);
+            for ((_, key, _), stores) in RINGS.into_iter().zip(&self.stores) {
+                if !self.consul_fails && watched.iter().any(|one| one == key) {
+                    inspection.record_old_ring(key, RingValue::Instances(stores.consul.clone()));
+                }
+            }
+        }
     }
 
     pub(super) fn inspect_during(&mut self, event: impl FnMut(&mut Self, usize)) -> Inspection {

@@ -65,8 +65,6 @@ fn one_url_suffices_until_the_flip() {
         world.members[1..].iter_mut().for_each(|member| member.is_given = false);
         let inspection = world.inspect_during(|_, _| {});
         let report = inspection.report(&[]);
-        let unchecked: Vec<_> = inspection.unchecked().into_iter().map(|one| one.addr).collect();
-        assert_eq!(unchecked, ["10.0.0.1:9095", "10.0.0.2:9095"]);
         if stage < Stage::Dual {
             assert_eq!(report.verdict, Safety::Safe, "{}", reasons(&report));
         } else {

@@ -169,6 +169,8 @@ gates! {
     SOURCES = "sources", Inspect, EVERY_STEP,
         "Every process and store can be read, and the observation was long enough",
         "Check the address, or [supply it](inspect.md#addresses-and-credentials)";
+    MERGE = "merge", Inspect, EVERY_STEP, "The processes' buckets and seeds do not show two clusters",
+        "[Label only your own processes, then forget the others](inspect.md#merged-clusters)";
     STAGE = "stage", Inspect, FORWARD,
         "All processes and rings are at one stage, and no store client of an unknown ring is behind them",
         "Apply the printed YAML, or migrate that client's `kvstore` block";
@@ -180,13 +182,17 @@ gates! {
         "Fix the file, or pass it with `--runtime-file`";
     LABEL = "label", Inspect, FORWARD, "The gossip cluster has one label and verifies it",
         "[Add a label](inspect.md#adding-a-cluster-label)";
-    RING = "ring", Inspect, EVERY_STEP, "No ring is empty or lacks the instance of a queried process",
-        "Check the prefix and the token's permissions";
+    RING = "ring", Inspect, EVERY_STEP,
+        "No ring is empty or lacks the instance of a queried process, and the ingesters suffice for a write quorum",
+        "Check the prefix and the token's permissions. Start or reconnect missing ingesters";
     "health", Inspect, FORWARD,
         "No instance's heartbeats have timed out or stopped. An instance that is not ACTIVE gives a warning",
         "Start the instance, or forget it on the ring's page";
     "members", Inspect, FORWARD, "Every instance and wired process is in the gossip cluster",
         "Check `join_members`, the firewall and the label";
+    ISLANDS = "islands", Inspect, EVERY_STEP,
+        "No running process or responding seed is cut off from the gossip cluster",
+        "[Correct the label, the network or `join_members`](inspect.md#split-clusters)";
     "mirroring", Inspect, EVERY_STEP, "No process's mirror writes keep failing. A few failures give a warning",
         "Read the process's log";
     "heartbeats", Inspect, EVERY_STEP, "Every instance's heartbeats reach the second store",
@@ -194,12 +200,14 @@ gates! {
     FOREIGN = "foreign", Inspect, FORWARD,
         "No instance writes only to the second store, as one of another cluster does",
         "Separate the clusters with different labels. After the seal, migrate the instance";
-    "parity", Inspect, EVERY_STEP, "No entry has differed between the stores for longer than mirroring takes",
+    "parity", Inspect, EVERY_STEP,
+        "No entry has differed between the stores for longer than mirroring takes, or vanished from the old store and \
+        returned",
         "Check the named instances, or [change a ring that has no heartbeats](inspect.md#partition-rings)";
     "others", Inspect, EVERY_STEP, "From stage `dual` on, every instance and gossip member was queried",
         "Add its URL, or use `--http-port`. After a process was killed, wait for its old gossip name to expire";
-    READERS = "readers", Inspect, &[Seal, Finish], "From stage `flipped` on, a queried process runs a querier",
-        "Add the queriers' URLs";
+    READERS = "readers", Inspect, &[Seal, Finish], "From stage `flipped` on, every required role was queried",
+        "Add the URLs of the processes with the [missing role](inspect.md#required-roles)";
     "leftovers", Inspect, &[Seal, Finish],
         "From stage `flipped` on, no unknown client uses the old store. At the end, no `kvstore` block selects it",
         "Set `store: memberlist` in unused blocks, and migrate the others";

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 use annulus_core::inspect::Program;
 
 use super::blocks::HA_TRACKER_SWITCH;
-use super::{COMPARTMENTS, KEEPS_TOKENS, dialect, id_key, shared_block};
+use super::{COMPARTMENTS, KEEPS_TOKENS, dialect, id_key, shared_block, storage};
 
 /// Keys outside the ring blocks, besides each program's switches.
 const KEYS: &[&str] = &[
@@ -29,6 +29,7 @@ const KEYS: &[&str] = &[
     "memberlist.cluster_label_verification_disabled",
     "memberlist.join_members",
     "memberlist.node_name",
+    "memberlist.rejoin_interval",
     "memberlist.tls_enabled",
     "metrics_generator.storage.path",
 ];
@@ -51,7 +52,7 @@ const STORE_KEYS: &[&str] = &[
 
 /// The dotted paths of the relevant keys outside `kvstore` blocks, and of the sections that contain them.
 static RELEVANT: LazyLock<HashSet<String>> = LazyLock::new(|| {
-    let mut keys: Vec<String> = KEYS.iter().map(|key| (*key).to_owned()).collect();
+    let mut keys: Vec<String> = KEYS.iter().map(|key| (*key).to_owned()).chain(storage::keys()).collect();
     for dialect in [Program::Cortex, Program::Mimir, Program::Loki, Program::Tempo].map(dialect) {
         keys.extend(dialect.switches.iter().map(|(_, key)| (*key).to_owned()));
         for ring in dialect.rings {

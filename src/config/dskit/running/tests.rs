@@ -47,7 +47,7 @@ fn each_program_is_recognised_and_its_metrics_are_matched_to_rings() {
 fn rings_of_other_targets_are_kept_for_the_clients_in_the_metrics() {
     let store = "kvstore: { store: consul, prefix: p/, consul: { host: 'consul:8500' } }";
     let mimir = RunningConfig::parse(&format!("target: query-frontend\ningester:\n  ring:\n    {store}\n")).unwrap();
-    assert!(keys(&mimir).is_empty() && !mimir.process.is_querier);
+    assert!(keys(&mimir).is_empty() && mimir.process.roles == ["query-frontend"]);
     assert_eq!(mimir.ring_of_client("ingester-ring"), Some("p/ring"));
     let ring = &mimir.process.other_rings[0];
     assert_eq!((&*ring.prefix, &*ring.addresses.concat(), &ring.instance_id), ("p/", "consul:8500", &None));
@@ -56,7 +56,10 @@ fn rings_of_other_targets_are_kept_for_the_clients_in_the_metrics() {
     for target in ["ingester", "bloom-gateway", "read"] {
         let body = format!("target: {target}\n{limits}index_gateway:\n  mode: ring\n  ring:\n    {store}\n");
         let loki = RunningConfig::parse(&body).unwrap();
-        assert_eq!((keys(&loki), loki.process.is_querier), (vec!["p/index-gateway"], target == "read"));
+        assert_eq!(
+            (keys(&loki), loki.process.roles.contains(&"querier".to_owned())),
+            (vec!["p/index-gateway"], target == "read")
+        );
     }
 }
 
@@ -138,4 +141,35 @@ fn compactor_scheduler_has_no_ring_and_compartments_are_refused() {
     assert!(keys(&mimir("compactor-scheduler", "compartments:\n  enabled: false\n").unwrap()).is_empty());
     let refusal = mimir("querier", "compartments:\n  enabled: true\n").unwrap_err();
     assert!(refusal.contains("compartments.enabled"), "{refusal}");
+}
+
+#[test]
+fn storage_is_read_only_for_the_roles_that_use_it() {
+    let location = |body: &str| RunningConfig::parse(body).unwrap().process.storage.map(|storage| storage.location);
+    let loki = recorded("loki/finished");
+    assert_eq!(location(&loki).unwrap(), "filesystem:/var/loki/all/chunks");
+    assert_eq!(location(&loki.replace("bucketnames: \"\"", "bucketnames: logs")).unwrap(), "aws:logs");
+    let tempo = recorded("tempo/distributor");
+    assert_eq!(location(&tempo), None);
+    assert_eq!(location(&tempo.replace("target: distributor", "target: querier")).unwrap(), "local:/var/tempo/blocks");
+    let mimir = "target: ingester\ningester: { ring: { kvstore: { store: memberlist } } }\nblocks_storage:\n  \
+                 backend: gcs\n  storage_prefix: prod\n  s3:\n    bucket_name: old\n  gcs:\n    bucket_name: blocks\n";
+    assert_eq!(location(mimir).unwrap(), "gcs:blocks/prod");
+}
+
+#[test]
+fn required_roles_follow_from_the_program_and_its_rings() {
+    let roles = |body: &str| RunningConfig::parse(body).unwrap().process.required_roles;
+    assert_eq!(roles(&recorded("tempo/distributor")), ["distributor", "ingester", "querier"]);
+    assert_eq!(roles(&recorded("loki/finished")), ["distributor", "ingester", "querier", "query-frontend"]);
+    let tempo_3 = "GET /status/config\ntarget: querier\nlive_store: { partition_ring: { kvstore: { store: consul } } }";
+    assert_eq!(roles(tempo_3), ["distributor", "live-store", "querier"]);
+}
+
+#[test]
+fn only_a_rejoin_interval_of_zero_means_never() {
+    for interval in ["0s", "1m0s"] {
+        let body = recorded("loki/finished").replace("rejoin_interval: 0s", &format!("rejoin_interval: {interval}"));
+        assert_eq!(RunningConfig::parse(&body).unwrap().process.gossip.never_rejoins, interval == "0s");
+    }
 }
