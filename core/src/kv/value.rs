@@ -75,6 +75,14 @@ pub trait Mergeable: Clone + fmt::Debug + Send + Sync + 'static {
         None
     }
 
+    /// Returns the entries that were created after one of the `forgotten` removals that `other` still records, in a
+    /// form that `other` accepts. Only built-in types implement this, and it may change.
+    #[doc(hidden)]
+    fn recreated_after(&self, other: &Self, forgotten: ForgottenRemovals) -> Option<Self> {
+        let _ = (other, forgotten);
+        None
+    }
+
     /// Returns `true` if this change is known to remove an entry of `stored`, which saves comparing the whole values.
     /// Only built-in types implement this, and it may change.
     #[doc(hidden)]
@@ -127,7 +135,18 @@ trait Erased: Send + Sync {
     fn undecodable(&self) -> Option<&Undecodable>;
     fn with_stamps(&self, keep: &mut dyn FnMut(i64) -> bool) -> Option<Value>;
     fn removal_of(&self, change: &dyn Erased) -> Option<i64>;
+    fn recreated_after(&self, other: &dyn Erased, forgotten: ForgottenRemovals) -> Option<Value>;
     fn removes_from(&self, stored: &dyn Erased) -> bool;
+}
+
+/// The removals that the writers of a copy may not have known, because their tombstones were dropped.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct ForgottenRemovals {
+    /// They are earlier than this Unix second.
+    pub(crate) before: i64,
+    /// Whether that copy has dropped more tombstones than the other. This decides for entries without stamps.
+    pub(crate) is_later_copy: bool,
 }
 
 /// Wraps an application value, and catches panics in every call to its code.
@@ -274,6 +293,12 @@ impl<T: Mergeable> Erased for Guarded<T> {
         self.value.as_ref()?.removal_of(typed::<T>(change).ok()?)
     }
 
+    fn recreated_after(&self, other: &dyn Erased, forgotten: ForgottenRemovals) -> Option<Value> {
+        let other = typed::<T>(other).ok()?;
+        let part = self.run("Clone", |value| value.recreated_after(other, forgotten)).ok()??;
+        Some(self.wrap(part, None))
+    }
+
     fn removes_from(&self, stored: &dyn Erased) -> bool {
         self.value.as_ref().zip(typed::<T>(stored).ok()).is_some_and(|(change, stored)| change.removes_from(stored))
     }
@@ -384,6 +409,11 @@ impl Value {
     /// See [`Mergeable::removal_of`].
     pub(super) fn removal_of(&self, change: &Self) -> Option<i64> {
         self.0.removal_of(&*change.0)
+    }
+
+    /// See [`Mergeable::recreated_after`].
+    pub(super) fn recreated_after(&self, other: &Self, forgotten: ForgottenRemovals) -> Option<Self> {
+        self.0.recreated_after(&*other.0, forgotten)
     }
 
     /// Returns `true` if this change only removes entries that `stored` does not have.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::digest_map::{DigestMap, MapEntry, digest_of};
 use super::lww_map::micros;
 use crate::clock::Now;
-use crate::kv::value::Mergeable;
+use crate::kv::value::{ForgottenRemovals, Mergeable};
 use crate::shared_map::Change;
 
 /// A map from names to mergeable values, such as counters by tenant or sets by zone.
@@ -74,6 +74,28 @@ impl<V: MergeValue> Generation<V> {
     /// Returns the tombstone that ends this generation.
     fn removed(&self, now: Now) -> Self {
         Self { value: None, since: micros(now).max(self.since.saturating_add(1)) }
+    }
+
+    /// Moves what was written after the removal that began `theirs` into that generation.
+    ///
+    /// A writer without a tombstone starts again at the first generation, which an old copy of a later one would replace.
+    fn recreated_after(&self, theirs: &Self, forgotten: ForgottenRemovals) -> Option<Self> {
+        let mine = self.value.as_ref()?;
+        let other = theirs.value.as_ref()?;
+        let since = theirs.since;
+        if self.since == since {
+            return mine.recreated_after(other, forgotten).map(|value| Self { value: Some(value), since });
+        }
+        if self.since != 0 || since >= forgotten.before.saturating_mul(1_000_000) {
+            return None;
+        }
+
+        let mut later = mine.clone();
+        let value = match later.retain_stamps(&mut |stamp| stamp > since) {
+            true => (!later.is_empty()).then_some(later),
+            false => forgotten.is_later_copy.then(|| mine.clone()),
+        };
+        Some(Self { value: Some(value?), since })
     }
 
     /// Returns the change that `theirs` would make to this entry, if any.
@@ -243,6 +265,18 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
         };
         let smaller = if self.entries.len() < change.entries.len() { self } else { change };
         smaller.entries.keys().filter_map(removal).min()
+    }
+
+    fn recreated_after(&self, other: &Self, forgotten: ForgottenRemovals) -> Option<Self> {
+        let recreated = |name: &Arc<str>| self.entries.get(name)?.recreated_after(other.entries.get(name)?, forgotten);
+        let smaller = if self.entries.len() < other.entries.len() { self } else { other };
+        let mut entries = DigestMap::new();
+        for name in smaller.entries.keys() {
+            if let Some(life) = recreated(name) {
+                entries.insert(name.clone(), life);
+            }
+        }
+        (!entries.is_empty()).then_some(Self { entries })
     }
 }
 

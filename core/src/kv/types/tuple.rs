@@ -1,7 +1,7 @@
 //! Mergeable pairs of values that are written together.
 
 use crate::clock::Now;
-use crate::kv::value::Mergeable;
+use crate::kv::value::{ForgottenRemovals, Mergeable};
 
 /// A pair of mergeable values. Each part is merged by its own rules, and a change to both is a single write. The
 /// default of each part must be an empty value, so that joining it changes nothing.
@@ -59,6 +59,10 @@ impl<A: Mergeable + Default, B: Mergeable + Default> Mergeable for (A, B) {
 
     fn removal_of(&self, change: &Self) -> Option<i64> {
         self.0.removal_of(&change.0).into_iter().chain(self.1.removal_of(&change.1)).min()
+    }
+
+    fn recreated_after(&self, other: &Self, forgotten: ForgottenRemovals) -> Option<Self> {
+        both(self.0.recreated_after(&other.0, forgotten), self.1.recreated_after(&other.1, forgotten))
     }
 }
 

@@ -75,6 +75,7 @@ impl GossipStore {
 
         let mut stored = self.lookup_swept(now, &pair.key);
         let horizon = if self.has_horizon(&codec) { self.horizon_of(now, pair.added.horizon_secs) } else { 0 };
+        let order = horizon.cmp(&stored.as_ref().map_or(0, |stored| stored.retained.horizon));
         if let Some(stored) = &mut stored {
             self.adopt_horizon(now, &pair.key, stored, horizon);
         }
@@ -97,7 +98,10 @@ impl GossipStore {
         };
 
         let kept = stored.as_ref().filter(|stored| stored.survives(stored.liveness.merge(liveness, &codec)));
-        let current = kept.map_or_else(|| value.clone(), |stored| self.past_horizon(now, stored, &value, horizon));
+        let current = match kept {
+            Some(stored) => self.with_recreated(now, stored, self.past_horizon(now, stored, &value, horizon), order),
+            None => value.clone(),
+        };
         let Some(admitted) = self.admitted(now, &pair.key, &codec, current, liveness, kept)? else { return Ok(()) };
         let bytes = Some(&pair.value).filter(|_| admitted.is_same(&value) && !no_content);
         let update = Update { value: &admitted, bytes, liveness, horizon };

@@ -7,7 +7,8 @@
 //! 1. Old removals are kept only while every live Annulus member [announces the window](fleet).
 //! 2. Each key carries its *horizon*, the time before which its [tombstones](entries) may have been dropped. Both sides
 //!    of a merge drop theirs up to the later horizon first. Otherwise a tombstone would erase an entry that a node
-//!    without the tombstone created again.
+//!    without the tombstone created again. An earlier generation of a `MergeMap` entry records its removal too, so the
+//!    new entry is merged into it.
 //! 3. A horizon follows the tombstones that were dropped, not the clock. So the horizon of a member that was away does
 //!    not cover the removals that it missed.
 //! 4. While the window is not in force, a horizon is at least the node's start. Earlier versions and central stores

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::kv::pair::{ExtendedPair, read_state};
-use crate::kv::{CborCodec, LwwSet, MergeMap, Mergeable as _};
+use crate::kv::{CborCodec, Counter, LwwSet, MergeMap, Mergeable as _, Writer};
 
 pub(super) type Nested = MergeMap<LwwSet>;
 
@@ -170,6 +170,46 @@ fn only_values_that_no_other_program_receives_have_a_window() {
 
         assert_eq!(keys.map(|key| here.contents().remembers_deletion(key)), [!own_types_to_all, false, false]);
     }
+}
+
+#[test]
+fn an_outdated_generation_does_not_replace_an_entry_created_after_its_removal_was_forgotten() {
+    type Both = (Nested, MergeMap<Counter>);
+    let key = "both/one";
+    let get = |store: &GossipStore| store.get(key).map(|entry| entry.value.downcast_ref::<Both>().unwrap().clone());
+    let write = |store: &mut GossipStore, now, number: Option<u64>| {
+        let mut both = get(store).unwrap_or_default();
+        if let Some(number) = number {
+            both.0.update("a", |set| set.insert(now, number.to_string()));
+            both.1.update("a", |counter| counter.increment(&Writer::new(number.to_string().as_str()), number));
+        } else {
+            both = Both::default();
+        }
+        store.cas(now, key, &mut |_| CasAction::Write(Value::new(both.clone()))).unwrap();
+    };
+    let [mut here, mut first, mut second] = [(); 3].map(|()| {
+        let store = node(keeping());
+        store.codecs.register("both/", Arc::new(CborCodec::<Both>::new("both")));
+        store
+    });
+    let now = start();
+    write(&mut here, now, Some(1));
+    pull(&mut first, &here, now);
+    write(&mut here, now + HOUR, None);
+    write(&mut here, now + HOUR, Some(10));
+    pull(&mut second, &here, now + HOUR);
+    write(&mut here, now + 2 * HOUR, None);
+    let now = now + 2 * WEEK;
+    sweep(&mut here, now);
+    write(&mut here, now, Some(100));
+
+    exchange(&mut here, &mut second, now);
+    exchange(&mut here, &mut first, now);
+
+    // The second generation returns, as any entry does whose removal is forgotten. It still rejects the first.
+    let (sets, counters) = get(&here).unwrap();
+    assert_eq!(sets.get("a").unwrap().content(), ["10", "100"]);
+    assert_eq!(counters.get("a").unwrap().value(), 110);
 }
 
 #[test]

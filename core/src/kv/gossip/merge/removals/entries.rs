@@ -1,5 +1,6 @@
 //! Old tombstones of entries. They are handled through the type's own merge, so every mergeable type has them.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::retained::Cost;
 use crate::kv::gossip::state::stored::Stored;
 use crate::kv::pair::{ExtendedPair, MAX_VALUE_LEN};
-use crate::kv::value::{Value, ValueError};
+use crate::kv::value::{ForgottenRemovals, Value, ValueError};
 
 /// Bytes by which a key's old tombstones may exceed the size of its value. Every repair of the key carries them.
 const KEY_BUDGET: usize = 256 << 10;
@@ -119,6 +120,20 @@ impl GossipStore {
         }
         let value = value.without_tombstones(Some(self.expired_before(now, stored).unwrap_or(0))).0;
         without_future_tombstones(&value, now, self.horizon_of(now, stored.retained.horizon))
+    }
+
+    /// Adds to a peer's value the entries of either copy that a forgotten removal in the other one would discard.
+    /// `order` compares the peer's horizon with the one that the key had before.
+    pub(crate) fn with_recreated(&self, now: Now, stored: &Stored, value: Value, order: Ordering) -> Value {
+        let before = match stored.retained.horizon {
+            0 => return value,
+            // The clock is behind, so it cannot tell which removals are recent.
+            horizon if horizon > now.unix_secs() + 1 => horizon,
+            horizon => horizon.min(self.config.old_before(now)),
+        };
+        let ours = stored.value.recreated_after(&value, ForgottenRemovals { before, is_later_copy: order.is_lt() });
+        let theirs = value.recreated_after(&stored.value, ForgottenRemovals { before, is_later_copy: order.is_gt() });
+        ours.iter().chain(&theirs).fold(value, |value, part| value.join(part, now).map_or(value, |both| both.value))
     }
 
     /// Merges the old tombstones of a pair whose value was just merged. They spread by repair, not by broadcast.
