@@ -108,6 +108,20 @@ fn a_clock_that_is_behind_does_not_make_a_long_stop_look_brief() {
     assert!(passed);
 }
 
+/// In this seed, a node creates a key while its own delete of the absent key is reading the old store.
+#[test]
+fn a_key_created_during_its_delete_is_the_same_in_both_stores() {
+    let (_, passed) = run(840);
+    assert!(passed);
+}
+
+/// In this seed, a delete in the old store overtakes the gossip of a write, and a restore then stops all repair.
+#[test]
+fn a_write_that_gossip_delivers_after_its_mirrored_delete_is_removed() {
+    let (_, passed) = run(1861);
+    assert!(passed);
+}
+
 /// Returns the oracle's counts, and whether the seed passed.
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);

@@ -245,8 +245,12 @@ impl Mirror {
         let Some(side) = side else { return self.run_on_last(id, request, base, ctx) };
         let shared = self.shared.clone();
         let intents = ctx.address().recipient();
-        let work = async move { operation::run((id, request), &shared, side, &key, intents).await };
+        let target = key.clone();
+        let work = async move { operation::run((id, request), &shared, side, &target, intents).await };
         let run = ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
+            if let Ok(Effect::Removed(seen)) = &result {
+                this.follow_delete(side, key, seen, ctx);
+            }
             let effect = result.as_ref().map_err(Clone::clone).map(Effect::for_core);
             if let Some(pending) = this.pending.get_mut(&id) {
                 pending.last = Some(result.map(Effect::outcome));
