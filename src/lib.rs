@@ -160,8 +160,8 @@ pub mod kv {
     pub use annulus_core::kv::{
         Admitted, BoxFuture, CasAction, CasFn, CasOutcome, CborCodec, Changed, Codec, CodecError, Codecs, Counter,
         Decide, Entry, FailedServer, InvalidStoreName, Joined, KeyChange, Known, Kv, LwwMap, LwwRegister, LwwSet,
-        LwwValue, MergeMap, MergeValue, Mergeable, Refused, SharedStore, Store, StoreError, StoreKind, StoreName,
-        StoreNames, TypeMismatch, UpdateError, Value, ValueError, ValueSize, Watch,
+        LwwValue, MergeMap, MergeValue, Mergeable, PrefixWatch, Refused, SharedStore, Store, StoreError, StoreKind,
+        StoreName, StoreNames, TypeMismatch, UpdateError, Value, ValueError, ValueSize, Watch,
     };
     pub use annulus_core::names::UnknownName;
 }

@@ -61,8 +61,6 @@ use serde::de::DeserializeOwned;
 
 pub use self::builder::NodeBuilder;
 pub use self::error::{CompareError, JoinError, LabelError, NotReady, ReadOnlyError, UnknownActor, WaitError};
-pub use self::gossip::confirm::{Concern, Unconfirmed, Witness};
-pub use self::gossip::disks::NotOnDisks;
 pub use self::gossip::keys::KeyStatus;
 pub use self::gossip::labels::{LabelPlan, LabelStatus, LabelStep};
 pub use self::guide::{GuideError, GuideLog, GuideOrder, GuideStatus, GuidedMove};
@@ -90,6 +88,7 @@ use annulus_core::clock::Now;
 use annulus_core::kv::Writer;
 use annulus_core::kv::cbor::CborCodec;
 use annulus_core::kv::client::Kv;
+pub use annulus_core::kv::confirmation::{Concern, NotOnDisks, Unconfirmed, Witness};
 use annulus_core::kv::{Codec, Codecs, Mergeable, SharedStore};
 
 pub use crate::actors::config_watcher::RuntimeView;

@@ -15,6 +15,7 @@ mod durable;
 mod etcd;
 mod failover;
 mod json_values;
+mod local_copies;
 mod memory;
 mod order;
 mod quorum_loss;

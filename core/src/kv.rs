@@ -10,7 +10,7 @@
 //! - [`raw`]: holds any bytes in a map of JSON values.
 //! - [`undecodable`]: finds entries that do not decode, and keeps writes from adding any.
 //! - [`laws`]: checks the merge laws for application types.
-//! - [`client`]: the client for applications.
+//! - [`client`]: the client for applications. [`confirmation`] has the types of its confirmations.
 //! - [`gossip`], [`pair`]: the gossip store and its wire format.
 //! - [`heartbeat_tracker`]: compact heartbeats for the entries of a value.
 
@@ -20,6 +20,7 @@ pub mod beacons;
 pub mod cbor;
 pub mod client;
 pub mod codec;
+pub mod confirmation;
 pub mod gossip;
 pub mod heartbeat_tracker;
 pub mod json;
@@ -36,7 +37,7 @@ pub mod value;
 
 pub use admission::{Admitted, Known, Refused};
 pub use cbor::{CborCodec, RecordCodec};
-pub use client::{Changed, Kv, UpdateError};
+pub use client::{Changed, Kv, PrefixWatch, UpdateError};
 pub use codec::{Codec, CodecError, Codecs};
 pub use gossip::{GossipConfig, GossipStore};
 pub use local_cas::cas_here;

@@ -3,35 +3,63 @@
 //! Operations run on the node's runtime, so the caller needs no runtime of its own. Callbacks run in the caller's task,
 //! so they cannot block the node. All operations and watches end when the node shuts down.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use annulus_core::clock::Now;
+use annulus_core::kv::confirmation::Confirmer;
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Decide, Entry, FailedServer, Listing, Reads, SharedStore, Store, StoreError,
-    StoreKind, StoreName, Value, ValueSize, Watch, cas_here,
+    StoreKind, StoreName, Value, ValueSize, Watch, Writer, cas_here,
 };
 use futures_util::StreamExt as _;
 use tokio::runtime::Handle;
+use tokio::sync::mpsc::{UnboundedSender, WeakUnboundedSender};
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
+use super::Node;
 use crate::actors::supervision::exit::Exit;
+use crate::actors::system::{Command, System};
 use crate::stores::forward::forward;
 use crate::task;
 
-pub(super) struct NodeBoundStore {
+struct NodeBoundStore {
     inner: SharedStore,
     handle: Handle,
     /// How the node ended, once it has.
     exit: watch::Receiver<Option<Exit>>,
+    node: WeakNode,
+}
+
+/// The parts of a [`Node`], which do not keep it running.
+struct WeakNode {
+    system: Weak<System>,
+    commands: WeakUnboundedSender<Command>,
+    store: Weak<NodeBoundStore>,
+    writer: Arc<OnceLock<Writer>>,
+}
+
+impl Node {
+    /// Creates the first handle to a system, and binds the system's store to it.
+    pub(super) fn of(system: Arc<System>, commands: UnboundedSender<Command>) -> Self {
+        let writer = Arc::new(OnceLock::new());
+        let store = Arc::<NodeBoundStore>::new_cyclic(|store| NodeBoundStore {
+            inner: system.store.clone(),
+            handle: system.handle.clone(),
+            exit: system.tree.exit(),
+            node: WeakNode {
+                system: Arc::downgrade(&system),
+                commands: commands.downgrade(),
+                store: store.clone(),
+                writer: writer.clone(),
+            },
+        });
+        Self { system, commands, store, writer }
+    }
 }
 
 impl NodeBoundStore {
-    pub(super) fn wrap(inner: SharedStore, handle: Handle, exit: watch::Receiver<Option<Exit>>) -> SharedStore {
-        Arc::new(Self { inner, handle, exit })
-    }
-
     fn run<T, F>(&self, work: impl FnOnce(SharedStore) -> F) -> BoxFuture<'_, Result<T, StoreError>>
     where
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
@@ -129,6 +157,13 @@ impl Store for NodeBoundStore {
     fn replace(&self, key: &str, version: u64, value: Option<Value>) -> BoxFuture<'_, Result<bool, StoreError>> {
         let key = key.to_owned();
         self.run(|store| async move { store.replace(&key, version, value).await })
+    }
+
+    fn confirmer(&self) -> Option<Box<dyn Confirmer>> {
+        let system = self.node.system.upgrade()?;
+        let commands = self.node.commands.upgrade()?;
+        let store = self.node.store.upgrade()?;
+        Some(Box::new(Node { system, commands, store, writer: self.node.writer.clone() }))
     }
 
     fn watch_key(&self, key: &str) -> Watch {

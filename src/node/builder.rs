@@ -10,7 +10,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
-use super::bound_store::NodeBoundStore;
 use super::{Node, cbor_codec};
 use crate::actors::ring::heartbeat::hand_over::InstanceOptions;
 use crate::actors::ring::heartbeat::range_change::RangeChange;
@@ -347,9 +346,8 @@ fn run(mut config: Config, mut extras: StartOptions, report: ReportStart) {
 fn launch(config: Config, extras: StartOptions) -> Result<(Node, impl Future<Output = ()>), StartError> {
     let (commands, received) = mpsc::unbounded_channel();
     let system = System::start(config, extras)?;
-    let store = NodeBoundStore::wrap(system.store.clone(), system.handle.clone(), system.tree.exit());
     let exit_guard = ExitGuard::new(system.tree.clone());
-    let node = Node { system: system.clone(), commands, store, writer: Arc::default() };
+    let node = Node::of(system.clone(), commands);
     let running = async move {
         let _spoken_when_this_is_gone = exit_guard;
         system.run(received).await;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::clock::Now;
+use annulus_core::kv::confirmation::Confirmer;
 use annulus_core::kv::{
     BoxFuture, CasFn, CasOutcome, Codecs, Decide, Entry, FailedServer, KeyChange, Listing, Reads, SharedStore, Store,
     StoreError, StoreKind, StoreName, Value, ValueSize, Watch,
@@ -148,6 +149,11 @@ impl Store for RootedStore {
 
     fn replace(&self, key: &str, version: u64, value: Option<Value>) -> Response<'_, bool> {
         self.response(self.inner.replace(&self.stored(key), version, value))
+    }
+
+    /// Only the outermost store belongs to a node.
+    fn confirmer(&self) -> Option<Box<dyn Confirmer>> {
+        None
     }
 
     fn watch_key(&self, key: &str) -> Watch {

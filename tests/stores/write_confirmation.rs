@@ -105,3 +105,23 @@ fn only_the_larger_side_of_a_partition_confirms_a_fixed_majority() {
     assert_eq!([put(0, "majority-of-5"), put(2, "majority-of-5")], [503, 200]);
     assert_eq!([put(2, "majority-of-0"), put(2, "majority-of-")], [400, 400]);
 }
+
+#[test]
+fn a_client_confirms_relative_keys_and_the_node_blames_no_peer_for_one() {
+    let mut cluster = Cluster::new(3);
+    let node = cluster.node(0);
+    let flags = node.kv::<LwwMap<Value>>(JSON_PREFIX);
+    let written = cluster.run(write(node, "entry"));
+    let all = Concern::Nodes(3);
+    let within = Duration::from_secs(2);
+
+    assert_eq!(cluster.run(flags.confirm("flags", &written, all, within)).unwrap().len(), 2);
+    let error = cluster.run(flags.confirm_on_disks("flags", all, within)).unwrap_err();
+    assert!(error.to_string().contains("no working disk"), "{error}");
+    let error = cluster.run(node.confirm("flags", &written, all, within)).unwrap_err();
+    assert!(error.silent.is_empty() && error.to_string().contains("with its prefix"), "{error}");
+
+    cluster.kill(0);
+    let error = cluster.run(flags.confirm("flags", &written, all, within)).unwrap_err();
+    assert!(error.to_string().contains("no running node"), "{error}");
+}

@@ -1,13 +1,18 @@
 //! The typed client: access to values of one type under a key prefix, with tombstones removed.
 
+mod prefix_watch;
+
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_core::Stream;
 
+pub use self::prefix_watch::PrefixWatch;
 use super::codec::Codecs;
+use super::confirmation::{Concern, NO_NODE, NotOnDisks, Unconfirmed, Witness};
 use super::local_cas::cas_here;
 use super::store::{CasAction, CasOutcome, Entry, KeyChange, SharedStore, StoreError, Watch};
 use super::value::{Mergeable, TypeMismatch, Value};
@@ -164,6 +169,38 @@ impl<T: Mergeable> Kv<T> {
         self.store.delete(&self.key(key)).await
     }
 
+    /// Waits until enough nodes have a write, and returns the other nodes among them. This is `Node::confirm` for a
+    /// relative key. **It is not consensus:** conflicting writes can all be confirmed.
+    ///
+    /// # Errors
+    /// Returns [`Unconfirmed`] if `concern` is not met `within` the timeout, which does not undo the write. Also
+    /// returns it if an earlier removal has discarded the write, or if the store belongs to no running node.
+    pub async fn confirm(
+        &self,
+        key: &str,
+        written: &CasOutcome,
+        concern: Concern,
+        within: Duration,
+    ) -> Result<Vec<Witness>, Unconfirmed> {
+        let node = self.store.confirmer().ok_or_else(|| Unconfirmed::because(concern, NO_NODE))?;
+        node.in_memory(&self.key(key), written, concern, within).await
+    }
+
+    /// Waits until the current state of a key is on enough disks, and returns the names of those members. This is
+    /// `Node::confirm_on_disks` for a relative key.
+    ///
+    /// # Errors
+    /// Returns [`NotOnDisks`] with the cause.
+    pub async fn confirm_on_disks(
+        &self,
+        key: &str,
+        concern: Concern,
+        within: Duration,
+    ) -> Result<Vec<String>, NotOnDisks> {
+        let node = self.store.confirmer().ok_or(NotOnDisks::NoNode)?;
+        node.on_disks(&self.key(key), concern, within).await
+    }
+
     /// Returns all keys in order, without the prefix.
     ///
     /// # Errors
@@ -211,12 +248,14 @@ impl<T: Mergeable> Kv<T> {
     }
 
     /// Returns a stream of the current keys and values under the prefix, followed by each change. Keys omit the prefix.
-    /// A deleted key has the value `None`.
+    /// A deleted key has the value `None`. [`Kv::load_and_watch`] also tells you when the current keys have arrived.
     pub fn watch_prefix(&self) -> impl Stream<Item = (String, Option<T>)> + Send + Unpin + use<T> {
+        self.by_relative_key(self.store.watch_prefix(&self.prefix))
+    }
+
+    fn by_relative_key(&self, watch: Watch) -> impl Stream<Item = (String, Option<T>)> + Send + Unpin + use<T> {
         let this = self.clone();
-        TypedWatch::new(self.store.watch_prefix(&self.prefix), move |key: &str, value: Option<T>| {
-            (this.relative(key), value)
-        })
+        TypedWatch::new(watch, move |key: &str, value: Option<T>| (this.relative(key), value))
     }
 
     fn key(&self, key: &str) -> String {

@@ -17,6 +17,7 @@ pub use futures_core::future::BoxFuture;
 pub use self::error::StoreError;
 pub use self::kind::StoreKind;
 pub use self::name::{InvalidStoreName, StoreName, StoreNames};
+use super::confirmation::Confirmer;
 use super::value::Value;
 use crate::clock::Now;
 
@@ -233,6 +234,12 @@ pub trait Store: Send + Sync + 'static {
     fn get_bytes(&self, key: &str) -> BoxFuture<'_, Result<Option<Vec<u8>>, StoreError>> {
         let error = StoreError::refused(self.name(), "a read", key, "this store holds only decoded values");
         Box::pin(std::future::ready(Err(error)))
+    }
+
+    /// Returns the node that this store belongs to. Only the store of a node implements this, and it may change.
+    #[doc(hidden)]
+    fn confirmer(&self) -> Option<Box<dyn Confirmer>> {
+        None
     }
 
     /// Watches one key.

@@ -3,58 +3,17 @@
 use std::time::Duration;
 
 use annulus_core::cold::ColdSort as _;
+use annulus_core::kv::confirmation::{Concern, NotOnDisks};
 use annulus_core::kv::gossip::Claim;
 use annulus_core::kv::{CasOutcome, StoreKind};
 use annulus_core::swim::{Member, Trailer};
 use annulus_core::wire::compact::Outbound;
 use annulus_core::wire::{MemberState, NodeName};
-use annulus_core::wording;
 
-use super::confirm::{Concern, DISCARDED};
 use super::tally::Tally;
 use crate::actors::gossip::shared::GossipShared;
 use crate::actors::protocol::TransferOrder;
 use crate::node::Node;
-
-/// The error returned by [`Node::confirm_on_disks`].
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum NotOnDisks {
-    /// This node has neither an application's value under the key, nor its delete.
-    #[error(
-        "{0} cannot be confirmed on disks, because this node has neither an application's value nor a delete under that \
-         full key"
-    )]
-    NoValue(String),
-    /// An earlier removal that this node had not seen has discarded its change of this key.
-    #[error("{0} is not on disks: {DISCARDED}")]
-    Discarded(String),
-    /// Too few disks confirmed the change in time. It is not undone, and continues to spread by gossip.
-    #[error("changed in memory, but not on enough disks: {}", describe(.on_disks, .silent, .without_disk))]
-    #[non_exhaustive]
-    TooFew {
-        /// The requested write concern.
-        concern: Concern,
-        /// The members whose disks have the change.
-        on_disks: Vec<String>,
-        /// The durable members that did not confirm in time.
-        silent: Vec<String>,
-        /// The live members that are not durable, or whose disks have failed.
-        without_disk: Vec<String>,
-    },
-}
-
-fn describe(on_disks: &[String], silent: &[String], without_disk: &[String]) -> String {
-    let part =
-        |text: &str, names: &[String]| (!names.is_empty()).then(|| format!("{text} {}", wording::list(names, 10)));
-    let parts = [
-        part("on the disk of", on_disks),
-        part("no response from", silent),
-        part("no working disk (memberlist.durable) on", without_disk),
-        (silent.is_empty() && without_disk.is_empty()).then(|| "there is no other live member".to_owned()),
-    ];
-    parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
-}
 
 fn has_disk(member: &Member) -> bool {
     Trailer::of(&member.announced).and_then(|trailer| trailer.durable).is_some_and(|disk| !disk.has_failed)
@@ -136,5 +95,5 @@ impl Node {
 fn too_few(tally: Tally) -> NotOnDisks {
     let is_able = |name: &String| tally.able.iter().any(|able| able.as_str() == name);
     let (silent, without_disk) = tally.silent().partition(is_able);
-    NotOnDisks::TooFew { concern: tally.concern, on_disks: tally.by.into_keys().collect(), silent, without_disk }
+    NotOnDisks::too_few(tally.concern, tally.by.into_keys().collect(), silent, without_disk)
 }

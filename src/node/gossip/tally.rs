@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus_core::cold::{ColdSort as _, CollectMap as _};
+use annulus_core::kv::confirmation::Concern;
 use annulus_core::kv::gossip::{Claim, Discarded};
 use annulus_core::swim::Member;
 use annulus_core::wire::NodeName;
 
-use super::confirm::Concern;
 use crate::actors::gossip::confirmations::RETRY_INTERVAL;
 use crate::actors::gossip::shared::GossipShared;
 use crate::node::Node;

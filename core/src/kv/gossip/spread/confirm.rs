@@ -58,6 +58,12 @@ fn framed(pair: &Bytes) -> Bytes {
 }
 
 impl GossipStore {
+    /// Returns `true` if the store has this key, or its delete.
+    #[must_use]
+    pub fn knows(&self, key: &str) -> bool {
+        self.contents.current_version(key) > 0
+    }
+
     /// Begins the confirmation of a write, or else of this node's last operation on `key`.
     #[must_use]
     pub fn claim(&self, now: Now, key: &str, written: Option<&CasOutcome>) -> Claim {
