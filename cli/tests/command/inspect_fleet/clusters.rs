@@ -1,8 +1,10 @@
 //! `annulus inspect` against dskit clusters that have merged or split.
 
+use std::time::Instant;
+
 use annulus_testkit::http_client;
 use annulus_testkit::peers::dskit_fleet::{DskitFleet, HTTP_PORT, Member, Program};
-use annulus_testkit::peers::until;
+use annulus_testkit::peers::{WAIT_TIMEOUT, until};
 use serde_json::{Value, json};
 
 use super::operator::{active_ingesters, advice, closed, report, report_until, strings};
@@ -41,15 +43,21 @@ async fn reconfigure_ours(fleet: &mut DskitFleet, yaml: &str) {
     }
 }
 
-/// Waits until `inspect` advises forgetting two instances in both rings, and forgets them on the pages at `urls[0]`.
+/// Forgets the instances that the gate `health` names on the pages at `urls[0]`, until each ring has two instances.
 async fn forget_as_advised(fleet: &DskitFleet, urls: &[String]) {
-    let is_advised = |report: &Value| reason(report, "health").matches("2 instances have timed out").count() == 2;
-    let report = report_until(fleet, urls, is_advised).await;
     let client = http_client().build().unwrap();
-    for gate in closed(&report, "health") {
-        let ring = if gate["ring"] == INGESTERS { "ingester" } else { "distributor" };
-        for id in strings(&gate["blame"]) {
-            client.post(format!("{}/{ring}/ring?forget={id}", urls[0])).send().await.unwrap();
+    let started = Instant::now();
+    loop {
+        let report = report(fleet, urls).await;
+        if report["rings"][0]["instances"] == 2 && report["rings"][1]["instances"] == 2 {
+            return;
+        }
+        assert!(started.elapsed() < 2 * WAIT_TIMEOUT, "other instances remain: {report:#}");
+        for gate in closed(&report, "health") {
+            let ring = if gate["ring"] == INGESTERS { "ingester" } else { "distributor" };
+            for id in strings(&gate["blame"]) {
+                client.post(format!("{}/{ring}/ring?forget={id}", urls[0])).send().await.unwrap();
+            }
         }
     }
 }
