@@ -1,4 +1,4 @@
-//! Chat rooms that exist only in the memory of sharded actors, on complete nodes in virtual time.
+//! Chat rooms that live in the memory of sharded actors, on complete nodes in virtual time. A timer bills their posts.
 
 mod calls;
 mod episodes;
@@ -13,7 +13,7 @@ use annulus_core::kv::panic_text;
 use annulus_core::test_support::seeds::{repetitions, seeds};
 use rand::RngExt as _;
 
-use self::episodes::{HARMLESS, LOSSY};
+use self::episodes::{Episode, HARMLESS, LOSSY, overlapping_leaves};
 use self::fleet::Fleet;
 use self::room::World;
 
@@ -21,10 +21,10 @@ const SECOND: Duration = Duration::from_secs(1);
 const SHARDS: u32 = 24;
 
 /// Runs three episodes. Only one of them may lose data, so that an earlier report cannot hide a silent loss.
-fn run(seed: u64, world: &World) {
+fn run(seed: u64, world: &World, harmless: &[Episode]) {
     let mut fleet = Fleet::start(seed, world.clone());
     let turn = (seed / 2) as usize;
-    let mut episodes = vec![HARMLESS[turn % HARMLESS.len()], HARMLESS[fleet.rng.random_range(0..HARMLESS.len())]];
+    let mut episodes = vec![harmless[turn % harmless.len()], harmless[fleet.rng.random_range(0..harmless.len())]];
     episodes.insert(fleet.rng.random_range(0..=2), LOSSY[turn % LOSSY.len()]);
     for episode in episodes {
         fleet.play(episode);
@@ -34,12 +34,22 @@ fn run(seed: u64, world: &World) {
 /// In this seed, a node returns from an isolation and gets its shards back before it sees the interim owner's claim.
 #[test]
 fn a_returning_node_gets_the_state_of_an_owner_that_it_never_saw() {
-    run(135, &World::default());
+    run(135, &World::default(), &HARMLESS[..10]);
 }
 
 #[test]
 fn healthy_shards_keep_their_state_and_every_loss_is_reported() {
-    let seeds: Vec<_> = seeds(0..repetitions(2 * HARMLESS.len() as u64, 2000)).collect();
+    check_seeds(2 * HARMLESS.len() as u64, |seed, world| run(seed, world, &HARMLESS));
+}
+
+#[test]
+fn overlapping_leaves_save_each_post_once_and_report_no_loss() {
+    check_seeds(12, |seed, world| Fleet::start(seed, world.clone()).play(overlapping_leaves));
+}
+
+/// Runs `count` seeds, or 2,000 in a soak, and lists those that fail.
+fn check_seeds(count: u64, run: impl Fn(u64, &World)) {
+    let seeds: Vec<_> = seeds(0..repetitions(count, 2000)).collect();
     let mut failures = Vec::new();
     for &seed in &seeds {
         let world = World::default();

@@ -1,21 +1,23 @@
 //! The situations that a fleet goes through.
 
+use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use rand::RngExt as _;
+use rand::seq::SliceRandom as _;
 
 use super::SECOND;
 use super::fleet::{Fleet, GATEWAY};
 use super::oracle::Allowed;
-use super::room::{Atomic, Do, Visitor};
+use super::room::{Atomic, Do, PRICES, Prices, Visitor};
 
 /// Puts one owner into a situation, and ends that situation.
 pub(super) type Episode = fn(&mut Fleet, usize) -> Allowed;
 
 /// The episodes that must lose nothing. The two lists have coprime lengths, so that the seeds cover all pairs.
-pub(super) const HARMLESS: [Episode; 10] = [
+pub(super) const HARMLESS: [Episode; 13] = [
     frozen_store,
     slow_leave,
     cut_drain,
@@ -26,6 +28,9 @@ pub(super) const HARMLESS: [Episode; 10] = [
     slow_stop,
     new_type,
     awkward_messages,
+    overlapping_leaves,
+    awaiting_stop,
+    slow_catch_up,
 ];
 
 pub(super) const LOSSY: [Episode; 7] = [isolation, crash, slow_handler, backlog, isolation, panic, undecodable_state];
@@ -176,6 +181,68 @@ fn slow_stop(fleet: &mut Fleet, victim: usize) -> Allowed {
     fleet.world.lock().behaviour.stop_time = 20 * SECOND;
     move_shards(fleet, victim);
     Allowed::failed_calls()
+}
+
+/// The rooms' timers fall due while their stops await.
+fn awaiting_stop(fleet: &mut Fleet, victim: usize) -> Allowed {
+    let stop_time = fleet.draw(&[50, 500, 2000]);
+    let delay = fleet.draw(&[0, 20, 80]);
+    fleet.begin(format!("the shards of node-{victim} take {stop_time:?} to stop, with delays of up to {delay:?}"));
+    fleet.world.lock().behaviour.stop_time = stop_time;
+    fleet.delay_links(delay);
+    move_shards(fleet, victim)
+}
+
+/// Several owners leave at about the same time, and usually all of them.
+pub(super) fn overlapping_leaves(fleet: &mut Fleet, _: usize) -> Allowed {
+    let mut leavers = fleet.owners.clone();
+    leavers.shuffle(&mut fleet.rng);
+    if fleet.rng.random_bool(0.2) {
+        leavers.pop();
+    }
+    let gap = fleet.draw(&[20, 250, 500, 1000, 2000]);
+    let delay = fleet.draw(&[0, 5, 40, 200]);
+    let stop_time = fleet.draw(&[0, 20, 300, 2000]);
+    fleet.begin(format!(
+        "{leavers:?} leave up to {gap:?} apart, with delays of up to {delay:?} and stops of {stop_time:?}"
+    ));
+    fleet.world.lock().behaviour.stop_time = stop_time;
+    fleet.delay_links(delay);
+
+    for &number in &leavers {
+        fleet.log(format!("node-{number} begins to leave"));
+        fleet.cluster.begin_leave(number);
+        fleet.cluster.advance(fleet.rng.random_range(Duration::ZERO..=gap));
+    }
+    for &number in &leavers {
+        let report = fleet.leave(number);
+        assert!(report.is_empty(), "the leave of node-{number} reports {report:?}");
+    }
+    leavers.into_iter().for_each(|number| fleet.restart(number));
+    Allowed::failed_calls()
+}
+
+fn slow_catch_up(fleet: &mut Fleet, victim: usize) -> Allowed {
+    fleet.begin(format!("node-{victim} restarts, and catches up slowly"));
+    let gateway = fleet.cluster.node(GATEWAY).clone();
+    for key in 0..fleet.rng.random_range(24..40_u32) {
+        let text: String = (0..32 << 10).map(|_| fleet.rng.random_range('!'..='~')).collect();
+        let change = |prices: &mut Prices| {
+            prices.insert(gateway.now(), "list", text.clone());
+            Ok::<_, Infallible>(())
+        };
+        fleet.cluster.run(async { gateway.kv::<Prices>(PRICES).update(&key.to_string(), change).await.unwrap() });
+    }
+    fleet.cluster.advance(20 * SECOND);
+    assert_eq!(fleet.leave(victim), "");
+
+    fleet.world.lock().behaviour.reads_prices = true;
+    let sources = fleet.others(victim);
+    sources.iter().for_each(|source| fleet.cluster.limit_bandwidth(*source, 128 << 10));
+    fleet.restart(victim);
+    fleet.settle();
+    sources.iter().for_each(|source| fleet.cluster.limit_bandwidth(*source, 0));
+    Allowed::default()
 }
 
 /// Queues tells that each take `time`, and restarts their node.

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::episodes::Episode;
-use super::room::{Atomic, Behaviour, Do, Room, World};
+use super::room::{Atomic, Behaviour, Do, PRICES, Prices, Room, World};
 use super::{SECOND, SHARDS};
 
 /// The node that runs the clients and no shards.
@@ -25,6 +25,8 @@ pub(super) struct Fleet {
     pub(super) world: World,
     pub(super) rng: StdRng,
     pub(super) has_leases: bool,
+    /// The delay between even and odd nodes.
+    delay: Duration,
     /// Each node's client of the lease store.
     pub(super) stores: Vec<Freezable>,
     /// The nodes that run shards between episodes.
@@ -43,7 +45,10 @@ impl Fleet {
         let store = Freezable::default();
         let stores: Vec<_> = (0..=owners).map(|_| store.client()).collect();
 
-        let builder = Cluster::builder(owners + 1).seed(seed).service({
+        world.lock().billing_interval = SECOND * (1 + (seed % 5) as u32);
+
+        let builder = Cluster::builder(owners + 1).seed(seed).build_with(|_, node| node.values::<Prices>(PRICES));
+        let builder = builder.service({
             let stores = stores.clone();
             let world = world.clone();
             move |node, host| {
@@ -60,7 +65,7 @@ impl Fleet {
                     if number == GATEWAY {
                         table.start_router().await.unwrap();
                     } else {
-                        let rooms = table.actors(move |shard| Room::load(world.clone(), number, shard));
+                        let rooms = table.actors(move |shard| Room::load(world.clone(), node.clone(), number, shard));
                         rooms.handle::<Do>().handle::<Atomic>().start().await.unwrap();
                     }
                 }
@@ -68,15 +73,43 @@ impl Fleet {
         });
         let cluster = builder.start();
         let delay = SECOND / 1000 * rng.random_range(0..5_u32);
-        cluster.delay(&[0, 2, 4, 6], &[1, 3, 5], delay);
 
-        let fleet =
-            Self { cluster, world, rng, has_leases, stores, owners: (1..=owners).collect(), may_report_loss: false };
+        let fleet = Self {
+            cluster,
+            world,
+            rng,
+            has_leases,
+            delay,
+            stores,
+            owners: (1..=owners).collect(),
+            may_report_loss: false,
+        };
         fleet.log(format!(
             "{owners} owners, leases: {has_leases}, stop_in_minority: {stops_in_minority}, delay: {delay:?}"
         ));
+        fleet.restore_links();
         fleet.settle();
         fleet
+    }
+
+    /// Gives each link a delay of its own until the episode ends.
+    pub(super) fn delay_links(&mut self, most: Duration) {
+        for one in 0..self.stores.len() {
+            for other in 0..one {
+                self.cluster.delay(&[one], &[other], self.rng.random_range(Duration::ZERO..=most));
+            }
+        }
+    }
+
+    fn restore_links(&self) {
+        let all = Vec::from_iter(0..self.stores.len());
+        self.cluster.delay(&all, &all, Duration::ZERO);
+        self.cluster.delay(&[0, 2, 4, 6], &[1, 3, 5], self.delay);
+    }
+
+    /// Draws one of these numbers of milliseconds.
+    pub(super) fn draw(&mut self, millis: &[u64]) -> Duration {
+        Duration::from_millis(millis[self.rng.random_range(0..millis.len())])
     }
 
     pub(super) fn log(&self, text: impl Display) {
@@ -173,6 +206,7 @@ impl Fleet {
         self.cluster.run(finished.recv());
 
         self.audit(&allowed);
+        self.restore_links();
         self.world.lock().behaviour = Behaviour::default();
     }
 }
@@ -180,7 +214,15 @@ impl Fleet {
 async fn post(world: World, table: ShardRouter, route: Vec<u32>, pause: Duration) {
     let post = world.lock().new_post();
     let message = route[1..].iter().rev().fold(Do::Post(post), |next, shard| next.at(*shard).after(pause));
-    let reply = table.ask_shard(route[0], message).await.unwrap_or_else(|error| Err(error.to_string()));
+    let reply = table.ask_shard(route[0], message).await.map_err(|error| error.to_string());
+    if let Err(error) = &reply
+        && error.contains("nothing could be sent")
+        && let Some(owner) = table.table().owner_of_shard(route[0])
+        && !error.contains(&*owner.id)
+    {
+        world.lock().violations.push(format!("an unsent call did not follow its shard to {}: {error}", owner.id));
+    }
+    let reply = reply.and_then(|reply| reply);
     world.lock().finish_post(route[route.len() - 1], post, reply.map(drop));
 }
 

@@ -1,4 +1,4 @@
-//! Compares the rooms with the posts that were confirmed to clients.
+//! Compares the rooms and their bills with the posts that were confirmed to clients.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +38,7 @@ fn names(report: &str, shard: u32) -> bool {
 impl Fleet {
     pub(super) fn audit(&mut self, allowed: &Allowed) {
         let table = self.table(GATEWAY);
-        let rooms = self.cluster.run(join_all((0..SHARDS).map(|shard| table.ask_shard(shard, Do::List))));
+        let rooms = self.cluster.run(join_all((0..SHARDS).map(|shard| table.ask_shard(shard, Do::Bill))));
         let reported = self.problems("shard_state_lost");
         self.log(format!("reported: {reported:?}"));
 
@@ -48,6 +48,7 @@ impl Fleet {
             let posts = posts.unwrap().unwrap();
             let present: BTreeSet<u64> = posts.iter().copied().collect();
             assert!(present.len() == posts.len(), "shard {shard} has a post twice: {posts:?}");
+            assert!(present.is_subset(&record.billed), "shard {shard} has a post that was never billed");
 
             let confirmed = record.confirmed.entry(shard).or_default();
             let lost: Vec<_> = confirmed.difference(&present).collect();

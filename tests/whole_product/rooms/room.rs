@@ -10,20 +10,31 @@ use actix::{
     Actor, ActorFutureExt as _, AsyncContext as _, AtomicResponse, Context, Handler, Message, ResponseActFuture,
     WrapFuture as _,
 };
-use annulus::sharding::{OwnedShard, ShardMessage, StateError, StopShard};
+use annulus::Node;
+use annulus::kv::LwwMap;
+use annulus::sharding::{OwnedShard, ShardMessage, StateError, StopReason, StopShard};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+/// The prefix of the values that a new node catches up on.
+pub(super) const PRICES: &str = "prices/";
+pub(super) type Prices = LwwMap<String>;
+
 pub(super) type World = Arc<Mutex<Record>>;
 
-/// Everything that the test knows. No room reads its state from here.
+/// Everything that the test knows. Rooms read no state from here, except for `archive`.
 #[derive(Default)]
 pub(super) struct Record {
     pub(super) episode: String,
     pub(super) history: Vec<String>,
     /// The posts whose calls have succeeded, by shard.
     pub(super) confirmed: BTreeMap<u32, BTreeSet<u64>>,
+    /// The posts that the rooms have saved for billing.
+    pub(super) billed: BTreeSet<u64>,
+    pub(super) billing_interval: Duration,
+    /// The posts of the rooms that were shut down, by shard.
+    archive: BTreeMap<u32, Vec<u64>>,
     pub(super) failed_calls: Vec<String>,
     pub(super) violations: Vec<String>,
     pub(super) behaviour: Behaviour,
@@ -43,6 +54,8 @@ pub(super) struct Behaviour {
     pub(super) posts_directly: bool,
     /// The time that a stop takes after the handover.
     pub(super) stop_time: Duration,
+    /// Whether loads read a value, which must not make them wait.
+    pub(super) reads_prices: bool,
     /// The shard whose load never ends.
     pub(super) hangs: Option<u32>,
     /// Whether rooms first try to decode their state as another type.
@@ -76,6 +89,7 @@ impl Record {
 #[derive(Default, Serialize, Deserialize)]
 struct Saved {
     posts: Vec<u64>,
+    unbilled: Vec<u64>,
     padding: String,
 }
 
@@ -91,6 +105,8 @@ pub(super) enum Do {
     Post(u64),
     /// Returns the posts.
     List,
+    /// Bills the posts now, and returns them.
+    Bill,
     After(Duration, Box<Self>),
     Ask(u32, Box<Self>),
     Tell(u32, Box<Self>),
@@ -140,20 +156,57 @@ pub(super) struct Room {
     number: usize,
     shard: OwnedShard,
     posts: Vec<u64>,
+    unbilled: Vec<u64>,
 }
 
 impl Room {
-    pub(super) async fn load(world: World, number: usize, shard: OwnedShard) -> Result<Self, String> {
-        let mut room = Self { world, number, shard, posts: Vec::new() };
+    pub(super) async fn load(world: World, node: Node, number: usize, shard: OwnedShard) -> Result<Self, String> {
+        let mut room = Self { world, number, shard, posts: Vec::new(), unbilled: Vec::new() };
         let saved = room.take_state();
         let count = saved.as_ref().map(|saved| saved.posts.len());
         room.log(format_args!("loads {count:?} in epoch {} after {:?}", room.shard.epoch(), room.shard.origin()));
-        room.posts = saved.unwrap_or_default().posts;
+        let saved = saved.unwrap_or_default();
+        room.posts = room.world.lock().archive.remove(&room.shard.id()).unwrap_or_default();
+        room.posts.extend(saved.posts);
+        room.unbilled = saved.unbilled;
         room.check_lease();
+        if room.world.lock().behaviour.reads_prices {
+            room.read_prices(&node).await;
+        }
         if room.world.lock().behaviour.hangs == Some(room.shard.id()) {
             std::future::pending::<()>().await;
         }
         Ok(room)
+    }
+
+    async fn read_prices(&self, node: &Node) {
+        let began = Instant::now();
+        node.kv::<Prices>(PRICES).get("0").await.unwrap();
+        if !began.elapsed().is_zero() {
+            self.world.lock().violations.push(format!("a load waited {:?} for a catch-up", began.elapsed()));
+        }
+    }
+
+    fn bill(&mut self) {
+        let mut record = self.world.lock();
+        for post in self.unbilled.drain(..) {
+            if !record.billed.insert(post) {
+                record.violations.push(format!("shard {} billed post {post} twice", self.shard.id()));
+            }
+        }
+    }
+
+    fn save(&mut self) {
+        self.bill();
+        self.world.lock().archive.entry(self.shard.id()).or_default().extend(&self.posts);
+        self.log(format_args!("saves {}", self.posts.len()));
+    }
+
+    fn hand_over(&self, reason: &StopReason) {
+        let padding = self.world.lock().behaviour.padding.remove(&self.shard.id()).unwrap_or(0);
+        let saved = Saved { posts: self.posts.clone(), unbilled: self.unbilled.clone(), padding: "x".repeat(padding) };
+        let result = self.shard.hand_over(&saved);
+        self.log(format_args!("hands over {} for {reason:?}: {result:?}", self.posts.len()));
     }
 
     fn take_state(&self) -> Result<Saved, StateError> {
@@ -185,7 +238,14 @@ impl Room {
         let router = self.shard.router().clone();
         let mut reply = Vec::new();
         match message {
-            Do::Post(post) => self.posts.push(post),
+            Do::Post(post) => {
+                self.posts.push(post);
+                self.unbilled.push(post);
+            }
+            Do::Bill => {
+                self.bill();
+                reply.clone_from(&self.posts);
+            }
             Do::List => reply.clone_from(&self.posts),
             Do::After(time, next) => {
                 return Box::pin(sleep(time).into_actor(self).then(|(), room, context| room.perform(*next, context)));
@@ -217,6 +277,10 @@ impl Room {
 
 impl Actor for Room {
     type Context = Context<Self>;
+
+    fn started(&mut self, context: &mut Context<Self>) {
+        context.run_interval(self.world.lock().billing_interval, |room, _| room.bill());
+    }
 }
 
 impl Handler<Do> for Room {
@@ -240,9 +304,10 @@ impl Handler<StopShard> for Room {
 
     fn handle(&mut self, stop: StopShard, _: &mut Context<Self>) -> Self::Result {
         self.check_lease();
-        let padding = self.world.lock().behaviour.padding.remove(&self.shard.id()).unwrap_or(0);
-        let result = self.shard.hand_over(&Saved { posts: self.posts.clone(), padding: "x".repeat(padding) });
-        self.log(format_args!("hands over {} for {:?}: {result:?}", self.posts.len(), stop.reason));
+        match stop.reason {
+            StopReason::Shutdown => self.save(),
+            reason => self.hand_over(&reason),
+        }
 
         let world = self.world.clone();
         let router = self.shard.router().clone();
