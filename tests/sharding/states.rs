@@ -47,7 +47,7 @@ fn losses(cluster: &Cluster, number: usize) -> String {
 }
 
 /// Returns the shards that a report names.
-fn named(text: &str) -> Vec<u32> {
+pub(super) fn named(text: &str) -> Vec<u32> {
     let text = text.replace(':', ",");
     (0..SHARDS).filter(|shard| text.contains(&format!("shard {shard},"))).collect()
 }
