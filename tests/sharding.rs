@@ -2,12 +2,14 @@
 
 mod activity;
 mod counters;
+mod full_stops;
 mod handoff;
 mod identity;
 mod journal;
 mod kubernetes;
 mod lease_moves;
 mod leases;
+mod leaves;
 mod messages;
 mod namespaces;
 mod owners;
@@ -16,4 +18,6 @@ mod processes;
 mod servers;
 mod settings;
 mod states;
+mod stops;
 mod threads;
+mod traces;

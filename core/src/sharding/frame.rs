@@ -12,6 +12,8 @@ pub const MAX_MESSAGE: usize = 1 << 20;
 pub const MAX_WHOLE_STATE: usize = 16 << 20;
 /// The maximum length of a message's name, in bytes.
 pub const MAX_NAME: usize = 255;
+/// The maximum size of a trace context, in bytes.
+pub const MAX_TRACE_CONTEXT: usize = 1024;
 /// The bytes that a frame may have beyond its payload.
 pub const MAX_HEADER: usize = 512;
 
@@ -93,6 +95,9 @@ impl Verb {
     pub const CONFIRM_STATE: Self = Self(8);
     /// Record whether a state was lost.
     pub const REPORT_STATE: Self = Self(9);
+    /// Use the payload as the trace context of the next request. Its id is 0, so the sender ignores the failure with
+    /// which a release before 0.1.4 responds.
+    pub const TRACE_CONTEXT: Self = Self(16);
 }
 
 /// A request to the owner of a shard.

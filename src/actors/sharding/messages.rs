@@ -24,6 +24,7 @@ pub(crate) mod scope;
 mod server;
 pub(crate) mod sockets;
 pub(crate) mod state;
+pub(crate) mod trace;
 pub(crate) mod traffic;
 
 use std::borrow::Cow;
@@ -43,9 +44,11 @@ use self::handler::Handlers;
 use self::link::Links;
 use self::mailbox::Mailbox;
 use self::sockets::{Listener, Sockets};
-use self::traffic::ErrorCounts;
+use self::trace::TraceHooks;
+use self::traffic::{ASK_BUCKETS, ErrorCounts};
 use super::registry::Registry;
 use super::table::Table;
+use crate::histogram::Histogram;
 use crate::task;
 
 /// The reason why a request failed, and an explanation.
@@ -75,6 +78,7 @@ impl Fault {
 #[derive(Debug)]
 pub(crate) struct Settings {
     pub(crate) handlers: Handlers,
+    pub(crate) trace_hooks: Option<TraceHooks>,
     pub(crate) listen: Option<SocketAddr>,
     pub(crate) allow_unauthenticated: bool,
     pub(crate) max_count: usize,
@@ -87,6 +91,7 @@ pub(crate) struct Settings {
 impl Settings {
     pub(crate) const DEFAULT: Self = Self {
         handlers: Handlers::NONE,
+        trace_hooks: None,
         listen: None,
         allow_unauthenticated: false,
         max_count: 1024,
@@ -104,6 +109,7 @@ pub(crate) struct Exchange {
     links: Links,
     deferred: Deferred,
     errors: ErrorCounts,
+    ask_durations: Histogram,
     downloads: Downloads,
     /// The tasks to spawn on the runtime that started the table.
     tasks: mpsc::UnboundedSender<BoxFuture<'static, ()>>,
@@ -135,6 +141,7 @@ impl Exchange {
                 links: Links::default(),
                 deferred: Deferred::default(),
                 errors: ErrorCounts::default(),
+                ask_durations: Histogram::new(ASK_BUCKETS),
                 downloads: Downloads::default(),
                 tasks,
                 closed: CancellationToken::new(),

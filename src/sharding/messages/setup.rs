@@ -11,10 +11,12 @@ use annulus_core::sharding::frame::MAX_NAME;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot::{self, error::TryRecvError};
+use tracing::Span;
 
 use crate::actors::sharding::messages::handler::{Outcome, Target};
-use crate::actors::sharding::messages::scope::{Handling, Scoped};
+use crate::actors::sharding::messages::scope::{Handling, Scope, Scoped};
 use crate::actors::sharding::messages::sockets::Listener;
+use crate::actors::sharding::messages::trace::TraceHooks;
 use crate::sharding::actix_shards::take;
 use crate::sharding::{ActorsBuilder, OwnedShard, ShardMessage, Sharding, ShardingBuilder, ShardingError};
 
@@ -38,6 +40,20 @@ impl ShardingBuilder {
     pub fn max_queued(mut self, count: usize, bytes: usize) -> Self {
         self.messages.max_count = count;
         self.messages.max_bytes = bytes;
+        self
+    }
+
+    /// Continues traces across nodes. Within a node, a handler's span is always a child of its caller's.
+    ///
+    /// `write` encodes the context of the caller's span, in at most 1,024 bytes. A larger or empty context is not sent.
+    /// On the owner, `read` gets the handler's new span and those bytes, and sets the span's parent. It must not block
+    /// or use the table. `examples/traces` does this with OpenTelemetry.
+    pub fn trace_context(
+        mut self,
+        write: impl Fn(&Span) -> Vec<u8> + Send + Sync + 'static,
+        read: impl Fn(&Span, &[u8]) + Send + Sync + 'static,
+    ) -> Self {
+        self.messages.trace_hooks = Some(TraceHooks::new(Box::new(write), Box::new(read)));
         self
     }
 
@@ -135,9 +151,16 @@ fn start_response<A, M>(
         MessageResponse::<A, M>::handle(future, context, Some(sender));
     } else if let Some(atomic) = take::<AtomicResponse<A, M::Result>>(&mut response) {
         // The future inside is private, so two more waits enclose it. actix runs the latest wait first.
-        context.wait(fut::wrap_future(async { Handling::default().set() }));
+        context.wait(fut::wrap_future(async {
+            Handling::default().set();
+            Scope::set_span(Span::none());
+        }));
         MessageResponse::<A, M>::handle(atomic, context, Some(sender));
-        context.wait(fut::wrap_future(async move { Handling { is_exclusive: true, ..handling }.set() }));
+        let span = Span::current();
+        context.wait(fut::wrap_future(async move {
+            Handling { is_exclusive: true, ..handling }.set();
+            Scope::set_span(span);
+        }));
     } else if let Some(response) = response {
         MessageResponse::<A, M>::handle(response, context, Some(sender));
     }

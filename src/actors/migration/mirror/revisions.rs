@@ -24,7 +24,7 @@ impl Handler<WriteRevised> for Mirror {
     fn handle(&mut self, revision: WriteRevised, ctx: &mut Self::Context) {
         match revision {
             WriteRevised::Discarded { key, change } => {
-                self.retract_later(StoreKind::Memberlist.into(), key, change, ctx)
+                self.retract_later(StoreKind::Memberlist.into(), key, change, ctx);
             }
             WriteRevised::Amended { key, change } if self.shared.codecs.is_mirrored(&key) => {
                 self.input(Input::Amended { key, delta: change }, ctx);

@@ -40,13 +40,14 @@ pub(crate) async fn ask<M: ShardMessage>(
     timeout: Duration,
 ) -> Result<M::Result, Fault> {
     let mut call = Call::new(table, shard, M::NAME, timeout)?;
+    call.is_timed = true;
     while call.follows_deferred() {
         call.send(None).await?;
     }
     loop {
         if let Some((mailbox, handler)) = call.local::<M>() {
             handler.check.run(table, M::NAME, &message, "message");
-            match ask_locally(mailbox, handler, message, call.depth, call.deadline).await? {
+            match ask_locally(&call, mailbox, handler, message).await? {
                 Ok(result) => {
                     handler.check.run(table, M::NAME, &result, "reply");
                     return Ok(result);
@@ -75,14 +76,16 @@ pub(crate) async fn tell<M: ShardMessage>(table: &Arc<Table>, shard: u32, mut me
     loop {
         if call.follows_deferred() || (call.attempts > 0 && call.defers_tells()) {
             let deadline = Instant::now() + table.handoff_timeout;
-            let tell = Tell { name: M::NAME, payload: encode(&message, "message")?, deadline };
+            let tell =
+                Tell { name: M::NAME, payload: encode(&message, "message")?, context: table.trace_context(), deadline };
             return call.exchange.defer(table, shard, tell);
         }
         if let Some((mailbox, handler)) = call.local::<M>() {
             // A tell outlives its call, so its size must count against the mailbox's limit.
             let bytes = encode(&message, "message")?.len();
             handler.check.run(table, M::NAME, &message, "message");
-            match mailbox.post(message, bytes, call.depth, |message| handler.job(message, None)) {
+            let job = |message| handler.job(message, None, table.local_span(shard, M::NAME));
+            match mailbox.post(message, bytes, call.depth, job) {
                 Ok(_) => return Ok(()),
                 Err(rejected) => message = for_retry(rejected)?,
             }
@@ -99,7 +102,8 @@ pub(crate) async fn tell<M: ShardMessage>(table: &Arc<Table>, shard: u32, mut me
 pub(super) async fn forward(table: &Arc<Table>, shard: u32, tell: &Tell) -> Result<(), Fault> {
     let mut call = Call::new(table, shard, tell.name, tell.deadline.saturating_duration_since(Instant::now()))?;
     loop {
-        let request = call.owner().map(|owner| (owner, call.request(Verb::TELL, tell.payload.clone())));
+        let request =
+            call.owner().map(|owner| (owner, call.request(Verb::TELL, tell.payload.clone(), tell.context.clone())));
         match call.send(request).await {
             Ok(Some(_)) => return Ok(()),
             Ok(None) => {}
@@ -121,23 +125,21 @@ fn explain(fault: Fault, message: &impl ShardMessage) -> Fault {
 
 /// Returns the handler's result, or the message if the shard does not run here.
 async fn ask_locally<M: ShardMessage>(
+    call: &Call<'_>,
     mailbox: &Mailbox,
     handler: &Handler<M>,
     message: M,
-    depth: u8,
-    deadline: Instant,
 ) -> Result<Result<M::Result, M>, Fault> {
     let (sender, mut reply) = oneshot::channel();
-    let mut posted = match mailbox
-        .post(message, size_of::<M>(), depth, |message| handler.job(message, Some(Caller::Local(sender))))
-    {
+    let job = |message| handler.job(message, Some(Caller::Local(sender)), call.table.local_span(call.shard, M::NAME));
+    let mut posted = match mailbox.post(message, size_of::<M>(), call.depth, job) {
         Ok(id) => Posted { mailbox, id: Some(id) },
         Err(rejected) => return for_retry(rejected).map(Err),
     };
     // An owner on this thread usually replies during this pause, and the call then needs no timer.
     requeue().await;
     let result = match reply.try_recv() {
-        Err(oneshot::error::TryRecvError::Empty) => match timeout_at(deadline, reply).await {
+        Err(oneshot::error::TryRecvError::Empty) => match timeout_at(call.deadline, reply).await {
             Ok(result) => result.ok(),
             Err(_) => return Err(if posted.withdraw() { Fault::EXPIRED } else { Fault::TIMEOUT }),
         },
@@ -186,6 +188,9 @@ struct Call<'a> {
     table: &'a Arc<Table>,
     exchange: &'a Arc<Exchange>,
     shard: u32,
+    began: Instant,
+    /// Whether the call's duration counts in the metrics.
+    is_timed: bool,
     deadline: Instant,
     name: &'static str,
     /// Set if a shard makes the call.
@@ -207,19 +212,33 @@ impl<'a> Call<'a> {
             return Err(Fault::new(Kind::UnknownMessage, format!("a name has at most {MAX_NAME} bytes")));
         }
         let exchange = table.messages.get().ok_or(Fault::CLOSED)?;
-        let deadline = Instant::now() + timeout.min(LONGEST_TIMEOUT);
+        let began = Instant::now();
+        let deadline = began + timeout.min(LONGEST_TIMEOUT);
 
         let sender = Scope::current();
         if let Some(sender) = &sender {
             sender.mailbox.calls.fetch_add(1, Ordering::Relaxed);
         }
         let depth = sender.as_ref().map_or(0, |sender| sender.handling.depth.saturating_add(1));
-        Ok(Self { table, exchange, shard, deadline, name, sender, depth, attempts: 0, backoff: RETRY, waiter: None })
+        Ok(Self {
+            table,
+            exchange,
+            shard,
+            began,
+            is_timed: false,
+            deadline,
+            name,
+            sender,
+            depth,
+            attempts: 0,
+            backoff: RETRY,
+            waiter: None,
+        })
     }
 
     /// Returns `true` if the sender is a stopping shard of this table, which must not wait for shards in transit.
     fn defers_tells(&self) -> bool {
-        let Some(Scope { run, mailbox, handling }) = &self.sender else { return false };
+        let Some(Scope { run, mailbox, handling, .. }) = &self.sender else { return false };
         let is_loop = handling.is_tell && handling.depth >= TELL_LOOP_DEPTH;
         (is_loop || !mailbox.is_open())
             && self.exchange.mailboxes.get(run.shard as usize).is_some_and(|own| Arc::ptr_eq(own, mailbox))
@@ -236,8 +255,16 @@ impl<'a> Call<'a> {
         self.table.owners.load().owner_of_shard(self.shard).map(|owner| owner.id.clone())
     }
 
-    const fn request(&self, verb: Verb, payload: Vec<u8>) -> Outgoing {
-        Outgoing { verb, shard: self.shard, depth: self.depth, deadline: self.deadline, name: self.name, payload }
+    const fn request(&self, verb: Verb, payload: Vec<u8>, context: Vec<u8>) -> Outgoing {
+        Outgoing {
+            verb,
+            shard: self.shard,
+            depth: self.depth,
+            deadline: self.deadline,
+            name: self.name,
+            payload,
+            context,
+        }
     }
 
     /// Returns the shard's mailbox and the handler for `M`, if the shard runs on this node.
@@ -252,7 +279,7 @@ impl<'a> Call<'a> {
         let Self { table, exchange, .. } = *self;
         let needs_link = |id: &Arc<str>| *id != table.own_id || exchange.settings.handlers.by_type::<M>().is_none();
         let Some(owner) = self.owner().filter(needs_link) else { return Ok(None) };
-        Ok(Some((owner, self.request(verb, encode(message, "message")?))))
+        Ok(Some((owner, self.request(verb, encode(message, "message")?, table.trace_context()))))
     }
 
     /// Sends a request and returns the reply. Returns `None` when it is time for another attempt.
@@ -291,6 +318,9 @@ impl<'a> Call<'a> {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
+        if self.is_timed {
+            self.exchange.ask_durations.observe(self.began.elapsed());
+        }
         if let Some(sender) = &self.sender {
             sender.mailbox.calls.fetch_sub(1, Ordering::Relaxed);
         }

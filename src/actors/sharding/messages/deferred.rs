@@ -15,6 +15,7 @@ const LOSS: &str = "tells from a stopping shard may not have arrived";
 pub(super) struct Tell {
     pub(super) name: &'static str,
     pub(super) payload: Vec<u8>,
+    pub(super) context: Vec<u8>,
     pub(super) deadline: Instant,
 }
 

@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
+use tracing::{Instrument as _, Span};
 
 use super::mailbox::Mailbox;
 use super::outbox::{Outbox, Responder};
@@ -50,25 +51,38 @@ pub(super) struct Handler<M: ShardMessage> {
 }
 
 impl<M: ShardMessage> Handler<M> {
-    pub(super) fn job(&self, message: M, caller: Option<Caller<M>>) -> Box<dyn Job> {
-        Box::new(TypedJob { handler: self.call.clone(), message, caller })
+    pub(super) fn job(&self, message: M, caller: Option<Caller<M>>, span: Span) -> Box<dyn Job> {
+        Box::new(TypedJob { handler: self.call.clone(), message, caller, span })
     }
 }
 
 /// A [`Handler`] of any message type.
 pub(super) trait AnyHandler: Any + Send + Sync {
-    /// Decodes a peer's message and queues it.
-    fn receive(&self, request: &Request<'_>, mailbox: &Mailbox, outbox: &Arc<Outbox>) -> Result<(), Fault>;
+    /// Decodes a peer's message and queues it. `span` gets the name of the message.
+    fn receive(
+        &self,
+        request: &Request<'_>,
+        mailbox: &Mailbox,
+        outbox: &Arc<Outbox>,
+        span: &dyn Fn(&'static str) -> Span,
+    ) -> Result<(), Fault>;
 }
 
 impl<M: ShardMessage> AnyHandler for Handler<M> {
-    fn receive(&self, request: &Request<'_>, mailbox: &Mailbox, outbox: &Arc<Outbox>) -> Result<(), Fault> {
+    fn receive(
+        &self,
+        request: &Request<'_>,
+        mailbox: &Mailbox,
+        outbox: &Arc<Outbox>,
+        span: &dyn Fn(&'static str) -> Span,
+    ) -> Result<(), Fault> {
         let message = catch_unwind(|| from_payload::<M>(request.payload))
             .unwrap_or_else(|_| Err("its Deserialize implementation panicked".to_owned()))
             .map_err(|error| Fault::new(Kind::Encoding, format!("the owner cannot decode the message: {error}")))?;
         let caller = || (request.verb == Verb::ASK).then(|| Caller::Remote(Responder::new(outbox, request)));
         let depth = RequestId::decode(request.id).depth;
-        let posted = mailbox.post(message, request.payload.len(), depth, |message| self.job(message, caller()));
+        let job = |message| self.job(message, caller(), span(M::NAME));
+        let posted = mailbox.post(message, request.payload.len(), depth, job);
         posted.map(drop).map_err(|(_, fault)| fault)
     }
 }
@@ -161,11 +175,12 @@ struct TypedJob<M: ShardMessage> {
     handler: Arc<HandlerFn<M>>,
     message: M,
     caller: Option<Caller<M>>,
+    span: Span,
 }
 
 impl<M: ShardMessage> Job for TypedJob<M> {
     fn run(self: Box<Self>, target: Target<'_>) -> Option<BoxFuture<'static, ()>> {
-        let Self { handler, message, caller } = *self;
+        let Self { handler, message, caller, span } = *self;
         let caller = match caller {
             Some(Caller::Remote(responder)) => Some(Caller::Remote(responder.admit()?)),
             other => other,
@@ -175,9 +190,9 @@ impl<M: ShardMessage> Job for TypedJob<M> {
                 caller.reply(result);
             }
         };
-        match handler(target, message)? {
+        match span.in_scope(|| handler(target, message))? {
             Outcome::Ready(result) => reply(Some(result)),
-            Outcome::Pending(result) => return Some(result.map(reply).boxed()),
+            Outcome::Pending(result) => return Some(result.map(reply).instrument(span).boxed()),
         }
         None
     }

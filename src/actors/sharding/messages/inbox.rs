@@ -11,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
+use tracing::Span;
 
 use super::handler::Target;
 use super::mailbox::{Mailbox, Queued};
@@ -67,7 +68,12 @@ impl Inbox {
 
     /// Returns the scope in which the shard's code and [`Inbox::deliver`] must run.
     pub(crate) fn scope(&self) -> Scope {
-        Scope { run: self.run.clone(), mailbox: self.mailbox.clone(), handling: Handling::default() }
+        Scope {
+            run: self.run.clone(),
+            mailbox: self.mailbox.clone(),
+            handling: Handling::default(),
+            span: Span::none(),
+        }
     }
 
     /// Handles the next message, or returns `false` if there is none. Call [`Inbox::poll`] before the task yields.

@@ -59,16 +59,21 @@ pub(super) struct Outgoing {
     pub(super) deadline: Instant,
     pub(super) name: &'static str,
     pub(super) payload: Vec<u8>,
+    /// The trace context, or nothing.
+    pub(super) context: Vec<u8>,
 }
 
 impl Outgoing {
     /// Creates a request that carries no message of the application.
     pub(super) const fn internal(verb: Verb, shard: u32, deadline: Instant, payload: Vec<u8>) -> Self {
-        Self { verb, shard, depth: 0, deadline, name: "", payload }
+        Self { verb, shard, depth: 0, deadline, name: "", payload, context: Vec::new() }
     }
 
     /// Encodes the request, and frees its payload. Returns the size of that payload.
     fn encode(&mut self, number: u64, now: Instant, into: &mut Vec<u8>) -> usize {
+        if !self.context.is_empty() {
+            Frame::Request(Request { verb: Verb::TRACE_CONTEXT, payload: &self.context, ..PING }).encode(into);
+        }
         let payload = std::mem::take(&mut self.payload);
         let request = Request {
             id: RequestId { depth: self.depth, number }.encode(),

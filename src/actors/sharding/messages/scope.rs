@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use actix::{Actor, ActorFuture};
+use tracing::Span;
 
 use super::mailbox::Mailbox;
 use crate::actors::sharding::run::Run;
@@ -25,6 +26,8 @@ pub(crate) struct Scope {
     pub(super) run: Arc<Run>,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) handling: Handling,
+    /// Entered together with the scope.
+    pub(super) span: Span,
 }
 
 /// The message that is being handled. The default stands for a shard's other code.
@@ -59,9 +62,32 @@ impl Scope {
 
     /// Runs `work` in `scope`, which keeps the changes that `work` makes to it.
     pub(crate) fn enter<T>(scope: &mut Option<Self>, work: impl FnOnce() -> T) -> T {
+        if let Some(scope) = scope {
+            scope.enter_span();
+        }
         CURRENT.with_borrow_mut(|current| std::mem::swap(current, scope));
         let _entered = Entered(scope);
         work()
+    }
+
+    /// Makes this the span of the current scope.
+    pub(crate) fn set_span(span: Span) {
+        let Some(mut scope) = CURRENT.take() else { return };
+        scope.exit_span();
+        scope.span = span;
+        scope.enter_span();
+        CURRENT.set(Some(scope));
+    }
+
+    /// Uses no guard, because the span can change while the scope is entered.
+    #[inline]
+    fn enter_span(&self) {
+        self.span.with_subscriber(|(id, subscriber)| subscriber.enter(id));
+    }
+
+    #[inline]
+    fn exit_span(&self) {
+        self.span.with_subscriber(|(id, subscriber)| subscriber.exit(id));
     }
 
     /// Returns the name of the message whose handler caused the panic that this thread has just caught.
@@ -79,10 +105,13 @@ impl Drop for Entered<'_> {
             PANICKED.set(PANICKED.get().or(Handling::current().name));
         }
         CURRENT.with_borrow_mut(|current| std::mem::swap(current, self.0));
+        if let Some(scope) = self.0 {
+            scope.exit_span();
+        }
     }
 }
 
-/// A future that runs in the scope in which it was created.
+/// A future that runs in the scope and the span in which it was created.
 pub(crate) struct Scoped<F> {
     scope: Option<Scope>,
     future: F,
@@ -92,7 +121,8 @@ pub(crate) struct Scoped<F> {
 
 impl<F> Scoped<F> {
     pub(crate) fn new(future: F) -> Self {
-        Self { scope: Scope::current(), future, is_late: false }
+        let scope = Scope::current().map(|scope| Scope { span: Span::current(), ..scope });
+        Self { scope, future, is_late: false }
     }
 }
 

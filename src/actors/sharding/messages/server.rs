@@ -8,7 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use annulus_core::sharding::Input;
-use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, Request, Verb};
+use annulus_core::sharding::frame::{Frame, MAX_MESSAGE, MAX_TRACE_CONTEXT, Request, Verb};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -82,10 +82,11 @@ impl Session {
             verdict.map(|()| connection).map_err(|fault| io::Error::other(fault.text.into_owned()))
         };
         let mut connection = timeout_at(deadline, handshake).await??;
+        let mut trace_context = Vec::new();
         tokio::select! {
             biased;
             () = when_woken(self.closing.cancelled()) => {}
-            failed = poll_fn(|cx| self.poll(&mut connection, cx)) => return failed,
+            failed = poll_fn(|cx| self.poll(&mut connection, &mut trace_context, cx)) => return failed,
         }
         timeout(CLOSE_TIMEOUT, self.close(connection)).await?
     }
@@ -100,16 +101,27 @@ impl Session {
         }
     }
 
-    fn poll(&self, connection: &mut Connection, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll(
+        &self,
+        connection: &mut Connection,
+        trace_context: &mut Vec<u8>,
+        cx: &mut Context<'_>,
+    ) -> Poll<io::Result<()>> {
         connection.has_ticked(cx)?;
         // Each further response wakes the task, as does the socket when it has room again.
         let _ = connection.poll_write(cx, |cx, into| self.outbox.take(cx, into))?;
         while !self.outbox.is_full() {
             match connection.next_frame(MAX_MESSAGE)? {
+                Some(Frame::Request(Request { verb: Verb::TRACE_CONTEXT, payload, .. })) => {
+                    if payload.len() <= MAX_TRACE_CONTEXT {
+                        payload.clone_into(trace_context);
+                    }
+                }
                 Some(Frame::Request(request)) => {
-                    if let Err(fault) = self.dispatch(&request) {
+                    if let Err(fault) = self.dispatch(&request, trace_context) {
                         self.outbox.respond(request.id, Err(&fault));
                     }
+                    trace_context.clear();
                 }
                 Some(_) => return Poll::Ready(Err(unexpected_frame())),
                 None => ready!(connection.poll_read(cx))?,
@@ -118,7 +130,7 @@ impl Session {
         Poll::Pending
     }
 
-    fn dispatch(&self, request: &Request<'_>) -> Result<(), Fault> {
+    fn dispatch(&self, request: &Request<'_>, trace_context: &[u8]) -> Result<(), Fault> {
         let Exchange { settings, mailboxes, .. } = &*self.exchange;
         let mut state = None;
         match request.verb {
@@ -126,7 +138,13 @@ impl Session {
                 let mailbox =
                     mailboxes.get(request.shard as usize).filter(|one| one.is_open()).ok_or(Fault::IN_TRANSIT)?;
                 let unknown = Fault::fixed(Kind::UnknownMessage, "no handler is registered for this name");
-                settings.handlers.by_name(request.name).ok_or(unknown)?.receive(request, mailbox, &self.outbox)?;
+                let span = |name| self.table.remote_span(request.shard, name, trace_context);
+                settings.handlers.by_name(request.name).ok_or(unknown)?.receive(
+                    request,
+                    mailbox,
+                    &self.outbox,
+                    &span,
+                )?;
             }
             Verb::PING => {}
             _ => state = Some(self.serve_state(request)?),

@@ -4,6 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::Kind;
 use crate::actors::sharding::table::Table;
+use crate::histogram::HistogramSnapshot;
+
+/// The upper bounds in seconds, from a call within a process to one that waits for a move.
+pub(super) const ASK_BUCKETS: &[f64] =
+    &[0.000_025, 0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5, 10.0];
 
 const ERROR_LABELS: [(Kind, &str); 12] = [
     (Kind::Unavailable, "unavailable"),
@@ -47,6 +52,10 @@ impl Table {
     pub(crate) fn errors(&self) -> impl Iterator<Item = (&'static str, &AtomicU64)> {
         let counts = self.messages.get().into_iter().flat_map(|exchange| &exchange.errors);
         ERROR_LABELS.into_iter().map(|(_, label)| label).zip(counts)
+    }
+
+    pub(crate) fn ask_durations(&self) -> Option<HistogramSnapshot> {
+        Some(self.messages.get()?.ask_durations.snapshot())
     }
 
     pub(crate) fn traffic(&self) -> impl Iterator<Item = Traffic> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::super::view::{NodeView, labelled};
 use super::super::{Metric, Sample};
 use super::shards::{SHARD, TABLE};
-use super::{counter, gauge};
+use super::{counter, gauge, histogram};
 use crate::actors::sharding::messages::traffic::Traffic;
 use crate::actors::sharding::table::Table;
 
@@ -28,6 +28,11 @@ pub(super) static METRICS: &[Metric] = &[
             )
         },
     ),
+    histogram("annulus_shard_ask_duration_seconds", "Duration of this node's asks, failed ones too", TABLE, |node| {
+        let of_table =
+            |table: &Arc<Table>| Some(([table.ring.name.to_string(), table.name.clone()], table.ask_durations()?));
+        labelled(tables(node)?.iter().filter_map(of_table))
+    }),
     gauge("annulus_shard_mailbox_messages", "Queued and unfinished messages of each local shard", SHARD, |node| {
         by_running_shard(node, |shard| shard.messages)
     }),
