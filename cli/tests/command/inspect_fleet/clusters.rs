@@ -2,9 +2,9 @@
 
 use std::time::Instant;
 
-use annulus_testkit::http_client;
 use annulus_testkit::peers::dskit_fleet::{DskitFleet, HTTP_PORT, Member, Program};
 use annulus_testkit::peers::{WAIT_TIMEOUT, until};
+use annulus_testkit::{http_client, wait_until};
 use serde_json::{Value, json};
 
 use super::operator::{active_ingesters, advice, closed, report, report_until, strings};
@@ -103,6 +103,11 @@ async fn the_advice_separates_two_clusters_that_merged_through_a_reused_address(
     }
     tokio::join!(forget_as_advised(&fleet, &ours), forget_as_advised(&fleet, &urls[2..]));
 
+    // dskit keeps a suspect member for up to two minutes, and a seed that is a member is not checked.
+    for member in &fleet.members[..2] {
+        let is_evicted = async || member.gossip_members().await.iter().all(|name| name.starts_with("ours"));
+        assert!(wait_until(3 * WAIT_TIMEOUT, is_evicted).await, "{} still lists the other cluster", member.name);
+    }
     let stale = report_until(&fleet, &ours, |report| reason(report, "islands").contains(&seeds[2])).await;
     assert!(reason(&stale, "islands").contains("remove it from join_members"), "{stale:#}");
     reconfigure_ours(&mut fleet, &json!({"memberlist": {"join_members": seeds[..2]}}).to_string()).await;
