@@ -75,9 +75,7 @@ fn content(fleet: &Fleet<'_>, ring: &RingView<'_>, primary: &Desc, fleet_has_ins
         check.blame(Unknown, absent, |_, list| {
             format!("the ring in {store} lacks {list}. The process may be starting or stopping, or use another server")
         });
-        if let Some(fault) = missing_quorum(ring, primary) {
-            check.fail(Closed, fault);
-        }
+        check_replicas(&mut check, ring, primary);
     } else if ids.is_empty() && !ring.users.is_empty() && fleet_has_instances {
         check.note(format!("the ring is empty or absent in {store}, and no queried process registers in it"));
     } else {
@@ -89,13 +87,14 @@ fn content(fleet: &Fleet<'_>, ring: &RingView<'_>, primary: &Desc, fleet_has_ins
     check.finish(format!("{store} has {}", counted(entries, "entry", "entries")))
 }
 
-/// Describes the fault if the ingester ring has too few live instances or zones for any write to succeed. The other
-/// rings work with fewer instances than replicas, and so do ingesters that consume partitions.
-fn missing_quorum(ring: &RingView<'_>, primary: &Desc) -> Option<String> {
-    let replication = ring.replication?;
-    let process = ring.users.iter().find(|user| user.ring.spec.name == "ingester")?.node.process;
+/// Checks that the ingester ring has enough live instances or zones for its writes. The other rings work with fewer
+/// instances than replicas, and so do ingesters that consume partitions.
+fn check_replicas(check: &mut Check<'_>, ring: &RingView<'_>, primary: &Desc) {
+    let Some(replication) = ring.replication else { return };
+    let Some(user) = ring.users.iter().find(|user| user.ring.spec.name == "ingester") else { return };
+    let process = user.node.process;
     if process.rings.iter().chain(&process.other_rings).any(|one| one.spec.name.starts_with("ingester-partitions")) {
-        return None;
+        return;
     }
     let factor = replication.factor;
     let quorum = if process.program == Program::Tempo && factor == 2 { 1 } else { factor / 2 + 1 };
@@ -104,11 +103,14 @@ fn missing_quorum(ring: &RingView<'_>, primary: &Desc) -> Option<String> {
         zone.filter(|zone| replication.zone_aware && !zone.is_empty()).unwrap_or(id)
     });
     let available = places.collect::<BTreeSet<_>>().len();
-    (available < quorum).then(|| {
-        let available = count(available, if replication.zone_aware { "live zone" } else { "live instance" });
-        let store = ring.store_name(ring.primary);
-        format!("the ring in {store} has {available}, but writes with replication factor {factor} need {quorum}")
-    })
+    let live = count(available, if replication.zone_aware { "live zone" } else { "live instance" });
+    let found = format!("the ring in {} has {live}", ring.store_name(ring.primary));
+    if available < quorum {
+        check.fail(Closed, format!("{found}, but writes with replication factor {factor} need {quorum}"));
+    } else if available < factor {
+        check.note(format!("{found} for {factor} replicas, so a restart may stop all writes"));
+        check.note("first find the missing ingesters. One with a mistyped label forms a ring of its own".to_owned());
+    }
 }
 
 fn health(ring: &RingView<'_>) -> GateReport {

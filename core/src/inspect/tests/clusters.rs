@@ -130,5 +130,7 @@ fn write_quorum_counts_zones_and_does_not_apply_to_partitions() {
     world.configure = replicate_across_three_zones;
     assert!(reasons(&world.inspect()).contains("has 1 live zone"));
     world.members[0].zone = "b";
-    assert_eq!(world.inspect().verdict, Safety::Safe);
+    let report = world.inspect();
+    assert_eq!(report.verdict, Safety::Safe);
+    assert!(format!("{report:?}").contains("2 live zones for 3 replicas"), "{report:?}");
 }
