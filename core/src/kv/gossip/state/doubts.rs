@@ -19,7 +19,7 @@ const MAX_OPEN_BYTES: usize = 128 << 10;
 /// Maximum number of ended doubts remembered. One that is forgotten can return from an old disk.
 const MAX_ENDED: usize = 4096;
 
-/// See the [module](self).
+/// The cluster's open and ended doubts, which every node saves and merges with those of its peers.
 #[derive(Clone, PartialEq, Eq, Message, Serialize, Deserialize)]
 pub struct DoubtRecord {
     #[prost(btree_map = "fixed64, message", tag = "1")]
