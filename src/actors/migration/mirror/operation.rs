@@ -60,12 +60,13 @@ async fn delete(
             }
             Ok(None) => {
                 let elsewhere = delete_absent(shared, side.other(), key).await;
-                // A key that was created during that read must be deleted in both stores or in neither.
-                if matches!(elsewhere, Effect::Removed(_)) && store.get_latest(key).await?.is_some() {
-                    continue;
-                }
                 // In gossip, another node may have just created the key.
                 let may_exist = store.name() == StoreKind::Memberlist && Scope::of_key(&shared.codecs, key).is_some();
+                // A key that was created while the other store was read must be deleted in both stores or in neither.
+                let deletes = may_exist || matches!(elsewhere, Effect::Removed(_));
+                if deletes && store.get_latest(key).await?.is_some() {
+                    continue;
+                }
                 if may_exist || shared.has_folder(side, key).await? {
                     store.delete(key).await?;
                 }
