@@ -5,6 +5,9 @@
 //! instances (SWIM with Lifeguard, plus a mergeable key-value store), in Consul or in etcd. A running cluster can
 //! migrate from one store to another without losing an instance.
 //!
+//! On top of the ring, nodes can run [shards](#shards), which give each key one actor or task, and share small
+//! [values](#values), such as limits and feature flags.
+//!
 //! # Example
 //!
 //! The crate is not published. Depend on a local clone, or use `git = "<URL of your clone>"` in place of `path`:
@@ -54,8 +57,44 @@
 //! ```
 //!
 //! Continue with the **[embedding guide](crate::embedding)**. It covers lookups, request routing, sharded work, data
-//! hand-over and testing. [Shared values](crate::values) have their own guide. The main types are [`Config`], [`Node`]
-//! and [`RingHandle`].
+//! hand-over and testing. The main types are [`Config`], [`Node`] and [`RingHandle`].
+//!
+//! # Shards
+//!
+//! A shard table divides keys into a fixed number of shards, and runs each on one instance, as an actix actor or a
+//! tokio task. When instances come and go, the old owner stops a shard before the new owner starts it. With leases, a
+//! shard has one owner even in a network partition. The module [`sharding`] has the guide.
+//!
+//! ```no_run
+//! # use annulus::sharding::{Sharding, ShardingError};
+//! # async fn example(ring: annulus::RingHandle) -> Result<(), ShardingError> {
+//! let jobs = Sharding::builder(&ring, "jobs", 64)
+//!     .start(|shard| async move {
+//!         println!("shard {} runs on this node", shard.id());
+//!         shard.stopping().await;
+//!     })
+//!     .await?;
+//! # Ok(()) }
+//! ```
+//!
+//! # Values
+//!
+//! Every node can read, change and watch the values in the ring's store through a [`Kv`](kv::Kv). Concurrent changes
+//! are merged. See the [guide to values](crate::values).
+//!
+//! ```no_run
+//! # use annulus::kv::{LwwMap, StoreError};
+//! # async fn example(node: annulus::Node) -> Result<(), StoreError> {
+//! let limits = node.kv::<LwwMap<u32>>("limits/");
+//! limits
+//!     .cas("tenant-7", |old| {
+//!         let mut map = old.unwrap_or_default();
+//!         map.insert(node.now(), "burst", 100);
+//!         Ok(Some(map))
+//!     })
+//!     .await?;
+//! # Ok(()) }
+//! ```
 //!
 //! # What Annulus does not promise
 //!
@@ -102,6 +141,20 @@
 //! Annulus needs Rust 1.90 or later. It is tested on Linux on x86-64. For macOS and Windows, the default features pass
 //! `cargo check`, but nothing has been run. The `process_…` metrics exist only on Linux. Connecting to Consul through a
 //! Unix socket and checking the permissions of token files work only on Unix.
+//!
+//! # The manual
+//!
+//! The rest of the manual is in the repository, where `scripts/book` renders it. The guides here refer to these pages:
+//!
+//! | subject | page |
+//! |---|---|
+//! | a first service, and the terms | `docs/tutorial.md`, `docs/concepts.md` |
+//! | messages, and state that moves with a shard | `docs/messages.md` |
+//! | timers and failures of shards | `docs/reference/sharding.md` |
+//! | lease stores | `docs/reference/leases.md`, `kubernetes/README.md` |
+//! | values on disk, and backups | `docs/durability.md`, `docs/backup.md` |
+//! | migrating to another store | `docs/migration.md` |
+//! | limits | `docs/reference/limits.md` |
 //!
 //! # Crates
 //!
@@ -213,30 +266,45 @@ pub mod wire {
 
 /// A guide to embedding a node in your service. This module contains only documentation.
 ///
+/// [leases]: crate::sharding#leases
+/// [sharding-page]: crate::sharding
+/// [states-and-health]: crate#the-manual "docs/concepts.md"
+/// [testing]: crate#the-manual "docs/messages.md"
+/// [tutorial-page]: crate#the-manual "docs/tutorial.md"
+///
 #[cfg(any(doc, doctest))]
 #[doc = include_str!("../docs/embedding.md")]
 pub mod embedding {}
 
 /// A guide to the values that nodes share. This module contains only documentation.
 ///
+/// [backup-page]: crate#the-manual "docs/backup.md"
+/// [catching-up]: crate#the-manual "docs/reference/limits.md"
+/// [durability-page]: crate#the-manual "docs/durability.md"
+/// [limits-page]: crate#the-manual "docs/reference/limits.md"
+/// [migration-page]: crate#the-manual "docs/migration.md"
+/// [the-removal-window]: crate#the-manual "docs/reference/limits.md"
+/// [wait-for-disks]: crate#the-manual "docs/durability.md"
+///
 #[cfg(any(doc, doctest))]
 #[doc = include_str!("../docs/values.md")]
 pub mod values {}
 
-/// A troubleshooting guide for operators. This module contains only documentation.
+/// Directions to the troubleshooting guide. This module contains only documentation.
 ///
-/// Its links to other pages work only in the repository, in `docs/operations.md`.
+/// Start with `annulus status` and `annulus problems`. In the repository, `docs/operations.md` lists symptoms and their
+/// causes, and `docs/reference/log.md` describes the log.
 ///
+/// # Problems by code
+///
+/// `annulus explain CODE` prints the meaning and remedy of a [`ProblemCode`], and every node serves them at
+/// `/explain/CODE`. `docs/reference/problems.md` lists all codes.
 #[cfg(doc)]
-#[doc = include_str!("../docs/operations.md")]
-#[doc = include_str!("../docs/reference/problems.md")]
-#[doc = include_str!("../docs/reference/log.md")]
 pub mod operations {}
 
-/// A runbook for each alert. This module contains only documentation.
+/// Directions to the runbook of each alert. This module contains only documentation.
 ///
-/// Its links to other pages work only in the repository, in `docs/runbooks.md`.
-///
+/// `annulus explain ALERT` prints an alert's runbook, and every node serves it at `/explain/ALERT`. In the repository,
+/// `docs/runbooks.md` has all runbooks.
 #[cfg(doc)]
-#[doc = include_str!("../docs/runbooks.md")]
 pub mod runbooks {}

@@ -117,6 +117,28 @@ const MAX_RELOAD_ATTEMPTS: u32 = 3;
 /// A handle to a running node. Clones are cheap and refer to the same node.
 ///
 /// Dropping the last clone stops the node as if its process had crashed. Call [`Node::leave`] for a graceful shutdown.
+///
+/// # Examples
+///
+/// ```no_run
+/// use annulus::{Config, Node, Operation, key_hash};
+///
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// let config = Config::builder("cache-1")
+///     .address("10.0.0.5:9095")
+///     .join_members(["10.0.0.6:7946"])
+///     .ring("cache")
+///     .build()?;
+/// let node = Node::builder(config).start().await?;
+///
+/// let ring = node.ring("cache").expect("the ring is configured");
+/// ring.wait_for_instances(2).await?;
+/// let owners = ring.get(key_hash("tenant-7"), Operation::Write)?;
+/// println!("{:?}", owners.ids().collect::<Vec<_>>());
+///
+/// node.leave().await;
+/// # Ok(()) }
+/// ```
 #[derive(Clone)]
 pub struct Node {
     system: Arc<System>,
@@ -420,6 +442,8 @@ impl Node {
     /// `Ok` does not mean that a seed responded: a node that found no peer keeps trying. Once a seed has responded,
     /// slow seeds are not awaited, and are listed as `not_tried`. Returns immediately if there are no seeds or the node
     /// does not use gossip.
+    ///
+    /// The call waits at most two seconds after the first seed's response.
     ///
     /// # Errors
     /// Returns the node's [`Exit`] if the node shuts down first.

@@ -37,6 +37,8 @@
 //!
 //! For both layers:
 //!
+//! - If no response starts within the [deadline](RouteLayer::deadline), the request fails with status 504.
+//! - Open streams count towards the [limit of forwarded requests](RouteLayer::most_forwarded).
 //! - Large bodies and bodies of unknown length are streamed, in both directions at once.
 //! - gRPC calls are forwarded over HTTP/2, and the layer reports its own errors to them as a gRPC status. Other
 //!   requests are forwarded over HTTP/1.1 unless you call [`http2`](RouteLayer::http2).
@@ -45,6 +47,30 @@
 //!   the `Trailer` header, and the message must have no `Content-Length`.
 //! - Protocol upgrades such as WebSocket are not forwarded. Return a key of `None` for them to serve them locally.
 //! - Inside a nested axum router, the full path is forwarded only if the feature `axum` is enabled.
+//!
+//! # Dead owners
+//!
+//! | layer | serves a key on | when that instance is dead |
+//! |---|---|---|
+//! | `RouteLayer::new(ring, key)` | any healthy replica | another replica serves; if there is none, the next instance on the ring does |
+//! | with `.strict()` | any healthy replica | another replica serves; if there is none, status 503 |
+//! | with `.first_replica()` | the first replica | status 502 until the failure is detected, then the next instance serves |
+//! | with both | the first replica | status 502 until the failure is detected, then 503 |
+//! | `sharding.route(key)` | the node that runs the key's shard | the request waits for the shard's next owner |
+//!
+//! # gRPC and TLS
+//!
+//! The key function sees the path and the metadata of a gRPC call, but not its message, so clients must send the key as
+//! metadata. The layers report their own errors as the status `UNAVAILABLE` or `DEADLINE_EXCEEDED`. actix-web does not
+//! support trailers, so it cannot serve or forward gRPC.
+//!
+//! ```ignore
+//! let key = |request: &Parts| request.headers.get("x-tenant").map(key_hash);
+//! Server::builder().layer(RouteLayer::new(ring, key)).add_service(orders).serve(address).await?;
+//! ```
+//!
+//! If your servers use TLS, enable the feature `routing-tls` and pass a `ClientTls` to the layer's method `tls`.
+//! Forwarded requests fail with status 502 once a certificate has expired.
 
 #[cfg(feature = "actix-web")]
 mod actix;

@@ -1,5 +1,17 @@
 //! Sharded actors and tasks: each shard runs on one instance, and moves in order when instances come and go.
 //!
+//! [backends-page]: crate::stores::backend
+//! [handlers-that-await]: crate#the-manual "docs/messages.md"
+//! [kubernetes-page]: crate#the-manual "kubernetes/README.md"
+//! [leases-page]: crate#the-manual "docs/reference/leases.md"
+//! [messages-page]: crate#the-manual "docs/messages.md"
+//! [migration-page]: crate#the-manual "docs/migration.md"
+//! [outages-of-the-lease-store]: crate#the-manual "docs/reference/sharding.md"
+//! [partitions-without-leases]: crate#the-manual "docs/reference/sharding.md"
+//! [route-requests]: crate::embedding#route-requests
+//! [time-limits-of-a-move]: crate#the-manual "docs/reference/sharding.md"
+//! [tutorial-page]: crate#the-manual "docs/tutorial.md"
+//!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/sharding.md"))]
 
 mod actix_shards;
@@ -17,6 +29,7 @@ use std::marker::PhantomData;
 use std::ops::Deref;
 use std::time::Duration;
 
+/// (Requires the feature `messages`.)
 #[cfg(feature = "messages")]
 pub use annulus_core::sharding::frame::MessageErrorKind;
 pub use annulus_core::sharding::{
@@ -32,6 +45,7 @@ pub use self::lease_store::LeaseStore;
 pub use self::messages::{MessageError, TasksBuilder};
 pub use self::router::{Location, ShardOwner, ShardRouter};
 pub use self::shard::{Local, OwnedShard, ShardGuard};
+/// (Requires the feature `messages`.)
 #[cfg(feature = "messages")]
 pub use crate::actors::sharding::messages::{handler::ShardMessage, state::StateError};
 use crate::actors::sharding::run::Entry;

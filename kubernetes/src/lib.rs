@@ -1,5 +1,7 @@
 //! Kubernetes Lease objects as the lease store of Annulus's sharded actors and singletons.
 //!
+//! [moving-leases]: annulus::sharding#moving-leases
+//!
 #![doc = include_str!("../README.md")]
 
 mod backend;

@@ -214,6 +214,9 @@ impl Loader {
 /// assert!(error.contains("did you mean `memberlist.bind_port`?"), "{error}");
 /// ```
 ///
+/// Put the settings under a key of their own. `#[serde(flatten)]` does not work, because Annulus rejects unknown
+/// keys to catch typos.
+///
 /// # Errors
 /// Returns the first invalid key or value. Combinations are checked by [`Config::validate`] and when the node starts.
 /// Any valid name is accepted as a custom store; the node fails to start if that store is not registered.

@@ -176,6 +176,26 @@ impl NodeBuilder {
     /// });
     /// # }
     /// ```
+    ///
+    /// If the next owner of a range is itself joining or leaving, `moved.to` also lists the instance that serves the
+    /// range in that owner's place.
+    ///
+    /// Your service has to handle these cases:
+    ///
+    /// 1. During a hand-over, a row of your data can arrive twice or late. The receiver must not let it overwrite a
+    ///    newer row.
+    /// 2. While the ring has fewer instances than the replication factor, every instance holds all keys. The existing
+    ///    instances then lose no ranges when a new one joins, so they do not send it the writes made while it was
+    ///    fetching. Start at least as many instances as the replication factor before you write data.
+    /// 3. A new owner lacks the rows that were written while it was fetching, until the previous owner has sent them. A
+    ///    read from the new owner alone can miss those rows. If you have three replicas and read from two, at least one
+    ///    of the two has them.
+    /// 4. With a replication factor of 1, writes go to the next owner while an instance leaves, but a `Read` lookup
+    ///    still returns the leaving instance. To see the latest writes, also read from the instance that
+    ///    `get(key, Write)` returns.
+    /// 5. A writer that sees a ring change late can write to a previous owner after that owner has finished handing
+    ///    over its data. To avoid losing such writes, an instance that receives a write should look up the key itself,
+    ///    and forward or reject the write if it does not own the key.
     pub fn hand_over<F>(
         mut self,
         ring: impl Into<String>,

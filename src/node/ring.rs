@@ -54,6 +54,9 @@ use crate::actors::system::rings::RingEntry;
 ///   about 3,000 shards in a ring of 1,000 instances with 128 tokens each, or 1,000 shards with 512 tokens. Further
 ///   shards, and all shards with a lookback, are cached behind a lock.
 /// - A result keeps its snapshot in memory. An idle thread does not.
+/// - A subscriber that enables the `debug` level for any target slows lookups down.
+/// - For the tightest loops, use a [view](Self::view). For many keys in a large ring, use `replicas_of_each` on a
+///   snapshot.
 #[derive(Clone)]
 pub struct RingHandle {
     name: Arc<str>,

@@ -34,6 +34,16 @@ const MAX_THREADS: usize = 1024;
 ///
 /// Avoid `ResponseFuture` and spawned tasks in all of the actor's handlers. They run outside the actor, so they are not
 /// cancelled with it and can write after the next owner has started.
+///
+/// # Timers
+///
+/// With a response other than `AtomicResponse`, timers keep running while the handler awaits, and could flush data that
+/// you have already handed over. A future that a timer has spawned is dropped at the stop, so flush with
+/// `context.wait`, which delays `StopShard` until the write has ended.
+///
+/// After the response to `StopShard` completes, only `Actor::stopping`, `Actor::stopped` and `Drop` run. actix allows
+/// two exceptions. A `context.wait` from inside an `AtomicResponse` is polled once. After an asynchronous
+/// `ActorResponse`, futures that are due in the same poll can still run.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct StopShard {

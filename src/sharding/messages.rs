@@ -15,6 +15,8 @@ use super::{OwnedShard, ShardMessage, ShardRouter, StateError};
 use crate::actors::sharding::messages::{Fault, call};
 
 /// The error of an [ask](ShardRouter::ask) or a [tell](ShardRouter::tell).
+///
+/// Requires the feature `messages`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MessageError {
     name: &'static str,
@@ -51,6 +53,8 @@ impl ShardRouter {
     /// The message follows a moving shard and is handled at most once. The deadline is
     /// [`max_wait`](super::ShardingBuilder::max_wait). If you drop the future, the message may still be handled.
     ///
+    /// Requires the feature `messages`.
+    ///
     /// # Errors
     /// Returns [`MessageError`], which shows whether the message may have been handled.
     pub fn ask<M: ShardMessage>(
@@ -62,6 +66,8 @@ impl ShardRouter {
     }
 
     /// Like [`ShardRouter::ask`], with a deadline of its own of at most 24 h.
+    ///
+    /// Requires the feature `messages`.
     ///
     /// # Errors
     /// As [`ShardRouter::ask`].
@@ -77,6 +83,10 @@ impl ShardRouter {
 
     /// Like [`ShardRouter::ask`], but takes the number of a shard, which is less than [`ShardRouter::shards`].
     ///
+    /// To reach all shards, pass one call for each to `join_all` from the crate `futures`.
+    ///
+    /// Requires the feature `messages`.
+    ///
     /// # Errors
     /// As [`ShardRouter::ask`].
     pub async fn ask_shard<M: ShardMessage>(&self, shard: u32, message: M) -> Result<M::Result, MessageError> {
@@ -89,6 +99,8 @@ impl ShardRouter {
     ///
     /// If a stopping shard tells a shard in transit, the call returns at once, and the node delivers the message later.
     ///
+    /// Requires the feature `messages`.
+    ///
     /// # Errors
     /// As [`ShardRouter::ask`].
     pub async fn tell<M: ShardMessage>(&self, key: u32, message: M) -> Result<(), MessageError> {
@@ -96,6 +108,8 @@ impl ShardRouter {
     }
 
     /// Like [`ShardRouter::tell`], but takes the number of a shard, which is less than [`ShardRouter::shards`].
+    ///
+    /// Requires the feature `messages`.
     ///
     /// # Errors
     /// As [`ShardRouter::ask`].
@@ -113,6 +127,8 @@ impl OwnedShard {
     /// Leaves a value for the shard's next owner. Call it as the shard stops. The value then arrives even if the
     /// rest of the stop fails or takes too long.
     ///
+    /// Requires the feature `messages`.
+    ///
     /// # Errors
     /// Returns [`StateError`] if the value cannot be encoded in 256 MiB, or the table has no message port. The next
     /// owner then gets [`StateError::Lost`].
@@ -125,6 +141,18 @@ impl OwnedShard {
     ///
     /// After [`StateError::Encoding`], the value remains, so that you can try an older type. A value that is not decoded
     /// within a second of the load is reported as lost.
+    ///
+    /// Requires the feature `messages`.
+    ///
+    /// ```
+    /// # use annulus::sharding::{OwnedShard, StateError};
+    /// fn restore(shard: &OwnedShard) -> Result<Vec<String>, StateError> {
+    ///     match shard.take_state::<Vec<String>>() {
+    ///         Err(StateError::Encoding(_)) => shard.take_state::<String>().map(|item| vec![item]),
+    ///         result => result,
+    ///     }
+    /// }
+    /// ```
     ///
     /// # Errors
     /// Returns [`StateError::Absent`] for a new shard, and another [`StateError`] if state may have been lost. A lost

@@ -46,6 +46,26 @@ impl fmt::Debug for ShardOwner {
 /// A handle for locating keys in a shard table. It is `Send + Sync` and cheap to clone.
 ///
 /// Hash keys with [`key_hash`](crate::key_hash).
+///
+/// # Examples
+///
+/// Serve a request on the node that runs its shard. With the feature `routing`, the method `route` does this for HTTP.
+///
+/// ```
+/// use annulus::key_hash;
+/// use annulus::sharding::{Location, ShardError, ShardRouter};
+///
+/// # async fn serve(_: u32) {}
+/// # async fn forward(_: &str) {}
+/// async fn handle(router: &ShardRouter, tenant: &str) -> Result<(), ShardError> {
+///     match router.locate(key_hash(tenant)).await? {
+///         // A planned move waits for the guard.
+///         Location::Local(guard) => serve(guard.shard()).await,
+///         Location::Remote(peer) => forward(&peer.addr).await,
+///     }
+///     Ok(())
+/// }
+/// ```
 #[derive(Clone)]
 pub struct ShardRouter {
     pub(super) table: Arc<Table>,

@@ -11,6 +11,31 @@ use super::ShardRouter;
 use crate::actors::sharding::run::{Entry, Run, Served};
 
 /// One run of a shard on this node, passed to the shard's task or actor. Clones are cheap.
+///
+/// # Examples
+///
+/// This task for [`ShardingBuilder::start`](super::ShardingBuilder::start) saves its state before the shard moves:
+///
+/// ```
+/// use annulus::sharding::{OwnedShard, StopReason};
+///
+/// # async fn load(_: u32) -> u64 { 0 }
+/// # async fn next_amount(_: u32) -> u64 { 1 }
+/// # async fn save(_: u32, _: u64, _: u64) {}
+/// async fn run(shard: OwnedShard) {
+///     let mut total = load(shard.id()).await;
+///     let reason = loop {
+///         tokio::select! {
+///             reason = shard.stopping() => break reason,
+///             amount = next_amount(shard.id()) => total += amount,
+///         }
+///     };
+///     if matches!(reason, StopReason::Handoff(_) | StopReason::Shutdown) {
+///         // With leases, the epoch lets the database reject the write of an earlier owner.
+///         save(shard.id(), shard.epoch(), total).await;
+///     }
+/// }
+/// ```
 #[derive(Clone)]
 pub struct OwnedShard(pub(super) Arc<Ownership>);
 

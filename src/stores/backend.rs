@@ -3,6 +3,18 @@
 //! A [`Backend`] stores versioned bytes. Annulus adds codecs, merging, retries, tombstones, outage handling and
 //! metrics. The Consul and etcd stores are built on the same trait. `docs/backends.md` in the repository explains how
 //! to write, check and register a backend.
+//!
+//! # The store's name
+//!
+//! Messages, commands, pages and metrics show the store's name. Fields of the type `StoreKind`, and the JSON fields
+//! made from them, cannot hold it and have a placeholder instead:
+//!
+//! | Where | A custom store appears as | To get its name |
+//! |---|---|---|
+//! | `KvConfig::store`, `TwoStores::primary` and `secondary` | `Multi` | `KvConfig::names`, `KvConfig::is_multi` |
+//! | `Store::kind`, the field `store` of a `StoreError` | `Multi` | `Store::name`; the error's message, unless the value is too large or the store is closed |
+//! | Status types, events, decisions and `RuntimeConfig` | `Multi`; of two custom stores, the alphabetically later one is `InMemory` | `node.store_names().of(kind)`, `Node::primary_store`, `Objection::describe` |
+//! | JSON | `multi` or `inmemory`, likewise | `store_names`, `primary_name` and similar fields |
 
 mod guard;
 
@@ -183,6 +195,38 @@ impl Capabilities {
 /// fails only that operation.
 ///
 /// `annulus::testing::check_backend` checks an implementation against these rules.
+///
+/// # Servers and connections
+///
+/// - **Keep acknowledged writes across a restart.** For Redis, set `appendonly yes` and `appendfsync always`.
+/// - Do not retry requests; Annulus does that. Set a TCP user timeout, because a call that Annulus abandons does not
+///   close a dead connection. With several servers, move on when a call is abandoned, or when the server turns out to
+///   be a replica.
+/// - Rings do not need a linearizable store, but leases do. Declare `linearizable` only if reads include every
+///   acknowledged write, even after a failover. Asynchronous replication does not guarantee that.
+///
+/// # Polling
+///
+/// Each node polls every watched key once per polling interval (1 s by default), and reads the whole value each time.
+/// For a watched prefix, it lists the keys and reads those whose version changed or was not listed. A notification from
+/// `watch` triggers such a read at once, up to four times a second after a burst of ten. Polling continues regardless,
+/// so a lost notification only delays a change. All watches of one key or prefix on a node share these reads and one
+/// subscription.
+///
+/// # Faults
+///
+/// | The backend | Result |
+/// |---|---|
+/// | Returns an error, or panics | The operation fails with the message |
+/// | Hangs, or blocks its thread | The operation fails after a third of the shortest heartbeat timeout, within 2 to 10 s |
+/// | Returns version 0, a new version that is not higher, or a key outside the prefix | The operation fails and names the invalid result |
+/// | Returns bytes that do not decode | The operation fails, and watches keep the last valid value |
+/// | Returns a lower version than before, as after a restore | Watches keep the lost entries until the store catches up, for at most `memberlist.left_ingesters_timeout` |
+/// | Returns a ring in which most heartbeats are older than before | The same, for that ring |
+/// | Lacks a key after an outage, as after a restart without data | The same, for watches of that one key, such as a ring |
+/// | Loses a key without any failed request | Annulus cannot tell this from a deletion. The ring is empty until the instances register again with their next heartbeats |
+///
+/// With `panic = "abort"`, a panic in a backend ends the process.
 pub trait Backend: Send + Sync + 'static {
     /// Returns the guarantees and limits, without any I/O. They must not change.
     fn capabilities(&self) -> Capabilities;

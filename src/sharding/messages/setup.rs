@@ -23,6 +23,8 @@ use crate::sharding::{ActorsBuilder, OwnedShard, ShardMessage, Sharding, Shardin
 impl ShardingBuilder {
     /// Sets the address of this table's message port, and opens the port even if the table has no handlers. Peers
     /// connect to that port number on the host of `node.address`. Default: any free port on that host.
+    ///
+    /// Requires the feature `messages`.
     pub fn listen(mut self, address: SocketAddr) -> Self {
         self.messages.listen = Some(address);
         self
@@ -30,6 +32,8 @@ impl ShardingBuilder {
 
     /// Opens the message port without mutual TLS although gossip has keys or TLS. Any program that reaches the port
     /// may then be able to send messages and to read states.
+    ///
+    /// Requires the feature `messages`.
     pub fn allow_unauthenticated(mut self) -> Self {
         self.messages.allow_unauthenticated = true;
         self
@@ -37,6 +41,8 @@ impl ShardingBuilder {
 
     /// Limits each shard's mailbox. `bytes` also limits the unsent data of each connection. Default: 1,024 messages and
     /// 8 MiB. Higher limits absorb longer bursts, but use more memory and delay moves.
+    ///
+    /// Requires the feature `messages`.
     pub fn max_queued(mut self, count: usize, bytes: usize) -> Self {
         self.messages.max_count = count;
         self.messages.max_bytes = bytes;
@@ -48,6 +54,8 @@ impl ShardingBuilder {
     /// `write` encodes the context of the caller's span, in at most 1,024 bytes. A larger or empty context is not sent.
     /// On the owner, `read` gets the handler's new span and those bytes, and sets the span's parent. It must not block
     /// or use the table. `examples/traces` does this with OpenTelemetry.
+    ///
+    /// Requires the feature `messages`.
     pub fn trace_context(
         mut self,
         write: impl Fn(&Span) -> Vec<u8> + Send + Sync + 'static,
@@ -58,6 +66,8 @@ impl ShardingBuilder {
     }
 
     /// Returns a builder for tasks that receive messages. `load` is as in [`ShardingBuilder::start_with`].
+    ///
+    /// Requires the feature `messages`.
     pub fn tasks<T, F, E, L>(self, load: impl Fn(OwnedShard) -> L + Send + Sync + 'static) -> TasksBuilder<T>
     where
         L: Future<Output = Result<(T, F), E>> + Send + 'static,
@@ -100,6 +110,8 @@ impl ShardingBuilder {
 impl<A: Actor<Context = Context<A>>> ActorsBuilder<A> {
     /// Lets the actors receive `M` from [`ask`](crate::sharding::ShardRouter::ask) and
     /// [`tell`](crate::sharding::ShardRouter::tell).
+    ///
+    /// Requires the feature `messages`.
     pub fn handle<M: ShardMessage>(mut self) -> Self
     where
         A: Handler<M>,
@@ -169,6 +181,8 @@ fn start_response<A, M>(
 type Start<T> = dyn FnOnce(ShardingBuilder) -> BoxFuture<'static, Result<Sharding<T>, ShardingError>> + Send + Sync;
 
 /// A builder for a table of tasks that receive messages, returned by [`ShardingBuilder::tasks`].
+///
+/// Requires the feature `messages`.
 #[must_use]
 pub struct TasksBuilder<T> {
     table: ShardingBuilder,

@@ -32,6 +32,9 @@ const TRANSACTION_KEY_LIMIT: usize = 1024;
 ///
 /// Writes use Consul's transaction API, which returns their exact version but limits a value to 380 KiB. They also set
 /// the key's `Flags`.
+///
+/// To use a node's settings, create it from `ConsulOptions::from(&node.config().kv.consul)`.
+/// After a failed or abandoned request, it reconnects to the next endpoint, or to the next address of the host name.
 #[derive(Debug)]
 pub struct ConsulBackend {
     env: Env,

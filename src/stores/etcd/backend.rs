@@ -24,6 +24,9 @@ const MAX_BATCH: usize = 64;
 
 /// A linearizable [`Backend`] for etcd. Use it for leases. For rings, `kv.store: etcd` is more efficient, because its
 /// watches do not poll.
+///
+/// To use a node's settings, create it from `EtcdOptions::from(&node.config().kv.etcd)`.
+/// After a failed or abandoned request, it reconnects to the next endpoint, or to the next address of the host name.
 #[derive(Debug)]
 pub struct EtcdBackend {
     pub(super) client: Client,
