@@ -17,6 +17,9 @@
 //! | `heartbeats` | writes heartbeats and measures their age at other nodes |
 //! | `report` | the table |
 //! | `tombstones` | fills the budgets for removed entries and deleted keys |
+//!
+//! `--mixed` puts both implementations in one cluster, and `--side annulus` or `--side dskit` runs only one, for
+//! profiling. `--side whole` is Annulus with full entries.
 
 mod fleet;
 mod heartbeats;

@@ -23,6 +23,9 @@
 //! Two nodes may lead at once. Without Consul or etcd, nothing stops them from issuing different decisions with the
 //! same number. A node therefore adopts only the first decision that it sees for each number, and a commit requires all
 //! live nodes to have adopted the same prepare. `tests/model.rs` checks all interleavings.
+//!
+//! The alternative would be to rank the two decisions and have every node switch to the higher one. The model shows
+//! that this can leave nodes two stages apart.
 
 mod ack;
 mod advance;

@@ -26,6 +26,26 @@
 //! assert_eq!(set.ids().collect::<Vec<_>>(), ["a"]);
 //! # Ok::<(), annulus_core::ring::RingError>(())
 //! ```
+//!
+//! # Invariants
+//!
+//! The table lists the properties that must always hold, and the tests that check them. Paths are relative to
+//! `core/src/ring/` unless stated otherwise. A name without a path is a test function in `merge/lattice/laws.rs`.
+//!
+//! | Invariant | Test |
+//! |---|---|
+//! | Merging is commutative, associative and idempotent | `law_1_…`, `law_2_…`, `law_3_…` |
+//! | Merging never loses an entry or replaces it with an older one | `law_4_…` |
+//! | The delta between two rings contains exactly the entries that differ | `law_5_…` |
+//! | The order, repetition and grouping of updates do not affect the result | `law_6_…` |
+//! | Unknown fields survive decoding and encoding | `codec/tests.rs` |
+//! | The same ring gives the same owners as in dskit | `merge/dskit/tests.rs`, top-level `tests/ring/vectors.rs` |
+//! | A removed instance stays removed, however long a network partition lasts | `merge/admission/tests.rs` |
+//! | Entries from peers are rejected if their timestamp is too old, too far in the future, or missing | `merge/admission/tests.rs` |
+//! | Each token has one owner, and two rings with the same digest (hash) have the same owners | `every_token_has_one_owner_…`, `equal_digests_imply_equal_owners_…` |
+//! | An instance's tokens and heartbeat are changed only by that instance | `a_merge_invents_nothing`, `lifecycle/tests/others.rs` |
+//! | An instance never returns to an earlier state unless it registers again | `lifecycle/tests.rs` |
+//! | If the store loses an instance's entry, the instance rewrites it with its original registration time | `lifecycle/tests.rs` |
 
 pub mod codec;
 pub mod desc;

@@ -3,6 +3,11 @@
 //! In gossip, the power fails within a commit, sometimes after a failed sync. One disk stays intact, and the others may
 //! return empty, damaged or old. An old disk may be from before a rollback of the flip or a downgrade. `ledger` has the
 //! rules for the values that the nodes then read.
+//!
+//! The downgrade is simulated, by nodes with no disk and no removal window.
+//!
+//! One more incident may follow: a restore from a backup and then an old volume, full disks, or a disk that peers
+//! repair. All nodes must report the same doubts, also after a deploy, and export only if there are none.
 
 mod doubts;
 mod ledger;

@@ -1,4 +1,11 @@
 //! Chat rooms that live in the memory of sharded actors, on complete nodes in virtual time. A timer bills their posts.
+//!
+//! Odd seeds use leases. Each seed runs three of the `episodes` under load.
+//!
+//! A shard may lose a confirmed post only if its node died or was cut off, or if it panicked, could not decode its
+//! state or exceeded a limit. A running node must then name the shard in `shard_state_lost`. Timers save the posts for
+//! billing, and every post that is not lost must be saved exactly once. Overlapping leaves may neither lose a post nor
+//! report a loss. `scripts/soak stops` checks them with real processes.
 
 mod calls;
 mod episodes;

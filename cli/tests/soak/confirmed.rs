@@ -1,5 +1,8 @@
 //! Five durable processes behind clients that pick a node for each request and wait for a majority of the disks, with
 //! partitions and kills. The checker knows only the requests and their responses.
+//!
+//! At the end, every node must show each entry's last confirmed change, or a later one. An unconfirmed delete may take
+//! effect at any time. The soak needs `ip`, `tc` and `nft`.
 
 mod hosts;
 

@@ -1,4 +1,8 @@
 //! Three processes with `memberlist.durable`, which are all killed or whose disks fail.
+//!
+//! After each stop, two agents start first and must have every confirmed change. `kill -9` leaves the page cache
+//! intact, so the soak detects a change that was not written, but not one that was written without a sync. The full and
+//! the read-only disk need a mount namespace.
 
 mod faults;
 mod full_stops;

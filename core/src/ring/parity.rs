@@ -3,6 +3,9 @@
 //! Before nodes switch to reading another store, its ring must be shown to match. Heartbeat differences and recent
 //! writes that may still be in flight are ignored. The ownership figures predict the effect of the switch: the fraction
 //! of the 2³² keys that would have different owners.
+//!
+//! The duration of a difference is tracked separately, because an entry's own timestamp is renewed by every heartbeat
+//! and would always look like a write in flight.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

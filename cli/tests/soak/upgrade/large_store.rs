@@ -1,4 +1,10 @@
 //! Upgrades a fleet whose store exceeds one push/pull, from a release that cannot send it in pages.
+//!
+//! To run it on the test build, with a binary of 0.1.2:
+//!
+//! ```sh
+//! ANNULUS_VERSION_BEFORE=/path/to/annulus cargo test --test soak -- large_store:: --ignored --test-threads=1
+//! ```
 
 use annulus_testkit::checks::data_set::DataSet;
 use annulus_testkit::cluster::agent::Agent;

@@ -1,5 +1,9 @@
 //! The gates that need evidence about the rest of the fleet: `members`, `versions`, `heartbeats`, `mirroring` and
 //! `prefix`.
+//!
+//! Equal stores do not prove that a flip is safe, because the node's own backfill makes them equal. These gates
+//! therefore need evidence about each live instance. Its heartbeats must advance in the secondary without this node
+//! copying them.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
