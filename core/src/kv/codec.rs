@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 
-pub(super) use self::guarded::KeyCodec;
-use self::guarded::{KeyScope, Route};
+use self::guarded::KeyScope;
+pub(super) use self::guarded::{KeyCodec, Route};
 pub use self::scope::Scope;
 use super::admission::{Admitted, Known};
 use super::heartbeat_tracker::HeartbeatTracker;
@@ -260,7 +260,8 @@ impl Codecs {
         let label = (covers == KeyScope::Key).then(|| Label::new(name, self.faults.clone()));
         let name = name.to_owned();
         let codec = Some(codec);
-        let route = Route { covers, name: name.clone(), id, goes_first, known_to_others, apart, label, codec };
+        let faults = self.faults.clone();
+        let route = Route { covers, name: name.clone(), id, goes_first, known_to_others, apart, label, faults, codec };
         let route = Arc::new(route);
         let name = name.as_str();
         let is_replaced = |known: &Route| (known.covers, known.name.as_str()) == (covers, name);
@@ -300,12 +301,12 @@ impl Codecs {
     }
 
     pub(super) fn of_key(&self, key: &str) -> Option<Arc<KeyCodec>> {
-        self.route(key).map(|route| self.key_codec(route, key))
+        self.route(key).map(|route| route.for_key(key))
     }
 
     pub(super) fn key_codec_with_id(&self, key: &str, id: &str) -> Option<Arc<KeyCodec>> {
         let route = self.route(key).or_else(|| self.register_as_guest(key, id));
-        route.filter(|route| route.id == id).map(|route| self.key_codec(route, key))
+        route.filter(|route| route.id == id).map(|route| route.for_key(key))
     }
 
     /// Returns `true` if a codec with this id is registered for any key.
@@ -329,11 +330,6 @@ impl Codecs {
     fn route(&self, key: &str) -> Option<Arc<Route>> {
         let routes = self.routes.read();
         routes.iter().find(|route| route.matches(key)).cloned()
-    }
-
-    fn key_codec(&self, route: Arc<Route>, key: &str) -> Arc<KeyCodec> {
-        let label = route.label.clone().unwrap_or_else(|| Label::new(key, self.faults.clone()));
-        Arc::new(KeyCodec { route, label })
     }
 
     /// Returns this node's record of panics in application code.

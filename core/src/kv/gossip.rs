@@ -39,7 +39,6 @@ mod state;
 pub mod transfer;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -58,9 +57,10 @@ pub use self::state::fleet::Fleet;
 pub use self::state::history::{MessageWay, RecordedMessage, RecordedMessages};
 pub use self::state::ledger::ShortWindow;
 pub use self::state::peers::Peer;
+use self::state::slot::Slot;
 use self::state::stored::Stored;
 pub use self::state::tombstone_counts::TombstoneCount;
-use super::codec::{Codec, Codecs, KeyCodec};
+use super::codec::{Codecs, KeyCodec, Route};
 use super::pair;
 use super::store::{CasAction, CasOutcome, Entry, StoreError, StoreKind};
 use super::value::Value;
@@ -118,9 +118,10 @@ impl GossipStore {
             trusts_row: false,
         };
         let known: Vec<_> =
-            store.contents.lock().entries.iter().map(|(key, stored)| (key.clone(), stored.clone())).collect();
-        for (key, stored) in known {
-            store.digests.record_write(&key, &stored.codec, &stored.value, stored.liveness.deleted);
+            store.contents.lock().entries.iter().map(|(key, slot)| (key.clone(), slot.clone())).collect();
+        for (key, slot) in known {
+            let codec = slot.route().clone().for_key(&key);
+            store.digests.record_write(&key, &codec, &slot.value(), slot.liveness().deleted);
         }
         store
     }
@@ -181,20 +182,13 @@ impl GossipStore {
     #[must_use]
     pub fn get(&self, key: &str) -> Option<Entry> {
         let state = self.contents.lock();
-        state.entries.get(key).and_then(Stored::entry)
+        state.entries.get(key).and_then(Slot::entry)
     }
 
     /// Returns all keys that begin with `prefix`, in order.
     #[must_use]
     pub fn list(&self, prefix: &str) -> Vec<String> {
-        let state = self.contents.lock();
-        state
-            .entries
-            .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
-            .take_while(|(key, _)| key.starts_with(prefix))
-            .filter(|(_, stored)| !stored.liveness.deleted)
-            .map(|(key, _)| key.to_string())
-            .collect()
+        self.contents.lock().entries.live_under(prefix).map(|(key, _)| key.to_string()).collect()
     }
 
     /// Runs a compare-and-swap. The callback receives the current value including tombstones, or `None` for a missing
@@ -235,7 +229,7 @@ impl GossipStore {
         version: u64,
         action: CasAction,
     ) -> Result<Option<CasOutcome>, StoreError> {
-        let found = self.lookup(key).map_or(0, |stored| stored.version);
+        let found = self.contents.current_version(key);
         // An action that writes nothing cannot conflict.
         if found != version && matches!(action, CasAction::Write(_) | CasAction::Join(_)) {
             return Ok(None);
@@ -267,20 +261,20 @@ impl GossipStore {
         let sizes: BTreeMap<_, _> =
             self.encoded_entries(|_| true).into_iter().map(|(key, bytes)| (key, bytes.len())).collect();
         let state = self.contents.lock();
-        let info = |(key, stored): (&Arc<str>, &Stored)| KeyInfo {
+        let info = |(key, slot): (&Arc<str>, &Slot)| KeyInfo {
             key: key.to_string(),
-            codec: stored.codec.id().to_owned(),
-            version: stored.version,
-            deleted: stored.liveness.deleted,
-            update_time_millis: stored.liveness.millis,
+            codec: slot.route().id.clone(),
+            version: slot.version(),
+            deleted: slot.liveness().deleted,
+            update_time_millis: slot.liveness().millis,
             size: sizes.get(key).copied().unwrap_or_default(),
         };
         state.entries.iter().map(info).collect()
     }
 
     /// Returns `true` if values of this codec are sent only to Annulus members.
-    fn is_annulus_only(&self, codec: &KeyCodec) -> bool {
-        !self.config.own_types_to_all && !codec.is_known_to_others()
+    fn is_annulus_only(&self, route: &Route) -> bool {
+        !self.config.own_types_to_all && !route.known_to_others
     }
 
     /// Validates a key that is about to be written and returns its codec.
@@ -296,7 +290,7 @@ impl GossipStore {
     }
 
     fn lookup(&self, key: &str) -> Option<Stored> {
-        self.contents.lock().entries.get(key).cloned()
+        self.contents.lookup(key)
     }
 }
 

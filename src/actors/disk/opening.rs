@@ -12,8 +12,9 @@ use redb::{Builder, Database, Error, StorageBackend};
 use super::backend::ReadOnly;
 use super::tables;
 
-/// The size of the database's cache, in bytes. Reads are served from the gossip store.
-const CACHE_BYTES: usize = 32 << 20;
+/// The size of the database's cache, in bytes. Reads are served from the gossip store, and the operating system caches
+/// the file, so this needs to hold little more than the inner pages.
+const CACHE_BYTES: usize = 2 << 20;
 
 pub(super) fn builder() -> Builder {
     let mut builder = Database::builder();

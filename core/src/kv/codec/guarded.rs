@@ -6,24 +6,25 @@ use super::{Codec, CodecError};
 use crate::clock::Now;
 use crate::kv::admission::{Admitted, Known};
 use crate::kv::heartbeat_tracker::HeartbeatTracker;
-use crate::kv::panic_guard::{Label, Panicked, guarded};
+use crate::kv::panic_guard::{Faults, Label, Panicked, guarded};
 use crate::kv::value::{Joined, Value, ValueError};
 
 /// A registered codec and the keys that it covers.
-pub(super) struct Route {
+pub(crate) struct Route {
     pub(super) covers: KeyScope,
     /// A whole key or a prefix.
     pub(super) name: String,
     /// The codec's id. Cached at registration, so that codec lookups run no application code.
-    pub(super) id: String,
+    pub(in crate::kv) id: String,
     /// Cached at registration.
     pub(super) goes_first: bool,
     /// Cached at registration.
-    pub(super) known_to_others: bool,
+    pub(in crate::kv) known_to_others: bool,
     /// Whether the key exists only in gossip.
     pub(super) apart: bool,
     /// The label for recording faults, if the route covers a single key.
     pub(super) label: Option<Arc<Label>>,
+    pub(super) faults: Arc<Faults>,
     /// The codec. Always `Some` until `Drop` takes it, to catch a panic in its destructor.
     pub(super) codec: Option<Arc<dyn Codec>>,
 }
@@ -37,8 +38,8 @@ impl Drop for Route {
 
 /// The codec for one key. Catches panics in the application's codec and records them under the key.
 pub(crate) struct KeyCodec {
-    pub(super) route: Arc<Route>,
-    pub(super) label: Arc<Label>,
+    pub(in crate::kv) route: Arc<Route>,
+    label: Arc<Label>,
 }
 
 impl KeyCodec {
@@ -168,6 +169,12 @@ pub(super) enum KeyScope {
 }
 
 impl Route {
+    /// Returns the codec for one of the covered keys.
+    pub(in crate::kv) fn for_key(self: Arc<Self>, key: &str) -> Arc<KeyCodec> {
+        let label = self.label.clone().unwrap_or_else(|| Label::new(key, self.faults.clone()));
+        Arc::new(KeyCodec { route: self, label })
+    }
+
     pub(super) fn matches(&self, key: &str) -> bool {
         match self.covers {
             KeyScope::Key => key == self.name,

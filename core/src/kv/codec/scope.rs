@@ -73,7 +73,7 @@ impl Scope {
 }
 
 impl Route {
-    fn holds_values(&self) -> bool {
+    pub(in crate::kv) fn holds_values(&self) -> bool {
         !self.goes_first && !Scope::is_internal(&self.id)
     }
 

@@ -144,7 +144,8 @@ pub enum Output {
         /// This node's latest changes to the key.
         change: crate::kv::Value,
     },
-    /// A key has gained only tombstones of entries that it did not have. Readers need it, but watchers do not.
+    /// A key was packed, or has gained only tombstones of entries that it did not have. Readers need its new state, but
+    /// watchers do not.
     Refreshed {
         /// The key.
         key: Arc<str>,

@@ -8,10 +8,12 @@ mod key_table;
 pub(super) mod ledger;
 pub(super) mod liveness;
 mod occupancy;
+mod packed;
 pub(super) mod peers;
 pub(super) mod races;
 pub(super) mod retained;
 pub(super) mod roster;
+pub(super) mod slot;
 pub(super) mod stored;
 pub(super) mod tombstone_counts;
 mod unknown_keys;
@@ -32,12 +34,13 @@ use self::journal::Journal;
 use self::key_table::KeyTable;
 use self::ledger::Ledger;
 use self::races::Races;
+use self::slot::Slot;
 use self::stored::Stored;
 use self::tombstone_counts::{TombstoneCount, TombstoneCounts};
 use self::unknown_keys::UnknownKeys;
 use super::{GossipStats, Output};
 use crate::kv::admission::Refused;
-use crate::kv::codec::{Codec as _, Scope};
+use crate::kv::codec::Scope;
 use crate::kv::value::Value;
 
 /// A live handle to all data of a gossip store. Cheap to clone.
@@ -59,13 +62,19 @@ impl Contents {
     /// value. An unknown key has version 0.
     pub fn current(&self, key: &str) -> (Option<Value>, u64) {
         let state = self.lock();
-        let Some(stored) = state.entries.get(key) else { return (None, 0) };
-        ((!stored.liveness.deleted).then(|| stored.value.clone()), stored.version)
+        let Some(slot) = state.entries.get(key) else { return (None, 0) };
+        (slot.entry().map(|entry| entry.value), slot.version())
+    }
+
+    /// Returns a copy of a key's state.
+    pub(crate) fn lookup(&self, key: &str) -> Option<Stored> {
+        let slot = self.lock().entries.get(key)?.clone();
+        Some(slot.into_stored(key))
     }
 
     /// Returns the version of a key, even a deleted one, or 0 if the key is unknown.
     pub(crate) fn current_version(&self, key: &str) -> u64 {
-        self.lock().entries.get(key).map_or(0, |stored| stored.version)
+        self.lock().entries.get(key).map_or(0, Slot::version)
     }
 
     /// Returns `true` if the store has an application's value, or the delete of one.
@@ -84,13 +93,13 @@ impl Contents {
     /// Returns `true` if the key is deleted and its tombstone is still retained.
     #[must_use]
     pub fn remembers_deletion(&self, key: &str) -> bool {
-        self.lock().entries.get(key).is_some_and(|stored| stored.liveness.deleted)
+        self.lock().entries.get(key).is_some_and(|slot| slot.liveness().deleted)
     }
 
     /// Returns the part of another store's `copy` of a key that is known to follow the key's last delete here.
     #[must_use]
     pub fn after_last_delete(&self, key: &str, copy: Value) -> Option<Value> {
-        let deleted_at = self.lock().entries.get(key).map_or(0, |stored| stored.liveness.delete_time());
+        let deleted_at = self.lock().entries.get(key).map_or(0, |slot| slot.liveness().delete_time());
         if deleted_at == 0 {
             return Some(copy);
         }
@@ -205,17 +214,17 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    fn add(&mut self, stored: &Stored) {
-        if !stored.codec.holds_values() {
+    fn add(&mut self, slot: &Slot) {
+        if !slot.route().holds_values() {
             self.keys += 1;
-            self.bytes = self.bytes.saturating_add(stored.size_bound);
+            self.bytes = self.bytes.saturating_add(slot.size_bound());
         }
     }
 
-    fn remove(&mut self, stored: &Stored) {
-        if !stored.codec.holds_values() {
+    fn remove(&mut self, slot: &Slot) {
+        if !slot.route().holds_values() {
             self.keys = self.keys.saturating_sub(1);
-            self.bytes = self.bytes.saturating_sub(stored.size_bound);
+            self.bytes = self.bytes.saturating_sub(slot.size_bound());
         }
     }
 }
@@ -223,42 +232,42 @@ impl Usage {
 impl State {
     /// Stores an entry and returns the old one. Drop the old entry only after releasing the lock, because dropping it
     /// runs application code.
-    pub(crate) fn put(&mut self, key: Arc<str>, stored: Stored) -> Option<Stored> {
-        let old = self.entries.get(&key);
-        let was_settled = old.is_none_or(|old| old.settled);
+    pub(crate) fn put(&mut self, key: &Arc<str>, slot: Slot) -> Option<Slot> {
+        let old = self.entries.get(key);
+        let was_settled = old.is_none_or(Slot::is_settled);
         if let Some(journal) = &mut self.journal
-            && old.is_none_or(|old| old.version != stored.version || old.retained.horizon != stored.retained.horizon)
+            && old.is_none_or(|old| old.version() != slot.version() || old.horizon() != slot.horizon())
         {
-            journal.add(&key, &stored.codec);
+            journal.add(key, slot.route());
         }
         if let Some(old) = old {
-            self.bytes = self.bytes.saturating_sub(old.size_bound);
+            self.bytes = self.bytes.saturating_sub(old.size_bound());
             self.internal.remove(old);
-            self.ledger.remove(&key, old);
+            self.ledger.remove(key, old);
         }
 
-        self.bytes = self.bytes.saturating_add(stored.size_bound);
-        self.internal.add(&stored);
-        self.ledger.add(&key, &stored);
-        if stored.settled {
-            self.unsettled.remove(&key);
+        self.bytes = self.bytes.saturating_add(slot.size_bound());
+        self.internal.add(&slot);
+        self.ledger.add(key, &slot);
+        if slot.is_settled() {
+            self.unsettled.remove(key);
         } else if was_settled {
             self.unsettled.insert(key.clone());
         }
-        self.entries.insert(&key, stored)
+        self.entries.insert(key, slot)
     }
 
     /// Removes a key and returns its entry. Drop it after releasing the lock.
-    pub(crate) fn purge(&mut self, key: &str) -> Option<Stored> {
+    pub(crate) fn purge(&mut self, key: &str) -> Option<Slot> {
         let (key, old) = self.entries.remove_entry(key)?;
-        self.bytes = self.bytes.saturating_sub(old.size_bound);
+        self.bytes = self.bytes.saturating_sub(old.size_bound());
         self.internal.remove(&old);
-        self.tombstones.purged(&key, old.tombstones);
+        self.tombstones.purged(&key, old.tombstones());
         self.ledger.remove(&key, &old);
         self.unsettled.remove(&key);
         self.races.fates.remove(&key);
         if let Some(journal) = &mut self.journal {
-            journal.add(&key, &old.codec);
+            journal.add(&key, old.route());
         }
         Some(old)
     }
@@ -268,13 +277,13 @@ impl State {
         &'a self,
         scope: &'a Scope,
         after: &'a str,
-    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Stored)> {
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a Slot)> {
         let name = scope.name.as_str();
         let start = if after < name { Bound::Included(name) } else { Bound::Excluded(after) };
         self.entries
             .range::<str, _>((start, Bound::Unbounded))
             .take_while(move |(key, _)| key.starts_with(name))
-            .filter(|(key, stored)| scope.contains(key, stored.codec.id()))
+            .filter(|(key, slot)| scope.contains(key, &slot.route().id))
     }
 
     /// Brings the next sweep forward to `at`.
@@ -284,13 +293,15 @@ impl State {
 
     /// Caches a key's encoding and records its exact size.
     pub(crate) fn encoded(&mut self, key: &str, pair: Bytes, size: usize) {
-        if let Some(stored) = self.entries.get_mut(key) {
-            stored.encoded = Some(pair);
-            self.bytes = self.bytes.saturating_sub(stored.size_bound).saturating_add(size);
-            self.internal.remove(stored);
-            stored.size_bound = size;
-            self.internal.add(stored);
+        let Some(slot) = self.entries.get_mut(key) else { return };
+        self.internal.remove(slot);
+        if let Slot::Open(stored) = slot {
+            let open = Arc::make_mut(stored);
+            self.bytes = self.bytes.saturating_sub(open.size_bound).saturating_add(size);
+            open.encoded = Some(pair);
+            open.size_bound = size;
         }
+        self.internal.add(slot);
     }
 }
 

@@ -10,6 +10,7 @@ mod invalid_input;
 mod model;
 mod order;
 mod order_model;
+mod packing;
 #[cfg(test)]
 pub(super) mod panics;
 mod recreation;
@@ -21,8 +22,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::*;
-use crate::kv::LwwMap;
 use crate::kv::pair::KeyValuePair;
+use crate::kv::{Codec, LwwMap};
 use crate::wire::message::UserBroadcast;
 
 type Map = LwwMap<u8>;

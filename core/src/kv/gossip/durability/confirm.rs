@@ -44,5 +44,5 @@ impl Waiter {
 
 fn delete_time(store: &GossipStore, key: Option<&str>) -> i64 {
     let state = store.contents.lock();
-    key.and_then(|key| state.entries.get(key)).map_or(0, |stored| stored.liveness.delete_time())
+    key.and_then(|key| state.entries.get(key)).map_or(0, |slot| slot.liveness().delete_time())
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clock::Now;
 use crate::cold::CollectMap as _;
-use crate::kv::codec::{Codec as _, Scope};
+use crate::kv::codec::Scope;
 use crate::kv::gossip::state::doubts::{Cause, Copies, Doubt};
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::{Contents, State};
@@ -124,7 +124,7 @@ impl Inventory {
 
         // A client may have deleted the keys since this process started.
         let is_evidence = |key: Liveness| key.millis < self.boundary(holding) || key.deleted || key.cutoff > 0;
-        state.in_scope(scope, "").any(|(_, stored)| is_evidence(stored.liveness))
+        state.in_scope(scope, "").any(|(_, slot)| is_evidence(slot.liveness()))
     }
 
     /// Returns the time before which a key is from an earlier process, even if the clock has been set back.
@@ -147,12 +147,12 @@ impl Inventory {
         let is_inherited = self.unfound.remove(&scope.name).is_some();
         let earlier = self.record.prefixes.remove(&scope.name).filter(|_| !is_inherited);
         let mut keys = state.entries.live_under(&scope.name);
-        let Some((_, first)) = keys.find(|(key, stored)| scope.contains(key, stored.codec.id())) else { return };
+        let Some((_, first)) = keys.find(|(key, slot)| scope.contains(key, &slot.route().id)) else { return };
 
         let holding = |unix_millis| Holding { unix_millis, lost: false, copies: copies(state, scope, unix_millis) };
         let recent = earlier.filter(|earlier| earlier.unix_millis > now.unix_millis() - RENEWAL_MILLIS);
         let unchanged = recent.filter(|earlier| *earlier == holding(earlier.unix_millis));
-        let current = unchanged.unwrap_or_else(|| holding(now.unix_millis().max(first.liveness.millis)));
+        let current = unchanged.unwrap_or_else(|| holding(now.unix_millis().max(first.liveness().millis)));
         self.record.prefixes.insert(scope.name.clone(), current);
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::record::Limits;
 use super::task::Row;
 use crate::clock::Now;
-use crate::kv::codec::{KeyCodec, Scope};
+use crate::kv::codec::{Route, Scope};
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::journal::Journal;
 use crate::kv::gossip::state::liveness::Liveness;
@@ -35,14 +35,13 @@ impl GossipStore {
     /// Returns `true` if the store has an application's value under this key, or its delete.
     #[must_use]
     pub fn holds_value(&self, key: &str) -> bool {
-        self.contents.lock().entries.get(key).is_some_and(|stored| stored.codec.holds_values())
+        self.contents.lock().entries.get(key).is_some_and(|slot| slot.route().holds_values())
     }
 
     /// Builds a message that asks a peer to save the current state of the claimed key on its disk.
     #[must_use]
     pub fn save_request(&self, from: NodeName, claim: &Claim, id: u64) -> Option<Bytes> {
-        let stored = self.lookup(&claim.key)?;
-        let pairs = claim.pairs(&self.encoded(&claim.key.as_str().into(), &stored)?);
+        let pairs = claim.pairs(&self.encoded(&claim.key)?);
         Some(Compact { from, body: CompactMessage::Save { id, pairs } }.encode())
     }
 
@@ -87,7 +86,7 @@ impl GossipStore {
         if is_known && !was_known {
             self.journal(|journal| journal.changed.remove(key));
         } else if let Some(codec) = self.codecs.of_key(key) {
-            self.journal(|journal| journal.add(&key.into(), &codec));
+            self.journal(|journal| journal.add(&key.into(), &codec.route));
         }
         Ok(())
     }
@@ -112,7 +111,7 @@ impl GossipStore {
     /// Marks all keys of a scope as changed.
     pub(crate) fn rewrite(&self, scope: &Scope) {
         let mut state = self.contents.lock();
-        let keys: Vec<_> = state.in_scope(scope, "").map(|(key, stored)| (key.clone(), stored.codec.clone())).collect();
+        let keys: Vec<_> = state.in_scope(scope, "").map(|(key, slot)| (key.clone(), slot.route().clone())).collect();
         state.journal.get_or_insert_default().changed.extend(keys);
     }
 
@@ -123,10 +122,10 @@ impl GossipStore {
         let journal = state.journal.get_or_insert_default();
         journal.begin_write(is_writable);
 
-        let row = |(key, codec): (&Arc<str>, &Arc<KeyCodec>)| Row {
+        let row = |(key, route): (&Arc<str>, &Arc<Route>)| Row {
             key: key.clone(),
-            codec: codec.clone(),
-            stored: state.entries.get(key).cloned(),
+            route: route.clone(),
+            slot: state.entries.get(key).cloned(),
         };
         journal.writing.iter().map(row).collect()
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::record::Record;
-use crate::kv::codec::{Codec as _, CodecError, Codecs, KeyCodec, Scope};
-use crate::kv::gossip::state::stored::Stored;
+use crate::kv::codec::{CodecError, Codecs, Route, Scope};
+use crate::kv::gossip::state::slot::Slot;
 
 /// An operation on the disk.
 #[derive(Debug)]
@@ -85,15 +85,15 @@ pub struct Replaced {
 pub struct Row {
     /// The key.
     pub key: Arc<str>,
-    pub(crate) codec: Arc<KeyCodec>,
-    pub(crate) stored: Option<Stored>,
+    pub(crate) route: Arc<Route>,
+    pub(crate) slot: Option<Slot>,
 }
 
 impl Row {
     /// Returns the id of the key's codec.
     #[must_use]
     pub fn codec(&self) -> &str {
-        self.codec.id()
+        &self.route.id
     }
 
     /// Returns the encoded pair, or `None` if the key was purged.
@@ -101,10 +101,9 @@ impl Row {
     /// # Errors
     /// Returns the codec's error.
     pub fn encode(&self) -> Result<Option<Bytes>, CodecError> {
-        match &self.stored {
-            None => Ok(None),
-            Some(Stored { encoded: Some(pair), .. }) => Ok(Some(pair.clone())),
-            Some(stored) => Ok(Some(stored.whole_pair(&self.key)?.to_bytes())),
+        match &self.slot {
+            Some(Slot::Open(stored)) if stored.encoded.is_none() => Ok(Some(stored.whole_pair(&self.key)?.to_bytes())),
+            slot => Ok(slot.as_ref().and_then(Slot::encoded)),
         }
     }
 }

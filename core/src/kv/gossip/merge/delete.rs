@@ -8,10 +8,10 @@ use crate::kv::codec::Codec as _;
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
-use crate::kv::gossip::state::stored::{NoContent, Stored, new_key};
+use crate::kv::gossip::state::stored::{Stored, new_key};
 use crate::kv::pair::check_key;
 use crate::kv::store::StoreError;
-use crate::kv::value::Value;
+use crate::kv::value::{NoContent, Value};
 
 impl GossipStore {
     /// Deletes a key. The delete is broadcast even if the key is unknown or deleted here, because another node may have

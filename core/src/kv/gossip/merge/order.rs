@@ -97,11 +97,10 @@ impl GossipStore {
     /// Returns a key's state for a local operation. Forgets that the previous operation was discarded, so that a retry
     /// can be confirmed.
     pub(crate) fn begin_operation(&self, key: &str) -> Option<Stored> {
-        let mut state = self.contents.lock();
-        if let Some(fate) = state.races.fates.get_mut(key) {
+        if let Some(fate) = self.contents.lock().races.fates.get_mut(key) {
             fate.is_latest_lost = false;
         }
-        state.entries.get(key).cloned()
+        self.lookup(key)
     }
 
     /// Keeps tombstones for rule 3.

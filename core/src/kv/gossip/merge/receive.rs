@@ -12,6 +12,7 @@ use crate::kv::codec::{Codec, KeyCodec};
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::history::Direction;
 use crate::kv::gossip::state::liveness::Liveness;
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::Stored;
 use crate::kv::gossip::state::{FUTURE_REPORT_INTERVAL, REFUSED_REPORT_INTERVAL};
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
@@ -105,14 +106,19 @@ impl GossipStore {
         let Some(admitted) = self.admitted(now, &pair.key, &codec, current, liveness, kept)? else { return Ok(()) };
         let bytes = Some(&pair.value).filter(|_| admitted.is_same(&value) && !no_content);
         let update = Update { value: &admitted, bytes, liveness, horizon };
+        let is_bulk_arrival = stored.is_none() && origin == Origin::RemoteQuiet;
         self.merge_remote(now, &pair.key, codec, update, stored, origin)?;
-        self.merge_old_tombstones(now, pair, liveness)
+        self.merge_old_tombstones(now, pair, liveness)?;
+        if is_bulk_arrival {
+            self.pack_early(&pair.key);
+        }
+        Ok(())
     }
 
     /// Checks the timestamp of a pair's creation or delete, and returns whether to merge the pair. Rejects only deletes
     /// that can have no effect on this node.
     fn check_timestamp(&mut self, now: Now, key: &str, liveness: Liveness) -> bool {
-        let stored = self.contents.lock().entries.get(key).map(|stored| stored.liveness);
+        let stored = self.contents.lock().entries.get(key).map(Slot::liveness);
         if liveness.expired(now, self.config.obsolete_timeout) {
             // The delete is old enough to have expired on every node, and a peer that sends no timestamps may have
             // recreated the key since. So apply it only if the stored key is known to have been created before it. That
@@ -171,7 +177,7 @@ impl GossipStore {
         if let Some((pair, content)) = reply {
             let version = state.last_version;
             let payload = pair.to_bytes();
-            let annulus_only = self.is_annulus_only(codec);
+            let annulus_only = self.is_annulus_only(&codec.route);
             let broadcast = UserBroadcast {
                 key: name.clone(),
                 content,

@@ -36,7 +36,7 @@ impl GossipStore {
     pub fn set_merging_peers(&mut self, peers: MergingPeers) {
         if std::mem::replace(&mut self.merging_peers, peers) != peers {
             let state = self.contents.lock();
-            let recreated = state.entries.iter().filter(|(_, stored)| stored.liveness.cutoff > 0);
+            let recreated = state.entries.iter().filter(|(_, slot)| slot.liveness().cutoff > 0);
             recreated.for_each(|(key, _)| self.digests.invalidate(key));
         }
     }
@@ -66,7 +66,7 @@ impl GossipStore {
 
     /// Returns `true` if every member that receives values of this codec honours their cutoff.
     pub(crate) fn all_discard(&self, codec: &KeyCodec) -> bool {
-        let tolerated = if self.is_annulus_only(codec) { MergingPeers::Foreign } else { MergingPeers::None };
+        let tolerated = if self.is_annulus_only(&codec.route) { MergingPeers::Foreign } else { MergingPeers::None };
         !codec.goes_first() && self.merging_peers <= tolerated
     }
 }

@@ -70,7 +70,7 @@ impl GossipStore {
     /// Returns `true` if the window is in force for keys of this codec. Other programs create keys without a timestamp,
     /// so an old delete would reject their writes.
     pub(crate) fn keeps_removals(&self, codec: &KeyCodec) -> bool {
-        self.has_horizon(codec) && self.contents.lock().fleet.allows_window(self.is_annulus_only(codec))
+        self.has_horizon(codec) && self.contents.lock().fleet.allows_window(self.is_annulus_only(&codec.route))
     }
 
     /// Returns the latest time that a delete or a horizon can have without being in the future. Those on the disk never

@@ -6,8 +6,9 @@ use std::time::Duration;
 use super::combine;
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::Stored;
-use crate::kv::gossip::{GossipConfig, GossipStore};
+use crate::kv::gossip::{GossipConfig, GossipStore, Output};
 
 impl GossipConfig {
     /// Returns a sweep interval short enough to remove tombstones soon after they expire, or `None` if none expire.
@@ -48,7 +49,7 @@ impl GossipStore {
         let mut state = self.contents.lock();
         let from = state.sweep_after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let key = state.unsettled.range::<str, _>((from, Bound::Unbounded)).next()?.clone();
-        let size = state.entries.get(&key).map_or(0, |stored| stored.size_bound + stored.retained.bytes());
+        let size = state.entries.get(&key).map_or(0, Slot::whole_size);
         state.sweep_after = Some(key.clone());
         drop(state);
 
@@ -94,16 +95,33 @@ impl GossipStore {
         let _purged = state.purge(key);
         state.stats = self.stats;
         drop(state);
-        self.digests.forget(key);
+        self.digests.forget(&key.into());
     }
 
-    /// Stores a key whose live entries have not changed.
+    /// Stores a key whose live entries have not changed, and packs it if it has settled.
     pub(crate) fn put_back(&mut self, key: &str, stored: Stored) {
         let horizon = stored.retained.horizon;
-        let replaced = self.contents.lock().put(key.into(), stored);
+        let slot = Slot::new(key, stored);
+        let mut state = self.contents.lock();
+        let name = state.entries.name(key);
+        // Readers must let go of the decoded value too.
+        if let (Slot::Packed(_), Some(entry)) = (&slot, slot.entry()) {
+            state.outputs.push_back(Output::Refreshed { key: name.clone(), entry });
+        }
+        let replaced = state.put(&name, slot);
+        drop(state);
+
         // The digest of a deleted key depends on the horizon that all deleted keys share.
-        if replaced.is_some_and(|replaced| replaced.retained.horizon != horizon || replaced.liveness.deleted) {
-            self.digests.invalidate(&key.into());
+        if replaced.is_some_and(|replaced| replaced.horizon() != horizon || replaced.liveness().deleted) {
+            self.digests.invalidate(&name);
+        }
+    }
+
+    /// Packs a key that has arrived among many, so that they are never all decoded at once.
+    pub(crate) fn pack_early(&mut self, key: &str) {
+        let is_open = self.contents.lock().unsettled.contains(key);
+        if is_open && let Some(stored) = self.lookup(key).filter(Stored::is_packable) {
+            self.put_back(key, Stored { settled: true, ..stored });
         }
     }
 

@@ -9,6 +9,7 @@ use crate::clock::Now;
 use crate::kv::codec::{Codec, CodecError, KeyCodec};
 use crate::kv::gossip::state::history::Direction;
 use crate::kv::gossip::state::liveness::Liveness;
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::{OwnChange, Stored, new_key};
 use crate::kv::gossip::state::{Origin, Usage};
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
@@ -203,12 +204,13 @@ impl GossipStore {
         // Fail the commit if the entry names are unavailable. Without them, the broadcast queue could replace this
         // broadcast with a newer one that lacks its entries.
         let content = if in_short { Vec::new() } else { change.try_content().map_err(CommitError::Panicked)? };
-        let payload = if in_short { Bytes::new() } else { wire.to_bytes() };
+        let payload = if in_short || origin == Origin::RemoteQuiet { Bytes::new() } else { wire.to_bytes() };
         let to_note = (origin != Origin::RemoteQuiet && self.history_enabled()).then(|| match in_short {
             true => (MessageWay::Heartbeats, change.content()),
             false => (MessageWay::Broadcast, content.clone()),
         });
-        let retires = self.digests.record_write(key, &next.codec, &next.value, next.liveness.deleted);
+        let name = self.contents.lock().entries.name(key);
+        let retires = self.digests.record_write(&name, &next.codec, &next.value, next.liveness.deleted);
         if beats.is_none() && self.config.node.is_some() {
             self.comparison.schedule_early(now.mono);
         }
@@ -220,24 +222,24 @@ impl GossipStore {
         #[allow(clippy::needless_late_init, reason = "the place of a declaration decides when it is dropped")]
         let replaced;
         let mut state = self.contents.lock();
-        let before = state.entries.get(key).map(|stored| stored.liveness.deleted);
         state.last_version += 1;
         let version = state.last_version;
         next.version = version;
-        let name: Arc<str> = state.entries.get_key_value(key).map_or_else(|| key.into(), |(name, _)| name.clone());
         let alive = !next.liveness.deleted;
-        let visible = next.entry();
-        let annulus_only = self.is_annulus_only(&next.codec);
+        let annulus_only = self.is_annulus_only(&next.codec.route);
         if next.codec.goes_first() && !self.config.left_timeout.is_zero() {
             state.tombstones.name(&name, next.tombstones);
         }
         if let Some(journal) = &mut state.journal {
-            journal.committed(now, &next.codec, origin);
+            journal.committed(now, &next.codec.route, origin);
         }
         let liveness = next.liveness;
-        replaced = state.put(name.clone(), next);
+        let slot = Slot::Open(Arc::new(next));
+        let visible = slot.entry();
+        replaced = state.put(&name, slot);
+        let before = replaced.as_ref().map(|replaced| replaced.liveness().deleted);
         if origin != Origin::Local
-            && let Some(change) = replaced.as_ref().and_then(|replaced| replaced.own_change_lost_to(liveness))
+            && let Some(change) = replaced.as_ref().and_then(|replaced| replaced.open()?.own_change_lost_to(liveness))
         {
             state.outputs.push_back(Output::Discarded { key: name.clone(), change });
         }
@@ -256,7 +258,7 @@ impl GossipStore {
             }
         }
         // An unsettled key has a sweep scheduled already.
-        if replaced.as_ref().is_none_or(|replaced| replaced.settled) {
+        if replaced.as_ref().is_none_or(Slot::is_settled) {
             state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));
         }
         match before {
@@ -286,7 +288,7 @@ impl GossipStore {
         let state = self.contents.lock();
         // A value that a node has accepted must still fit after the rings have grown.
         let extra = if origin != Origin::Local && codec.holds_values() { state.internal } else { Usage::default() };
-        let known = state.entries.get(key).map(|stored| stored.size_bound);
+        let known = state.entries.get(key).map(Slot::size_bound);
         let others = state.bytes.saturating_sub(known.unwrap_or_default() + extra.bytes);
         drop(state);
 

@@ -182,7 +182,7 @@ impl GossipStore {
         self.comparison.schedule_next(now.mono);
         let stale = {
             let state = self.contents.lock();
-            self.digests.stalest(|key| state.entries.get(key), now.unix_secs(), MAX_STALE_HEARTBEATS)
+            self.digests.stalest(|key| state.entries.get(key)?.open(), now.unix_secs(), MAX_STALE_HEARTBEATS)
         };
         let Some(from) = self.config.node.clone() else { return };
         self.await_reply(now.mono, !stale.is_empty());
@@ -343,7 +343,7 @@ impl GossipStore {
         let stored = self.lookup(key)?;
         let value = match self.digests.roll(key).filter(|_| !stored.liveness.deleted) {
             Some(roll) => roll.part(&stored.value, names)?,
-            None => return self.encoded(&key.into(), &stored),
+            None => return self.encoded(key),
         };
         Some(stored.pair(key, &value).ok()?.to_bytes())
     }
@@ -378,7 +378,7 @@ impl GossipStore {
     fn newer_than(&self, theirs: &ExtendedPair) -> Option<Bytes> {
         let stored = self.lookup(&theirs.key)?;
         let Some(roll) = self.digests.roll(&theirs.key).filter(|_| !stored.liveness.deleted) else {
-            let ours = self.encoded(&theirs.key.as_str().into(), &stored)?;
+            let ours = self.encoded(&theirs.key)?;
             return (ExtendedPair::from_bytes(ours.clone()).ok()? != *theirs).then_some(ours);
         };
         let names = roll.newer(&stored.value, &stored.codec.decode_sharing(&theirs.value, &stored.value).ok()?);

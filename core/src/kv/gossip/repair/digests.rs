@@ -68,15 +68,15 @@ impl Digests {
     }
 
     /// Records that a key was written or deleted. Returns the digests that became obsolete.
-    pub(crate) fn record_write(&mut self, key: &str, codec: &KeyCodec, value: &Value, deleted: bool) -> Vec<u64> {
+    pub(crate) fn record_write(&mut self, key: &Arc<str>, codec: &KeyCodec, value: &Value, deleted: bool) -> Vec<u64> {
         if !self.rolls.contains_key(key) {
-            self.rolls.extend(codec.roll(key).map(|roll| (key.into(), roll)));
+            self.rolls.extend(codec.roll(key).map(|roll| (key.clone(), roll)));
         }
         let Some(roll) = self.rolls.get_mut(key) else {
             if deleted {
                 self.whole(key, None);
             }
-            self.changed.insert(key.into());
+            self.changed.insert(key.clone());
             return Vec::new();
         };
         let empty = if deleted { codec.empty() } else { None };
@@ -85,7 +85,6 @@ impl Digests {
         if gone.is_empty() && new.is_empty() {
             return Vec::new();
         }
-        let key: Arc<str> = key.into();
         for (digest, entry) in &gone {
             self.remove(*digest, Source { key: key.clone(), entry: Some(entry.clone()) });
         }
@@ -96,7 +95,7 @@ impl Digests {
     }
 
     /// Removes a purged key.
-    pub(crate) fn forget(&mut self, key: &str) {
+    pub(crate) fn forget(&mut self, key: &Arc<str>) {
         self.changed.remove(key);
         self.whole(key, None);
         self.rolls.remove(key);
@@ -115,15 +114,15 @@ impl Digests {
     }
 
     /// Sets or clears the digest of a whole value.
-    pub(crate) fn whole(&mut self, key: &str, digest: Option<u64>) {
+    pub(crate) fn whole(&mut self, key: &Arc<str>, digest: Option<u64>) {
         let old = match digest {
-            Some(digest) => self.wholes.insert(key.into(), digest),
+            Some(digest) => self.wholes.insert(key.clone(), digest),
             None => self.wholes.remove(key),
         };
         if old == digest {
             return;
         }
-        let source = || Source { key: key.into(), entry: None };
+        let source = || Source { key: key.clone(), entry: None };
         if let Some(old) = old {
             self.remove(old, source());
         }

@@ -1,7 +1,5 @@
 //! The digest of a key that is compared as a whole.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use crate::kv::cbor::earlier_releases::beside_earlier_releases;
@@ -45,7 +43,7 @@ impl GossipStore {
 
     /// Returns the bytes that stand for a key, or `None` if it has no digest. Removals count only while the removal
     /// window is in force, because nodes otherwise expire them at different times.
-    fn compared_bytes(&self, key: &Arc<str>, stored: &Stored) -> Option<Bytes> {
+    fn compared_bytes(&self, key: &str, stored: &Stored) -> Option<Bytes> {
         if stored.liveness.deleted {
             let is_kept = self.keeps_delete(stored.retained.removed_at, &stored.codec, stored.liveness);
             return is_kept.then(|| format!("deleted at {}", stored.liveness.millis).into());
@@ -57,7 +55,7 @@ impl GossipStore {
         };
         let has_earlier = self.is_beside_earlier_version();
         if left_out == 0 && stored.retained.is_empty() && !has_earlier {
-            return Some(KeyValuePair::from_bytes(self.encoded(key, stored)?).ok()?.value);
+            return Some(KeyValuePair::from_bytes(self.encoded(key)?).ok()?.value);
         }
         beside_earlier_releases(has_earlier, || stored.codec.encode(&compared)).ok().map(Bytes::from)
     }

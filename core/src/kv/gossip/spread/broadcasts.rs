@@ -43,7 +43,7 @@ impl GossipStore {
                 let own = stored.own.as_ref()?;
                 (now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME).then(|| own.change.clone())
             };
-            let entries = state.entries.iter();
+            let entries = state.entries.iter().filter_map(|(key, slot)| Some((key, slot.open()?)));
             entries.filter_map(|(key, stored)| Some((key.clone(), stored.clone(), recent(stored)?))).collect()
         };
         for (key, stored, change) in recent {
@@ -58,7 +58,7 @@ impl GossipStore {
                     content,
                     version: stored.version,
                     local: true,
-                    annulus_only: self.is_annulus_only(&stored.codec),
+                    annulus_only: self.is_annulus_only(&stored.codec.route),
                     payload: pair.to_bytes(),
                     key,
                     beats: Vec::new(),

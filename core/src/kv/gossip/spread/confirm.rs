@@ -13,6 +13,7 @@ use crate::kv::gossip::merge::order::may_precede;
 use crate::kv::gossip::merge::receive::decode;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::Stored;
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
 use crate::kv::pair::{ExtendedPair, Extension, PairError, append_state};
@@ -68,11 +69,11 @@ impl GossipStore {
     #[must_use]
     pub fn claim(&self, now: Now, key: &str, written: Option<&CasOutcome>) -> Claim {
         let state = self.contents.lock();
-        let stored = state.entries.get(key);
+        let slot = state.entries.get(key);
         let mut claim = Claim {
             key: key.to_owned(),
-            version: stored.map_or(0, |stored| stored.version),
-            change: stored.and_then(|stored| Some(stored.own.as_ref()?.latest.clone())),
+            version: slot.map_or(0, Slot::version),
+            change: slot.and_then(|slot| Some(slot.open()?.own.as_ref()?.latest.clone())),
             asked_micros: micros(now),
         };
         if let Some(fate) = state.races.fates.get(key).filter(|fate| fate.is_latest_lost) {
@@ -142,7 +143,7 @@ impl GossipStore {
         let Some(stored) = self.lookup(&sent.key) else { return false };
         let response = self.response(now, &stored, &sent);
         if matches!(response, Response::SendState)
-            && let Some((from, pair)) = local.zip(self.encoded(&sent.key.as_str().into(), &stored))
+            && let Some((from, pair)) = local.zip(self.encoded(&sent.key))
         {
             let body = CompactMessage::Entries { is_response: true, pairs: framed(&pair) };
             let bytes = Compact { from, body }.encode();

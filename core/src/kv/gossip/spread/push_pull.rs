@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use crate::clock::Now;
 use crate::cold::ColdSort as _;
 use crate::kv::gossip::state::Origin;
-use crate::kv::gossip::state::stored::Stored;
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::{GossipStore, LeftOut, LocalState, MessageWay};
 use crate::kv::pair::{STATE_FRAME, StatePairs, append_state, read_state};
 
@@ -70,7 +70,7 @@ impl GossipStore {
     /// out, it is therefore the largest values.
     #[must_use]
     pub fn local_state_within(&self, limit: usize, ours: bool) -> LocalState {
-        self.state_of(limit, |stored| ours || !self.is_annulus_only(&stored.codec))
+        self.state_of(limit, |slot| ours || !self.is_annulus_only(slot.route()))
     }
 
     /// Like [`GossipStore::local_state_within`], for a peer that [transfers pages](crate::kv::gossip::transfer). The
@@ -79,14 +79,14 @@ impl GossipStore {
     pub fn local_state_beside_pages(&self, limit: usize) -> LocalState {
         let are_few = {
             let state = self.contents.lock();
-            let values = state.entries.iter().filter(|(_, stored)| stored.codec.holds_values());
-            let mut sizes = values.map(|(key, stored)| key.len() + stored.size_bound + stored.retained.bytes());
+            let values = state.entries.iter().filter(|(_, slot)| slot.route().holds_values());
+            let mut sizes = values.map(|(key, slot)| key.len() + slot.whole_size());
             sizes.try_fold(self.config.first_page_bytes(), usize::checked_sub).is_some()
         };
-        self.state_of(limit, |stored| are_few || !stored.codec.holds_values())
+        self.state_of(limit, |slot| are_few || !slot.route().holds_values())
     }
 
-    fn state_of(&self, limit: usize, is_wanted: impl Fn(&Stored) -> bool) -> LocalState {
+    fn state_of(&self, limit: usize, is_wanted: impl Fn(&Slot) -> bool) -> LocalState {
         let mut entries: Vec<_> = self
             .encoded_entries(is_wanted)
             .into_iter()
@@ -112,32 +112,31 @@ impl GossipStore {
     #[must_use]
     pub fn encode_next(&self, after: Option<&str>) -> Option<Arc<str>> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let (key, stored) = {
+        let key = {
             let state = self.contents.lock();
             let mut behind = state.entries.range::<str, _>((from, Bound::Unbounded));
-            behind.find(|(_, stored)| stored.encoded.is_none()).map(|(key, stored)| (key.clone(), stored.clone()))?
+            behind.find(|(_, slot)| slot.open().is_some_and(|stored| stored.encoded.is_none()))?.0.clone()
         };
-        self.encoded(&key, &stored);
+        self.encoded(&key);
         Some(key)
     }
 
     /// Returns the encoded pairs of the wanted keys in key order, and caches the encodings.
-    pub(crate) fn encoded_entries(&self, is_wanted: impl Fn(&Stored) -> bool) -> Vec<(Arc<str>, Bytes)> {
-        let entries: Vec<_> = {
+    pub(crate) fn encoded_entries(&self, is_wanted: impl Fn(&Slot) -> bool) -> Vec<(Arc<str>, Bytes)> {
+        let keys: Vec<_> = {
             let state = self.contents.lock();
-            let wanted = state.entries.iter().filter(|(_, stored)| is_wanted(stored));
-            wanted.map(|(key, stored)| (key.clone(), stored.clone())).collect()
+            state.entries.iter().filter(|(_, slot)| is_wanted(slot)).map(|(key, _)| key.clone()).collect()
         };
-        entries.into_iter().filter_map(|(key, stored)| Some((key.clone(), self.encoded(&key, &stored)?))).collect()
+        keys.into_iter().filter_map(|key| Some((key.clone(), self.encoded(&key)?))).collect()
     }
 
     /// Returns the encoded pair of a key, and caches it.
-    pub(crate) fn encoded(&self, key: &Arc<str>, stored: &Stored) -> Option<Bytes> {
-        if let Some(bytes) = &stored.encoded {
-            return Some(bytes.clone());
+    pub(crate) fn encoded(&self, key: &str) -> Option<Bytes> {
+        if let Some(bytes) = self.contents.lock().entries.get(key)?.encoded() {
+            return Some(bytes);
         }
         // A stored value should always encode. If one does not, skip it so that other keys are unaffected.
-        let pair = stored.whole_pair(key).ok()?;
+        let pair = self.lookup(key)?.whole_pair(key).ok()?;
         let bytes = pair.to_bytes();
         self.contents.lock().encoded(key, bytes.clone(), pair.value.len());
         Some(bytes)

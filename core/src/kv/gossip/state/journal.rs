@@ -6,15 +6,15 @@ use std::time::Instant;
 
 use super::Origin;
 use crate::clock::Now;
-use crate::kv::codec::KeyCodec;
+use crate::kv::codec::Route;
 
 /// See the [module](self).
 #[derive(Default)]
 pub(crate) struct Journal {
     /// The keys that were changed or purged.
-    pub(crate) changed: BTreeMap<Arc<str>, Arc<KeyCodec>>,
+    pub(crate) changed: BTreeMap<Arc<str>, Arc<Route>>,
     /// The keys of the write in progress.
-    pub(crate) writing: BTreeMap<Arc<str>, Arc<KeyCodec>>,
+    pub(crate) writing: BTreeMap<Arc<str>, Arc<Route>>,
     /// Increases with every change that may exist only on this node. It follows the clock in microseconds, so that it
     /// does not repeat after a crash.
     pub(crate) mark: u64,
@@ -27,14 +27,14 @@ pub(crate) struct Journal {
 }
 
 impl Journal {
-    pub(crate) fn add(&mut self, key: &Arc<str>, codec: &Arc<KeyCodec>) {
-        if codec.holds_values() {
-            self.changed.insert(key.clone(), codec.clone());
+    pub(crate) fn add(&mut self, key: &Arc<str>, route: &Arc<Route>) {
+        if route.holds_values() {
+            self.changed.insert(key.clone(), route.clone());
         }
     }
 
-    pub(crate) fn committed(&mut self, now: Now, codec: &KeyCodec, origin: Origin) {
-        if !codec.holds_values() {
+    pub(crate) fn committed(&mut self, now: Now, route: &Route, origin: Origin) {
+        if !route.holds_values() {
             return;
         }
         if self.changed.is_empty() || self.changed_since.is_none() {

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::stored::Stored;
+use super::slot::Slot;
 use crate::clock::Now;
 use crate::kv::gossip::Contents;
 
@@ -53,24 +53,24 @@ pub struct ShortWindow {
 }
 
 impl Ledger {
-    pub(crate) fn add(&mut self, key: &Arc<str>, stored: &Stored) {
-        self.entry_horizon = self.entry_horizon.max(stored.retained.horizon);
-        if let Some(cost) = stored.retained.cost {
+    pub(crate) fn add(&mut self, key: &Arc<str>, slot: &Slot) {
+        self.entry_horizon = self.entry_horizon.max(slot.horizon());
+        if let Some(cost) = slot.retained_cost() {
             self.tombstones.insert((cost.oldest, key.clone()));
             self.bytes += cost.bytes;
         }
-        if stored.is_old_delete() {
-            self.deletes.insert((stored.liveness.secs(), key.clone()));
+        if slot.is_old_delete() {
+            self.deletes.insert((slot.liveness().secs(), key.clone()));
         }
     }
 
-    pub(crate) fn remove(&mut self, key: &Arc<str>, stored: &Stored) {
-        if let Some(cost) = stored.retained.cost {
+    pub(crate) fn remove(&mut self, key: &Arc<str>, slot: &Slot) {
+        if let Some(cost) = slot.retained_cost() {
             self.tombstones.remove(&(cost.oldest, key.clone()));
             self.bytes = self.bytes.saturating_sub(cost.bytes);
         }
-        if stored.is_old_delete() {
-            self.deletes.remove(&(stored.liveness.secs(), key.clone()));
+        if slot.is_old_delete() {
+            self.deletes.remove(&(slot.liveness().secs(), key.clone()));
         }
     }
 

@@ -1,6 +1,7 @@
 //! The data that the store holds beyond the values that readers see: sizes, deleted keys and old tombstones.
 
 use super::Contents;
+use super::slot::Slot;
 use crate::kv::value::Value;
 
 impl Contents {
@@ -20,12 +21,12 @@ impl Contents {
     /// Returns a key's part of [`Contents::occupied_bytes`], or `None` if it is not among the occupied keys.
     #[must_use]
     pub fn occupied_by(&self, key: &str) -> Option<usize> {
-        self.lock().entries.get(key).filter(|stored| !stored.is_old_delete()).map(|stored| stored.size_bound)
+        self.lock().entries.get(key).filter(|slot| !slot.is_old_delete()).map(Slot::size_bound)
     }
 
     /// Returns a key's value with all tombstones of the removal window.
     #[must_use]
     pub fn with_old_tombstones(&self, key: &str) -> Option<Value> {
-        self.lock().entries.get(key).filter(|stored| !stored.liveness.deleted).map(|stored| stored.whole().clone())
+        self.lookup(key).filter(|stored| !stored.liveness.deleted).map(|stored| stored.whole().clone())
     }
 }

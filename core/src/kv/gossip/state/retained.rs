@@ -21,7 +21,7 @@ pub(crate) struct Retained {
 pub(crate) struct Whole {
     pub(crate) value: Value,
     /// The time to pass to the type's merge where the store has none.
-    since: Now,
+    pub(super) since: Now,
 }
 
 /// The size of a key's old tombstones, and a time at or shortly before the oldest.

@@ -10,8 +10,7 @@ use super::retained::Retained;
 use crate::clock::Now;
 use crate::kv::codec::{Codec, CodecError, KeyCodec};
 use crate::kv::pair::{ExtendedPair, Extension, KeyValuePair, MAX_VALUE_LEN};
-use crate::kv::store::Entry;
-use crate::kv::value::{Mergeable, Value};
+use crate::kv::value::{NoContent, Value};
 
 /// The stored state of one key.
 #[derive(Clone)]
@@ -59,18 +58,14 @@ pub(crate) struct OwnChange {
 pub(crate) const OWN_CHANGE_LIFETIME: Duration = Duration::from_secs(60);
 
 impl Stored {
-    /// Returns the entry that readers see.
-    pub(crate) fn entry(&self) -> Option<Entry> {
-        (!self.liveness.deleted).then(|| Entry { value: self.value.clone(), version: self.version })
-    }
-
     pub(crate) fn is_old_delete(&self) -> bool {
         self.liveness.deleted && self.value.is::<NoContent>()
     }
 
     /// Returns a pair that carries `value`, which is all or part of the stored value.
     pub(crate) fn pair(&self, key: &str, value: &Value) -> Result<ExtendedPair, CodecError> {
-        let bytes = if value.is::<NoContent>() { Bytes::new() } else { self.codec.encode(value)?.into() };
+        let is_dropped = self.liveness.deleted && value.is::<NoContent>();
+        let bytes = if is_dropped { Bytes::new() } else { self.codec.encode(value)?.into() };
         Ok(self.pair_of(key, bytes))
     }
 
@@ -130,23 +125,5 @@ pub(crate) fn new_key(codec: Arc<KeyCodec>, value: Value, liveness: Liveness) ->
         swept_at: 0,
         tombstones: 0,
         own: None,
-    }
-}
-
-/// The value of an old delete. Not every codec has an empty value.
-#[derive(Clone, Debug)]
-pub(crate) struct NoContent;
-
-impl Mergeable for NoContent {
-    fn join(&mut self, _: &Self, _: Now) -> Option<Self> {
-        None
-    }
-
-    fn delta(&self, _: Option<&Self>, _: Now) -> Option<Self> {
-        None
-    }
-
-    fn content(&self) -> Vec<String> {
-        Vec::new()
     }
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::kv::gossip::*;
 use crate::kv::pair::KeyValuePair;
 use crate::kv::pair::append_state;
-use crate::kv::{CborCodec, CodecError, LwwMap};
+use crate::kv::{CborCodec, Codec, CodecError, LwwMap};
 
 type Map = LwwMap<u8>;
 

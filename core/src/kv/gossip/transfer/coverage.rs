@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Outgoing;
 use super::message::{Coverage, Envelope, Request, Response};
 use crate::kv::Codecs;
-use crate::kv::codec::{Codec as _, Scope};
+use crate::kv::codec::Scope;
 use crate::kv::gossip::{GossipStore, Peer};
 use crate::kv::pair::{KeyValuePair, read_state};
 
@@ -55,7 +55,7 @@ impl GossipStore {
 
         let state = self.contents.lock();
         let mut keys = scopes.iter().flat_map(|scope| state.in_scope(scope, ""));
-        let found = keys.find(|(key, stored)| !stored.liveness.deleted && coverage.omits(key, stored.codec.id()));
+        let found = keys.find(|(key, slot)| !slot.liveness().deleted && coverage.omits(key, &slot.route().id));
         found.map(|(key, _)| key.to_string())
     }
 }

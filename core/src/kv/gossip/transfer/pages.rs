@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use super::message::{Envelope, MAX_PAGE_KEYS, Page, PageRequest, Summary};
 use crate::kv::codec::Scope;
 use crate::kv::gossip::GossipStore;
-use crate::kv::gossip::state::stored::Stored;
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::pair::{STATE_FRAME, append_state};
 
 impl GossipStore {
@@ -27,8 +27,8 @@ impl GossipStore {
 
     /// Counts the keys of a scope, including deleted ones, but not those created after `unix_millis`.
     pub(super) fn keys_as_of(&self, scope: &Scope, unix_millis: i64) -> u64 {
-        let existed = |stored: &Stored| stored.liveness.deleted || stored.liveness.millis <= unix_millis;
-        self.contents.lock().in_scope(scope, "").filter(|(_, stored)| existed(stored)).count() as u64
+        let existed = |slot: &Slot| slot.liveness().deleted || slot.liveness().millis <= unix_millis;
+        self.contents.lock().in_scope(scope, "").filter(|(_, slot)| existed(slot)).count() as u64
     }
 
     /// Builds the request for the page that follows the key `after`.
@@ -66,7 +66,7 @@ impl GossipStore {
     pub(super) fn take_pairs(&self, keys: &mut VecDeque<Arc<str>>, max_bytes: usize) -> Bytes {
         let mut pairs = BytesMut::new();
         while let Some(key) = keys.front() {
-            if let Some(pair) = self.lookup(key).and_then(|stored| self.encoded(key, &stored)) {
+            if let Some(pair) = self.encoded(key) {
                 if !pairs.is_empty() && pairs.len() + STATE_FRAME + pair.len() > max_bytes {
                     break;
                 }

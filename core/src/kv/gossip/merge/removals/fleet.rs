@@ -100,6 +100,7 @@ impl GossipStore {
         let keys: Vec<_> = self.contents.lock().entries.keys().cloned().collect();
         for key in keys {
             let Some(mut stored) = self.lookup(&key).filter(|stored| self.has_horizon(&stored.codec)) else { continue };
+            let horizon = stored.retained.horizon;
             if !self.keeps_removals(&stored.codec) {
                 stored.raise_horizon(self.contents.lock().fleet.started);
             }
@@ -109,7 +110,9 @@ impl GossipStore {
                 stored.settled = false;
                 self.digests.record_write(&key, &stored.codec, &stored.value, stored.liveness.deleted);
             }
-            let _replaced = self.contents.lock().put(key, stored);
+            if !stored.settled || stored.retained.horizon != horizon {
+                self.put_back(&key, stored);
+            }
         }
         self.contents.lock().sweep_by(Some(now.mono));
     }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use crate::clock::Now;
 use crate::kv::codec::KeyCodec;
 use crate::kv::gossip::state::liveness::Liveness;
-use crate::kv::gossip::state::stored::NoContent;
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::new_key;
 use crate::kv::gossip::{GossipStore, Output};
-use crate::kv::value::Value;
+use crate::kv::value::{NoContent, Value};
 
 impl GossipStore {
     /// Returns `true` if this delete is kept for the window. One with a future timestamp is not, because it would not
@@ -33,14 +33,18 @@ impl GossipStore {
         let mut stored = new_key(codec, Value::new(NoContent), delete);
         stored.settled = true;
         stored.retained.removed_at = now.unix_secs();
-        self.digests.record_write(key, &stored.codec, &stored.value, true);
-
         let mut state = self.contents.lock();
         state.last_version += 1;
         stored.version = state.last_version;
-        let replaced = state.put(key.into(), stored);
+        let name = state.entries.name(key);
+        drop(state);
+
+        self.digests.record_write(&name, &stored.codec, &stored.value, true);
+        let slot = Slot::new(key, stored);
+        let mut state = self.contents.lock();
+        let replaced = state.put(&name, slot);
         match &replaced {
-            Some(replaced) => state.tombstones.purged(key, replaced.tombstones),
+            Some(replaced) => state.tombstones.purged(key, replaced.tombstones()),
             None => self.stats.deleted_keys += 1,
         }
         state.sweep_by(self.config.sweep_interval().map(|interval| now.mono + interval));

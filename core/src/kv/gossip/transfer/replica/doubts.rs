@@ -42,7 +42,7 @@ impl Replica {
             Cause::Unsaved => was_kept,
             Cause::Lost => {
                 let mut keys = state.in_scope(&self.scope, "");
-                was_kept && keys.any(|(_, stored)| stored.liveness.millis < doubt.unix_millis)
+                was_kept && keys.any(|(_, slot)| slot.liveness().millis < doubt.unix_millis)
             }
             _ => false,
         }

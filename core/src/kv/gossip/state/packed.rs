@@ -1,0 +1,120 @@
+//! The compact form of a key that is at rest: its encoded pair, and the few facts that are needed without decoding it.
+//!
+//! Only old deletes and last-writer-wins values are packed. Their encodings lose nothing, and watchers compare them by
+//! content. Other types may find their changes by the identity of the entries, which decoding does not keep.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::liveness::Liveness;
+use super::retained::{Cost, Retained, Whole};
+use super::stored::{Stored, new_key};
+use crate::clock::Now;
+use crate::kv::codec::Codec as _;
+use crate::kv::pair::ExtendedPair;
+use crate::kv::value::{EncodedValue, NoContent, Value};
+
+/// The size of the largest value that is packed, in bytes. It limits the delay of the first read or write.
+const MAX_VALUE_BYTES: usize = 16 << 10;
+
+/// See the [module](self). The fields have the meaning that they have in [`Stored`].
+#[derive(Clone)]
+pub(crate) struct Packed {
+    pub(super) content: Arc<EncodedValue>,
+    pub(super) liveness: Liveness,
+    pub(super) version: u64,
+    pub(super) size: usize,
+    pub(super) horizon: i64,
+    removed_at: i64,
+    removals: Option<Box<Removals>>,
+}
+
+/// The facts that a key has only after removals.
+#[derive(Clone, Copy, Default)]
+struct Removals {
+    discarded_at: Option<Now>,
+    /// Set if the pair has old tombstones.
+    retained_since: Option<Now>,
+    cost: Option<Cost>,
+}
+
+impl Stored {
+    /// Returns `true` if the key can be packed once it has settled.
+    pub(crate) fn is_packable(&self) -> bool {
+        let has_local_state = self.own.is_some() || self.forgotten.is_some() || self.deleted_since.is_some();
+        if has_local_state || !self.codec.holds_values() || self.size_bound > MAX_VALUE_BYTES {
+            return false;
+        }
+        if self.liveness.deleted {
+            return self.is_old_delete();
+        }
+        self.value.with_stamps(|_| true).is_some() && self.value.without_tombstones(None).1 == 0
+    }
+}
+
+impl Packed {
+    /// Packs a key, unless [`Packed::unpack`] could not restore it.
+    pub(super) fn of(key: &str, stored: &Stored) -> Option<Self> {
+        if !stored.settled || !stored.is_packable() {
+            return None;
+        }
+        let pair = stored.whole_pair(key).ok()?;
+        let decodes = |bytes: &Bytes| stored.codec.decode(bytes).is_ok();
+        let has_value = stored.liveness.deleted || decodes(&pair.value);
+        let has_old_tombstones = stored.retained.is_empty() || decodes(&pair.added.old_tombstones);
+        if !has_value || !has_old_tombstones {
+            return None;
+        }
+
+        let removals = Removals {
+            discarded_at: stored.discarded_at,
+            retained_since: stored.retained.whole.as_ref().map(|whole| whole.since),
+            cost: stored.retained.cost,
+        };
+        let has_removals = removals.discarded_at.is_some() || removals.retained_since.is_some();
+        Some(Self {
+            content: EncodedValue::new(stored.codec.route.clone(), &pair.to_bytes()),
+            liveness: stored.liveness,
+            version: stored.version,
+            size: pair.value.len(),
+            horizon: stored.retained.horizon,
+            removed_at: stored.retained.removed_at,
+            removals: has_removals.then(|| Box::new(removals)),
+        })
+    }
+
+    pub(super) fn value(&self) -> Value {
+        if self.liveness.deleted { Value::new(NoContent) } else { Value::encoded(self.content.clone()) }
+    }
+
+    pub(super) fn cost(&self) -> Option<Cost> {
+        self.removals.as_ref()?.cost
+    }
+
+    /// Restores the key. Its value stays encoded, unless it has old tombstones.
+    pub(super) fn unpack(&self, key: &str) -> Stored {
+        let removals = self.removals.as_deref().copied().unwrap_or_default();
+        let mut stored = Stored {
+            retained: Retained { whole: None, horizon: self.horizon, removed_at: self.removed_at, cost: removals.cost },
+            discarded_at: removals.discarded_at,
+            version: self.version,
+            size_bound: self.size,
+            encoded: Some(self.content.pair()),
+            settled: true,
+            ..new_key(self.content.route.clone().for_key(key), self.value(), self.liveness)
+        };
+        if let Some(since) = removals.retained_since {
+            // If a faulty codec fails here, every merge must fail too, or removed entries could return.
+            let value = self.with_old_tombstones(&stored, since).unwrap_or_else(|| Value::new(NoContent));
+            stored.retained.whole = Some(Whole { value, since });
+        }
+        stored
+    }
+
+    fn with_old_tombstones(&self, stored: &Stored, now: Now) -> Option<Value> {
+        let pair = ExtendedPair::from_bytes(self.content.pair()).ok()?;
+        let old = stored.codec.decode(&pair.added.old_tombstones).ok()?;
+        Some(old.join(&stored.value, now).ok()?.value)
+    }
+}
