@@ -1,7 +1,7 @@
 //! Measures three `annulus agent` processes with `memberlist.durable`, beside three Consul servers on the same disk.
 //!
 //! ```sh
-//! cargo bench --bench durable                    # three minutes; needs Consul; TMPDIR selects the disk
+//! cargo bench --bench durable                    # six minutes; needs Consul; TMPDIR selects the disk
 //! cargo bench --bench durable -- file-size       # takes minutes, but needs no quiet machine
 //! ```
 //!
@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `client` | the HTTP client for both stores |
 //! | `confirmed` | the rate and latency of writes that two disks confirm |
-//! | `cold_start` | the time to start after all processes were killed |
+//! | `cold_start` | the time to start after all processes were killed, and the memory per key |
 //! | `unconfirmed` | the cost of the disk for writes that do not wait for it |
 //! | `file_size` | the size of the file after many overwrites |
 
@@ -45,9 +45,9 @@ struct Options {
     /// Duration of the writes in one round.
     #[arg(long, default_value = "3s", value_parser = parse_duration)]
     window: Duration,
-    /// Keys at a cold start. The default is just under `memberlist.max_keys`.
-    #[arg(long, default_value_t = 99_990)]
-    keys: usize,
+    /// Keys at a cold start. The last default is just under `memberlist.max_keys`.
+    #[arg(long, value_delimiter = ',', default_value = "9999,50000,99990")]
+    keys: Vec<usize>,
     /// Overwrites before the file is measured.
     #[arg(long, default_value_t = 1_000_000)]
     overwrites: usize,

@@ -50,6 +50,11 @@ impl ConsulCluster {
         format!("127.0.0.1:{}", self.servers[number].ports[0])
     }
 
+    /// Returns the process ids of the running servers.
+    pub fn process_ids(&self) -> impl Iterator<Item = u32> {
+        self.servers.iter().filter_map(|server| Some(server.child.as_ref()?.id()))
+    }
+
     /// Starts a server, or starts it again with its data.
     pub fn launch(&mut self, number: usize) {
         let joins: Vec<_> =
