@@ -122,6 +122,13 @@ fn a_write_that_gossip_delivers_after_its_mirrored_delete_is_removed() {
     assert!(passed);
 }
 
+/// In this seed, a delete discards another node's write, and the fleet flips a few seconds later.
+#[test]
+fn a_discarded_write_leaves_the_new_store_before_the_flip() {
+    let (_, passed) = run(1625);
+    assert!(passed);
+}
+
 /// Returns the oracle's counts, and whether the seed passed.
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);

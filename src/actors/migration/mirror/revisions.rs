@@ -5,6 +5,7 @@
 //! counters and `MergeMap` generations start again in a recreated key.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{AsyncContext, Context, Handler, WrapFuture};
 use annulus_core::kv::{StoreError, StoreKind, StoreName, Value};
@@ -58,12 +59,19 @@ impl Mirror {
         let view = self.core.view();
         let shared = self.shared.clone();
         let work = async move {
-            for attempt in 1..=ATTEMPTS {
-                // The first pause lets gossip deliver the change, or a recreation of the key.
-                tokio::time::sleep(shared.config.in_flight * attempt).await;
+            let is_done_after = async |pause: Duration| {
+                tokio::time::sleep(pause).await;
                 let current = *shared.views.borrow();
                 let still_applies = current.mirror_enabled && current.generation == view.generation;
-                if !still_applies || retract(&shared, view.primary, &key, &change).await.is_ok() {
+                !still_applies || retract(&shared, view.primary, &key, &change).await.is_ok()
+            };
+
+            // Gossip needs a moment to deliver the change, or a recreation of the key. But a flip would make the
+            // entries visible for good, so the first attempt is early. The others catch a copy that arrives late.
+            let early = shared.config.in_flight / 3;
+            is_done_after(early).await;
+            for attempt in 1..=ATTEMPTS {
+                if is_done_after(shared.config.in_flight * attempt - early).await {
                     return;
                 }
             }
