@@ -31,7 +31,7 @@
 //!   cause by sending the header `x-annulus-hops`. A [strict](RouteLayer::strict) layer, or a node that only reads the
 //!   ring (`join: false`), responds with 503 instead.
 //! - If an owner does not respond, the next owner is tried, provided that the request was never sent, or that its
-//!   method is idempotent (RFC 9110 §9.2.2) and its body is small. Other requests fail with 502.
+//!   method is idempotent (RFC 9110 §9.2.2) and its body is at most 64 KiB. Other requests fail with 502.
 //! - For a request that is served locally, the layer allocates only its boxed future. It also increments one metric
 //!   counter that all threads share, so routing scales less well across threads than [`RingHandle::get`].
 //!

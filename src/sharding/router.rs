@@ -50,6 +50,7 @@ impl fmt::Debug for ShardOwner {
 /// # Examples
 ///
 /// Serve a request on the node that runs its shard. With the feature `routing`, the method `route` does this for HTTP.
+/// If the remote owner is unreachable, call [`ShardRouter::relocate`].
 ///
 /// ```
 /// use annulus::key_hash;

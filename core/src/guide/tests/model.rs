@@ -3,6 +3,8 @@
 //!
 //! Every node and leader is a [`Coordinator`]. The model allows more than real nodes do: a leader may continue from
 //! another leader's decision without a new order, and without seeing a majority.
+//!
+//! In every state, live nodes must be at most one stage apart, and all nodes must be able to reach the same stage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};

@@ -6,7 +6,8 @@
 //! time. Instances that were dead before the outage stay dead. One that dies during the outage is detected after the
 //! grace period.
 //!
-//! A store that serves reads but rejects writes counts as an outage; see `write_stall`.
+//! A store that serves reads but rejects writes counts as an outage; see `write_stall`. So does a watch that stays
+//! silent. Its timeout derives from the heartbeat settings, so that the clock stops before a heartbeat expires.
 //!
 //! The same applies when this node was paused: the process was stopped, the machine was suspended, or the wall clock
 //! was set forward. No heartbeats were processed in that time, and the backlog takes a while to read.
