@@ -158,6 +158,11 @@ impl Value {
         Self(Form::Encoded(value))
     }
 
+    /// Stands for bytes that a faulty codec rejects after it has accepted them. Every operation on it fails.
+    pub(super) fn unreadable() -> Self {
+        Guarded::<NoContent>::missing().erase()
+    }
+
     const fn is_encoded(&self) -> bool {
         matches!(self.0, Form::Encoded(_))
     }

@@ -3,6 +3,8 @@
 //! Serde passes no context to nested types, so the input is published in a thread-local variable. An entry locates its
 //! bytes by the address of the field name before them. That name is borrowed from the input even where Serde buffers
 //! the data, as it does for `flatten` and for tagged enums.
+//!
+//! This decoder runs only if a plain one fails, or its result encodes to other bytes. Ties and digests use the kept bytes.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 
 use bytes::Bytes;
 
-use super::{NoContent, Value};
+use super::Value;
 use crate::kv::codec::{Codec as _, Route};
 use crate::kv::pair::KeyValuePair;
 
@@ -40,11 +40,10 @@ impl EncodedValue {
         self.decoded.get().unwrap_or_else(|| self.decode())
     }
 
-    /// If a faulty codec now rejects the bytes that it has accepted before, the result has no application's type. Reads
-    /// and writes then fail, the bytes are kept, and the next use tries again.
+    /// A failure is not kept, so the next use tries again.
     #[cold]
     fn decode(self: &Arc<Self>) -> &Value {
-        static UNREADABLE: LazyLock<Value> = LazyLock::new(|| Value::new(NoContent));
+        static UNREADABLE: LazyLock<Value> = LazyLock::new(Value::unreadable);
 
         let Ok(pair) = KeyValuePair::from_bytes(self.pair()) else { return &UNREADABLE };
         match self.route.clone().for_key(&pair.key).decode(&pair.value) {

@@ -29,7 +29,7 @@ pub(super) trait Erased: Send + Sync {
 
 /// Wraps an application value, and catches panics in every call to its code.
 pub(super) struct Guarded<T: Mergeable> {
-    /// The application's value. Always `Some` until `Drop` takes it, to catch a panic in its destructor.
+    /// The application's value. `Drop` takes it, to catch a panic in its destructor.
     value: Option<T>,
     /// The value's key, once known. Derived values inherit it.
     label: OnceLock<Arc<Label>>,
@@ -55,6 +55,11 @@ impl<T: Mergeable> Guarded<T> {
         Self { value: Some(value), label: OnceLock::new(), search: search.map(Search::new) }
     }
 
+    /// Returns a stand-in on which every operation fails.
+    pub(super) const fn missing() -> Self {
+        Self { value: None, label: OnceLock::new(), search: None }
+    }
+
     pub(super) fn erase(self) -> Value {
         Value(Form::Decoded(Arc::new(self)))
     }
@@ -62,7 +67,7 @@ impl<T: Mergeable> Guarded<T> {
     /// Calls the type's code and records a panic under the key.
     fn run<R>(&self, operation: &'static str, f: impl FnOnce(&T) -> R) -> Result<R, Panicked> {
         let Some(value) = &self.value else {
-            return Err(Panicked { operation, message: "the value was already dropped".to_owned() });
+            return Err(Panicked { operation, message: "the stored value no longer decodes".to_owned() });
         };
         let result = guarded(operation, || f(value));
         if let (Err(fault), Some(label)) = (&result, self.label.get()) {

@@ -17,6 +17,8 @@
 //! 6. Digests cover tombstones and deleted keys, so that repair delivers them.
 //! 7. [Deleted keys](keys) share one horizon. A node announces it when a peer offers an older delete, which would
 //!    otherwise be repaired forever.
+//!
+//! Old tombstones travel in a field that earlier versions skip. A raw read may show one until its key next changes.
 
 mod entries;
 mod fleet;

@@ -2,6 +2,7 @@
 //!
 //! [Comparisons](super::compact) need replies, which a node behind a firewall never receives. Its own streams still
 //! work, so it falls back to a push/pull for the rings and a [transfer](crate::kv::gossip::transfer) for the values.
+//! So does a node that finds a large difference. If a difference survives repair, the pauses grow exponentially.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -105,15 +105,17 @@ impl Packed {
             ..new_key(self.content.route.clone().for_key(key), self.value(), self.liveness)
         };
         if let Some(since) = removals.retained_since {
-            // If a faulty codec fails here, every merge must fail too, or removed entries could return.
-            let value = self.with_old_tombstones(&stored, since).unwrap_or_else(|| Value::new(NoContent));
+            let value = self.decode_whole(&mut stored, since).unwrap_or_else(Value::unreadable);
             stored.retained.whole = Some(Whole { value, since });
         }
         stored
     }
 
-    fn with_old_tombstones(&self, stored: &Stored, now: Now) -> Option<Value> {
+    /// Returns the value with its old tombstones. Gives `stored` a decoded value of its own, because the shared one
+    /// would stay decoded.
+    fn decode_whole(&self, stored: &mut Stored, now: Now) -> Option<Value> {
         let pair = ExtendedPair::from_bytes(self.content.pair()).ok()?;
+        stored.value = stored.codec.decode(&pair.value).ok()?;
         let old = stored.codec.decode(&pair.added.old_tombstones).ok()?;
         Some(old.join(&stored.value, now).ok()?.value)
     }

@@ -110,7 +110,9 @@ impl GossipStore {
                 stored.settled = false;
                 self.digests.record_write(&key, &stored.codec, &stored.value, stored.liveness.deleted);
             }
-            if !stored.settled || stored.retained.horizon != horizon {
+            // Packing all keys again would take too long for one step, so the sweep does it.
+            stored.settled &= stored.retained.horizon == horizon;
+            if !stored.settled {
                 self.put_back(&key, stored);
             }
         }
