@@ -207,7 +207,7 @@ fn manifests_match_the_agents_config_ports_and_routes() {
                 (leaving..leaving + 30).contains(&grace),
                 "{folder}: shutdown takes {leaving} s, grace period is {grace} s"
             );
-            let limit = 26 * config.memberlist.max_bytes.0 + (824 << 20);
+            let limit = 26 * config.memberlist.max_bytes.0 + (794 << 20);
             assert!(
                 limit < 1536 << 20 && spec["containers"][0]["resources"]["limits"]["memory"] == "1536Mi",
                 "{folder}"

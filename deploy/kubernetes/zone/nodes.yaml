@@ -111,7 +111,7 @@ spec:
           resources:
             # No CPU limit: a throttled node answers gossip probes late, and its peers declare it dead.
             requests: { cpu: 100m, memory: 128Mi }
-            # Above 26 times `memberlist.max_bytes` (../base/annulus.yaml) plus 824 MiB; see docs/reference/limits.md.
+            # Above 26 times `memberlist.max_bytes` (../base/annulus.yaml) plus 794 MiB; see docs/reference/limits.md.
             limits: { memory: 1536Mi }
           securityContext:
             allowPrivilegeEscalation: false
