@@ -129,6 +129,13 @@ fn a_discarded_write_leaves_the_new_store_before_the_flip() {
     assert!(passed);
 }
 
+/// In this seed, a replica of the new store lags from before the backfill until after the flip.
+#[test]
+fn a_lagging_replica_hides_no_old_value_after_a_flip() {
+    let (_, passed) = run(305);
+    assert!(passed);
+}
+
 /// Returns the oracle's counts, and whether the seed passed.
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);

@@ -135,6 +135,9 @@ impl Mirror {
                 Output::View(view) => {
                     // Readers on other threads follow the view at once, and need the writes that its primary lacks.
                     self.share_state();
+                    if view.generation != self.shared.views.borrow().generation {
+                        *self.shared.flipped_at.lock() = Some(self.shared.env.instant());
+                    }
                     self.shared.views.send_replace(view);
                     self.announce(view.mirror_enabled && !self.shared.config.observer);
                     self.listed = None;

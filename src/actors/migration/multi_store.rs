@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Actor, Addr, Context, Handler, Recipient};
 use annulus_core::kv::{
@@ -20,6 +21,9 @@ use crate::actors::supervision::ask::ask;
 
 /// Maximum attempts of a request if the mirror actor crashes while handling it.
 const MAX_ATTEMPTS: u32 = 5;
+
+/// How long reads avoid a server's replicas after a flip.
+const CONSISTENT_AFTER_FLIP: Duration = Duration::from_secs(30);
 
 pub(crate) struct MultiStore {
     shared: Arc<MirrorShared>,
@@ -45,6 +49,25 @@ impl MultiStore {
         let operation = || WriteRequest { key: key.clone(), request: request.clone() };
         let answer = ask(self.operations.clone(), MAX_ATTEMPTS, operation).await;
         answer.unwrap_or(Err(StoreError::Closed(StoreKind::Multi)))
+    }
+
+    /// Reads from the store `side`. Shortly after a flip, tries the `latest` read first: a replica that lags behind
+    /// the backfill would miss values of any age, not only recent changes.
+    async fn read<'a, T>(
+        &self,
+        side: Side,
+        latest: impl FnOnce() -> BoxFuture<'a, Result<T, StoreError>>,
+        ordinary: impl FnOnce() -> BoxFuture<'a, Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let shared = &self.shared;
+        let flipped_at = *shared.flipped_at.lock();
+        if shared.config.name(side) != StoreKind::Memberlist
+            && flipped_at.is_some_and(|at| shared.env.instant() < at + CONSISTENT_AFTER_FLIP)
+            && let Ok(found) = shared.within(side, shared.config.request_timeout() / 3, latest()).await
+        {
+            return Ok(found);
+        }
+        ordinary().await
     }
 
     /// Merges `found`, the value read from the store `side`, with the version that readers have already seen if it is
@@ -258,7 +281,8 @@ impl Store for MultiStore {
                 self.wait_while_held(&key).await;
                 let queued =
                     self.shared.durable.lock().as_ref().map(|durable| durable.queued(side, &key)).unwrap_or_default();
-                let result = self.shared.side(side).get(&key).await;
+                let store = self.shared.side(side);
+                let result = self.read(side, || store.get_latest(&key), || store.get(&key)).await;
                 // If the read failed during a flip, retry it on the new primary.
                 if result.is_err() && self.current().await?.1 != generation {
                     continue;
@@ -280,7 +304,8 @@ impl Store for MultiStore {
             self.shared.admit(Keys::Prefix(&prefix)).await?;
             loop {
                 let (side, generation) = self.current().await?;
-                let result = self.shared.side(side).list(&prefix).await;
+                let store = self.shared.side(side);
+                let result = self.read(side, || store.list_latest(&prefix), || store.list(&prefix)).await;
                 if result.is_ok() || self.current().await?.1 == generation {
                     return result;
                 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use actix::{Recipient, WeakRecipient};
 use annulus_core::kv::{Codecs, SharedStore, StoreError, StoreKind, Value};
@@ -38,6 +38,8 @@ pub(crate) struct MirrorShared {
     /// The gossip store, if it is one of the sides.
     pub(crate) gossip: Option<Arc<GossipShared>>,
     pub(crate) views: watch::Sender<View>,
+    /// The time of the last flip.
+    pub(crate) flipped_at: Mutex<Option<Instant>>,
     pub(super) admission: watch::Sender<Admission>,
     pub(crate) corrections: watch::Sender<Corrections>,
     pub(crate) status: ArcSwap<MigrationStatus>,
@@ -86,6 +88,7 @@ impl MirrorShared {
             propagation,
             gossip,
             views: watch::Sender::new(core.view()),
+            flipped_at: Mutex::default(),
             admission: watch::Sender::new(core.admission()),
             corrections: watch::Sender::default(),
             status: ArcSwap::from_pointee(core.status(now)),
