@@ -136,6 +136,13 @@ fn a_lagging_replica_hides_no_old_value_after_a_flip() {
     assert!(passed);
 }
 
+/// In this seed, a race leaves an entry in the new store only, and a node that reads gossip then deletes the key.
+#[test]
+fn a_delete_removes_an_old_entry_that_only_the_other_store_has() {
+    let (_, passed) = run(466);
+    assert!(passed);
+}
+
 /// Returns the oracle's counts, and whether the seed passed.
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);

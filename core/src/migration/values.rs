@@ -106,6 +106,17 @@ pub fn still_valid(delta: &Value, source: Option<&Value>, now: Now) -> Option<Va
     minus(Some(delta), Difference::between(source, Some(delta), now).extra.as_ref(), now)
 }
 
+/// Returns the entries that a delete removes from the other store: those that it has `seen`, and those of that store's
+/// `copy` whose stamps are older than `in_flight`. An earlier race with a delete can have left them there alone.
+#[must_use]
+pub fn with_leftovers(seen: Value, copy: Option<&Value>, in_flight: Duration, now: Now) -> Value {
+    let before = i64::try_from(now.unix.saturating_sub(in_flight).as_micros()).unwrap_or(i64::MAX);
+    match copy.and_then(|copy| copy.with_stamps(|stamp| stamp < before)) {
+        Some(leftovers) => merged(&seen, &leftovers, now),
+        None => seen,
+    }
+}
+
 /// A change that a merge cannot make. It replaces the entries that were seen, and keeps all that were written since.
 #[derive(Clone, Debug)]
 pub struct Overwrite {

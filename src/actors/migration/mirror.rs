@@ -249,7 +249,8 @@ impl Mirror {
         let shared = self.shared.clone();
         let intents = ctx.address().recipient();
         let target = key.clone();
-        let work = async move { operation::run((id, request), &shared, side, &target, intents).await };
+        let is_split = self.core.view().mirror_enabled && !self.core.fleet_reads(shared.config.name(side));
+        let work = async move { operation::run((id, request), &shared, side, &target, is_split, intents).await };
         let run = ctx.spawn(work.into_actor(self).map(move |result, this, ctx| {
             if let Ok(Effect::Removed(seen)) = &result {
                 this.follow_delete(side, key, seen, ctx);

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::super::values::{Difference, Edit, Overwrite, still_valid};
+use super::super::values::{Difference, Edit, Overwrite, still_valid, with_leftovers};
 use super::super::*;
 use super::rules::Harness;
 use super::stores::Stores;
@@ -144,4 +144,18 @@ fn a_delete_that_spares_an_entry_leaves_no_tombstone_that_would_reject_a_new_one
 
     let edit = delete.edit(Some(&Value::new(map)), now);
     assert!(matches!(&edit, Edit::Replace(Some(left)) if left.content() == ["concurrent"]), "{edit:?}");
+}
+
+#[test]
+fn a_delete_includes_the_old_entries_of_the_other_store_but_not_those_in_flight() {
+    let began = Now::read();
+    let now = began + secs(60);
+    let mut seen = LwwSet::new();
+    seen.insert(began, "seen");
+    let mut copy = LwwSet::new();
+    copy.insert(began, "old");
+    copy.insert(now, "in flight");
+
+    let removed = with_leftovers(Value::new(seen), Some(&Value::new(copy)), secs(10), now);
+    assert_eq!(removed.content(), ["old", "seen"]);
 }

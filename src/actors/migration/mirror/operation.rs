@@ -4,7 +4,7 @@ use actix::Recipient;
 use annulus_core::clock::Now;
 use annulus_core::kv::codec::Scope;
 use annulus_core::kv::{CasAction, CasFn, CasOutcome, Decide, Entry, StoreError, StoreKind, Value};
-use annulus_core::migration::values::is_membership;
+use annulus_core::migration::values::{is_membership, with_leftovers};
 use annulus_core::migration::{OpEffect, OpId, Side};
 use annulus_core::ring::merge::future_timestamps;
 
@@ -14,11 +14,13 @@ use crate::actors::protocol::{SharedCas, SharedDecide, UserWrite, WriteIntent};
 use crate::env::Env;
 
 /// Runs an operation. The intended delta is sent to `intents` before the store can acknowledge the write.
+/// `is_split` is set if some node reads the other store.
 pub(super) async fn run(
     (id, request): (OpId, UserWrite),
     shared: &MirrorShared,
     side: Side,
     key: &str,
+    is_split: bool,
     intents: Recipient<WriteIntent>,
 ) -> Result<Effect, StoreError> {
     let store = shared.side(side);
@@ -32,7 +34,7 @@ pub(super) async fn run(
         // This store cannot hold such a key, so there is nothing to delete. The other store may still have it.
         UserWrite::Delete if store.refuses_key(key).is_some() => Ok(Effect::Deleted),
         UserWrite::Delete if shared.config.rings.contains_key(key) => store.delete(key).await.map(|()| Effect::Deleted),
-        UserWrite::Delete => delete(id, shared, side, key, intents).await,
+        UserWrite::Delete => delete(id, shared, side, key, is_split, intents).await,
     }
 }
 
@@ -42,9 +44,11 @@ async fn delete(
     shared: &MirrorShared,
     side: Side,
     key: &str,
+    is_split: bool,
     intents: Recipient<WriteIntent>,
 ) -> Result<Effect, StoreError> {
     let store = shared.side(side);
+    let copy = if is_split { shared.peek(side.other(), key).await.ok().flatten() } else { None };
     let mut effect = Effect::Deleted;
     for _ in 0..ATTEMPTS {
         match store.get_latest(key).await {
@@ -53,7 +57,8 @@ async fn delete(
                 if is_membership(&value) {
                     break;
                 }
-                effect = Effect::Removed(value);
+                effect =
+                    Effect::Removed(with_leftovers(value, copy.as_ref(), shared.config.in_flight, shared.env.now()));
                 if store.replace(key, version, None).await? {
                     return Ok(effect);
                 }
