@@ -143,6 +143,13 @@ fn a_delete_removes_an_old_entry_that_only_the_other_store_has() {
     assert!(passed);
 }
 
+/// In this seed, all nodes reach `shadow` some seconds before the leader can record that.
+#[test]
+fn a_dry_run_reports_closed_gates_while_the_previous_step_is_recorded() {
+    let (_, passed) = run(531);
+    assert!(passed);
+}
+
 /// Returns the oracle's counts, and whether the seed passed.
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);

@@ -175,11 +175,12 @@ impl Ack {
             // selects.
             None => epoch.stage,
         };
+        // A node that has finished its step evaluates the following one, so that a dry run can report blockers.
+        let following = ack.stage.toward(epoch.goal).or_else(|| ack.stage.toward(Stage::Clean));
         let next = match &epoch.step {
+            Step::Commit { next, only: None } if *next == ack.stage => following,
             Step::Prepare { next } | Step::Commit { next, .. } => Some(*next),
-            // If the node has reached the goal, evaluate the stage after it, so that a dry run of the next command can
-            // report blockers.
-            Step::Rest | Step::Return => ack.stage.toward(epoch.goal).or_else(|| ack.stage.toward(Stage::Clean)),
+            Step::Rest | Step::Return => following,
         };
         ack.closed = held(match follower.is_canary(own) {
             true => Some(Transition::Soak),
