@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use super::removals::{HOUR, checksum, keeping, node, sweep};
 use super::*;
 use crate::kv::{CodecError, Mergeable as _};
-use crate::migration::values::Difference;
 
 fn is_packed(store: &GossipStore) -> bool {
     store.contents.lock().entries.get(KEY).unwrap().open().is_none()
@@ -80,7 +79,7 @@ fn a_codec_that_fails_later_loses_nothing() {
     codec.fails.store(true, Ordering::Relaxed);
     let unreadable = reader.get(KEY).unwrap().value;
     assert!(!unreadable.is::<Map>());
-    assert!(!Difference::between(Some(&unreadable), None, now).is_empty(), "it must not pass for an absent key");
+    assert!(unreadable.delta(None, now).is_err(), "it must not pass for an absent key");
     assert!(reader.join(now, KEY, &Value::new(map(now, &["b"]))).is_err());
     assert_eq!(reader.local_state(), writer.local_state());
 
