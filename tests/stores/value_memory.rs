@@ -12,7 +12,7 @@ use annulus_testkit::checks::json_map::Map;
 const KEYS: usize = 2000;
 
 /// Calls `change` for each key. Returns the bytes per key that a node keeps after it has caught up on the result.
-/// With so few keys, about 300 of them are a cost that stops growing after the first full page.
+/// The result includes the fixed cost of a catch-up, which is about 300 bytes per live key at this size.
 fn bytes_per_key(change: impl Fn(&Cluster, &str)) -> i64 {
     let growth = |keys: usize| {
         let mut cluster = Cluster::builder(2).start();

@@ -10,6 +10,7 @@ use super::shared::merge::{merged, without_expired_tombstones};
 use crate::clock::Now;
 use crate::kv::Value;
 use crate::kv::cbor::earlier_releases::ignoring_added_defaults;
+use crate::kv::types::lww_map::micros;
 use crate::ring::Desc;
 use crate::ring::partition::PartitionRingDesc;
 use crate::sharding::Board;
@@ -107,10 +108,10 @@ pub fn still_valid(delta: &Value, source: Option<&Value>, now: Now) -> Option<Va
 }
 
 /// Returns the entries that a delete removes from the other store: those that it has `seen`, and those of that store's
-/// `copy` whose stamps are older than `in_flight`. An earlier race with a delete can have left them there alone.
+/// `copy` whose stamps are older than `in_flight`. After a race with an earlier delete, only that store may have them.
 #[must_use]
 pub fn with_leftovers(seen: Value, copy: Option<&Value>, in_flight: Duration, now: Now) -> Value {
-    let before = i64::try_from(now.unix.saturating_sub(in_flight).as_micros()).unwrap_or(i64::MAX);
+    let before = micros(Now { unix: now.unix.saturating_sub(in_flight), ..now });
     match copy.and_then(|copy| copy.with_stamps(|stamp| stamp < before)) {
         Some(leftovers) => merged(&seen, &leftovers, now),
         None => seen,

@@ -117,10 +117,10 @@ impl GossipStore {
         }
     }
 
-    /// Packs a key that has arrived among many, so that they are never all decoded at once.
+    /// Packs a new key without waiting for the sweep, so that a start or a catch-up never holds all values decoded.
     pub(crate) fn pack_early(&mut self, key: &str) {
-        let is_open = self.contents.lock().unsettled.contains(key);
-        if is_open && let Some(stored) = self.lookup(key).filter(Stored::is_packable) {
+        let is_unsettled = self.contents.lock().unsettled.contains(key);
+        if is_unsettled && let Some(stored) = self.lookup(key).filter(Stored::is_packable) {
             self.put_back(key, Stored { settled: true, ..stored });
         }
     }

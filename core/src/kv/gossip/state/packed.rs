@@ -61,9 +61,9 @@ impl Packed {
         }
         let pair = stored.whole_pair(key).ok()?;
         let decodes = |bytes: &Bytes| stored.codec.decode(bytes).is_ok();
-        let has_value = stored.liveness.deleted || decodes(&pair.value);
-        let has_old_tombstones = stored.retained.is_empty() || decodes(&pair.added.old_tombstones);
-        if !has_value || !has_old_tombstones {
+        let can_restore_value = stored.liveness.deleted || decodes(&pair.value);
+        let can_restore_tombstones = stored.retained.is_empty() || decodes(&pair.added.old_tombstones);
+        if !can_restore_value || !can_restore_tombstones {
             return None;
         }
 
@@ -111,8 +111,8 @@ impl Packed {
         stored
     }
 
-    /// Returns the value with its old tombstones. Gives `stored` a decoded value of its own, because the shared one
-    /// would stay decoded.
+    /// Returns the value with its old tombstones. Also replaces `stored.value` with a temporary decoded copy, because
+    /// using the packed value would keep its decoded form in memory.
     fn decode_whole(&self, stored: &mut Stored, now: Now) -> Option<Value> {
         let pair = ExtendedPair::from_bytes(self.content.pair()).ok()?;
         stored.value = stored.codec.decode(&pair.value).ok()?;

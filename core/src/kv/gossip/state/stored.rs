@@ -64,6 +64,7 @@ impl Stored {
 
     /// Returns a pair that carries `value`, which is all or part of the stored value.
     pub(crate) fn pair(&self, key: &str, value: &Value) -> Result<ExtendedPair, CodecError> {
+        // An unreadable value has the same type. In a live key, it must fail to encode.
         let is_dropped = self.liveness.deleted && value.is::<NoContent>();
         let bytes = if is_dropped { Bytes::new() } else { self.codec.encode(value)?.into() };
         Ok(self.pair_of(key, bytes))
