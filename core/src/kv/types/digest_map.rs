@@ -14,6 +14,9 @@ use super::lazy_value::LazyValue;
 use crate::prefetch::prefetch;
 use crate::shared_map::{self, Change, SharedMap};
 
+/// The size up to which searching a map for tombstones is about as quick as cloning it.
+const MAX_UNLISTED: usize = 16;
+
 /// An entry of a [`DigestMap`].
 pub trait MapEntry {
     /// Returns the entry's contribution to the map's [digest](DigestMap::digest): a hash of the key and the entry. Two
@@ -163,6 +166,19 @@ impl<V: MapEntry> DigestMap<V> {
     pub fn tombstones(&self) -> impl ExactSizeIterator<Item = (&Arc<str>, &())> {
         let tombstone = |(key, value): (&Arc<str>, &V)| value.is_tombstone().then(|| (key.clone(), ()));
         self.tombstones.get_or_init(|| self.iter().filter_map(tombstone).collect()).iter()
+    }
+
+    /// Builds the list of tombstones now, so that clones inherit it. Readers remove the tombstones from a clone of the
+    /// stored value, so each of them would otherwise search the whole map.
+    pub(crate) fn list_tombstones(&self) {
+        if self.len() > MAX_UNLISTED {
+            let _ = self.tombstones();
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn has_listed_tombstones(&self) -> bool {
+        self.tombstones.get().is_some()
     }
 
     /// Returns a map of `entries`; for duplicate names the last entry wins. The result shares structure with this map

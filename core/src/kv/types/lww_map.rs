@@ -262,7 +262,11 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
         for (key, slot) in &change {
             self.entries.insert(key.clone(), slot.clone());
         }
-        (!change.is_empty()).then(|| Self { entries: change.into_iter().collect() })
+        if change.is_empty() {
+            return None;
+        }
+        self.entries.list_tombstones();
+        Some(Self { entries: change.into_iter().collect() })
     }
 
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self> {
@@ -281,7 +285,9 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
                 _ => {}
             }
         }
-        (!delta.is_empty()).then(|| Self { entries: delta.into_iter().collect() })
+        let entries: DigestMap<_> = delta.into_iter().collect();
+        entries.list_tombstones();
+        (!entries.is_empty()).then_some(Self { entries })
     }
 
     fn content(&self) -> Vec<String> {

@@ -186,7 +186,11 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
         for (name, news) in change.iter_shared() {
             self.merge_entry(name, news, now);
         }
-        (!change.is_empty()).then_some(Self { entries: change })
+        if change.is_empty() {
+            return None;
+        }
+        self.entries.list_tombstones();
+        Some(Self { entries: change })
     }
 
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self> {
@@ -211,6 +215,7 @@ impl<V: MergeValue> Mergeable for MergeMap<V> {
                 delta.insert(key.clone(), changed);
             }
         }
+        delta.list_tombstones();
         (!delta.is_empty()).then_some(Self { entries: delta })
     }
 

@@ -218,3 +218,16 @@ fn the_codec_refuses_other_types_and_deep_nesting() {
     assert!(codec.decode(&[]).is_err());
     assert!(codec.decode(&[0xbb, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]).is_err(), "a map of 2^64 entries");
 }
+
+#[test]
+fn readers_of_a_large_stored_map_need_not_search_it_for_tombstones() {
+    let received = Map { entries: (0..100).map(|key| (key.to_string().into(), slot_of(Some(1), 1))).collect() };
+    assert!(!received.entries.has_listed_tombstones());
+
+    let first = received.delta(None, at(1)).unwrap();
+    let mut joined = Map::new();
+    joined.join(&received, at(1));
+    for stored in [first, joined] {
+        assert!(stored.entries.clone().has_listed_tombstones());
+    }
+}
