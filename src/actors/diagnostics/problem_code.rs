@@ -228,7 +228,7 @@ problem_codes! {
         explanation: "The node cannot read or write the [file of values](durability.md) in the subject, or the disk \
             has not responded for 20 seconds. Rings and values keep working, but this disk confirms nothing.",
         remedy: "Free space in `node.data_dir`, or correct its permissions. The node retries at least every 30 \
-            seconds. If another file has appeared at the path, restart the node. Do not stop all nodes meanwhile.",
+            seconds. If another file has appeared at the path, move it away. Do not stop all nodes meanwhile.",
     }
     DiskOutdated = "disk_outdated" {
         explanation: "The node in the subject merged an [outdated disk](durability.md#what-a-starting-node-does), \

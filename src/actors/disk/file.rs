@@ -76,6 +76,10 @@ impl ValueFile {
         if self.failed_sync.is_set().unwrap_or(false) {
             self.failed_sync.set();
         }
+        if self.is_replaced() {
+            // The next start loads a file that may lack confirmed changes.
+            let _ = self.trace.leave(now, &*self.device);
+        }
         if !is_damage(&error) {
             return Outcome::Failed(error.to_string());
         }
@@ -90,6 +94,12 @@ impl ValueFile {
         };
         self.expected = Expected::NoFile;
         Outcome::Lost(text)
+    }
+
+    /// Returns `true` if the path leads to another file than the one that this node has used.
+    fn is_replaced(&self) -> bool {
+        let Expected::File(used) = self.expected else { return false };
+        fs::metadata(&self.path).is_ok_and(|found| Identity::of(&found) != used)
     }
 
     fn abandon(&mut self) {
@@ -166,7 +176,8 @@ impl ValueFile {
             (expected, _) if expected == found => {}
             (_, Expected::NoFile) => return Err(Error::Corrupted("it was deleted".to_owned())),
             _ => {
-                let text = "another file has appeared at this path. Restart the node to load it, or move it away";
+                let text = "another file has appeared at this path. Move it away to keep this node's values, or restart \
+                            the node to load it instead";
                 return Err(io::Error::other(text).into());
             }
         }

@@ -113,6 +113,40 @@ fn a_file_that_takes_the_place_of_the_open_one_confirms_nothing_and_is_not_overw
 }
 
 #[test]
+fn a_restart_on_an_older_copy_that_has_replaced_the_open_file_raises_doubt() {
+    let mut fleet = Fleet::new(1);
+    fleet.fill();
+    let copy = fleet.file(0).with_extension("copy");
+    fs::copy(fleet.file(0), &copy).unwrap();
+    fleet.add(0, "one", "confirmed");
+    fleet.confirm(0, "one", 1).unwrap();
+    fs::rename(&copy, fleet.file(0)).unwrap();
+
+    fleet.advance(MINUTE);
+    fleet.kill(&[0]);
+    fleet.start(&[0]);
+    fleet.assert_entries(FILLED);
+    assert_ne!(fleet.findings("values_lost"), "");
+}
+
+#[test]
+fn moving_away_a_file_that_has_replaced_the_open_one_keeps_all_values() {
+    let mut fleet = Fleet::new(1);
+    fleet.fill();
+    let other = fleet.file(0).with_extension("other");
+    fs::write(&other, "other").unwrap();
+    fs::rename(&other, fleet.file(0)).unwrap();
+    fleet.advance(MINUTE);
+
+    fs::rename(fleet.file(0), &other).unwrap();
+    fleet.advance(MINUTE);
+    fleet.kill(&[0]);
+    fleet.start(&[0]);
+    fleet.assert_entries(FILLED);
+    assert_eq!(fleet.findings("values_lost"), "");
+}
+
+#[test]
 fn an_older_copy_that_is_written_into_the_open_file_is_set_aside() {
     let mut fleet = Fleet::new(1);
     fleet.fill();
