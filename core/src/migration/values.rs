@@ -108,14 +108,15 @@ pub fn still_valid(delta: &Value, source: Option<&Value>, now: Now) -> Option<Va
 }
 
 /// Returns the entries that a delete removes from the other store: those that it has `seen`, and those of that store's
-/// `copy` whose stamps are older than `in_flight`. After a race with an earlier delete, only that store may have them.
+/// `copy`. After a race with an earlier delete, only that store may have them.
+///
+/// Entries whose stamps are more recent than `in_flight` are spared, because their mirrored writes may still arrive.
 #[must_use]
 pub fn with_leftovers(seen: Value, copy: Option<&Value>, in_flight: Duration, now: Now) -> Value {
+    let Some(copy) = copy else { return seen };
     let before = micros(Now { unix: now.unix.saturating_sub(in_flight), ..now });
-    match copy.and_then(|copy| copy.with_stamps(|stamp| stamp < before)) {
-        Some(leftovers) => merged(&seen, &leftovers, now),
-        None => seen,
-    }
+    let old = copy.with_stamps(|stamp| stamp < before);
+    merged(&seen, old.as_ref().unwrap_or(copy), now)
 }
 
 /// A change that a merge cannot make. It replaces the entries that were seen, and keeps all that were written since.

@@ -159,3 +159,16 @@ fn a_delete_includes_the_old_entries_of_the_other_store_but_not_those_in_flight(
     let removed = with_leftovers(Value::new(seen), Some(&Value::new(copy)), secs(10), now);
     assert_eq!(removed.content(), ["old", "seen"]);
 }
+
+#[test]
+fn a_delete_includes_all_entries_of_the_other_store_if_they_have_no_stamps() {
+    let now = Now::read();
+    let map = |name: &str| {
+        let mut map = MergeMap::<LwwSet>::new();
+        map.update(name, |set| set.insert(now, "member"));
+        Value::new(map)
+    };
+
+    let removed = with_leftovers(map("seen"), Some(&map("left over")), secs(10), now);
+    assert_eq!(removed.content(), ["left over", "seen"]);
+}
