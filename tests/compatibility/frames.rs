@@ -129,6 +129,7 @@ fn released_metadata_keeps_its_bytes() {
         ("new-disk", Trailer { durable: Some(Durable::new("node-1")), ..member() }),
         ("failed-disk", Trailer { durable: Some(failed_disk), ..member() }),
         ("may-lack-values", Trailer { may_lack_values: true, ..member() }),
+        ("confirms-absence", Trailer { confirms_absence: true, ..member() }),
         ("ring-settings", Trailer { ring_settings: Some(Bytes::from_static(b"settings")), ..member() }),
     ];
 

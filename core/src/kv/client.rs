@@ -174,7 +174,8 @@ impl<T: Mergeable> Kv<T> {
     ///
     /// # Errors
     /// Returns [`Unconfirmed`] if `concern` is not met `within` the timeout, which does not undo the write. Also
-    /// returns it if an earlier removal has discarded the write, or if the store belongs to no running node.
+    /// returns it if `key` does not have the write, if an earlier removal has discarded the write, or if the store
+    /// belongs to no running node.
     pub async fn confirm(
         &self,
         key: &str,

@@ -91,6 +91,8 @@ pub struct Unconfirmed {
 const DISCARDED: &str = "the change was discarded, because this node had not seen an earlier removal of the \
     key or entry. Make the change again";
 
+const NO_OTHER_MEMBER: &str = "there is no other live member";
+
 pub(super) const NO_NODE: &str = "the change cannot be confirmed, because its store belongs to no running node";
 
 impl Unconfirmed {
@@ -116,12 +118,12 @@ impl Unconfirmed {
         if let Some(reason) = &self.reason {
             return reason.clone();
         }
-        format!(
-            "written locally but not confirmed ({:?}): confirmed by {}; no response from {}",
-            self.concern,
-            list(self.by.iter().map(|one| &one.node)),
-            list(&self.silent)
-        )
+        let by = list(self.by.iter().map(|one| &one.node));
+        let rest = match self.silent.is_empty() {
+            true => NO_OTHER_MEMBER.to_owned(),
+            false => format!("no response from {}", list(&self.silent)),
+        };
+        format!("written locally but not confirmed ({:?}): confirmed by {by}; {rest}", self.concern)
     }
 }
 
@@ -181,7 +183,7 @@ fn describe(on_disks: &[String], silent: &[String], without_disk: &[String]) -> 
         part("on the disk of", on_disks),
         part("no response from", silent),
         part("no working disk (memberlist.durable) on", without_disk),
-        (silent.is_empty() && without_disk.is_empty()).then(|| "there is no other live member".to_owned()),
+        (silent.is_empty() && without_disk.is_empty()).then(|| NO_OTHER_MEMBER.to_owned()),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join("; ")
 }

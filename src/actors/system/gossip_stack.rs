@@ -159,6 +159,7 @@ pub(super) fn start_gossip(
         removals,
         durable: config.memberlist.durable.then(|| Durable::new(&config.node.id)),
         may_lack_values: config.kv.is_multi(),
+        confirms_absence: compact,
         ring_settings,
         api: None,
         front: front.unwrap_or_default(),

@@ -23,8 +23,9 @@ impl Node {
     /// the full key including its prefix, and `written` is the result of the compare-and-swap.
     /// [`Kv::confirm`](crate::kv::Kv::confirm) takes a relative key.
     ///
-    /// Returns an empty list immediately if the write changed nothing, or if the primary store is Consul or etcd, where
-    /// a successful write is already confirmed.
+    /// Returns an empty list immediately if the primary store is Consul or etcd, where a successful write is already
+    /// confirmed. It also does so if the write changed nothing, unless this node has removed entries from the key in
+    /// the last minute. A removal of an entry that has not arrived here yet reports no change, but is confirmed.
     ///
     /// ```
     /// # async fn example(node: annulus::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -42,7 +43,8 @@ impl Node {
     ///
     /// # Errors
     /// Returns [`Unconfirmed`] if `concern` is not met `within` the timeout, which does not undo the write. Also
-    /// returns it if the key is unknown, or if an earlier removal that this node had not seen has discarded the write.
+    /// returns it if the key is unknown or does not have the write, or if an earlier removal that this node had not
+    /// seen has discarded the write.
     pub async fn confirm(
         &self,
         key: &str,
@@ -50,18 +52,33 @@ impl Node {
         concern: Concern,
         within: Duration,
     ) -> Result<Vec<Witness>, Unconfirmed> {
-        let in_gossip = self.primary_store();
-        let (Some(gossip), CasOutcome::Written { .. }) = (&self.system.gossip, written) else {
-            return Ok(Vec::new());
-        };
-        if in_gossip != StoreKind::Memberlist {
-            return Ok(Vec::new());
-        }
+        let gossip = self.system.gossip.as_ref().filter(|_| self.primary_store() == StoreKind::Memberlist);
+        let Some(gossip) = gossip else { return Ok(Vec::new()) };
 
-        if !gossip.read(|store| store.knows(key)) {
-            let reason =
-                format!("{key} cannot be confirmed, because this node has no such key. Pass the key with its prefix");
-            return Err(Unconfirmed::because(concern, reason));
+        let claim = match written {
+            CasOutcome::Unchanged => match gossip.read(|store| store.claim_removals(self.now(), key)) {
+                Some(claim) if self.can_confirm_absence() => claim,
+                _ => return Ok(Vec::new()),
+            },
+            CasOutcome::Written { .. } if !gossip.read(|store| store.knows(key)) => {
+                let reason = format!(
+                    "{key} cannot be confirmed, because this node has no such key. Node::confirm takes the key with \
+                     its prefix, and Kv::confirm without it"
+                );
+                return Err(Unconfirmed::because(concern, reason));
+            }
+            CasOutcome::Written { .. } => gossip.read(|store| store.claim(self.now(), key, Some(written))),
+        };
+        let check_key = || match gossip.read(|store| store.lacks(self.now(), &claim)) {
+            true => {
+                let reason = format!("{key} does not have this write. Pass the key that the write was made to");
+                Err(Unconfirmed::because(concern, reason))
+            }
+            false => Ok(()),
+        };
+        // Just after a flip, the write may still be on its way from the other store.
+        if self.system.mirror.is_none() {
+            check_key()?;
         }
 
         let own = self.gossip_name();
@@ -71,18 +88,21 @@ impl Node {
         });
         tally.by.insert(own.to_owned(), 0);
 
-        let claim = gossip.read(|store| store.claim(self.now(), key, Some(written)));
         let request = |gossip: &GossipShared, claim: &Claim, round: Vec<NodeName>, id: u64| {
-            let Some(bytes) = gossip.read(|store| store.confirm_request(claim, id)) else { return };
+            let Some(bytes) = gossip.read(|store| store.confirm_request(gossip.now(), claim, id)) else { return };
             round.into_iter().for_each(|to| gossip.send_compact(Outbound::ToMember { to, bytes: bytes.clone() }));
         };
-        let Ok(tally) = self.collect(gossip.clone(), claim, tally, request, within).await else {
+        let Ok(tally) = self.collect(gossip.clone(), claim.clone(), tally, request, within).await else {
             return Err(Unconfirmed::discarded(concern));
         };
 
         let others = tally.by.iter().filter(|(node, _)| *node != own);
         let by = others.map(|(node, ahead)| Witness { node: node.clone(), clock_ahead_ms: *ahead }).collect();
-        if tally.is_enough() { Ok(by) } else { Err(Unconfirmed::too_few(concern, by, tally.silent().collect())) }
+        if tally.is_enough() {
+            return Ok(by);
+        }
+        check_key()?;
+        Err(Unconfirmed::too_few(concern, by, tally.silent().collect()))
     }
 }
 

@@ -67,7 +67,12 @@ impl Node {
         let Some(gossip) = gossip else { return Ok(Vec::new()) };
 
         let own = NodeName::from(self.gossip_name());
-        let claim = gossip.read(|store| store.holds_value(key).then(|| store.claim(self.now(), key, written)));
+        let now = self.now();
+        let claim = gossip.read(|store| {
+            let is_known =
+                store.holds_value(key) || (store.has_waiting_removal(now, key) && self.can_confirm_absence());
+            is_known.then(|| store.claim(now, key, written))
+        });
         let claim = claim.ok_or_else(|| NotOnDisks::NoValue(key.to_owned()))?;
 
         // The order starts at this node and is the same for every write, so that concurrent writes share their syncs.

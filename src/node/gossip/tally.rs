@@ -7,7 +7,7 @@ use std::time::Duration;
 use annulus_core::cold::{ColdSort as _, CollectMap as _};
 use annulus_core::kv::confirmation::Concern;
 use annulus_core::kv::gossip::{Claim, Discarded};
-use annulus_core::swim::Member;
+use annulus_core::swim::{Member, Trailer};
 use annulus_core::wire::NodeName;
 
 use crate::actors::gossip::confirmations::RETRY_INTERVAL;
@@ -61,6 +61,13 @@ impl Tally {
 }
 
 impl Node {
+    /// Returns `false` beside an earlier release, which does not respond to a request about a key that it lacks.
+    pub(super) fn can_confirm_absence(&self) -> bool {
+        let members = self.members();
+        let live = members.list.iter().filter(|member| member.is_live() && !member.is_observer());
+        live.filter_map(|member| Trailer::of(&member.announced)).all(|one| one.confirms_absence || !one.compact)
+    }
+
     /// Returns a tally without confirmations. `select` keeps the live members that can confirm, and orders them. They
     /// are then interleaved by zone.
     pub(super) fn tally(&self, concern: Concern, select: impl FnOnce(&mut Vec<&Member>)) -> Tally {

@@ -1,6 +1,7 @@
 //! A writer waits for disks.
 
 use annulus::Fault;
+use annulus::kv::CasOutcome;
 
 use super::*;
 
@@ -63,4 +64,52 @@ fn crashes_of_the_actors_lose_no_confirmed_change() {
     fleet.kill(&[0]);
     fleet.start(&[0]);
     fleet.assert_entries(&["disk", "gossip"]);
+}
+
+/// Removes an entry that the node does not have.
+fn remove_absent(fleet: &Fleet, node: usize, key: &str, entry: &str) {
+    let now = fleet.node(node).now();
+    fleet.update(node, key, |map| assert_eq!(map.remove(now, entry), None));
+}
+
+#[test]
+fn a_confirmed_removal_survives_its_node_even_if_the_write_had_not_reached_it() {
+    let in_memory: fn(&Fleet) -> bool = |fleet| {
+        fleet.run(fleet.kv(2).confirm("one", &CasOutcome::Unchanged, Concern::majority_of(3), 2 * SECOND)).is_ok()
+    };
+    let on_disks: fn(&Fleet) -> bool = |fleet| fleet.confirm(2, "one", 2).is_ok();
+    for confirm in [in_memory, on_disks] {
+        for has_key in [false, true] {
+            let mut fleet = Fleet::new(3);
+            if has_key {
+                fleet.add(2, "one", "kept");
+                fleet.advance(MINUTE);
+            }
+            fleet.cut(&[2], &[0, 1]);
+            fleet.add(0, "one", "kept");
+            fleet.add(0, "one", "removed");
+            fleet.confirm(0, "one", 2).unwrap();
+            fleet.advance(SECOND / 2);
+
+            remove_absent(&fleet, 2, "one", "removed");
+            assert!(!confirm(&fleet), "no peer can be reached");
+            fleet.heal();
+            assert!(confirm(&fleet));
+            fleet.kill(&[2]);
+            fleet.advance(MINUTE);
+            fleet.assert_entries(&["kept"]);
+        }
+    }
+}
+
+#[test]
+fn a_removal_from_a_key_that_no_node_has_is_confirmed_and_creates_no_key() {
+    let fleet = Fleet::new(3);
+    remove_absent(&fleet, 0, "one", "entry");
+    assert_eq!(fleet.confirm(0, "one", 3).unwrap().len(), 3);
+    let witnesses = fleet.run(fleet.kv(0).confirm("one", &CasOutcome::Unchanged, Concern::Nodes(3), SECOND));
+    assert_eq!(witnesses.unwrap().len(), 2);
+
+    fleet.advance(MINUTE);
+    assert!(ALL.iter().all(|node| fleet.run(fleet.kv(*node).list()).unwrap().is_empty()));
 }

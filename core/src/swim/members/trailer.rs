@@ -61,6 +61,9 @@ const DURABLE: u8 = 11;
 /// The entry type for [`Trailer::may_lack_values`]. It has no value.
 const MAY_LACK_VALUES: u8 = 12;
 
+/// The entry type for [`Trailer::confirms_absence`]. It has no value.
+const CONFIRMS_ABSENCE: u8 = 13;
+
 /// A node's report of the stores that it writes to.
 ///
 /// A node that sends this report also runs a version whose flip never brings back removed data.
@@ -109,6 +112,8 @@ pub struct Trailer {
     pub durable: Option<Durable>,
     /// Whether the node has two stores, and has neither finished a restore nor found that it needs none.
     pub may_lack_values: bool,
+    /// Whether the node confirms on request that it does not have a key.
+    pub confirms_absence: bool,
     /// The prefix that dskit members read, from [`Place::encode`]. Empty without zone-aware routing.
     pub front: Bytes,
     /// The encoded settings that decide owners in the node's rings. `None` for earlier versions.
@@ -127,6 +132,7 @@ impl Trailer {
                 COMPACT => trailer.compact = true,
                 PAGES => trailer.pages = true,
                 MAY_LACK_VALUES => trailer.may_lack_values = true,
+                CONFIRMS_ABSENCE => trailer.confirms_absence = true,
                 OWN_TYPES => trailer.own_types = true,
                 OBSERVER => {
                     trailer.observer = true;
@@ -156,7 +162,7 @@ impl Trailer {
         let mirroring = [self.mirroring.map_or(0, |mirroring| mirroring as u8), MIGRATION_RULES];
         let removals = self.removals.map(RemovalWindow::encode).unwrap_or_default();
         let durable = self.durable.map(Durable::encode).unwrap_or_default();
-        let all: [(u8, &[u8], bool); 11] = [
+        let all: [(u8, &[u8], bool); 12] = [
             (PREFIX_LEN, &front_len, has_front),
             (OWN_TYPES, &[], self.own_types && !self.observer),
             (OBSERVER, &[], self.observer),
@@ -168,6 +174,7 @@ impl Trailer {
             (REMOVALS, &removals, self.removals.is_some()),
             (DURABLE, &durable, self.durable.is_some()),
             (MAY_LACK_VALUES, &[], self.may_lack_values),
+            (CONFIRMS_ABSENCE, &[], self.confirms_absence),
         ];
         let mut entries = Vec::new();
         for (number, value, is_said) in all {

@@ -41,7 +41,7 @@ impl GossipStore {
     /// Builds a message that asks a peer to save the current state of the claimed key on its disk.
     #[must_use]
     pub fn save_request(&self, from: NodeName, claim: &Claim, id: u64) -> Option<Bytes> {
-        let pairs = claim.pairs(&self.encoded(&claim.key)?);
+        let pairs = claim.pairs(&self.state_or_absence(&claim.key)?);
         Some(Compact { from, body: CompactMessage::Save { id, pairs } }.encode())
     }
 

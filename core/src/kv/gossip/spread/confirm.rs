@@ -2,6 +2,12 @@
 //!
 //! A peer that knows of an earlier removal that the writer has missed responds with its own state instead. The writer
 //! then [repeats the change](crate::kv::gossip::merge::order) and asks again, or reports it as discarded.
+//!
+//! A writer that removes entries from a key that it lacks has no change to send. It asks its peers to confirm that they
+//! lack the key too, with a delete that has no time. A peer that has the key responds with it, and the writer then
+//! applies its removal and asks again.
+
+use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
@@ -14,9 +20,9 @@ use crate::kv::gossip::merge::receive::decode;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::slot::Slot;
-use crate::kv::gossip::state::stored::Stored;
+use crate::kv::gossip::state::stored::{OWN_CHANGE_LIFETIME, Stored};
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
-use crate::kv::pair::{ExtendedPair, Extension, PairError, append_state};
+use crate::kv::pair::{ExtendedPair, Extension, KeyValuePair, PairError, append_state};
 use crate::kv::store::CasOutcome;
 use crate::kv::types::lww_map::micros;
 use crate::kv::value::Value;
@@ -28,6 +34,7 @@ use crate::wire::compact::{Compact, CompactMessage, Outbound};
 pub struct Claim {
     pub(crate) key: String,
     version: u64,
+    /// `None` stands for the key's whole state.
     change: Option<Value>,
     asked_micros: i64,
 }
@@ -58,11 +65,35 @@ fn framed(pair: &Bytes) -> Bytes {
     pairs.freeze()
 }
 
+fn is_recent(change: Instant, now: Now) -> bool {
+    now.mono.saturating_duration_since(change) <= OWN_CHANGE_LIFETIME
+}
+
 impl GossipStore {
     /// Returns `true` if the store has this key, or its delete.
     #[must_use]
     pub fn knows(&self, key: &str) -> bool {
         self.contents.current_version(key) > 0
+    }
+
+    /// Returns `true` if this node has recently removed entries from a key that it lacks.
+    #[must_use]
+    pub fn has_waiting_removal(&self, now: Now, key: &str) -> bool {
+        self.contents.lock().races.waiting.get(key).is_some_and(|waiting| is_recent(waiting.last, now))
+    }
+
+    /// Begins the confirmation of a write that reported no change. Returns `None` unless this node has recently removed
+    /// entries from the key. Those may have been absent here only because their write had not arrived.
+    #[must_use]
+    pub fn claim_removals(&self, now: Now, key: &str) -> Option<Claim> {
+        let claim = self.claim(now, key, None);
+        if self.has_waiting_removal(now, key) {
+            return Some(Claim { change: None, ..claim });
+        }
+        let stored = self.lookup(key).filter(|stored| stored.codec.holds_values() && !stored.liveness.deleted)?;
+        let own = stored.own.filter(|own| is_recent(own.last, now))?;
+        let (_, tombstones) = own.change.without_tombstones(None);
+        (tombstones > 0).then_some(Claim { change: Some(own.change), ..claim })
     }
 
     /// Begins the confirmation of a write, or else of this node's last operation on `key`.
@@ -112,10 +143,39 @@ impl GossipStore {
         self.request(id, framed(&self.pair_with(key, change)?))
     }
 
-    /// Like [`GossipStore::store_request`], for an application's write.
+    /// Returns `true` if the key has neither the claimed change nor a later one in its place, so that the change is
+    /// probably that of another key. Returns `false` after a delete, because a request then cannot add the change.
     #[must_use]
-    pub fn confirm_request(&self, claim: &Claim, id: u64) -> Option<Bytes> {
-        self.request(id, claim.pairs(&self.pair_with(&claim.key, claim.change.as_ref()?)?))
+    pub fn lacks(&self, now: Now, claim: &Claim) -> bool {
+        let Some(change) = &claim.change else { return false };
+        let Some(stored) = self.lookup(&claim.key) else { return true };
+        if stored.liveness.deleted || stored.discarded_at.is_some() {
+            return false;
+        }
+        let Ok(missing) = stored.merged(change, now) else { return true };
+        let expired = self.expired_before(now, &stored);
+        missing.and_then(|missing| missing.without_expired(Some(&stored.value), expired)).is_some()
+    }
+
+    /// Like [`GossipStore::store_request`], for an application's write. Returns `None` while the key
+    /// [lacks](Self::lacks) the write, because peers would merge it.
+    #[must_use]
+    pub fn confirm_request(&self, now: Now, claim: &Claim, id: u64) -> Option<Bytes> {
+        let pair = match &claim.change {
+            None => self.state_or_absence(&claim.key)?,
+            Some(_) if self.lacks(now, claim) => return None,
+            Some(change) => self.pair_with(&claim.key, change)?,
+        };
+        self.request(id, claim.pairs(&pair))
+    }
+
+    /// Returns the key's encoded pair, or else the pair that states its absence.
+    pub(crate) fn state_or_absence(&self, key: &str) -> Option<Bytes> {
+        if self.knows(key) {
+            return self.encoded(key);
+        }
+        let codec = self.codecs.of_key(key)?.id().to_owned();
+        Some(KeyValuePair { key: key.to_owned(), codec, deleted: true, ..KeyValuePair::default() }.to_bytes())
     }
 
     fn pair_with(&self, key: &str, change: &Value) -> Option<Bytes> {
@@ -135,13 +195,13 @@ impl GossipStore {
         writer: &NodeName,
         local: Option<NodeName>,
     ) -> bool {
-        let sent = pair.as_ref().ok().cloned();
-        let refused = self.stats.entries_refused;
-        self.merge_pair(now, pair, Origin::Remote, MessageWay::Broadcast);
-
-        let Some(sent) = sent.filter(|_| self.stats.entries_refused == refused) else { return false };
-        let Some(stored) = self.lookup(&sent.key) else { return false };
-        let response = self.response(now, &stored, &sent);
+        let Ok(sent) = pair else {
+            self.stats.invalid_pair += 1;
+            return false;
+        };
+        let states_absence = sent.deleted && sent.update_time_millis == 0 && sent.added.asked_micros > 0;
+        let response =
+            if states_absence { self.response_to_absence(now, &sent) } else { self.merge_claimed(now, &sent) };
         if matches!(response, Response::SendState)
             && let Some((from, pair)) = local.zip(self.encoded(&sent.key))
         {
@@ -150,6 +210,28 @@ impl GossipStore {
             self.contents.lock().outputs.push_back(Output::Send(Outbound::ToMember { to: writer.clone(), bytes }));
         }
         matches!(response, Response::Acknowledge)
+    }
+
+    fn response_to_absence(&self, now: Now, pair: &ExtendedPair) -> Response {
+        let has_codec = self.codecs.key_codec_with_id(&pair.key, &pair.codec).is_some();
+        if !has_codec || self.codecs.faults().in_quarantine(&pair.key, now.mono) {
+            return Response::None;
+        }
+        match self.contents.lock().entries.get(&pair.key).map(Slot::liveness) {
+            Some(held) if !held.deleted && may_precede(held.since_micros, pair.added.asked_micros, now) => {
+                Response::SendState
+            }
+            _ => Response::Acknowledge,
+        }
+    }
+
+    fn merge_claimed(&mut self, now: Now, pair: &ExtendedPair) -> Response {
+        let refused = self.stats.entries_refused;
+        self.merge_pair(now, Ok(pair.clone()), Origin::Remote, MessageWay::Broadcast);
+        match self.lookup(&pair.key) {
+            Some(stored) if self.stats.entries_refused == refused => self.response(now, &stored, pair),
+            _ => Response::None,
+        }
     }
 
     /// Decides on a request by comparing its pair with the key after the merge. That is simpler than tracking the many
@@ -182,7 +264,11 @@ impl GossipStore {
             return unless_earlier(held.delete_time());
         }
 
-        let Ok(value) = decode(&*stored.codec, &pair.value, Some(&stored.value)) else { return Response::None };
+        let value = match stored.is_identical(pair, sent) && !held.deleted {
+            true => Ok(stored.value.clone()),
+            false => decode(&*stored.codec, &pair.value, Some(&stored.value)),
+        };
+        let Ok(value) = value else { return Response::None };
         if !stored.is_old_delete() && !matches!(combine::merged(&*stored.codec, stored.whole(), &value, now), Ok(None))
         {
             return Response::None;

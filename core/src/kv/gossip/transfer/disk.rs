@@ -124,6 +124,11 @@ impl Transfers {
     pub(crate) fn save_for_peer(&mut self, now: Now, store: &mut GossipStore, peer: NodeName, id: u64, pairs: Bytes) {
         let Some(pair) = read_state(pairs, 1).extended().next() else { return };
         let key = pair.as_ref().ok().map(|pair| pair.key.clone());
+        // The broadcast has usually brought the change already. Equal bytes then save decoding the whole key, and the
+        // disk needs the encoding anyway.
+        if let Some(key) = &key {
+            store.encoded(key);
+        }
         if store.merge_acked_pair(now, pair, &peer, Some(self.name.clone())) {
             self.add_waiter(now, store, Waiter::new(store, key, Some(peer), id));
         }
