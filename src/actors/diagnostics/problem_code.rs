@@ -353,7 +353,7 @@ problem_codes! {
     KeysHidden = "keys_hidden" {
         explanation: "During a migration, the node's ACL token may not read all keys under a registered prefix. Any \
             hidden values are not copied, compared or restored.",
-        remedy: "[Extend the token](operations.md#hidden-keys), then run `annulus migrate parity`. A fleet that has \
+        remedy: "[Extend the token](stores.md#hidden-keys), then run `annulus migrate parity`. A fleet that has \
             only rings can migrate regardless.",
     }
     LeaseStoreRefused = "lease_store_refused" {

@@ -124,7 +124,7 @@ gates! {
         "Check that the keys are unused or mirrored by their writers, then override the gate";
     ACCESS = "access", Stores(MultiCore::access_gate), &[Flip, RequireParity],
         "The node may read every registered prefix in the primary. An unused `annulus/kv/` only gives a warning",
-        "[Extend the ACL token](operations.md#hidden-keys), then run `annulus migrate parity`";
+        "[Extend the ACL token](stores.md#hidden-keys), then run `annulus migrate parity`";
     PROPAGATION = "propagation", Stores(super::propagation_gate), &[Mirror, Backfill, Flip, RequireParity, Soak, Seal],
         "Each of the last ten beacons arrived within 5 s and within a quarter of the heartbeat timeout",
         "Check the network and the clocks";
