@@ -1,16 +1,19 @@
 //! Compares merging, cloning, encoding and decoding a ring value with dskit.
 //!
 //! ```sh
-//! cargo bench --bench kv_values      # 30 seconds
+//! cargo bench --bench kv_values                # 30 seconds
+//! cargo bench --bench kv_values -- --before    # beside the executable in ANNULUS_VALUES_BEFORE
 //! ```
-//!
-//! The second table covers only Annulus. It shows the cost of receiving one heartbeat, by ring size.
 //!
 //! | file | subject |
 //! |---|---|
 //! | `values` | the operations on a value; `interop/dskit-kv-bench -values` is the other side |
 //! | `received` | a heartbeat from the payload of a packet to the snapshot |
+//! | `reads` | reads of a hot key |
+//! | `earlier` | the comparison of those two with an earlier release |
 
+mod earlier;
+mod reads;
 mod received;
 mod values;
 
@@ -23,17 +26,18 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use serde_json::Value;
 
-use crate::received::Form;
-
 /// Operations on the value of a ring.
 #[derive(Debug, Parser)]
 struct Options {
     /// Instances in the ring that both sides work on, with 128 tokens each.
     #[arg(long, default_value_t = 1000)]
     instances: usize,
-    /// Sizes of the rings that receive a heartbeat.
-    #[arg(long, value_delimiter = ',', default_value = "100,1000,10000")]
-    receivers: Vec<usize>,
+    /// Instead, compare heartbeats and reads with an earlier release.
+    #[arg(long)]
+    before: bool,
+    /// Prints one round of such a comparison.
+    #[arg(long, hide = true)]
+    round: bool,
     /// Number of alternating rounds.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -56,7 +60,13 @@ const ROWS: [(&str, &str); 8] = [
 
 fn main() -> Result<()> {
     let options = Options::parse();
-    let method = format!("Median (range) of {} rounds", options.rounds);
+    if options.round {
+        return earlier::print_round();
+    }
+    if options.before {
+        return earlier::compare();
+    }
+
     let round = |_| Ok([values::measure(options.instances)?, dskit(options.instances)?]);
     let rounds = (0..options.rounds).map(round).collect::<Result<Vec<_>>>()?;
     let mut table = Table::new("kv_values", ["Operation", "Annulus", "dskit", "dskit ÷ Annulus"]);
@@ -64,15 +74,7 @@ fn main() -> Result<()> {
         let [annulus, dskit] = [0, 1].map(|side| Samples::field(rounds.iter().map(|round| &round[side]), field));
         table.row(title, [annulus.time(), dskit.time(), dskit.ratio_to(&annulus)]);
     }
-    table.print(&format!("{method}, {} instances", options.instances));
-
-    let mut table = Table::new("kv_values-heartbeat", ["Instances", "Full entry", "Compact heartbeat"]);
-    for instances in options.receivers {
-        let [whole, compact] = [Form::Whole, Form::Compact]
-            .map(|form| (0..options.rounds).map(|_| received::nanos(instances, form)).collect::<Result<Samples>>());
-        table.row(instances, [whole?.time(), compact?.time()]);
-    }
-    table.print(&method);
+    table.print(&format!("Median (range) of {} rounds, {} instances", options.rounds, options.instances));
     Ok(())
 }
 

@@ -26,15 +26,24 @@ const TOGETHER: usize = 24;
 
 /// The wire format of heartbeats.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Form {
+enum Form {
     /// As dskit sends them: one entry with its tokens.
     Whole,
     /// The compact encoding that Annulus nodes use with each other.
     Compact,
 }
 
+/// Adds the nanoseconds per heartbeat to `rows`.
+pub(crate) fn measure(rows: &mut serde_json::Map<String, serde_json::Value>) -> Result<()> {
+    for instances in [100, 1000, 10_000] {
+        rows.insert(format!("Heartbeat, compact, ring of {instances}"), nanos(instances, Form::Compact)?.into());
+        rows.insert(format!("Heartbeat, full entry, ring of {instances}"), nanos(instances, Form::Whole)?.into());
+    }
+    Ok(())
+}
+
 /// Returns the nanoseconds needed to apply one heartbeat to a ring of this size.
-pub(crate) fn nanos(instances: usize, form: Form) -> Result<f64> {
+fn nanos(instances: usize, form: Form) -> Result<f64> {
     let begin = Now::read();
     let ring = large_ring::desc(instances, TOKENS);
     let now = begin + ROOM;

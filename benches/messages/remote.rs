@@ -48,14 +48,14 @@ pub(crate) fn compare() -> Result<()> {
     print_table("messages", &sides, ROUNDS)
 }
 
-/// Compares with this benchmark as release 0.1.2 builds it. Small differences need more rounds.
+/// Compares with this benchmark as release 0.1.3 builds it. Small differences need more rounds.
 pub(crate) fn compare_with_release() -> Result<()> {
     let own = std::env::current_exe()?;
     let before = std::env::var("ANNULUS_MESSAGES_BEFORE")
-        .context("set ANNULUS_MESSAGES_BEFORE to this benchmark's executable from release 0.1.2")?;
+        .context("set ANNULUS_MESSAGES_BEFORE to this benchmark's executable from release 0.1.3")?;
     let sides = [
         Side { title: "Annulus", program: &own, name: "annulus" },
-        Side { title: "Release 0.1.2", program: Path::new(&before), name: "annulus" },
+        Side { title: "Release 0.1.3", program: Path::new(&before), name: "annulus" },
     ];
     print_table("ask", &sides, 3 * ROUNDS)
 }

@@ -62,8 +62,9 @@ impl Client {
 
     /// Writes new random text to each key. Fails if any write does.
     pub(crate) async fn write(&self, keys: impl Iterator<Item = usize>, in_flight: usize) -> Result<Writes> {
+        let body = || format!(r#"{{"v":"{}"}}"#, Alphanumeric.sample_string(&mut rand::rng(), VALUE_SIZE));
         let begun = Instant::now();
-        let writes = stream::iter(keys).map(|number| self.put(number)).buffer_unordered(in_flight);
+        let writes = stream::iter(keys).map(|number| self.put(number, body())).buffer_unordered(in_flight);
         let mut millis: Vec<f64> = writes.try_collect().await?;
         Ok(Writes {
             count: millis.len(),
@@ -73,11 +74,9 @@ impl Client {
         })
     }
 
-    /// Returns the latency of one write, in milliseconds.
-    async fn put(&self, number: usize) -> Result<f64> {
+    /// Writes `body` to a key, and returns the latency in milliseconds.
+    pub(crate) async fn put(&self, number: usize, body: String) -> Result<f64> {
         let url = format!("{}{}{}", self.base, key(number), self.write_query);
-        let body = format!(r#"{{"v":"{}"}}"#, Alphanumeric.sample_string(&mut rand::rng(), VALUE_SIZE));
-
         let begun = Instant::now();
         let response = self.http.put(&url).body(body).send().await?;
         let status = response.status();

@@ -3,6 +3,7 @@
 //! ```sh
 //! cargo bench --bench durable                    # six minutes; needs Consul; TMPDIR selects the disk
 //! cargo bench --bench durable -- file-size       # takes minutes, but needs no quiet machine
+//! cargo bench --bench durable -- before          # beside the program in ANNULUS_VERSION_BEFORE
 //! ```
 //!
 //! | file | subject |
@@ -10,13 +11,15 @@
 //! | `client` | the HTTP client for both stores |
 //! | `confirmed` | the rate and latency of writes that two disks confirm |
 //! | `cold_start` | the time to start after all processes were killed, and the memory per key |
-//! | `unconfirmed` | the cost of the disk for writes that do not wait for it |
+//! | `unconfirmed` | the cost of the disk for writes that do not wait for it, and their cost in release 0.1.3 |
+//! | `large_map` | a confirmed change of one entry, in a small and a large map |
 //! | `file_size` | the size of the file after many overwrites |
 
 mod client;
 mod cold_start;
 mod confirmed;
 mod file_size;
+mod large_map;
 mod unconfirmed;
 
 use std::time::{Duration, Instant};
@@ -37,7 +40,7 @@ const WORKING_SET: usize = 10_000;
 #[derive(Debug, Parser)]
 struct Options {
     /// The tables to measure.
-    #[arg(default_values = ["confirmed", "cold-start", "unconfirmed"])]
+    #[arg(default_values = ["confirmed", "cold-start", "unconfirmed", "large-map"])]
     parts: Vec<Part>,
     /// Number of rounds.
     #[arg(long, default_value_t = 3)]
@@ -68,7 +71,9 @@ enum Part {
     Confirmed,
     ColdStart,
     Unconfirmed,
+    LargeMap,
     FileSize,
+    Before,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -80,7 +85,9 @@ async fn main() -> Result<()> {
             Part::Confirmed => confirmed::report(&options).await?,
             Part::ColdStart => cold_start::report(&options).await?,
             Part::Unconfirmed => unconfirmed::report(&options).await?,
+            Part::LargeMap => large_map::report(&options).await?,
             Part::FileSize => file_size::report(&options).await?,
+            Part::Before => unconfirmed::compare_with_release(&options).await?,
         }
         eprintln!("{part:?} took {:.0?}", begun.elapsed());
     }

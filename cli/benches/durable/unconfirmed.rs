@@ -1,12 +1,15 @@
 //! Measures writes that wait for no disk, with and without `memberlist.durable`.
 
+use std::process::Command;
 use std::time::Duration;
 
+use annulus_testkit::child_process::clean_command;
+use annulus_testkit::cluster::agent::annulus_command;
 use annulus_testkit::cluster::disk_fleet::DiskFleet;
 use annulus_testkit::measure::process_stats::Process;
 use annulus_testkit::measure::samples::Samples;
 use annulus_testkit::measure::table::Table;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 
 use crate::client::{Client, Writes, keys_for};
 use crate::{IN_FLIGHT, NODES, Options};
@@ -21,10 +24,13 @@ struct Round {
     cpu_seconds: f64,
 }
 
-async fn measure(durable: bool, options: &Options) -> Result<Round> {
+async fn measure(program: &dyn Fn() -> Command, durable: bool, options: &Options) -> Result<Round> {
     let mut fleet = DiskFleet::new(NODES);
     fleet.durable = durable;
-    fleet.start().await;
+    for number in 0..NODES {
+        fleet.spawn(number, program());
+    }
+    fleet.ready().await;
     let client = Client::annulus(fleet.agent(0));
     let process = Process::with_id(fleet.agent(0).child.id());
 
@@ -39,21 +45,41 @@ pub(crate) async fn report(options: &Options) -> Result<()> {
     let mut with_disk = Vec::new();
     let mut without = Vec::new();
     for _ in 0..options.rounds {
-        with_disk.push(measure(true, options).await?);
-        without.push(measure(false, options).await?);
+        with_disk.push(measure(&annulus_command, true, options).await?);
+        without.push(measure(&annulus_command, false, options).await?);
     }
 
     let mut table = Table::new("durable-unconfirmed", ["Unconfirmed writes", "With a disk", "Without", "Ratio"]);
+    add_rows(&mut table, &with_disk, &without);
+    table.print(&options.method());
+    Ok(())
+}
+
+pub(crate) async fn compare_with_release(options: &Options) -> Result<()> {
+    let before = std::env::var("ANNULUS_VERSION_BEFORE").context("set ANNULUS_VERSION_BEFORE to annulus 0.1.3")?;
+    let earlier_command = || clean_command(&before);
+    let mut own = Vec::new();
+    let mut earlier = Vec::new();
+    for _ in 0..options.rounds {
+        own.push(measure(&annulus_command, true, options).await?);
+        earlier.push(measure(&earlier_command, true, options).await?);
+    }
+
+    let mut table = Table::new("puts", ["Unconfirmed writes with a disk", "This release", "0.1.3", "Ratio"]);
+    add_rows(&mut table, &own, &earlier);
+    table.print(&options.method());
+    Ok(())
+}
+
+fn add_rows(table: &mut Table, first: &[Round], second: &[Round]) {
     let mut add_row = |label: &str, figure: fn(&Round) -> f64| {
-        let with_disk: Samples = with_disk.iter().map(figure).collect();
-        let without: Samples = without.iter().map(figure).collect();
-        table.row(label, [with_disk.plain(), without.plain(), with_disk.ratio_to(&without)]);
+        let first: Samples = first.iter().map(figure).collect();
+        let second: Samples = second.iter().map(figure).collect();
+        table.row(label, [first.plain(), second.plain(), first.ratio_to(&second)]);
     };
     add_row("1 in flight: median latency, µs", |round| round.single.median_ms * 1e3);
     add_row(&format!("{IN_FLIGHT} in flight: elapsed time per write, µs"), |round| 1e6 / round.loaded.per_second);
     add_row(&format!("{IN_FLIGHT} in flight: the writing agent's CPU per write, µs"), |round| {
         round.cpu_seconds * 1e6 / round.loaded.count as f64
     });
-    table.print(&options.method());
-    Ok(())
 }
