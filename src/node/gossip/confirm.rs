@@ -24,8 +24,8 @@ impl Node {
     /// [`Kv::confirm`](crate::kv::Kv::confirm) takes a relative key.
     ///
     /// Returns an empty list immediately if the primary store is Consul or etcd, where a successful write is already
-    /// confirmed. It also does so if the write changed nothing, unless this node has removed entries from the key in
-    /// the last minute. A removal of an entry that has not arrived here yet reports no change, but is confirmed.
+    /// confirmed. It also does so if the write changed nothing, with one exception. Removing an entry that has not
+    /// arrived here yet reports no change, so the call waits for this node's removals from the key in the last minute.
     ///
     /// ```
     /// # async fn example(node: annulus::Node) -> Result<(), Box<dyn std::error::Error>> {

@@ -24,7 +24,7 @@ use crate::kv::codec::KeyCodec;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::races::Waiting;
-use crate::kv::gossip::state::stored::{OWN_CHANGE_LIFETIME, OwnChange, Stored};
+use crate::kv::gossip::state::stored::{OwnChange, Stored, is_recent};
 use crate::kv::gossip::{GossipStore, Output};
 use crate::kv::types::lww_map::micros;
 use crate::kv::value::Value;
@@ -70,10 +70,9 @@ fn minus(value: &Value, other: &Value, now: Now) -> Option<Value> {
 }
 
 impl OwnChange {
-    /// Adds `change` to `known`, this node's recent changes to the key. Drops those if they are older than
-    /// `OWN_CHANGE_LIFETIME`.
+    /// Adds `change` to `known`, this node's recent changes to the key. Drops those once they have expired.
     pub(super) fn with(known: Option<Self>, change: &Value, codec: &KeyCodec, now: Now) -> Self {
-        let recent = known.filter(|own| now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME);
+        let recent = known.filter(|own| is_recent(own.last, now));
         let joined = recent.as_ref().and_then(|own| own.change.join(change, now).ok());
 
         let time = micros(now);

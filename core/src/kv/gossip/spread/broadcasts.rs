@@ -7,7 +7,7 @@ use crate::clock::Now;
 use crate::kv::gossip::merge::combine;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::history::Direction;
-use crate::kv::gossip::state::stored::{OWN_CHANGE_LIFETIME, Stored};
+use crate::kv::gossip::state::stored::{Stored, is_recent};
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
 use crate::kv::pair::ExtendedPair;
 use crate::wire::message::UserBroadcast;
@@ -41,7 +41,7 @@ impl GossipStore {
             let state = self.contents.lock();
             let recent = |stored: &Stored| {
                 let own = stored.own.as_ref()?;
-                (now.mono.saturating_duration_since(own.last) <= OWN_CHANGE_LIFETIME).then(|| own.change.clone())
+                is_recent(own.last, now).then(|| own.change.clone())
             };
             let entries = state.entries.iter().filter_map(|(key, slot)| Some((key, slot.open()?)));
             entries.filter_map(|(key, stored)| Some((key.clone(), stored.clone(), recent(stored)?))).collect()

@@ -7,8 +7,6 @@
 //! lack the key too, with a delete that has no time. A peer that has the key responds with it, and the writer then
 //! applies its removal and asks again.
 
-use std::time::Instant;
-
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
 
@@ -20,7 +18,7 @@ use crate::kv::gossip::merge::receive::decode;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
 use crate::kv::gossip::state::slot::Slot;
-use crate::kv::gossip::state::stored::{OWN_CHANGE_LIFETIME, Stored};
+use crate::kv::gossip::state::stored::{Stored, is_recent};
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
 use crate::kv::pair::{ExtendedPair, Extension, KeyValuePair, PairError, append_state};
 use crate::kv::store::CasOutcome;
@@ -63,10 +61,6 @@ fn framed(pair: &Bytes) -> Bytes {
     let mut pairs = BytesMut::new();
     append_state(&mut pairs, pair);
     pairs.freeze()
-}
-
-fn is_recent(change: Instant, now: Now) -> bool {
-    now.mono.saturating_duration_since(change) <= OWN_CHANGE_LIFETIME
 }
 
 impl GossipStore {
@@ -143,8 +137,10 @@ impl GossipStore {
         self.request(id, framed(&self.pair_with(key, change)?))
     }
 
-    /// Returns `true` if the key has neither the claimed change nor a later one in its place, so that the change is
-    /// probably that of another key. Returns `false` after a delete, because a request then cannot add the change.
+    /// Returns `true` if the key has neither the claimed change nor a later one in its place. The caller has then
+    /// probably named the wrong key.
+    ///
+    /// Always returns `false` for a key that was deleted or created again, because its earlier content is unknown.
     #[must_use]
     pub fn lacks(&self, now: Now, claim: &Claim) -> bool {
         let Some(change) = &claim.change else { return false };

@@ -55,7 +55,12 @@ pub(crate) struct OwnChange {
 }
 
 /// How long local changes are kept for rebroadcast.
-pub(crate) const OWN_CHANGE_LIFETIME: Duration = Duration::from_secs(60);
+pub(super) const OWN_CHANGE_LIFETIME: Duration = Duration::from_secs(60);
+
+/// Returns `true` if a local change that was made at `changed` is still kept.
+pub(crate) fn is_recent(changed: Instant, now: Now) -> bool {
+    now.mono.saturating_duration_since(changed) <= OWN_CHANGE_LIFETIME
+}
 
 impl Stored {
     pub(crate) fn is_old_delete(&self) -> bool {

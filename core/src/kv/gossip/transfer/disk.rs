@@ -124,8 +124,8 @@ impl Transfers {
     pub(crate) fn save_for_peer(&mut self, now: Now, store: &mut GossipStore, peer: NodeName, id: u64, pairs: Bytes) {
         let Some(pair) = read_state(pairs, 1).extended().next() else { return };
         let key = pair.as_ref().ok().map(|pair| pair.key.clone());
-        // The broadcast has usually brought the change already. Equal bytes then save decoding the whole key, and the
-        // disk needs the encoding anyway.
+        // Cache the local encoding, which the disk needs anyway. If the broadcast has already brought the change, the
+        // merge then finds equal bytes and need not decode the peer's copy.
         if let Some(key) = &key {
             store.encoded(key);
         }
