@@ -1,6 +1,7 @@
 //! Sharded actors and tasks: each shard runs on one instance, and moves in order when instances come and go.
 //!
 //! [backends-page]: crate::stores::backend
+//! [balancing-rules]: crate#the-manual "docs/reference/sharding.md"
 //! [handlers-that-await]: crate#the-manual "docs/messages.md"
 //! [kubernetes-page]: crate#the-manual "kubernetes/README.md"
 //! [leases-page]: crate#the-manual "docs/reference/leases.md"
@@ -15,6 +16,7 @@
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/sharding.md"))]
 
 mod actix_shards;
+mod balancing;
 mod builder;
 mod error;
 mod lease_move;
@@ -33,8 +35,8 @@ use std::time::Duration;
 #[cfg(feature = "messages")]
 pub use annulus_core::sharding::frame::MessageErrorKind;
 pub use annulus_core::sharding::{
-    InstanceShards, LeaseParticipant, LeaseStatus, MAX_SHARDS, Origin, Peer, ShardState, ShardStatus, ShardTable,
-    ShardingCounters, ShardingEvent, ShardingStatus, StopReason,
+    BalancingStatus, InstanceShards, LeaseParticipant, LeaseStatus, MAX_SHARDS, Origin, Peer, ShardState, ShardStatus,
+    ShardTable, ShardingCounters, ShardingEvent, ShardingStatus, StopReason,
 };
 
 pub use self::actix_shards::{ActorsBuilder, StopShard};

@@ -4,6 +4,7 @@ mod activity;
 mod counters;
 mod full_stops;
 mod handoff;
+mod hot_spots;
 mod identity;
 mod journal;
 mod kubernetes;

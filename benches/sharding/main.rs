@@ -6,9 +6,11 @@
 //! cargo bench --bench sharding -- --quick    # fewer samples; times are not compared with their aims
 //! cargo bench --bench sharding -- --restarts # only the restarts in large, simulated fleets
 //! cargo bench --bench sharding -- --leases   # only the simulated move of the leases to another store
+//! cargo bench --bench sharding -- --load     # only the simulated placement by load
 //! ```
 
 mod lease_move;
+mod load;
 mod restarts;
 
 use std::collections::BTreeMap;
@@ -298,6 +300,8 @@ fn main() -> Result<()> {
         restarts::measure(&mut report)?;
     } else if std::env::args().any(|argument| argument == "--leases") {
         lease_move::measure(&mut report)?;
+    } else if std::env::args().any(|argument| argument == "--load") {
+        load::measure(&mut report)?;
     } else {
         placement(&mut report);
         real_time(&mut report)?;

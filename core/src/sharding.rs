@@ -8,6 +8,7 @@
 //! | Module | Decides |
 //! |---|---|
 //! | `placement` | which instance should run a shard |
+//! | `balance` | which shards run elsewhere, because of their load |
 //! | `roster` | which participants are live, whether they agree, and whether this node is in a minority |
 //! | `leases` | which session may run a shard, with which epoch, and in which store |
 //! | `machine` | when to start, stop and cancel a shard, and what to publish |
@@ -15,6 +16,7 @@
 //! Time is a [`Duration`](std::time::Duration) since an arbitrary origin, on a clock that keeps running while the
 //! machine is suspended. Wall clocks are never compared.
 
+mod balance;
 mod claim;
 pub mod frame;
 mod lease_status;
@@ -28,6 +30,7 @@ mod status;
 mod table;
 pub mod transfer;
 
+pub use self::balance::{BALANCE_ROUND, LoadShares, MAX_BALANCED_SHARDS};
 pub use self::claim::{BOARD_CODEC, Board, Claim, Publication};
 pub use self::lease_status::{LeaseParticipant, LeaseStatus};
 pub use self::leases::{Lane, LeaseOrder, Operation, Record, Request, Response, Side};
@@ -36,7 +39,7 @@ pub use self::machine::{Endpoint, Sample, StuckPolicy};
 pub use self::machine::{LOSS_REPORTED_FOR, Search, SharedLoss, Source, State};
 pub use self::placement::{MAX_SHARDS, place, shard_of_key};
 pub use self::roster::{Pulse, RingView};
-pub use self::status::{InstanceShards, ShardState, ShardStatus, ShardingCounters, ShardingStatus};
+pub use self::status::{BalancingStatus, InstanceShards, ShardState, ShardStatus, ShardingCounters, ShardingStatus};
 pub use self::table::{Peer, ShardTable};
 
 #[cfg(test)]

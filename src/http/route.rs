@@ -128,6 +128,9 @@ pub static ROUTES: &[Route] = routes! {
     "/api/v1/shards/drain" "move this node's shards to other instances (PUT), or accept shards again (DELETE)" {
         PUT shards::drain, DELETE shards::resume
     }
+    "/api/v1/shards/balancing/pause" "pause placement by load on all instances (PUT), or resume it (DELETE)" {
+        PUT shards::pause_balancing, DELETE shards::resume_balancing
+    }
     "/api/v1/shards/leases" "move the leases to another store (PUT), or cancel the move (DELETE)" {
         PUT shards::move_leases, DELETE shards::cancel_lease_move
     }

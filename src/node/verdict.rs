@@ -161,6 +161,7 @@ fn notices(system: &System) -> Vec<Notice> {
     found.extend(windows.map(|window| notices::REMOVAL_WINDOW_SHORT.with(short_window_text(&window))));
     found.extend(system.gossip.iter().flat_map(|gossip| gossip.disk_notices()));
     found.extend(durability::notice(system));
+    found.extend(system.sharding.tables().iter().filter_map(|table| table.hot_shard_notice()));
     if system.transport.as_ref().is_some_and(|transport| transport.wire.options().label.is_empty()) {
         found.push(notices::NO_CLUSTER_LABEL.with(
             "This gossip cluster has no label, so it can merge with another cluster that reuses one of its \

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulus_core::sharding::{Config, Input, MAX_SHARDS, Peer, StuckPolicy};
+use annulus_core::sharding::{BALANCE_ROUND, Config, Input, MAX_BALANCED_SHARDS, MAX_SHARDS, Peer, StuckPolicy};
 use rand::RngExt as _;
 use tokio::sync::mpsc;
 
@@ -42,6 +42,7 @@ pub struct ShardingBuilder {
     leases: Option<(LeaseStore, Duration)>,
     handoff_timeout: Duration,
     stop_in_minority: bool,
+    balance_by_load: bool,
     limits: WaitLimits,
     stuck: StuckPolicy,
     #[cfg(feature = "messages")]
@@ -58,6 +59,7 @@ impl ShardingBuilder {
             leases: None,
             handoff_timeout: Duration::from_secs(30),
             stop_in_minority: false,
+            balance_by_load: false,
             limits: WaitLimits { time: Duration::from_secs(10), count: 10_000 },
             stuck: StuckPolicy::DEFAULT,
             #[cfg(feature = "messages")]
@@ -68,6 +70,16 @@ impl ShardingBuilder {
     /// Sets this instance's share of the shards relative to the others, from 1 to 10,000. Default: 1.
     pub fn weight(self, weight: u32) -> Self {
         Self { weight, ..self }
+    }
+
+    /// Moves shards from busy instances to idle ones, so that each carries a share of the load that matches its weight.
+    /// By default, shards are placed by count. The table may have at most 4,096 shards.
+    ///
+    /// Each request and message counts as one unit of load, unless the shard [charges](OwnedShard::charge) its costs.
+    /// Balancing begins once all participants have it. Upgrade every node, including routers, before you switch it on.
+    /// [The guide](crate::sharding#placing-shards-by-load) has the details.
+    pub fn balance_by_load(self) -> Self {
+        Self { balance_by_load: true, ..self }
     }
 
     /// Protects every shard with a lease in `store`, so that it never has two owners and has a fencing token.
@@ -212,6 +224,7 @@ impl ShardingBuilder {
             stop_before_lapse: false,
             stuck: self.stuck,
             message_port: None,
+            balance_round: self.balance_by_load.then_some(BALANCE_ROUND),
         };
         #[cfg(feature = "messages")]
         let incarnation = config.incarnation;
@@ -243,6 +256,10 @@ impl ShardingBuilder {
             if !(1..=most).contains(&value) {
                 return Err((setting, format!("must be between 1 and {most}, but is {value}")));
             }
+        }
+        if self.balance_by_load && self.shards > MAX_BALANCED_SHARDS {
+            let reason = format!("allows at most {MAX_BALANCED_SHARDS} shards, but the table has {}", self.shards);
+            return Err(("balance_by_load", reason));
         }
         let lease = self.leases.as_ref().map(|(_, duration)| ("leases", *duration, LEASES));
         for (setting, value, range) in lease.into_iter().chain([

@@ -85,6 +85,9 @@ pub enum ShardError {
     /// A move of the leases, or its cancellation, failed for this reason.
     #[error("{0}")]
     LeaseMove(String),
+    /// Balancing could not be paused or resumed, for this reason.
+    #[error("{0}")]
+    Balancing(String),
 }
 
 fn describe_owner(owner: Option<&Peer>) -> String {

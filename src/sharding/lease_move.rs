@@ -1,13 +1,9 @@
 //! Moves a table's leases to another store.
 
-use std::time::Duration;
-
 use annulus_core::sharding::{Input, LeaseOrder, LeaseStatus};
 
+use super::router::POLL_INTERVAL;
 use super::{ShardError, ShardRouter};
-
-/// How often [`ShardRouter::move_leases`] checks the progress.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl ShardRouter {
     /// Moves the table's leases to the store `to` while its shards keep running, and waits until no participant uses
@@ -21,7 +17,7 @@ impl ShardRouter {
     /// node ends or leaves the table first.
     pub async fn move_leases(&self, to: &str) -> Result<(), ShardError> {
         self.begin_lease_move(to, false).await?;
-        self.while_joined(async {
+        self.while_joined(ShardError::LeaseMove, async {
             loop {
                 match self.lease_status() {
                     Some(status) if status.has_moved_to(to) => return Ok(()),
@@ -67,19 +63,11 @@ impl ShardRouter {
     }
 
     async fn order(&self, order: LeaseOrder) -> Result<(), ShardError> {
-        self.while_joined(async {
+        self.while_joined(ShardError::LeaseMove, async {
             let (number, outcome) = self.table.orders.open();
             self.table.send(Input::Order(number, order));
             outcome.await.map_err(|error| error.to_string())?
         })
         .await
-    }
-
-    async fn while_joined(&self, work: impl Future<Output = Result<(), String>>) -> Result<(), ShardError> {
-        tokio::select! {
-            biased;
-            _ = self.table.wait(|| self.table.summary.borrow().left) => Err(ShardError::Closed),
-            outcome = work => outcome.map_err(ShardError::LeaseMove),
-        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use annulus_core::sharding::{Input, Peer, ShardTable, ShardingEvent, ShardingStatus, shard_of_key};
 use futures_core::Stream;
@@ -12,6 +13,9 @@ use super::{ShardError, ShardGuard};
 use crate::actors::sharding::run::Entry;
 use crate::actors::sharding::table::{Table, Waiter};
 use crate::node::{Node, RingHandle};
+
+/// How often a call checks the progress of a change that involves all participants.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The place where a request must be served.
 #[derive(Debug)]
@@ -161,6 +165,19 @@ impl ShardRouter {
 
     pub(super) fn remote_owner(&self, shard: u32) -> Option<Peer> {
         self.table.owners.load().owner_of_shard(shard).filter(|owner| owner.id != self.table.own_id).cloned()
+    }
+
+    /// Runs `work` until this node ends or leaves the table. `failure` wraps the reason if the work fails.
+    pub(super) async fn while_joined(
+        &self,
+        failure: fn(String) -> ShardError,
+        work: impl Future<Output = Result<(), String>>,
+    ) -> Result<(), ShardError> {
+        tokio::select! {
+            biased;
+            _ = self.table.wait(|| self.table.summary.borrow().left) => Err(ShardError::Closed),
+            outcome = work => outcome.map_err(failure),
+        }
     }
 
     /// Waits until every shard runs where it should, as far as this node knows. There is no built-in timeout.

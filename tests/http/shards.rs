@@ -12,6 +12,7 @@ use http_body_util::BodyExt as _;
 use reqwest::header::ACCEPT;
 
 const DRAIN: &str = "/api/v1/shards/drain";
+const PAUSE: &str = "/api/v1/shards/balancing/pause";
 
 /// Starts the table `jobs` on every node. Each shard needs `stop_time` to stop.
 fn start(
@@ -167,4 +168,46 @@ fn the_page_lists_a_large_table_in_parts() {
     let rows = |target: &str| page(&cluster, target).matches("<td>running</td>").count();
     assert_eq!([rows("/shards"), rows("/shards?from=512"), rows("/shards?from=99999")], [512, 88, 88]);
     assert!(page(&cluster, "/shards").contains("from=512\">512–599</a>"));
+}
+
+/// Locates a key of each of these shards on its owner, twenty times a second.
+fn send_requests(cluster: &Cluster, shards: &[u32], minutes: u32) {
+    let tables: Vec<_> = cluster.nodes().map(|node| node.shard_tables().remove(0)).collect();
+    let key_of = |shard: &u32| (0..u32::MAX).find(|key| tables[0].shard_of(*key) == *shard).unwrap();
+    let keys = shards.iter().map(key_of).collect::<Vec<_>>().repeat(20);
+    for _ in 0..60 * minutes {
+        for table in &tables {
+            keys.iter().for_each(|key| drop(table.try_locate(*key)));
+        }
+        cluster.advance(Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn balancing_is_paused_resumed_and_shown() {
+    assert_error(api(&plain(2), 0, Method::PUT, PAUSE), 409, "no such shard table with balance_by_load");
+
+    let cluster = start(2, 12, Duration::ZERO, ShardingBuilder::balance_by_load);
+    let on_first = status(&cluster, 0).shards.into_iter().filter(|shard| shard.owner.as_deref() == Some("node-0"));
+    let hot: Vec<_> = on_first.map(|shard| shard.shard).take(4).collect();
+    let imbalance = || metric_value(&cluster.run(async { cluster.node(1).metrics() }), "annulus_shard_load_imbalance");
+
+    assert_eq!(api(&cluster, 1, Method::PUT, PAUSE).0, 200);
+    assert!(status(&cluster, 0).balancing.unwrap().paused);
+    send_requests(&cluster, &hot, 6);
+    assert_eq!(imbalance(), 2.0);
+    let html = page(&cluster, "/shards");
+    assert!(
+        html.contains("paused") && html.contains("<rect width=\"0%\"") && !html.contains("moved for load"),
+        "{html}"
+    );
+
+    assert_eq!(api(&cluster, 0, Method::DELETE, PAUSE).0, 200);
+    send_requests(&cluster, &hot, 4);
+    assert!(imbalance() < 1.05, "{}", imbalance());
+    assert_eq!(page(&cluster, "/shards").matches("moved for load").count(), 2);
+    assert!(!page(&cluster, "/").contains("cannot be balanced"));
+
+    send_requests(&cluster, &[7, 7], 6);
+    assert!(page(&cluster, "/").contains("share of the load: shard 7."));
 }

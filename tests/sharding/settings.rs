@@ -24,6 +24,7 @@ fn invalid_settings_are_refused_with_the_reason() {
         (builder(&cluster, 0, "a/b", 8), "name must be"),
         (builder(&cluster, 0, "jobs", 0), "shards must be between 1 and 16384"),
         (builder(&cluster, 1, "jobs", 8), "use start_router"),
+        (builder(&cluster, 0, "jobs", 4097).balance_by_load(), "balance_by_load allows at most 4096"),
         (valid().weight(0), "weight must be"),
         (valid().handoff_timeout(Duration::MAX), "handoff_timeout must"),
         (valid().leases(MemoryBackend::default(), Duration::ZERO), "between 1s and 1h"),

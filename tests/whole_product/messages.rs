@@ -1,4 +1,4 @@
-//! A shard table that counts messages in memory throughout the migration.
+//! A shard table that counts messages in memory throughout the migration. One seed in seven balances it by load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -26,8 +26,11 @@ impl ShardMessage for Add {
     const NAME: &'static str = "add";
 }
 
-#[derive(Clone, Default)]
-pub(crate) struct Messages(Arc<Mutex<Log>>);
+#[derive(Clone)]
+pub(crate) struct Messages {
+    log: Arc<Mutex<Log>>,
+    is_balanced: bool,
+}
 
 #[derive(Default)]
 struct Log {
@@ -39,18 +42,24 @@ struct Log {
 }
 
 impl Messages {
+    pub(crate) fn new(seed: u64) -> Self {
+        Self { log: Arc::default(), is_balanced: seed % 7 == 2 }
+    }
+
     /// Returns a future that starts the table on a node.
     pub(crate) fn serve(&self, node: &Node, oracle: &SharedOracle) -> impl Future<Output = ()> + use<> {
         let load = |shard: OwnedShard| async move {
             let count = Arc::new(AtomicU64::new(shard.take_state().unwrap_or(0)));
-            Ok::<_, Infallible>(((shard.id(), count.clone()), async move {
+            Ok::<_, Infallible>(((shard.clone(), count.clone()), async move {
                 shard.stopping().await;
                 shard.hand_over(&count.load(Ordering::Relaxed)).unwrap();
             }))
         };
-        let log = self.0.clone();
+        let log = self.log.clone();
         let oracle = oracle.clone();
-        let add = move |(shard, count): (u32, Arc<AtomicU64>), Add(id): Add| {
+        let add = move |(shard, count): (OwnedShard, Arc<AtomicU64>), Add(id): Add| {
+            shard.charge(10_000 / u64::from(2 + shard.id()));
+            let shard = shard.id();
             let mut log = log.lock();
             let mut oracle = oracle.lock();
             let before = count.fetch_add(1, Ordering::Relaxed);
@@ -65,22 +74,31 @@ impl Messages {
             }
             std::future::ready(id)
         };
-        let table = Sharding::builder(&node.ring(RING).unwrap(), "table", 6).tasks(load).handle(add);
+        let ring = node.ring(RING).unwrap();
+        let table = match self.is_balanced {
+            true => Sharding::builder(&ring, "table", 18).balance_by_load(),
+            false => Sharding::builder(&ring, "table", 6),
+        };
+        let table = table.tasks(load).handle(add);
         async move { drop(table.start().await) }
     }
 
     /// Returns a future that sends one message from a node.
     pub(crate) fn send(&self, node: &Node, oracle: &SharedOracle) -> impl Future<Output = ()> + use<> {
-        let log = self.0.clone();
+        let log = self.log.clone();
+        let is_balanced = self.is_balanced;
         let node = node.clone();
         let oracle = oracle.clone();
-        self.0.lock().last_id += 1;
-        let id = self.0.lock().last_id;
+        self.log.lock().last_id += 1;
+        let id = self.log.lock().last_id;
         async move {
             let table = node.shard_tables().into_iter().find(|table| table.name() == "table");
             let (Some(table), began) = (table, oracle.lock().now()) else { return };
             let result = table.ask_within(id.wrapping_mul(0x9e37_79b9), Add(id), 30 * SECOND).await;
             let mut oracle = oracle.lock();
+            if is_balanced && table.status().shards.iter().any(|shard| shard.moved_for_load) {
+                oracle.count("messages while shards were placed by load");
+            }
             match result {
                 Ok(reply) if reply == id => oracle.count("messages"),
                 Err(error) if !error.may_have_been_handled() && !log.lock().finished.insert(id) => {

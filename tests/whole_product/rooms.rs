@@ -7,6 +7,7 @@
 //! billing, and every post that is not lost must be saved exactly once. Overlapping leaves may neither lose a post nor
 //! report a loss. `scripts/soak stops` checks them with real processes.
 
+mod balancing;
 mod calls;
 mod episodes;
 mod fleet;

@@ -66,7 +66,7 @@ impl World {
             neighbour,
             requests: Default::default(),
             watches: Default::default(),
-            messages: Messages::default(),
+            messages: Messages::new(setup.seed),
             owners: None,
             next_owner_check: Duration::ZERO,
         };

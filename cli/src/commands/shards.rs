@@ -1,4 +1,4 @@
-//! `annulus shards`: shows shard tables, drains or resumes a node, and moves leases.
+//! `annulus shards`: shows shard tables, drains or resumes a node, pauses balancing, and moves leases.
 
 mod move_leases;
 
@@ -8,6 +8,8 @@ use annulus::config::{format_duration, parse_duration};
 use annulus::http::types::{ShardDrain, ShardTables};
 use annulus::sharding::{ShardState, ShardingStatus};
 use annulus_core::plural::count;
+use annulus_core::sharding::LoadShares;
+use annulus_core::wording::percent;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use reqwest::Method;
@@ -18,6 +20,7 @@ use crate::output::table::{Highlight, Table, View};
 use crate::output::{Format, cell, escape, optional};
 
 const DRAIN: &str = "/api/v1/shards/drain";
+const PAUSE: &str = "/api/v1/shards/balancing/pause";
 
 /// The number of shards that the summary lists as the hottest.
 const HOTTEST: usize = 3;
@@ -62,6 +65,14 @@ enum ShardsCommand {
     /// End a drain, so that the node given by --node gets its share of the shards again.
     #[command(after_help = "Example:\n  annulus shards resume --node http://10.0.0.5:8080")]
     Resume(Selection),
+    /// Stop moving shards for load, on all instances, and keep the placement as it is.
+    ///
+    /// Shards still move when instances come and go.
+    #[command(after_help = "Example:\n  annulus shards pause-balancing --table counters")]
+    PauseBalancing(Selection),
+    /// Move shards for load again after pause-balancing.
+    #[command(after_help = "Example:\n  annulus shards resume-balancing --table counters")]
+    ResumeBalancing(Selection),
     /// Move the leases to another store while the shards keep running.
     ///
     /// Every instance needs both stores in kv.lease_stores. The instances finish the move even if this command ends.
@@ -96,6 +107,10 @@ impl Shards {
                     })??;
                 output.print(&response, || report(&response.status, "is drained"))
             }
+            Some(ShardsCommand::PauseBalancing(selection)) => selection.change_pause(Method::PUT, target, output).await,
+            Some(ShardsCommand::ResumeBalancing(selection)) => {
+                selection.change_pause(Method::DELETE, target, output).await
+            }
             Some(ShardsCommand::MoveLeases(command)) => command.run(&target.client()?, output).await,
             Some(ShardsCommand::Resume(selection)) => {
                 let response: ApiResponse<ShardTables> =
@@ -107,6 +122,12 @@ impl Shards {
 }
 
 impl Selection {
+    async fn change_pause(&self, method: Method, target: &NodeArgs, output: Format) -> anyhow::Result<()> {
+        let response: ApiResponse<ShardTables> = target.client()?.request(method, &self.path(PAUSE), None).await?;
+        let line = |table: &ShardingStatus| Some(format!("{}: {}", title(table), describe_balancing(table)?));
+        output.print(&response, || response.tables.iter().filter_map(line).collect::<Vec<_>>().join("\n"))
+    }
+
     fn path(&self, route: &str) -> String {
         let given = [("table", &self.table), ("ring", &self.ring)].into_iter();
         let query: Vec<_> = given.filter_map(|(key, name)| Some(format!("{key}={}", encode(name.as_ref()?)))).collect();
@@ -133,6 +154,10 @@ fn title(table: &ShardingStatus) -> String {
     format!("shard table {} on ring {}", cell(&table.name), cell(&table.ring))
 }
 
+fn describe_balancing(table: &ShardingStatus) -> Option<String> {
+    Some(format!("balancing is {}", escape(&table.balancing.as_ref()?.to_string())))
+}
+
 fn describe_all(status: &ShardTables, view: &View) -> anyhow::Result<String> {
     if status.tables.is_empty() {
         return Ok(format!("node {} has no shard tables", cell(&status.node)));
@@ -145,7 +170,7 @@ fn describe_all(status: &ShardTables, view: &View) -> anyhow::Result<String> {
 }
 
 fn shards(status: &ShardingStatus) -> Table {
-    let mut table = Table::new(&["SHARD", "OWNER", "STATE", "NEXT", "EPOCH", "MOVES", "REQ/MIN"]);
+    let mut table = Table::new(&["SHARD", "OWNER", "STATE", "NEXT", "EPOCH", "MOVES", "REQ/MIN", "LOAD", "PLACED"]);
     for shard in &status.shards {
         let mark = match shard.state() {
             ShardState::Running => Highlight::Normal,
@@ -162,6 +187,8 @@ fn shards(status: &ShardingStatus) -> Table {
                 optional(status.leases.then_some(shard.epoch)),
                 cell(shard.moves),
                 optional(shard.requests_per_minute),
+                optional(shard.load),
+                cell(if shard.moved_for_load { "load" } else { "count" }),
             ],
         );
     }
@@ -169,14 +196,16 @@ fn shards(status: &ShardingStatus) -> Table {
 }
 
 fn instances(status: &ShardingStatus) -> Table {
-    let mut table = Table::new(&["INSTANCE", "STATE", "ADDRESS", "WEIGHT", "SHARDS"]);
+    let mut table = Table::new(&["INSTANCE", "STATE", "ADDRESS", "WEIGHT", "SHARDS", "LOAD"]);
+    let shares = LoadShares::of(status);
     for one in &status.instances {
         let (mark, state) = match (one.live, one.weight) {
             (false, _) => (Highlight::Bad, "not live"),
             (true, 0) => (Highlight::Warning, "accepts no shards"),
             (true, _) => (Highlight::Normal, "live"),
         };
-        table.marked(mark, [cell(&one.id), cell(state), cell(&one.addr), cell(one.weight), cell(one.shards)]);
+        let load = optional(shares.map(|shares| percent(shares.share(one))));
+        table.marked(mark, [cell(&one.id), cell(state), cell(&one.addr), cell(one.weight), cell(one.shards), load]);
     }
     table
 }
@@ -201,6 +230,10 @@ fn summary(node: &str, table: &ShardingStatus) -> String {
     if !hottest.is_empty() {
         text += &format!("hottest shards: {}\n", hottest.join(", "));
     }
+    if let Some(shares) = LoadShares::of(table) {
+        text += &format!("the busiest instance has {:.2} times its share of the load\n", shares.imbalance());
+    }
+    text.extend(describe_balancing(table).map(|line| line + "\n"));
     text.extend(describe_lease_location(table).map(|line| line + "\n"));
     if table.draining {
         text += &format!("{} accepts no shards, because it was drained or is read-only\n", cell(node));

@@ -275,7 +275,7 @@ async fn guided_migration(client: &mut Client) {
 async fn shard_tables(client: &mut Client, fleet: &Fleet) {
     for node in &fleet.nodes {
         let run = |shard: OwnedShard| async move { drop(shard.stopping().await) };
-        Sharding::builder(&node.ring(RING).unwrap(), "jobs", 8).start(run).await.unwrap();
+        Sharding::builder(&node.ring(RING).unwrap(), "jobs", 8).balance_by_load().start(run).await.unwrap();
     }
     fleet.nodes[0].shard_tables()[0].settled().await.unwrap();
     client
@@ -283,6 +283,10 @@ async fn shard_tables(client: &mut Client, fleet: &Fleet) {
             "GET /shards",
             "GET /api/v1/shards?table=jobs&ring=ingester",
             "annulus shards",
+            "PUT /api/v1/shards/balancing/pause",
+            "DELETE /api/v1/shards/balancing/pause",
+            "annulus shards pause-balancing",
+            "annulus shards resume-balancing",
             "annulus shards drain",
             "PUT /api/v1/shards/drain",
             "DELETE /api/v1/shards/drain",

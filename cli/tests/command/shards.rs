@@ -54,7 +54,8 @@ async fn shards_are_listed_drained_and_resumed_and_their_leases_moved() {
     assert!(code == 0 && text.contains("8 shards without leases: 8 running, 0 moving, 0 unowned"), "{text}");
     let listed: ShardTables = serde_json::from_str(&run(&["--output", "json"]).1).unwrap();
     let of_b = listed.tables[0].shards.iter().filter(|shard| shard.owner.as_deref() == Some("b"));
-    let expected: Vec<_> = of_b.map(|shard| format!("{} b running - - {} 0", shard.shard, shard.moves)).collect();
+    let expected: Vec<_> =
+        of_b.map(|shard| format!("{} b running - - {} 0 0 count", shard.shard, shard.moves)).collect();
     let rows = text.lines().skip_while(|line| !line.starts_with("SHARD")).skip(1).take_while(|line| !line.is_empty());
     assert_eq!(rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>(), expected);
 
@@ -99,5 +100,16 @@ async fn shards_are_listed_drained_and_resumed_and_their_leases_moved() {
     expect(&["--cancel"], 0, "the leases are in old, and are not moving");
     expect(&["--to", "new", "--table", "job"], 0, "the leases are in new, and no instance uses another");
     assert!(run(&[]).1.contains("the leases are in new\n"));
+
+    let idle = |shard: OwnedShard| async move { drop(shard.stopping().await) };
+    let balanced =
+        Sharding::builder(&a.ring("workers").unwrap(), "rooms", 8).balance_by_load().start(idle).await.unwrap();
+    balanced.settled().await.unwrap();
+    for (command, paused) in [("pause-balancing", true), ("resume-balancing", false)] {
+        assert!(run(&[command]).1.contains("--token-file"));
+        let (code, text) = run(&[command, "--token-file", &token]);
+        assert!(code == 0 && text.starts_with("shard table rooms on ring workers: balancing is"), "{text}");
+        assert_eq!(run(&[]).1.contains("balancing is paused"), paused);
+    }
     tokio::join!(a.stop(), b.stop());
 }

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-pub(super) use self::notes::{Figures, Notes, PortNotes, process_tag, query_id};
+pub(super) use self::notes::{BalanceNotes, Figures, MAX_PAUSES, Notes, PortNotes, process_tag, query_id};
+use super::balance::Load;
 use crate::clock::Now;
 use crate::kv::LwwMap;
 
@@ -62,9 +63,14 @@ impl Claim {
     pub(super) fn rate(&self, shard: u32) -> Option<u64> {
         Some(self.notes.figures.as_ref()?.rate(shard))
     }
+
+    /// Returns a shard's load, if the participant balances and knows it.
+    pub(super) fn load(&self, shard: u32) -> Option<Load> {
+        self.notes.figures.as_ref()?.loads.get(&shard).copied()
+    }
 }
 
-/// A participant's view of the live participants and their weights.
+/// A participant's view of the live participants, their weights and the plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct View {
     /// Increases whenever the digest of this view changes. Without the term, an old claim could be mistaken for

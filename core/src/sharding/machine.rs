@@ -13,6 +13,7 @@
 //! Under a view in which no node accepts shards, a shard's last owner can take the place of its target; see `reclaim`.
 
 mod activity;
+mod balancing;
 mod conflicts;
 mod endpoints;
 mod handoff;
@@ -36,6 +37,7 @@ use std::time::Duration;
 
 use self::activity::Activity;
 pub use self::activity::{Sample, StuckPolicy};
+use self::balancing::Balancer;
 use self::conflicts::Contact;
 pub use self::endpoints::Endpoint;
 use self::handoff::Slot;
@@ -53,9 +55,10 @@ use self::standby::Standby;
 pub use self::states::State;
 use self::states::States;
 use self::stores::Stores;
+use super::balance::{Fleet, Instance};
 use super::claim::{Claim, Session, View};
 use super::leases::Leases;
-use super::placement::{hash_name, mix, place};
+use super::placement::{hash_name, mix};
 use super::roster::{Agreement, Roster};
 use super::rules::{Rule, Rules};
 use super::status::ShardingCounters;
@@ -106,6 +109,8 @@ pub struct Config {
     pub stuck: StuckPolicy,
     /// The port on which this node accepts the table's messages.
     pub message_port: Option<u16>,
+    /// The interval between two decisions on placement by load, or `None` to place shards by count.
+    pub balance_round: Option<Duration>,
 }
 
 impl Config {
@@ -143,6 +148,7 @@ pub struct ShardMachine {
     standby: Standby,
     stores: Stores,
     activity: Activity,
+    balancer: Balancer,
     states: States,
     reclaims: Reclaims,
     pace: Pace,
@@ -197,6 +203,7 @@ impl ShardMachine {
             standby: Standby::default(),
             stores: Stores::default(),
             activity: Activity::default(),
+            balancer: Balancer::new(config.balance_round),
             states: States::default(),
             reclaims: Reclaims::default(),
             pace: Pace::default(),
@@ -288,6 +295,7 @@ impl ShardMachine {
         self.update_minority();
         self.update_standby(now);
         self.update_ports(now);
+        self.adopt_plan();
         self.update_view(now);
         self.update_agreement(now);
         for shard in self.read_claims() {
@@ -305,6 +313,7 @@ impl ShardMachine {
         self.finish_leaving(now);
         self.expire_states(now);
         self.report_losses(now);
+        self.plan_moves(now);
         self.publish(now);
         self.update_table();
     }
@@ -442,9 +451,10 @@ impl ShardMachine {
                 Participant { peer: &self.config.own, incarnation: self.config.incarnation, weight: self.weight() };
             live.insert(at, own);
         }
-        let digest = live.iter().fold(0_u64, |digest, Participant { peer, incarnation, weight }| {
+        let members = live.iter().fold(0_u64, |digest, Participant { peer, incarnation, weight }| {
             mix(hash_name(digest ^ incarnation, &peer.id) ^ u64::from(*weight))
         });
+        let digest = self.plan_in_force().map_or(members, |plan| mix(members ^ plan.hash()));
         let is_changed = self.view.is_none_or(|view| view.digest != digest);
         let is_new_term = is_changed && self.rules.has(Rule::Terms);
         let own_term = self.view.map_or(0, |view| view.term).saturating_add(is_new_term.into());
@@ -453,10 +463,9 @@ impl ShardMachine {
         if !is_changed {
             return;
         }
-        let weights: Vec<_> = live.iter().map(|one| (&*one.peer.id, one.weight)).collect();
-        for (slot, target) in self.slots.iter_mut().zip(place(&self.config.name, self.config.shards, &weights)) {
-            slot.target = target.map(|index| live[index].peer.clone());
-        }
+        let accepting = live.iter().filter(|one| one.weight > 0);
+        let instances = accepting.map(|one| Instance { peer: one.peer.clone(), weight: one.weight }).collect();
+        self.set_targets(now, members, Fleet::new(&self.config.name, self.config.shards, instances));
         self.turns.clear();
         // Any change may have left a session behind. The first participant looks for those, unless it may crash again.
         let own = (self.is_recovering(), &self.config.own.id);

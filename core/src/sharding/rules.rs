@@ -12,6 +12,8 @@ pub(super) enum Rule {
     Terms,
     /// A shard starts only when no live participant claims it.
     AwaitRelease,
+    /// A move for load waits for the release for as long as the owner is live.
+    NoTakeoverForLoad,
     /// An owner uses only nine tenths of its lease.
     ClockMargin,
     /// An owner counts its lease from when it sent the renewal.

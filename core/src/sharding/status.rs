@@ -1,5 +1,7 @@
 //! The status of a shard table, for operators.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use super::lease_status::LeaseStatus;
@@ -31,6 +33,8 @@ pub struct ShardingStatus {
     pub instances: Vec<InstanceShards>,
     /// The shards, in order.
     pub shards: Vec<ShardStatus>,
+    /// The state of placement by load, or `None` if no participant has it switched on.
+    pub balancing: Option<BalancingStatus>,
 }
 
 impl ShardingStatus {
@@ -47,6 +51,27 @@ impl ShardingStatus {
         shards.cold_sort_by_key(|shard| std::cmp::Reverse(shard.requests_per_minute));
         shards.truncate(limit);
         shards
+    }
+}
+
+/// The state of a table's placement by load.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BalancingStatus {
+    /// Whether an operator has paused it.
+    pub paused: bool,
+    /// Any other reason why no further shard moves for load now.
+    pub blocked_by: Option<String>,
+}
+
+impl fmt::Display for BalancingStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.paused, &self.blocked_by) {
+            (false, None) => f.write_str("active"),
+            (false, Some(reason)) => write!(f, "waiting, because {reason}"),
+            (true, None) => f.write_str("paused"),
+            (true, Some(reason)) => write!(f, "paused; also, {reason}"),
+        }
     }
 }
 
@@ -80,6 +105,8 @@ pub struct InstanceShards {
     pub live: bool,
     /// The number of shards that the instance runs.
     pub shards: usize,
+    /// The sum of the [loads](ShardStatus::load) of those shards, or `None` if one is unknown.
+    pub load: Option<u64>,
 }
 
 /// The state of one shard.
@@ -99,6 +126,12 @@ pub struct ShardStatus {
     /// The recent rate of requests and messages, or `None` if no owner reports it. The rate of another instance's shard
     /// can be two heartbeats old.
     pub requests_per_minute: Option<u64>,
+    /// The load per minute, or `None` if no owner reports it. If all participants balance by load, it is the mean of the
+    /// requests or charged costs over five minutes. Otherwise it equals `requests_per_minute`.
+    pub load: Option<u64>,
+    /// Whether balancing has given the shard another target than placement by count would.
+    #[serde(default)]
+    pub moved_for_load: bool,
 }
 
 impl ShardStatus {

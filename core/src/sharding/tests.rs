@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod balancing;
 mod histories;
 mod loads;
 mod model;

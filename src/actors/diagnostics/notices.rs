@@ -35,6 +35,7 @@ pub(super) const ALL: &[NoticeKind] = &[
     PARTLY_DURABLE,
     PLACEMENT_UNCHECKED,
     REMOVAL_WINDOW_SHORT,
+    SHARD_TOO_HOT,
 ];
 
 pub(crate) const DISK_REPLACED: NoticeKind = NoticeKind {
@@ -90,4 +91,11 @@ pub(crate) const REMOVAL_WINDOW_SHORT: NoticeKind = NoticeKind {
     explanation: "The store's limits leave no room to keep [removals](values.md#removals) for all of \
         `memberlist.removal_window`. A member that is away for longer can bring removed values back.",
     remedy: "Raise the limit that the notice names, on all nodes.",
+};
+
+pub(crate) const SHARD_TOO_HOT: NoticeKind = NoticeKind {
+    code: "shard_too_hot",
+    explanation: "One shard alone has more than an instance's share of its table's load, so no \
+        [placement](sharding.md#placing-shards-by-load) can even out the load.",
+    remedy: "Split the shard's busiest key into several keys. If the load comes from many keys, use more shards.",
 };

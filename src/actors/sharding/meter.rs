@@ -1,4 +1,4 @@
-//! Counts a run's requests and progress. The node's thread samples the counts, so a blocked shard is noticed too.
+//! Counts a run's load and progress. The node's thread samples the counts, so a blocked shard is noticed too.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -12,6 +12,8 @@ pub(crate) struct Meter {
     routed: AtomicU64,
     handle_uses: AtomicU64,
     pub(super) messages: AtomicU64,
+    cost: AtomicU64,
+    has_charged: AtomicBool,
     /// Odd while the shard's task is being polled.
     polls: AtomicU64,
     progress: AtomicU64,
@@ -22,6 +24,11 @@ impl Meter {
     pub(super) fn count(&self, entry: Entry) {
         let counter = if entry == Entry::Routed { &self.routed } else { &self.handle_uses };
         counter.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn charge(&self, cost: u64) {
+        self.has_charged.store(true, Relaxed);
+        let _ = self.cost.fetch_update(Relaxed, Relaxed, |sum| Some(sum.saturating_add(cost)));
     }
 
     /// Calls the shard's code, which must not panic.
@@ -51,6 +58,7 @@ impl Meter {
         Sample {
             // A routed request usually uses the handle too.
             requests: routed.max(handle_uses) + messages,
+            cost: self.has_charged.load(Relaxed).then(|| self.cost.swap(0, Relaxed)),
             working: self.is_working.load(Relaxed).then(|| self.progress.load(Relaxed)),
             executing: Some(self.polls.load(Relaxed)).filter(|polls| polls % 2 == 1),
         }

@@ -5,9 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use annulus_core::sharding::{
-    Config, Input, LOSS_REPORTED_FOR, Origin, Sample, ShardMachine, ShardTable, ShardingEvent, ShardingStatus,
-    StopReason, Summary,
+    Config, Input, LOSS_REPORTED_FOR, LoadShares, Origin, Sample, ShardMachine, ShardTable, ShardingEvent,
+    ShardingStatus, StopReason, Summary,
 };
+use annulus_core::wording::list;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
@@ -17,6 +18,7 @@ use super::orders::Orders;
 use super::registry::Registry;
 use super::run::{Run, Served, Ticket};
 use crate::actors::diagnostics::events::EventHub;
+use crate::actors::diagnostics::notices::{self, Notice};
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::ring::watcher::shared::RingShared;
@@ -25,6 +27,9 @@ use crate::stores::backend::Guarded;
 
 /// The number of events buffered for a subscriber.
 const EVENT_BUFFER: usize = 64;
+
+/// The number of shards that a notice names.
+const NAMED_SHARDS: usize = 8;
 
 /// The clock that a table's state machine uses, and the time at which this node's lease expires.
 pub(crate) struct LeaseClock {
@@ -156,6 +161,22 @@ impl Table {
         status.ring = self.ring.name.to_string();
         status.waiting = self.waiting.load(Ordering::Relaxed);
         status
+    }
+
+    /// Names the shards of a balanced table that alone exceed an instance's share of the load.
+    pub(crate) fn hot_shard_notice(&self) -> Option<Notice> {
+        let status = self.status();
+        let shares = LoadShares::of(&status).filter(|_| status.balancing.is_some())?;
+        let shards: Vec<_> = shares.oversized().iter().map(|one| format!("shard {}", one.shard)).collect();
+        if shards.is_empty() {
+            return None;
+        }
+        Some(notices::SHARD_TOO_HOT.with(format!(
+            "Shard table {} cannot be balanced, because a single shard has more than an instance's share of the load: \
+             {}. Split its busiest key, or use more shards.",
+            self.name,
+            list(shards, NAMED_SHARDS),
+        )))
     }
 
     /// Queues an input for the table's state machine.

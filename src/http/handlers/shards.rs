@@ -15,8 +15,8 @@ use crate::sharding::{ShardError, ShardRouter, ShardingStatus};
 /// The query parameters that select tables.
 const SELECTORS: &[&str] = &["table", "ring"];
 
-/// How long a request waits for a drain. Clients and proxies usually time out after 30 s or more.
-const DRAIN_WAIT: Duration = Duration::from_secs(20);
+/// How long a request waits for other instances. Clients and proxies usually time out after 30 s or more.
+const PEER_WAIT: Duration = Duration::from_secs(20);
 
 /// How long a request waits for the node to confirm the end of a drain, and how often it checks.
 const RESUME_WAIT: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ pub(crate) async fn list(call: Call) -> Result<Response, ApiError> {
 pub(crate) async fn drain(call: Call) -> Result<Response, ApiError> {
     call.allow_only(SELECTORS)?;
     let tables = select_joined(call.node(), call.parameter("table"), call.parameter("ring"))?;
-    let finished = drain_tables(&tables, DRAIN_WAIT).await?;
+    let finished = drain_tables(&tables, PEER_WAIT).await?;
     Ok(json(&ShardDrain { finished, status: status(call.node(), &tables) }))
 }
 
@@ -39,6 +39,31 @@ pub(crate) async fn resume(call: Call) -> Result<Response, ApiError> {
     call.allow_only(SELECTORS)?;
     let tables = select_joined(call.node(), call.parameter("table"), call.parameter("ring"))?;
     resume_tables(call.node(), &tables).await?;
+    Ok(json(&status(call.node(), &tables)))
+}
+
+pub(crate) async fn pause_balancing(call: Call) -> Result<Response, ApiError> {
+    set_balancing_paused(call, true).await
+}
+
+pub(crate) async fn resume_balancing(call: Call) -> Result<Response, ApiError> {
+    set_balancing_paused(call, false).await
+}
+
+async fn set_balancing_paused(call: Call, paused: bool) -> Result<Response, ApiError> {
+    call.allow_only(SELECTORS)?;
+    let mut tables = select(call.node(), call.parameter("table"), call.parameter("ring"))?;
+    tables.retain(|table| table.status().balancing.is_some());
+    if tables.is_empty() {
+        let id = call.node().id();
+        return Err(ApiError::conflict(format!("node {id} has no such shard table with balance_by_load")));
+    }
+
+    let changes = join_all(tables.iter().map(|table| table.set_balancing_paused(paused)));
+    let unconfirmed = "not every instance has confirmed the change, which may still take effect; check `annulus \
+                       problems` and try again";
+    let results = timeout(PEER_WAIT, changes).await.map_err(|_| ApiError::unavailable(unconfirmed))?;
+    first_error(&tables, results)?;
     Ok(json(&status(call.node(), &tables)))
 }
 

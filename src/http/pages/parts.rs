@@ -3,7 +3,7 @@
 use annulus_core::wording::and_more;
 use maud::{Markup, Render, html};
 
-use super::display::{name, visible};
+use super::display::{name, percent, visible};
 use crate::http::call::Call;
 use crate::node::Health;
 
@@ -77,6 +77,12 @@ pub(super) fn snippet(text: &str) -> Markup {
             button.copy type="button" { "Copy" }
         }
     }
+}
+
+/// Renders a share as a bar and a percentage. The `largest` share fills the bar.
+pub(super) fn share_bar(share: f64, largest: f64) -> Markup {
+    let width = format!("{:.0}%", 100.0 * share / largest);
+    html! { svg.share aria-hidden="true" { rect width=(width) height="100%" {} } (percent(share)) }
 }
 
 /// Renders the outcome of a submitted form. The redirect after the submission passes it in the query parameter `done`.

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use annulus_core::sharding::LoadShares;
 use maud::{Markup, html};
 
 use super::display::{count, name, visible};
 use super::layout::{csrf_field, may_change, page, see_other};
-use super::parts::{self, Tone, badge, card, form_result, message};
+use super::parts::{self, Tone, badge, card, form_result, message, share_bar};
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
 use crate::http::handlers::shards::{self, drain_tables, resume_tables, select, select_joined, takes_part};
@@ -123,6 +124,10 @@ fn facts(call: &Call, table: &ShardingStatus) -> Markup {
             }
             dt { "This node" } dd { (own_part(call.node(), table)) " " (drain_form(call, table)) }
             @if !hottest.is_empty() { dt { "Hottest shards" } dd { (hottest.join(", ")) } }
+            @if let Some(shares) = LoadShares::of(table) {
+                dt { "Busiest instance" } dd { (format!("{:.2}", shares.imbalance())) " times its share of the load" }
+            }
+            @if let Some(balancing) = &table.balancing { dt { "Balancing" } dd { (message(&balancing.to_string())) } }
             dt { "Waiting requests" } dd { (table.waiting) }
             dt { "Runs on this node" }
             dd {
@@ -154,6 +159,9 @@ fn instances(node: &Node, table: &ShardingStatus) -> Markup {
         (true, 0) => badge(Tone::Neutral, "accepts no shards"),
         (true, _) => badge(Tone::Good, "live"),
     };
+    let shares = LoadShares::of(table);
+    let known = table.instances.iter().filter_map(|instance| Some(shares?.share(instance)));
+    let highest = known.fold(0.0, f64::max);
     let rows = html! {
         @for instance in &table.instances {
             tr {
@@ -162,25 +170,33 @@ fn instances(node: &Node, table: &ShardingStatus) -> Markup {
                 td { (name(&instance.addr)) }
                 td { (instance.weight) }
                 td { (instance.shards) }
+                td {
+                    @if let Some(shares) = shares { (share_bar(shares.share(instance), highest)) }
+                    @else { span.quiet { @if instance.load == Some(0) { "none" } @else { "unknown" } } }
+                }
             }
         }
     };
     let label = visible(&format!("Instances of {} on ring {}", table.name, table.ring));
-    parts::table(&label, &["Instance", "State", "Address", "Weight", "Shards"], &rows)
+    parts::table(&label, &["Instance", "State", "Address", "Weight", "Shards", "Load"], &rows)
 }
 
 fn shard_list(call: &Call, table: &ShardingStatus, from: usize) -> Markup {
     let total = table.shards.len();
     let from = from.min(total.saturating_sub(1)) / PAGE_SIZE * PAGE_SIZE;
+    let rate = |rate: Option<u64>| html! { @if let Some(rate) = rate { (rate) } @else { span.quiet { "unknown" } } };
+    let mut columns = vec!["Shard", "Owner", "State", "Epoch", "Moves", "Requests per minute"];
+    columns.extend(table.balancing.is_some().then_some("Load per minute"));
     let rows = html! {
         @for shard in table.shards.iter().skip(from).take(PAGE_SIZE) {
             tr {
                 th scope="row" { (shard.shard) }
                 td { @if let Some(owner) = &shard.owner { (name(owner)) } @else { span.quiet { "none" } } }
-                td { (shard_state(shard)) }
+                td { (shard_state(shard)) @if shard.moved_for_load { " " (badge(Tone::Neutral, "moved for load")) } }
                 td { @if table.leases { (shard.epoch) } @else { span.quiet { "none" } } }
                 td { (shard.moves) }
-                td { @if let Some(rate) = shard.requests_per_minute { (rate) } @else { span.quiet { "unknown" } } }
+                td { (rate(shard.requests_per_minute)) }
+                @if table.balancing.is_some() { td { (rate(shard.load)) } }
             }
         }
     };
@@ -196,7 +212,7 @@ fn shard_list(call: &Call, table: &ShardingStatus, from: usize) -> Markup {
                 }
             }
         }
-        (parts::table(&label, &["Shard", "Owner", "State", "Epoch", "Moves", "Requests per minute"], &rows))
+        (parts::table(&label, &columns, &rows))
     }
 }
 

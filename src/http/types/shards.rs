@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::sharding::ShardingStatus;
 
-/// The response to `GET /api/v1/shards`, `DELETE /api/v1/shards/drain` and `/api/v1/shards/leases`.
+/// The response to `GET /api/v1/shards`, `DELETE /api/v1/shards/drain`, `/api/v1/shards/balancing/pause` and
+/// `/api/v1/shards/leases`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShardTables {

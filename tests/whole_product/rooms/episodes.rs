@@ -35,7 +35,7 @@ pub(super) const HARMLESS: [Episode; 13] = [
 
 pub(super) const LOSSY: [Episode; 7] = [isolation, crash, slow_handler, backlog, isolation, panic, undecodable_state];
 
-fn restart_cleanly(fleet: &mut Fleet, victim: usize) -> Allowed {
+pub(super) fn restart_cleanly(fleet: &mut Fleet, victim: usize) -> Allowed {
     let report = fleet.leave(victim);
     assert!(report.is_empty(), "the leave reports {report:?}");
     fleet.restart(victim);
@@ -60,7 +60,7 @@ fn slow_down(fleet: &Fleet, victim: usize, seconds: usize) {
     fleet.cluster.limit_bandwidth(victim, BYTES_PER_SECOND as u64);
 }
 
-fn isolation(fleet: &mut Fleet, victim: usize) -> Allowed {
+pub(super) fn isolation(fleet: &mut Fleet, victim: usize) -> Allowed {
     let time = SECOND * [60, fleet.rng.random_range(3..60_u32)][fleet.rng.random_range(0..2)];
     let loses_store = fleet.has_leases && fleet.rng.random();
     fleet.begin(format!("node-{victim} is cut off for {time:?}, also from the leases: {loses_store}"));
@@ -76,7 +76,7 @@ fn isolation(fleet: &mut Fleet, victim: usize) -> Allowed {
     Allowed::loss_of(shards)
 }
 
-fn crash(fleet: &mut Fleet, victim: usize) -> Allowed {
+pub(super) fn crash(fleet: &mut Fleet, victim: usize) -> Allowed {
     let time = SECOND * fleet.rng.random_range(0..30_u32);
     fleet.begin(format!("node-{victim} crashes, and restarts after {time:?}"));
     let shards = fleet.shards_on(victim);

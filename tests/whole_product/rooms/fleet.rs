@@ -60,6 +60,9 @@ impl Fleet {
                 if stops_in_minority {
                     table = table.stop_in_minority();
                 }
+                if world.lock().balances_on(number) {
+                    table = table.balance_by_load();
+                }
                 let world = world.clone();
                 async move {
                     if number == GATEWAY {

@@ -33,6 +33,10 @@ pub(super) struct Record {
     /// The posts that the rooms have saved for billing.
     pub(super) billed: BTreeSet<u64>,
     pub(super) billing_interval: Duration,
+    /// The cost that each room charges when its timer fires. Unless this is empty, the table is balanced by load.
+    pub(super) costs: Vec<u64>,
+    /// The node that starts without balancing, like release 0.1.3.
+    pub(super) older_node: Option<usize>,
     /// The posts of the rooms that were shut down, by shard.
     archive: BTreeMap<u32, Vec<u64>>,
     pub(super) failed_calls: Vec<String>,
@@ -68,6 +72,10 @@ impl Record {
     pub(super) fn log(&mut self, text: impl Display) {
         let time = self.began.get_or_insert_with(Instant::now).elapsed();
         self.history.push(format!("{:8.3} {text}", time.as_secs_f64()));
+    }
+
+    pub(super) fn balances_on(&self, number: usize) -> bool {
+        !self.costs.is_empty() && self.older_node != Some(number)
     }
 
     pub(super) const fn new_post(&mut self) -> u64 {
@@ -279,7 +287,12 @@ impl Actor for Room {
     type Context = Context<Self>;
 
     fn started(&mut self, context: &mut Context<Self>) {
-        context.run_interval(self.world.lock().billing_interval, |room, _| room.bill());
+        context.run_interval(self.world.lock().billing_interval, |room, _| {
+            room.bill();
+            if let Some(cost) = room.world.lock().costs.get(room.shard.id() as usize) {
+                room.shard.charge(*cost);
+            }
+        });
     }
 }
 

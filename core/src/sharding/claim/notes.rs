@@ -4,9 +4,11 @@
 //! and either the next entry of [`FLAGS`] or an unused [`Block`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::sharding::balance::{Content, FLEET_BITS, GENERATION_BITS, Load, Plan, TAG_BITS};
 use crate::sharding::lease_stores::LeaseStores;
 use crate::sharding::placement::mix;
 
@@ -21,11 +23,23 @@ const ANSWER: Block = Block { base: 1 << 19, bits: 18 };
 const PORT: Block = Block { base: 1 << 20, bits: 16 };
 const REACHED: Block = Block { base: 1 << 21, bits: 21 };
 const UNREACHED: Block = Block { base: 1 << 22, bits: 21 };
+const PAUSES: Block = Block { base: 1 << 23, bits: 23 };
+/// A participant without this number carries no [`Plan`].
+const PLAN_GENERATION: Block = Block { base: 1 << 24, bits: GENERATION_BITS };
+const PLAN_FLEET: Block = Block { base: 1 << 25, bits: FLEET_BITS };
+/// A shard, followed by its [`Load`] in the plan.
+const PLAN_LOAD: Block = Block { base: 1 << 28, bits: 28 };
+/// A shard, followed by its measured [`Load`].
+const LOAD: Block = Block { base: 1 << 29, bits: 28 };
+/// A shard, followed by an instance's tag of [`TAG_BITS`] bits.
+const PLAN_EXCEPTION: Block = Block { base: 1 << 30, bits: 30 };
 /// A shard, followed by the leading [`RATE_BITS`] bits of an unsigned `f32`.
 const RATE: Block = Block { base: 1 << 31, bits: 31 };
 
 const RATE_BITS: u32 = 17;
 const DROPPED_RATE_BITS: u32 = 31 - RATE_BITS;
+
+pub(in crate::sharding) const MAX_PAUSES: u32 = (1 << PAUSES.bits) - 1;
 
 /// The flags in the order of their numbers. Only append to this list.
 const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
@@ -47,6 +61,7 @@ const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
     |notes| &mut notes.leaving,
     |notes| &mut notes.catching_up,
     |notes| &mut notes.caught_up,
+    |notes| &mut notes.balance.enabled,
 ];
 
 /// Facts about a participant. A release that does not know a field publishes its default.
@@ -84,6 +99,7 @@ pub(in crate::sharding) struct Notes {
     /// The participant has lately been out of contact with the majority, which may run the same shards.
     pub(in crate::sharding) isolated: bool,
     pub(in crate::sharding) port: PortNotes,
+    pub(in crate::sharding) balance: BalanceNotes,
     pub(in crate::sharding) figures: Option<Figures>,
     /// The received numbers, if the fields do not reproduce them. A newer node's claim must be relayed unchanged.
     pub(in crate::sharding) verbatim: Option<Vec<u32>>,
@@ -104,19 +120,30 @@ pub(in crate::sharding) struct PortNotes {
     pub(in crate::sharding) unreached: BTreeSet<u32>,
 }
 
+/// A participant's part in placing shards by load.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::sharding) struct BalanceNotes {
+    /// The participant reports loads, and follows the plan if all others do.
+    pub(in crate::sharding) enabled: bool,
+    /// Rises whenever an operator pauses or resumes balancing, and is odd during a pause.
+    pub(in crate::sharding) pauses: u32,
+    pub(in crate::sharding) plan: Option<Arc<Plan>>,
+}
+
 /// Values that travel with every claim. A change of them never causes a publication.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::sharding) struct Figures {
     pub(in crate::sharding) message_port: Option<u16>,
     /// The encoded rates of the shards that have requests.
     rates: BTreeMap<u32, u32>,
+    pub(in crate::sharding) loads: BTreeMap<u32, Load>,
 }
 
 impl Figures {
     /// Creates figures from the message port and each shard's requests per minute.
     pub(in crate::sharding) fn new(message_port: Option<u16>, rates: impl Iterator<Item = (u32, u64)>) -> Self {
         let encode = |(shard, rate): (u32, u64)| (shard, (rate as f32).to_bits() >> DROPPED_RATE_BITS);
-        Self { message_port, rates: rates.filter(|(_, rate)| *rate > 0).map(encode).collect() }
+        Self { message_port, rates: rates.filter(|(_, rate)| *rate > 0).map(encode).collect(), loads: BTreeMap::new() }
     }
 
     /// Returns a shard's requests per minute, to within 0.2 %.
@@ -150,13 +177,47 @@ impl Block {
     fn write(self, numbers: &mut Vec<u32>, values: impl IntoIterator<Item = u32>) {
         numbers.extend(values.into_iter().map(|value| self.base + value));
     }
+
+    /// Reads pairs of a shard and a value of `bits` bits.
+    fn read_by_shard(self, numbers: &[u32], bits: u32) -> impl Iterator<Item = (u32, u32)> {
+        self.read(numbers).map(move |pair| (pair >> bits, pair % (1 << bits)))
+    }
+
+    fn write_by_shard(self, numbers: &mut Vec<u32>, bits: u32, values: &BTreeMap<u32, u32>) {
+        self.write(numbers, values.iter().map(|(shard, value)| (shard << bits) | value));
+    }
+
+    fn read_loads(self, numbers: &[u32]) -> BTreeMap<u32, Load> {
+        self.read_by_shard(numbers, u16::BITS).map(|(shard, load)| (shard, Load(load as u16))).collect()
+    }
+
+    fn write_loads(self, numbers: &mut Vec<u32>, loads: &BTreeMap<u32, Load>) {
+        self.write(numbers, loads.iter().map(|(shard, load)| (shard << u16::BITS) | u32::from(load.0)));
+    }
+}
+
+fn read_plan(numbers: &[u32]) -> Option<Plan> {
+    Some(Plan::from(Content {
+        generation: PLAN_GENERATION.read(numbers).next()?,
+        fleet: PLAN_FLEET.read(numbers).next()?,
+        exceptions: PLAN_EXCEPTION.read_by_shard(numbers, TAG_BITS).collect(),
+        loads: PLAN_LOAD.read_loads(numbers),
+    }))
+}
+
+fn write_plan(numbers: &mut Vec<u32>, plan: &Content) {
+    PLAN_GENERATION.write(numbers, [plan.generation]);
+    PLAN_FLEET.write(numbers, [plan.fleet]);
+    PLAN_EXCEPTION.write_by_shard(numbers, TAG_BITS, &plan.exceptions);
+    PLAN_LOAD.write_loads(numbers, &plan.loads);
 }
 
 impl From<Vec<u32>> for Notes {
     fn from(numbers: Vec<u32>) -> Self {
         let figures = |port: u32| Figures {
             message_port: (port != 0).then_some(port as u16),
-            rates: RATE.read(&numbers).map(|value| (value >> RATE_BITS, value % (1 << RATE_BITS))).collect(),
+            rates: RATE.read_by_shard(&numbers, RATE_BITS).collect(),
+            loads: LOAD.read_loads(&numbers),
         };
         let mut notes = Self {
             unclean: UNCLEAN.read(&numbers).collect(),
@@ -167,6 +228,8 @@ impl From<Vec<u32>> for Notes {
         };
         notes.port.reached = REACHED.read(&numbers).collect();
         notes.port.unreached = UNREACHED.read(&numbers).collect();
+        notes.balance.pauses = PAUSES.read(&numbers).next().unwrap_or(0);
+        notes.balance.plan = read_plan(&numbers).map(Arc::new);
         for flag in FLAG.read(&numbers).filter_map(|index| FLAGS.get(index as usize)) {
             *flag(&mut notes) = true;
         }
@@ -195,9 +258,14 @@ impl From<Notes> for Vec<u32> {
         ANSWER.write(&mut numbers, notes.answers);
         REACHED.write(&mut numbers, notes.port.reached);
         UNREACHED.write(&mut numbers, notes.port.unreached);
+        PAUSES.write(&mut numbers, Some(notes.balance.pauses).filter(|pauses| *pauses > 0));
+        if let Some(plan) = notes.balance.plan {
+            write_plan(&mut numbers, plan.content());
+        }
         if let Some(figures) = notes.figures {
             PORT.write(&mut numbers, [u32::from(figures.message_port.unwrap_or(0))]);
-            RATE.write(&mut numbers, figures.rates.into_iter().map(|(shard, bits)| (shard << RATE_BITS) | bits));
+            RATE.write_by_shard(&mut numbers, RATE_BITS, &figures.rates);
+            LOAD.write_loads(&mut numbers, &figures.loads);
         }
         numbers.sort_unstable();
         numbers
@@ -212,7 +280,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
-    use crate::sharding::MAX_SHARDS;
+    use crate::sharding::{MAX_BALANCED_SHARDS, MAX_SHARDS};
 
     #[track_caller]
     fn assert_numbers(numbers: &[u32], set: impl FnOnce(&mut Notes)) {
@@ -241,6 +309,20 @@ mod tests {
         assert_numbers(&[0x10_0000], |notes| notes.figures = Some(Figures::default()));
         let figures = Figures::new(Some(80), [(1, 0), (2, 1)].into_iter());
         assert_numbers(&[0x10_0050, 0x8004_fe00], |notes| notes.figures = Some(figures));
+    }
+
+    #[test]
+    fn the_notes_of_balancing_have_pinned_numbers() {
+        let last = MAX_BALANCED_SHARDS - 1;
+        let loads = BTreeMap::from([(last, Load::new(2048))]);
+        assert_numbers(&[0x1_0012], |notes| notes.balance.enabled = true);
+        assert_numbers(&[0x80_0003], |notes| notes.balance.pauses = 3);
+        let figures = Figures { loads: loads.clone(), ..Figures::default() };
+        assert_numbers(&[0x10_0000, 0x2fff_0a00], |notes| notes.figures = Some(figures));
+        let plan = Plan::from(Content { generation: 5, fleet: 6, exceptions: [(last, 7)].into(), loads });
+        assert_numbers(&[0x100_0005, 0x200_0006, 0x1fff_0a00, 0x7ffc_0007], |notes| {
+            notes.balance.plan = Some(plan.into())
+        });
     }
 
     #[test]

@@ -1,10 +1,11 @@
-//! Derives the request rates of this node's shards from samples, and detects the shards that are stuck.
+//! Derives the request rates and loads of this node's shards from samples, and detects the shards that are stuck.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ShardMachine;
 use super::handoff::{Phase, Slot};
+use crate::sharding::balance::Window;
 use crate::wording::list;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,6 +41,8 @@ impl StuckPolicy {
 pub struct Sample {
     /// The number of requests since the previous sample.
     pub requests: u64,
+    /// The cost that the shard has charged since the previous sample, or `None` if this run has never charged any.
+    pub cost: Option<u64>,
     /// Set while the shard has unfinished work. The number changes whenever the shard makes progress.
     pub working: Option<u64>,
     /// Set while the shard's code is executing. The number changes whenever the shard yields its thread.
@@ -60,6 +63,7 @@ struct History {
     window_began: Duration,
     requests: u64,
     per_minute: u64,
+    load: Option<Window>,
     working: Unchanged,
     executing: Unchanged,
 }
@@ -108,12 +112,18 @@ impl ShardMachine {
         }
         let mut previous = std::mem::replace(&mut self.activity, Activity { sampled_at: now, runs: BTreeMap::new() });
         for shard in 0..self.config.shards {
-            let Some(run) = &self.slots[shard as usize].run else { continue };
+            let slot = &mut self.slots[shard as usize];
+            let Some(run) = &slot.run else { continue };
             let history = previous.runs.remove(&shard).filter(|history| history.began == run.began);
             let mut history =
                 history.unwrap_or(History { began: run.began, window_began: run.began, ..History::default() });
             let sample = sample(shard);
             history.count(now, sample.requests);
+            if let Some(round) = self.config.balance_round {
+                let window = history.load.get_or_insert_with(|| Window::new(run.began, round, slot.load));
+                window.add(now, sample.cost.unwrap_or(sample.requests));
+                slot.load = window.mean();
+            }
             history.working.update(sample.working, gap);
             history.executing.update(sample.executing, gap);
             let StuckPolicy { after, restart } = self.config.stuck;

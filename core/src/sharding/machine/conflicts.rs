@@ -117,6 +117,7 @@ impl ShardMachine {
                 }
                 slot.moves = slot.moves.max(held.moves);
                 slot.epoch = held.epoch;
+                slot.load = member.claim.load(held.shard).or(slot.load);
                 slot.unclean = false;
             }
         }

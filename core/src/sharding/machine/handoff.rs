@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::standby::FailedLoads;
 use super::{Origin, Output, ShardMachine, Stage, StopReason};
+use crate::sharding::balance::Load;
 use crate::sharding::claim::{Held, View};
 use crate::sharding::leases::{Goal, LeaseEvent, Tenure};
 use crate::sharding::roster::Agreement;
@@ -18,6 +19,10 @@ pub(super) const RESTART_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Slot {
     pub(super) target: Option<Peer>,
+    /// Whether the target differs from the one in the placement by count.
+    pub(super) moved_for_load: bool,
+    /// The latest load that an owner has measured, if the table is balanced.
+    pub(super) load: Option<Load>,
     /// The live peer with the latest claim to the shard.
     pub(super) holder: Option<Peer>,
     pub(super) run: Option<Run>,
@@ -124,6 +129,10 @@ impl ShardMachine {
                 && holder.claim.view != self.view
             {
                 slot.waiting_since = slot.waiting_since.max(Some(holder.changed_at));
+            }
+            // A better balance does not justify a second owner beside a silent one.
+            if is_waiting && is_target && self.balancer.is_replanned && self.rules.has(Rule::NoTakeoverForLoad) {
+                slot.waiting_since = Some(now);
             }
             let overdue = slot.waiting_since.is_some_and(|since| now >= since + timeout);
             let is_free = slot.holder.is_none();

@@ -81,7 +81,9 @@ impl ShardMachine {
         publisher.claim = Some(claim.clone());
         publisher.in_flight = true;
         publisher.quiet_since = now;
-        claim.notes.figures = Some(Figures::new(self.config.message_port, self.activity.rates()));
+        let mut figures = Figures::new(self.config.message_port, self.activity.rates());
+        figures.loads.extend(self.own_loads());
+        claim.notes.figures = Some(figures);
         let id = &self.config.own.id;
         let urgent_for = std::mem::take(&mut self.urgent_for);
         self.outputs.push_back(Output::Publish(Box::new(Publication {
@@ -144,6 +146,7 @@ impl ShardMachine {
             failing: self.is_failing(),
             isolated: self.was_isolated(),
             port: self.port_notes(),
+            balance: self.balance_notes(),
             ..self.store_notes()
         };
         Claim {

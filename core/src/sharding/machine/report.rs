@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::handoff::{Phase, Slot};
 use super::{Output, ShardMachine, Stage, Summary};
 use crate::cold::ColdSort as _;
+use crate::sharding::balance::Load;
 use crate::sharding::leases::Leases;
 use crate::sharding::roster::Agreement;
 use crate::sharding::status::{InstanceShards, ShardStatus, ShardingStatus};
@@ -157,19 +158,44 @@ impl ShardMachine {
         })
     }
 
+    fn shard_statuses(&self) -> Vec<ShardStatus> {
+        let is_balanced = self.participant_without_balancing().is_none();
+        let status = |(shard, slot): (u32, &Slot)| {
+            let owner = self.known_owner(slot);
+            let requests_per_minute = self.rate(shard, slot);
+            let load = if is_balanced { slot.load.map(Load::per_minute) } else { requests_per_minute };
+            ShardStatus {
+                shard,
+                owner: owner.map(|peer| peer.id.to_string()),
+                target: slot.target.as_ref().map(|peer| peer.id.to_string()),
+                epoch: slot.epoch,
+                moves: slot.moves,
+                requests_per_minute,
+                load: owner.and(load),
+                moved_for_load: slot.moved_for_load,
+            }
+        };
+        (0..).zip(&self.slots).map(status).collect()
+    }
+
     /// Returns the status. The caller fills in the ring's name and the number of waiting requests.
     #[must_use]
     pub fn status(&self) -> ShardingStatus {
-        let mut counts = BTreeMap::<&str, usize>::new();
-        for owner in self.slots.iter().filter_map(|slot| self.known_owner(slot)) {
-            *counts.entry(&owner.id).or_default() += 1;
+        let shards = self.shard_statuses();
+        let mut by_owner = BTreeMap::<Option<&str>, Vec<&ShardStatus>>::new();
+        for shard in &shards {
+            by_owner.entry(shard.owner.as_deref()).or_default().push(shard);
         }
-        let instance = |peer: &Peer, weight, live| InstanceShards {
-            id: peer.id.to_string(),
-            addr: peer.addr.to_string(),
-            weight,
-            live,
-            shards: counts.get(&*peer.id).copied().unwrap_or(0),
+        let instance = |peer: &Peer, weight, live| {
+            let owned = by_owner.get(&Some(&*peer.id)).map_or(&[][..], Vec::as_slice);
+            InstanceShards {
+                id: peer.id.to_string(),
+                addr: peer.addr.to_string(),
+                weight,
+                live,
+                shards: owned.len(),
+                load: owned.iter().try_fold(0, |sum: u64, shard| Some(sum.saturating_add(shard.load?))),
+            }
         };
         let own = self.config.weight.map(|_| &self.config.own);
         let others = self.roster.members.values().filter(|member| own.is_none_or(|own| own.id != member.peer.id));
@@ -179,14 +205,6 @@ impl ShardMachine {
             .chain(own.map(|own| instance(own, self.weight(), self.takes_part())))
             .collect();
         instances.cold_sort_by(|a, b| a.id.cmp(&b.id));
-        let shard = |(shard, slot): (u32, &Slot)| ShardStatus {
-            shard,
-            owner: self.known_owner(slot).map(|peer| peer.id.to_string()),
-            target: slot.target.as_ref().map(|peer| peer.id.to_string()),
-            epoch: slot.epoch,
-            moves: slot.moves,
-            requests_per_minute: self.rate(shard, slot),
-        };
         let summary = self.summary();
         ShardingStatus {
             name: self.config.name.clone(),
@@ -197,7 +215,8 @@ impl ShardMachine {
             problem: summary.refusal.or(summary.problem).or(summary.stuck),
             counters: self.counters,
             instances,
-            shards: (0..).zip(&self.slots).map(shard).collect(),
+            shards,
+            balancing: self.balancing_status(),
             ..ShardingStatus::default()
         }
     }

@@ -44,6 +44,12 @@ fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result
             world.nodes[node].inbound_blocked_until = world.now + ms(25_000);
         }
     }
+    finish(&mut world, faults)
+}
+
+/// Ends the faults, lets the fleet settle, and checks its history. Returns the number of acknowledged writes.
+pub(super) fn finish(world: &mut World, faults: Faults) -> Result<u64, String> {
+    let leases = world.config.lease.is_some();
     world.unreliable = false;
     world.advance(ms(30_000));
     for node in 0..NODES {
@@ -62,7 +68,7 @@ fn run(seed: u64, leases: bool, faults: Faults, removed: Option<Rule>) -> Result
         return Err(format!("the shards {:?} resumed with outdated state", world.stale_resumptions));
     }
     // If a safety rule was removed, the fleet need not settle. Only violations in the history count.
-    settled.or_else(|error| removed.map(drop).ok_or(error))?;
+    settled.or_else(|error| world.removed.map(drop).ok_or(error))?;
     Ok(world.history.writes())
 }
 

@@ -78,6 +78,8 @@ pub(super) struct Node {
     pub(super) stores: Vec<usize>,
     /// Whether the node publishes no notes, like release 0.1.1.
     pub(super) legacy: bool,
+    /// Whether the node neither reports loads nor follows plans, like release 0.1.3.
+    pub(super) places_by_count: bool,
     /// Like `store_cut_until`, for each store alone.
     pub(super) cut_from_until: [Duration; 3],
     pub(super) ordered: Vec<Result<(), String>>,
@@ -141,6 +143,8 @@ pub(super) struct World {
     pub(super) publications: usize,
     /// The shards that resumed from a node's own state, although another node had run them meanwhile.
     pub(super) stale_resumptions: Vec<u32>,
+    /// The cost that each shard charges per sample. Shards are not sampled while this is empty.
+    pub(super) costs: Vec<u64>,
     /// The node that last started each shard.
     last_starters: BTreeMap<u32, usize>,
     queue: BTreeMap<(Duration, u64), (usize, u64, Event)>,
@@ -173,6 +177,7 @@ impl World {
                 stop_before_lapse: true,
                 stuck: crate::sharding::StuckPolicy::DEFAULT,
                 message_port: None,
+                balance_round: None,
             },
             removed: None,
             unreliable: false,
@@ -181,6 +186,7 @@ impl World {
             requests: 0,
             publications: 0,
             stale_resumptions: Vec::new(),
+            costs: Vec::new(),
             last_starters: BTreeMap::new(),
             queue: BTreeMap::new(),
             serial: 0,
@@ -203,10 +209,12 @@ impl World {
 
     pub(super) fn start(&mut self, node: usize) {
         let local = self.nodes[node].local(self.now);
-        let Node { id, stores, legacy, seedless, unloadable, life, rate, .. } = std::mem::take(&mut self.nodes[node]);
+        let Node { id, stores, legacy, places_by_count, seedless, unloadable, life, rate, .. } =
+            std::mem::take(&mut self.nodes[node]);
         let own = Peer::new(id.clone(), format!("n{node}:80"));
         let lease_stores = stores.iter().map(|store| STORES[*store].to_owned()).collect();
-        let config = Config { own, lease_stores, incarnation: self.rng.random(), ..self.config.clone() };
+        let balance_round = self.config.balance_round.filter(|_| !places_by_count);
+        let config = Config { own, lease_stores, balance_round, incarnation: self.rng.random(), ..self.config.clone() };
         let machine = Some(ShardMachine::new(local, config).without(self.removed));
         let seed =
             self.nodes.iter().find(|peer| !seedless && peer.machine.is_some() && self.now >= peer.isolated_until);
@@ -219,6 +227,7 @@ impl World {
             id,
             stores,
             legacy,
+            places_by_count,
             seedless,
             unloadable,
             life,
@@ -476,6 +485,9 @@ impl World {
         let local = node.local(now);
         let machine = node.machine.as_mut().unwrap();
         input.into_iter().for_each(|input| machine.handle(local, input));
+        if !self.costs.is_empty() {
+            machine.observe(local, |shard| Sample { cost: Some(self.costs[shard as usize]), ..Sample::default() });
+        }
         machine.step(local);
         let outputs: Vec<_> = std::iter::from_fn(|| machine.poll_output()).collect();
         let deadline = machine.next_deadline();

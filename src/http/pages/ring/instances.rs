@@ -9,9 +9,9 @@ use maud::{Markup, html};
 use super::diagram::Diagram;
 use crate::http::call::{Call, encode};
 use crate::http::error::ApiError;
-use crate::http::pages::display::{ago, count, name, percent, visible};
+use crate::http::pages::display::{ago, count, name, visible};
 use crate::http::pages::layout::may_change;
-use crate::http::pages::parts::{Tone, badge, table_with_head};
+use crate::http::pages::parts::{Tone, badge, share_bar, table_with_head};
 use crate::http::types::{InstanceStatus, RingStatus};
 
 /// A sortable column.
@@ -78,10 +78,7 @@ pub(super) fn table(call: &Call, status: &RingStatus, diagram: &Diagram<'_>) -> 
                 td { (ago(one.heartbeat_age_s)) }
                 td { (name(&one.zone)) }
                 td { (one.tokens) }
-                td {
-                    @let width = format!("{:.0}%", 100.0 * one.ownership / largest);
-                    svg.share aria-hidden="true" { rect width=(width) height="100%" {} } (percent(one.ownership))
-                }
+                td { (share_bar(one.ownership, largest)) }
                 @if may { td { a href={ "?forget=" (encode(&one.id)) } { "forget…" } } }
             }
         }

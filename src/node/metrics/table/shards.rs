@@ -1,6 +1,6 @@
 //! Metrics for shard tables. A node without tables exports none of them.
 
-use annulus_core::sharding::{ShardState, ShardStatus, ShardingStatus};
+use annulus_core::sharding::{LoadShares, ShardState, ShardStatus, ShardingStatus};
 
 use super::super::view::{NodeView, labelled};
 use super::super::{Metric, Sample, Value};
@@ -30,6 +30,16 @@ pub(super) static METRICS: &[Metric] = &[
     gauge("annulus_shard_moves", "How often each shard that this node runs has changed its owner", SHARD, |node| {
         by_owned_shard(node, |shard| shard.moves)
     }),
+    gauge(
+        "annulus_shard_load_imbalance",
+        "Load of the busiest instance over the mean, by weight; absent without a known load",
+        TABLE,
+        |node| {
+            labelled(tables(node)?.iter().filter_map(|table| {
+                Some(([table.ring.clone(), table.name.clone()], LoadShares::of(table)?.imbalance()))
+            }))
+        },
+    ),
     counter("annulus_shard_starts", "Shards started on this node", TABLE, |node| {
         by_table(node, |table| table.counters.started)
     }),

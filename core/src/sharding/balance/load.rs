@@ -1,0 +1,71 @@
+//! Measures a shard's load, and encodes it for claims and plans.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+const MANTISSA_BITS: u32 = 10;
+
+/// Loads are cut off at this many bits, so that their sums and products cannot overflow.
+const VALUE_BITS: u32 = 48;
+
+/// The number of half rounds that a [`Window`] covers.
+const BUCKETS: usize = 10;
+
+/// A load per minute, to within 0.2 %, as a shift followed by a mantissa. This is a wire format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::sharding) struct Load(pub(in crate::sharding) u16);
+
+impl Load {
+    pub(in crate::sharding) fn new(per_minute: u64) -> Self {
+        let value = per_minute.min((1 << VALUE_BITS) - 1);
+        let shift = (u64::BITS - value.leading_zeros()).saturating_sub(MANTISSA_BITS);
+        Self((shift << MANTISSA_BITS) as u16 | (value >> shift) as u16)
+    }
+
+    pub(in crate::sharding) fn per_minute(self) -> u64 {
+        let shift = u32::from(self.0 >> MANTISSA_BITS).min(VALUE_BITS - MANTISSA_BITS);
+        u64::from(self.0 % (1 << MANTISSA_BITS)) << shift
+    }
+}
+
+/// The load of a running shard over the last five rounds. Unlike an exponential average, it forgets even an absurd
+/// charge within that time.
+#[derive(Debug)]
+pub(in crate::sharding) struct Window {
+    bucket_length: Duration,
+    /// The finished buckets, oldest first.
+    buckets: VecDeque<Load>,
+    /// The start of the current bucket, and its load so far.
+    since: Duration,
+    amount: u64,
+}
+
+impl Window {
+    /// Creates a window that continues from the load of the shard's previous run, if that is known.
+    pub(in crate::sharding) fn new(now: Duration, round: Duration, previous: Option<Load>) -> Self {
+        let buckets = previous.map(|load| [load; BUCKETS].into()).unwrap_or_default();
+        Self { bucket_length: round / 2, buckets, since: now, amount: 0 }
+    }
+
+    pub(in crate::sharding) fn add(&mut self, now: Duration, amount: u64) {
+        self.amount = self.amount.saturating_add(amount);
+        let length = now.saturating_sub(self.since);
+        if length < self.bucket_length {
+            return;
+        }
+
+        if self.buckets.len() == BUCKETS {
+            self.buckets.pop_front();
+        }
+        let per_minute = self.amount as f64 * 60.0 / length.as_secs_f64();
+        self.buckets.push_back(Load::new(per_minute.round() as u64));
+        self.since = now;
+        self.amount = 0;
+    }
+
+    /// Returns the mean load, or `None` until the first bucket is finished.
+    pub(in crate::sharding) fn mean(&self) -> Option<Load> {
+        let sum: u64 = self.buckets.iter().map(|load| load.per_minute()).sum();
+        sum.checked_div(self.buckets.len() as u64).map(Load::new)
+    }
+}

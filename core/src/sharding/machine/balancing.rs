@@ -1,0 +1,199 @@
+//! Spreads plans and pauses among the participants, sets the shards' targets, and runs the planner when that is safe.
+//!
+//! Each participant remembers the best plan that it has seen, but only the first few publish it. If no live claim has
+//! it, every participant that remembers it publishes it again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{ShardMachine, Stage};
+use crate::sharding::balance::{BALANCE_ROUND, Fleet, Load, MIN_LOAD, Plan, Planner, is_enough};
+use crate::sharding::claim::{BalanceNotes, Claim, MAX_PAUSES};
+use crate::sharding::roster::{Agreement, Member};
+use crate::sharding::status::BalancingStatus;
+
+/// The number of participants that publish the plan.
+const CARRIERS: usize = 3;
+
+#[derive(Debug)]
+pub(super) struct Balancer {
+    planner: Planner,
+    plan: Option<Arc<Plan>>,
+    carries_plan: bool,
+    /// The highest [`BalanceNotes::pauses`] that this node has seen or set.
+    pauses: u32,
+    /// The current view's fleet, and its digest without the plan.
+    fleet: Fleet,
+    members: Option<u64>,
+    /// Whether the current view differs from the previous one only in its plan.
+    pub(super) is_replanned: bool,
+}
+
+impl Balancer {
+    pub(super) fn new(round: Option<Duration>) -> Self {
+        Self {
+            planner: Planner::new(round.unwrap_or(BALANCE_ROUND)),
+            plan: None,
+            carries_plan: false,
+            pauses: 0,
+            fleet: Fleet::default(),
+            members: None,
+            is_replanned: false,
+        }
+    }
+
+    const fn is_paused(&self) -> bool {
+        self.pauses % 2 == 1
+    }
+}
+
+impl ShardMachine {
+    const fn balances(&self) -> bool {
+        self.takes_part() && self.config.balance_round.is_some()
+    }
+
+    /// Returns a live participant that is older or has balancing switched off. It may be this node.
+    pub(super) fn participant_without_balancing(&self) -> Option<&str> {
+        if self.takes_part() && !self.balances() {
+            return Some(&self.config.own.id);
+        }
+        self.roster.live().find(|member| !member.claim.notes.balance.enabled).map(|member| &*member.peer.id)
+    }
+
+    pub(super) fn plan_in_force(&self) -> Option<&Plan> {
+        self.balancer.plan.as_deref().filter(|_| self.participant_without_balancing().is_none())
+    }
+
+    #[cfg(test)]
+    pub(in crate::sharding) fn plan_generation(&self) -> Option<u32> {
+        Some(self.plan_in_force()?.content().generation)
+    }
+
+    /// Takes the best plan and the latest pause from the claims. A node that cannot publish them remembers neither.
+    pub(super) fn adopt_plan(&mut self) {
+        let balances = self.balances();
+        let balancer = &mut self.balancer;
+        if !balances {
+            balancer.plan = None;
+            balancer.pauses = 0;
+        }
+        // The claims of ended processes count too, so that a pause lasts as long as the board.
+        let pauses = self.roster.members.values().map(|member| member.claim.notes.balance.pauses);
+        balancer.pauses = pauses.fold(balancer.pauses, u32::max);
+        let published = self.roster.live().filter_map(|member| member.claim.notes.balance.plan.as_ref());
+        balancer.plan = published.chain(&balancer.plan).max_by_key(|plan| plan.rank()).cloned();
+
+        let Some(plan) = &balancer.plan else { return };
+        let is_earlier = |member: &Member| member.peer.id < self.config.own.id;
+        let is_carrier =
+            |member: &&Member| member.claim.notes.balance.plan.as_ref().is_some_and(|one| one.hash() == plan.hash());
+        // Of several nodes that have stepped in, the first continues.
+        let is_needed = match self.roster.live().find(is_carrier) {
+            Some(carrier) => balancer.carries_plan && !is_earlier(carrier),
+            None => true,
+        };
+        balancer.carries_plan = is_needed || !self.roster.live().nth(CARRIERS - 1).is_some_and(is_earlier);
+    }
+
+    /// Sets each shard's target under a new view. `members` is the view's digest without the plan.
+    pub(super) fn set_targets(&mut self, now: Duration, members: u64, fleet: Fleet) {
+        let targets = Plan::targets_under(self.plan_in_force(), &fleet);
+        let balancer = &mut self.balancer;
+        balancer.is_replanned = balancer.members.replace(members) == Some(members);
+        if !balancer.is_replanned {
+            balancer.planner.record_new_members(now);
+        }
+
+        for (shard, slot) in self.slots.iter_mut().enumerate() {
+            let target = targets.get(shard).map(|instance| &fleet.instances[*instance].peer);
+            if balancer.is_replanned && target != slot.target.as_ref() {
+                balancer.planner.record_move(now, shard as u32);
+            }
+            slot.target = target.cloned();
+            slot.moved_for_load = targets.get(shard) != fleet.homes.get(shard);
+        }
+        balancer.fleet = fleet;
+    }
+
+    /// Runs a round of the planner, if this node is the first participant. A new plan takes effect in the next step.
+    pub(super) fn plan_moves(&mut self, now: Duration) {
+        let is_first = || self.roster.live().next().is_none_or(|first| self.config.own.id < first.peer.id);
+        if !(self.balances() && self.balancer.planner.is_due(now) && is_first()) {
+            return;
+        }
+        if self.balancer.is_paused() || self.balancing_blocker().is_some() {
+            return self.balancer.planner.skip_round(now);
+        }
+
+        let loads: Vec<Load> = self.slots.iter().map(|slot| slot.load.unwrap_or_default()).collect();
+        let balancer = &mut self.balancer;
+        if let Some(plan) = balancer.planner.run_round(now, &balancer.fleet, balancer.plan.as_deref(), &loads) {
+            balancer.plan = Some(Arc::new(plan));
+            balancer.carries_plan = true;
+        }
+    }
+
+    /// Returns the reason why no plan may be made now, other than a pause.
+    fn balancing_blocker(&self) -> Option<String> {
+        if let Some(id) = self.participant_without_balancing() {
+            return Some(format!("instance {id} does not have balance_by_load, so shards are placed by count"));
+        }
+        let mut claims = self.roster.live().map(|member| &member.claim).chain(self.echo().filter(|own| !own.left));
+        if claims.any(|claim| claim.notes.port.blocked || !claim.notes.port.unreached.is_empty()) {
+            return Some("a message port is unreachable, so a move could lose its state".to_owned());
+        }
+        if self.balancer.planner.has_new_members(self.now) {
+            return Some("the participants have changed in the last two minutes".to_owned());
+        }
+        if self.minority || (self.takes_part() && self.agreement != Agreement::Full) {
+            return Some("not all participants have agreed on the placement".to_owned());
+        }
+        if self.is_moving() {
+            return Some("shards are moving".to_owned());
+        }
+        let load = self.slots.iter().filter_map(|slot| slot.load).map(|load| u128::from(load.per_minute())).sum();
+        let is_idle = !is_enough(load, self.balancer.fleet.instances.len());
+        is_idle.then(|| format!("the mean load of an instance is below {MIN_LOAD} a minute"))
+    }
+
+    pub(super) fn balance_notes(&self) -> BalanceNotes {
+        if self.config.balance_round.is_none() {
+            return BalanceNotes::default();
+        }
+        let plan = self.balancer.plan.clone().filter(|_| self.balancer.carries_plan && self.takes_part());
+        BalanceNotes { enabled: true, pauses: self.balancer.pauses, plan }
+    }
+
+    /// Returns the known loads of the shards that run on this node.
+    pub(super) fn own_loads(&self) -> impl Iterator<Item = (u32, Load)> {
+        let running = (0..).zip(&self.slots).filter(|(_, slot)| slot.run.is_some() && self.balances());
+        running.filter_map(|(shard, slot)| Some((shard, slot.load?)))
+    }
+
+    pub(super) fn balancing_status(&self) -> Option<BalancingStatus> {
+        let is_enabled = self.balances() || self.roster.live().any(|member| member.claim.notes.balance.enabled);
+        is_enabled.then(|| BalancingStatus { paused: self.balancer.is_paused(), blocked_by: self.balancing_blocker() })
+    }
+
+    /// Pauses or resumes balancing on all participants, from the next step on.
+    ///
+    /// # Errors
+    /// Returns the reason if this node does not take part in balancing.
+    pub fn set_balancing_paused(&mut self, paused: bool) -> Result<(), String> {
+        if !self.balances() || self.stage != Stage::Active {
+            return Err("this node does not run the table's shards with balance_by_load; use one that does".to_owned());
+        }
+        // The count rises even if the state seems right, to override a change that has yet to arrive.
+        let step = if self.balancer.is_paused() == paused { 2 } else { 1 };
+        self.balancer.pauses = (self.balancer.pauses + step).min(MAX_PAUSES);
+        Ok(())
+    }
+
+    /// Returns whether balancing is paused, or `None` until all live participants that balance have published that.
+    #[must_use]
+    pub fn agreed_pause(&self) -> Option<bool> {
+        let agrees = |claim: &Claim| !claim.notes.balance.enabled || claim.notes.balance.pauses == self.balancer.pauses;
+        let is_agreed = self.echo().is_some_and(agrees) && self.roster.live().all(|member| agrees(&member.claim));
+        (is_agreed && !self.minority).then_some(self.balancer.is_paused())
+    }
+}

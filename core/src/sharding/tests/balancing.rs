@@ -1,0 +1,206 @@
+//! Placement by load in fleets of shard machines, with short rounds.
+
+use std::time::Duration;
+
+use rand::RngExt as _;
+
+use super::histories::{Faults, NODES, finish, inject};
+use super::world::{World, ms};
+use crate::sharding::rules::Rule;
+use crate::sharding::{Input, LoadShares, ShardMachine, place};
+use crate::test_support::seeds::{assert_total, repetitions, seeds};
+
+const ROUND: Duration = ms(1000);
+
+/// Returns a running fleet without load.
+fn idle(seed: u64, nodes: usize, adjust: impl FnOnce(&mut World)) -> World {
+    let mut world = World::new(seed, nodes, false);
+    world.config.shards = 40;
+    world.config.balance_round = Some(ROUND);
+    adjust(&mut world);
+    world.started()
+}
+
+/// Makes the shards that a node runs now five times as costly as the others.
+fn heat(world: &mut World, node: usize) {
+    let hot = world.history.held_by(node);
+    world.costs = (0..world.config.shards).map(|shard| if hot.contains(&shard) { 500 } else { 100 }).collect();
+}
+
+fn balanced(nodes: usize) -> World {
+    let mut world = idle(0, nodes, |_| {});
+    heat(&mut world, 1);
+    world.advance(60 * ROUND);
+    assert!(is_placed_by_load(&world, 0));
+    world
+}
+
+fn owners(world: &World) -> Vec<String> {
+    world.check_settled().unwrap();
+    world.status(0).shards.into_iter().map(|shard| shard.owner.unwrap()).collect()
+}
+
+fn is_placed_by_load(world: &World, observer: usize) -> bool {
+    world.status(observer).shards.iter().any(|shard| shard.moved_for_load)
+}
+
+fn machine(world: &mut World, node: usize) -> &mut ShardMachine {
+    world.nodes[node].machine.as_mut().unwrap()
+}
+
+fn blocker(world: &World) -> String {
+    world.status(0).balancing.unwrap().blocked_by.unwrap()
+}
+
+#[test]
+fn one_participant_without_balancing_restores_the_placement_by_count() {
+    let mut world = balanced(3);
+    world.nodes[2].places_by_count = true;
+    world.restart(2);
+    world.advance(30 * ROUND);
+    let by_count = place(&world.config.name, 40, &[("n0", 1), ("n1", 1), ("n2", 1)]);
+    assert_eq!(owners(&world), Vec::from_iter(by_count.iter().map(|node| format!("n{}", node.unwrap()))));
+    assert!(blocker(&world).contains("instance n2 does not have"));
+    assert!(machine(&mut world, 2).set_balancing_paused(true).is_err());
+}
+
+#[test]
+fn the_plan_and_a_pause_outlast_all_carriers_and_then_all_other_nodes() {
+    let mut world = balanced(6);
+    machine(&mut world, 4).set_balancing_paused(true).unwrap();
+    assert_eq!(machine(&mut world, 4).agreed_pause(), None);
+    world.advance(5 * ROUND);
+    assert_eq!(machine(&mut world, 4).agreed_pause(), Some(true));
+    let before = owners(&world);
+
+    heat(&mut world, 2);
+    for nodes in [0..3, 3..6] {
+        nodes.for_each(|node| world.restart(node));
+        world.advance(30 * ROUND);
+        assert_eq!(owners(&world), before);
+    }
+
+    machine(&mut world, 1).set_balancing_paused(false).unwrap();
+    world.advance(60 * ROUND);
+    assert_ne!(owners(&world), before);
+    world.history.check(world.now).unwrap();
+}
+
+#[test]
+fn a_drained_node_gets_no_shard_and_the_others_stay_balanced() {
+    let mut world = balanced(4);
+    machine(&mut world, 0).set_balancing_paused(true).unwrap();
+    world.input(2, Input::Drain(true));
+    world.advance(20 * ROUND);
+    assert!(!owners(&world).contains(&"n2".to_owned()));
+    assert!(LoadShares::of(&world.status(0)).unwrap().imbalance() < 1.15);
+}
+
+#[test]
+fn no_shard_moves_for_a_small_load_or_beside_a_blocked_port() {
+    let mut world = idle(0, 3, |world| world.config.message_port = Some(1));
+    let before = owners(&world);
+    heat(&mut world, 1);
+    world.costs.iter_mut().for_each(|cost| *cost /= 500);
+    world.advance(30 * ROUND);
+    assert!(blocker(&world).contains("below 600"));
+
+    world.nodes[1].outbound_blocked_until = Duration::MAX;
+    world.advance(30 * ROUND);
+    heat(&mut world, 1);
+    world.advance(30 * ROUND);
+    assert!(blocker(&world).contains("message port"));
+    assert_eq!(owners(&world), before);
+}
+
+#[test]
+fn a_move_for_load_takes_no_shard_from_a_silent_owner() {
+    let history = |removed| {
+        let mut world = idle(0, 3, |world| world.removed = removed);
+        world.death_timeout = ms(120_000);
+        machine(&mut world, 0).set_balancing_paused(true).unwrap();
+        heat(&mut world, 1);
+        world.advance(10 * ROUND);
+        world.nodes[1].isolated_until = world.now + ms(50_000);
+        machine(&mut world, 0).set_balancing_paused(false).unwrap();
+        world.advance(ms(120_000));
+        world.check_settled().unwrap();
+        world.history.check(world.now)
+    };
+    history(None).unwrap();
+    assert!(history(Some(Rule::NoTakeoverForLoad)).unwrap_err().starts_with("overlap"));
+}
+
+/// Returns the running node with the smallest id.
+fn planner(world: &World) -> Option<usize> {
+    (0..NODES).filter(|node| world.nodes[*node].machine.is_some()).min_by_key(|node| &world.nodes[*node].id)
+}
+
+/// Advances until just after the planner has moved a shard for load. Returns that node, or `None` after eight rounds.
+fn await_plan(world: &mut World) -> Option<usize> {
+    let node = planner(world)?;
+    let generation = |world: &World| world.nodes[node].machine.as_ref()?.plan_generation();
+    let before = generation(world);
+    (0..80).find_map(|_| {
+        world.advance(ROUND / 10);
+        (generation(world) > before).then_some(node)
+    })
+}
+
+/// Runs a history in which faults follow new plans. Returns the number of those plans.
+fn run(seed: u64, leases: bool, faults: Faults) -> Result<usize, String> {
+    let mut world = World::new(seed, NODES, leases);
+    world.config.shards = 12;
+    world.config.balance_round = Some(ROUND);
+    world.config.message_port = (seed % 3 == 1).then_some(1);
+    let mut world = world.started();
+    world.unreliable = faults == Faults::All;
+
+    let mut plans = 0;
+    while world.now < ms(70_000) {
+        let most = [1000, 1000, u64::MAX][world.rng.random_range(0..3)];
+        world.costs = (0..12).map(|_| most >> world.rng.random_range(0..most.ilog2())).collect();
+        let planner = await_plan(&mut world);
+        plans += usize::from(planner.is_some());
+        let delay = world.random(400);
+        world.advance(delay);
+
+        let other = world.rng.random_range(0..NODES);
+        match (planner, world.rng.random_range(0..8)) {
+            (Some(planner), 0) => world.kill(planner),
+            (Some(planner), 1) if faults == Faults::All => {
+                world.nodes[planner].isolated_until = world.now + world.random(20_000);
+            }
+            (_, draw) if draw == 2 || world.nodes[other].places_by_count => {
+                world.nodes[other].places_by_count ^= true;
+                world.restart(other);
+            }
+            _ => inject(&mut world, faults),
+        }
+    }
+    world.costs.fill(0);
+    finish(&mut world, faults).map(|_| plans)
+}
+
+fn holds(leases: bool, faults: Faults) {
+    let count = repetitions(20, 2000);
+    let checked = |seed| run(seed, leases, faults).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    let plans: usize = seeds(0..count).map(checked).sum();
+    println!("SOAK shards: {count} balanced histories, leases: {leases}, faults: {faults:?}, {plans} disturbed plans");
+    assert_total!(plans as u64 > 2 * count, "only {plans} plans");
+}
+
+#[test]
+fn leases_prevent_overlaps_and_lost_writes_under_all_faults() {
+    holds(true, Faults::All);
+}
+
+#[test]
+fn planned_moves_and_crashes_cause_no_overlap_without_leases() {
+    holds(false, Faults::Planned);
+}
+
+#[test]
+fn a_fleet_without_leases_settles_after_all_faults() {
+    holds(false, Faults::All);
+}
