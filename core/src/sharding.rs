@@ -14,7 +14,7 @@
 //! | `machine` | when to start, stop and cancel a shard, and what to publish |
 //!
 //! Time is a [`Duration`](std::time::Duration) since an arbitrary origin, on a clock that keeps running while the
-//! machine is suspended. Wall clocks are never compared.
+//! machine is suspended. Wall clocks only order an operator's pauses of balancing.
 
 mod balance;
 mod claim;

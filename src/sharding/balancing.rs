@@ -8,14 +8,15 @@ impl ShardRouter {
     /// live participant has confirmed that. There is no built-in timeout, and dropping the future undoes nothing.
     ///
     /// A pause keeps the placement as it is. Moves in progress finish, and shards still move when instances come and go.
-    /// The pause outlasts a rolling restart, but in gossip not a stop of all nodes.
+    /// The pause outlasts a rolling restart, but a stop of all participants can end it.
     ///
     /// # Errors
     /// Returns [`ShardError::Balancing`] if this node does not take part in balancing or an opposite request has
     /// overridden this one, and [`ShardError::Closed`] if this node ends or leaves the table first.
     pub async fn set_balancing_paused(&self, paused: bool) -> Result<(), ShardError> {
         self.while_joined(ShardError::Balancing, async {
-            self.table.machine.lock().set_balancing_paused(paused)?;
+            let (registry, _) = self.ring.sharding();
+            self.table.machine.lock().set_balancing_paused(registry.env.now().unix, paused)?;
             loop {
                 let agreed = self.table.machine.lock().agreed_pause();
                 match agreed {

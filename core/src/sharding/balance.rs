@@ -8,6 +8,7 @@
 mod fleet;
 mod layout;
 mod load;
+mod pause;
 mod plan;
 mod planner;
 mod shares;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 pub(super) use self::fleet::{Fleet, Instance};
 pub(super) use self::load::{Load, Window};
+pub(super) use self::pause::PauseStamp;
 pub(super) use self::plan::{Content, FLEET_BITS, GENERATION_BITS, Plan, TAG_BITS};
 pub(super) use self::planner::Planner;
 pub use self::shares::LoadShares;

@@ -69,6 +69,7 @@ impl FairShare {
 struct Move {
     shard: usize,
     to: usize,
+    gain: u128,
 }
 
 impl<'a> Layout<'a> {
@@ -82,7 +83,7 @@ impl<'a> Layout<'a> {
         self.burdens().iter().any(|burden| burden.exceeds(percent))
     }
 
-    /// Moves up to `budget` shards from overloaded instances to the coldest, and returns their number.
+    /// Moves up to `budget` shards from overloaded instances to colder ones, and returns their number.
     pub(super) fn even_out(&mut self, budget: usize, may_move: impl Fn(u32) -> bool) -> usize {
         let mut moved = BTreeSet::new();
         while moved.len() < budget
@@ -111,27 +112,29 @@ impl<'a> Layout<'a> {
         burdens
     }
 
-    /// Returns the move to the coldest instance that most lowers the sum of the instances' squared loads, each divided by
-    /// its weight. Ties go to the first instance and shard.
+    /// Returns the move with the greatest gain, if any leaves its destination below the present level of its source. Ties
+    /// go to the first instance and shard.
     fn best_move(&self, may_move: impl Fn(usize) -> bool) -> Option<Move> {
         let burdens = self.burdens();
-        let per_weight = |instance: usize, load: u128| (load << SHIFT) / self.fleet.weight(instance);
+        // An instance's load per weight, after it has received `quarters` of further load.
+        let level = |instance: usize, quarters: u128| {
+            ((4 * burdens[instance].load + quarters) << SHIFT) / self.fleet.weight(instance)
+        };
 
-        // Counting one more shard passes over an instance that is too small for any.
-        let mean_load = self.fair.load / self.loads.len() as u128;
-        let open = (0..burdens.len()).filter(|one| burdens[*one].shards < self.fleet.capacity(*one));
-        let to = open.min_by_key(|one| per_weight(*one, burdens[*one].load + mean_load))?;
+        // The coldest instance may be too small for a shard, so the coldest of the largest is tried too.
+        let open = || (0..burdens.len()).filter(|one| burdens[*one].shards < self.fleet.capacity(*one));
+        let coldest = open().min_by_key(|one| level(*one, 0))?;
+        let largest = open().min_by_key(|one| (Reverse(self.fleet.weight(*one)), level(*one, 0)))?;
 
-        // The exact gain compares the two instances after half of the move. Five eighths rule out marginal moves.
-        let gain = |shard: usize| {
-            let from = self.targets[shard];
+        // A moved shard counts a quarter more, which rules out marginal moves.
+        let evaluate = |shard: usize, to: usize| {
             let load = self.loads[shard];
-            let source = per_weight(from, 8 * burdens[from].load - 5 * load);
-            let destination = per_weight(to, 8 * burdens[to].load + 5 * load);
-            load * source.saturating_sub(destination)
+            let gain = load * level(self.targets[shard], 0).saturating_sub(level(to, 5 * load));
+            Move { shard, to, gain }
         };
         let is_candidate = |shard: &usize| burdens[self.targets[*shard]].exceeds(GOAL_PERCENT) && may_move(*shard);
-        let shard = (0..self.targets.len()).filter(is_candidate).min_by_key(|shard| Reverse(gain(*shard)))?;
-        (gain(shard) > 0).then_some(Move { shard, to })
+        let shards = (0..self.targets.len()).filter(is_candidate);
+        let moves = shards.flat_map(|shard| [evaluate(shard, coldest), evaluate(shard, largest)]);
+        moves.filter(|one| one.gain > 0).min_by_key(|one| Reverse(one.gain))
     }
 }

@@ -9,7 +9,7 @@ use super::load::Load;
 use super::plan::Plan;
 
 /// Shards move once an instance has been above this percentage of its limit in [`TRIGGER_ROUNDS`] successive rounds.
-const TRIGGER_PERCENT: u128 = 110;
+pub(super) const TRIGGER_PERCENT: u128 = 110;
 const TRIGGER_ROUNDS: u32 = 2;
 
 /// The percentage of the shards that may move in one round, rounded up.

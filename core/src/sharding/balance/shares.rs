@@ -1,6 +1,7 @@
 //! Derives the figures on load that operators see from a table's status.
 
 use super::is_enough;
+use super::planner::TRIGGER_PERCENT;
 use crate::sharding::status::{InstanceShards, ShardStatus, ShardingStatus};
 
 /// The division of a table's load among its instances.
@@ -32,14 +33,15 @@ impl<'a> LoadShares<'a> {
         accepting(self.status).map(|one| self.part(one.load) / self.fair_part(one)).fold(0.0, f64::max)
     }
 
-    /// Returns the shards whose load alone exceeds every instance's share, if the load is high enough to be balanced.
+    /// Returns the shards that alone would overload any instance, if the load is high enough to be balanced.
     #[must_use]
     pub fn oversized(self) -> Vec<&'a ShardStatus> {
         if !is_enough(self.total_load, accepting(self.status).count()) {
             return Vec::new();
         }
         let largest = accepting(self.status).map(|one| self.fair_part(one)).fold(0.0, f64::max);
-        self.status.shards.iter().filter(|shard| self.part(shard.load) > largest).collect()
+        let limit = largest * TRIGGER_PERCENT as f64 / 100.0;
+        self.status.shards.iter().filter(|shard| self.part(shard.load) > limit).collect()
     }
 
     fn part(self, load: Option<u64>) -> f64 {

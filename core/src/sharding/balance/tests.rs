@@ -87,6 +87,15 @@ fn the_other_instances_are_balanced_beside_a_giant_shard() {
 }
 
 #[test]
+fn a_shard_that_overloads_a_small_instance_moves_to_a_large_one() {
+    let fleet = fleet(30, &[1, 1, 4]);
+    let mut loads = vec![Load::new(600); 30];
+    (0..30).filter(|shard| fleet.homes[*shard] == 0).take(2).for_each(|shard| loads[shard] = Load::new(9000));
+    let ratios = ratios(&fleet, settle(&fleet, &loads).as_ref(), &loads);
+    assert!(ratios.iter().all(|ratio| *ratio < 1.1), "{ratios:?}");
+}
+
+#[test]
 fn any_loads_and_weights_come_to_rest_within_the_limits() {
     for seed in seeds(0..repetitions(200, 2000)) {
         let mut rng = StdRng::seed_from_u64(seed);
@@ -136,7 +145,15 @@ fn the_hash_and_the_targets_of_a_plan_are_pinned() {
         Plan::targets_under(Some(&plan), &fleet(32, weights)).iter().map(ToString::to_string).collect()
     };
     let found = [digits(&[1; 4]), digits(&[1, 0, 1, 1]), digits(&[1, 3, 1, 2, 1]), format!("{:x}", plan.hash())];
-    assert_eq!(found, ["00000000111111112222222233333333", "11000000222220221111111122222222", "41330010111111111222222233333333", "33e54a768b95e6d7"]);
+    assert_eq!(
+        found,
+        [
+            "00000000111111112222222233333333",
+            "11000000222220221111111122222222",
+            "41331000111111111222222233333333",
+            "33e54a768b95e6d7"
+        ]
+    );
 }
 
 #[test]

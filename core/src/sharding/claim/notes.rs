@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::sharding::balance::{Content, FLEET_BITS, GENERATION_BITS, Load, Plan, TAG_BITS};
+use crate::sharding::balance::{Content, FLEET_BITS, GENERATION_BITS, Load, PauseStamp, Plan, TAG_BITS};
 use crate::sharding::lease_stores::LeaseStores;
 use crate::sharding::placement::mix;
 
@@ -23,10 +23,12 @@ const ANSWER: Block = Block { base: 1 << 19, bits: 18 };
 const PORT: Block = Block { base: 1 << 20, bits: 16 };
 const REACHED: Block = Block { base: 1 << 21, bits: 21 };
 const UNREACHED: Block = Block { base: 1 << 22, bits: 21 };
-const PAUSES: Block = Block { base: 1 << 23, bits: 23 };
+/// The two halves of a [`PauseStamp`]. A half that is 0 is left out.
+const PAUSE_HIGH: Block = Block { base: 1 << 23, bits: PauseStamp::BITS / 2 };
+const PAUSE_LOW: Block = Block { base: 1 << 24, bits: PauseStamp::BITS / 2 };
 /// A participant without this number carries no [`Plan`].
-const PLAN_GENERATION: Block = Block { base: 1 << 24, bits: GENERATION_BITS };
-const PLAN_FLEET: Block = Block { base: 1 << 25, bits: FLEET_BITS };
+const PLAN_GENERATION: Block = Block { base: 1 << 25, bits: GENERATION_BITS };
+const PLAN_FLEET: Block = Block { base: 1 << 26, bits: FLEET_BITS };
 /// A shard, followed by its [`Load`] in the plan.
 const PLAN_LOAD: Block = Block { base: 1 << 28, bits: 28 };
 /// A shard, followed by its measured [`Load`].
@@ -38,8 +40,6 @@ const RATE: Block = Block { base: 1 << 31, bits: 31 };
 
 const RATE_BITS: u32 = 17;
 const DROPPED_RATE_BITS: u32 = 31 - RATE_BITS;
-
-pub(in crate::sharding) const MAX_PAUSES: u32 = (1 << PAUSES.bits) - 1;
 
 /// The flags in the order of their numbers. Only append to this list.
 const FLAGS: &[fn(&mut Notes) -> &mut bool] = &[
@@ -125,8 +125,7 @@ pub(in crate::sharding) struct PortNotes {
 pub(in crate::sharding) struct BalanceNotes {
     /// The participant reports loads, and follows the plan if all others do.
     pub(in crate::sharding) enabled: bool,
-    /// Rises whenever an operator pauses or resumes balancing, and is odd during a pause.
-    pub(in crate::sharding) pauses: u32,
+    pub(in crate::sharding) pause: PauseStamp,
     pub(in crate::sharding) plan: Option<Arc<Plan>>,
 }
 
@@ -196,6 +195,17 @@ impl Block {
     }
 }
 
+fn read_pause(numbers: &[u32]) -> PauseStamp {
+    let half = |block: Block| u64::from(block.read(numbers).next().unwrap_or(0));
+    PauseStamp((half(PAUSE_HIGH) << PAUSE_LOW.bits) | half(PAUSE_LOW))
+}
+
+fn write_pause(numbers: &mut Vec<u32>, PauseStamp(stamp): PauseStamp) {
+    let unless_zero = |half: u64| (half > 0).then_some(half as u32);
+    PAUSE_HIGH.write(numbers, unless_zero(stamp >> PAUSE_LOW.bits));
+    PAUSE_LOW.write(numbers, unless_zero(stamp % (1 << PAUSE_LOW.bits)));
+}
+
 fn read_plan(numbers: &[u32]) -> Option<Plan> {
     Some(Plan::from(Content {
         generation: PLAN_GENERATION.read(numbers).next()?,
@@ -228,7 +238,7 @@ impl From<Vec<u32>> for Notes {
         };
         notes.port.reached = REACHED.read(&numbers).collect();
         notes.port.unreached = UNREACHED.read(&numbers).collect();
-        notes.balance.pauses = PAUSES.read(&numbers).next().unwrap_or(0);
+        notes.balance.pause = read_pause(&numbers);
         notes.balance.plan = read_plan(&numbers).map(Arc::new);
         for flag in FLAG.read(&numbers).filter_map(|index| FLAGS.get(index as usize)) {
             *flag(&mut notes) = true;
@@ -258,7 +268,7 @@ impl From<Notes> for Vec<u32> {
         ANSWER.write(&mut numbers, notes.answers);
         REACHED.write(&mut numbers, notes.port.reached);
         UNREACHED.write(&mut numbers, notes.port.unreached);
-        PAUSES.write(&mut numbers, Some(notes.balance.pauses).filter(|pauses| *pauses > 0));
+        write_pause(&mut numbers, notes.balance.pause);
         if let Some(plan) = notes.balance.plan {
             write_plan(&mut numbers, plan.content());
         }
@@ -316,12 +326,12 @@ mod tests {
         let last = MAX_BALANCED_SHARDS - 1;
         let loads = BTreeMap::from([(last, Load::new(2048))]);
         assert_numbers(&[0x1_0012], |notes| notes.balance.enabled = true);
-        assert_numbers(&[0x80_0003], |notes| notes.balance.pauses = 3);
+        assert_numbers(&[0x80_0002, 0x100_0003], |notes| notes.balance.pause = PauseStamp((2 << 23) + 3));
         let figures = Figures { loads: loads.clone(), ..Figures::default() };
         assert_numbers(&[0x10_0000, 0x2fff_0a00], |notes| notes.figures = Some(figures));
         let plan = Plan::from(Content { generation: 5, fleet: 6, exceptions: [(last, 7)].into(), loads });
-        assert_numbers(&[0x100_0005, 0x200_0006, 0x1fff_0a00, 0x7ffc_0007], |notes| {
-            notes.balance.plan = Some(plan.into())
+        assert_numbers(&[0x200_0005, 0x400_0006, 0x1fff_0a00, 0x7ffc_0007], |notes| {
+            notes.balance.plan = Some(plan.into());
         });
     }
 

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{ShardMachine, Stage};
-use crate::sharding::balance::{BALANCE_ROUND, Fleet, Load, MIN_LOAD, Plan, Planner, is_enough};
-use crate::sharding::claim::{BalanceNotes, Claim, MAX_PAUSES};
+use crate::sharding::balance::{BALANCE_ROUND, Fleet, Load, MIN_LOAD, PauseStamp, Plan, Planner, is_enough};
+use crate::sharding::claim::{BalanceNotes, Claim};
 use crate::sharding::roster::{Agreement, Member};
 use crate::sharding::status::BalancingStatus;
 
@@ -20,8 +20,7 @@ pub(super) struct Balancer {
     planner: Planner,
     plan: Option<Arc<Plan>>,
     carries_plan: bool,
-    /// The highest [`BalanceNotes::pauses`] that this node has seen or set.
-    pauses: u32,
+    pause: PauseStamp,
     /// The current view's fleet, and its digest without the plan.
     fleet: Fleet,
     members: Option<u64>,
@@ -35,15 +34,11 @@ impl Balancer {
             planner: Planner::new(round.unwrap_or(BALANCE_ROUND)),
             plan: None,
             carries_plan: false,
-            pauses: 0,
+            pause: PauseStamp::default(),
             fleet: Fleet::default(),
             members: None,
             is_replanned: false,
         }
-    }
-
-    const fn is_paused(&self) -> bool {
-        self.pauses % 2 == 1
     }
 }
 
@@ -75,11 +70,11 @@ impl ShardMachine {
         let balancer = &mut self.balancer;
         if !balances {
             balancer.plan = None;
-            balancer.pauses = 0;
+            balancer.pause = PauseStamp::default();
         }
         // The claims of ended processes count too, so that a pause lasts as long as the board.
-        let pauses = self.roster.members.values().map(|member| member.claim.notes.balance.pauses);
-        balancer.pauses = pauses.fold(balancer.pauses, u32::max);
+        let pauses = self.roster.members.values().map(|member| member.claim.notes.balance.pause);
+        balancer.pause = pauses.fold(balancer.pause, PauseStamp::max);
         let published = self.roster.live().filter_map(|member| member.claim.notes.balance.plan.as_ref());
         balancer.plan = published.chain(&balancer.plan).max_by_key(|plan| plan.rank()).cloned();
 
@@ -121,7 +116,7 @@ impl ShardMachine {
         if !(self.balances() && self.balancer.planner.is_due(now) && is_first()) {
             return;
         }
-        if self.balancer.is_paused() || self.balancing_blocker().is_some() {
+        if self.balancer.pause.is_paused() || self.balancing_blocker().is_some() {
             return self.balancer.planner.skip_round(now);
         }
 
@@ -161,7 +156,7 @@ impl ShardMachine {
             return BalanceNotes::default();
         }
         let plan = self.balancer.plan.clone().filter(|_| self.balancer.carries_plan && self.takes_part());
-        BalanceNotes { enabled: true, pauses: self.balancer.pauses, plan }
+        BalanceNotes { enabled: true, pause: self.balancer.pause, plan }
     }
 
     /// Returns the known loads of the shards that run on this node.
@@ -172,28 +167,27 @@ impl ShardMachine {
 
     pub(super) fn balancing_status(&self) -> Option<BalancingStatus> {
         let is_enabled = self.balances() || self.roster.live().any(|member| member.claim.notes.balance.enabled);
-        is_enabled.then(|| BalancingStatus { paused: self.balancer.is_paused(), blocked_by: self.balancing_blocker() })
+        is_enabled
+            .then(|| BalancingStatus { paused: self.balancer.pause.is_paused(), blocked_by: self.balancing_blocker() })
     }
 
     /// Pauses or resumes balancing on all participants, from the next step on.
     ///
     /// # Errors
     /// Returns the reason if this node does not take part in balancing.
-    pub fn set_balancing_paused(&mut self, paused: bool) -> Result<(), String> {
+    pub fn set_balancing_paused(&mut self, unix_time: Duration, paused: bool) -> Result<(), String> {
         if !self.balances() || self.stage != Stage::Active {
             return Err("this node does not run the table's shards with balance_by_load; use one that does".to_owned());
         }
-        // The count rises even if the state seems right, to override a change that has yet to arrive.
-        let step = if self.balancer.is_paused() == paused { 2 } else { 1 };
-        self.balancer.pauses = (self.balancer.pauses + step).min(MAX_PAUSES);
+        self.balancer.pause = self.balancer.pause.next(unix_time, paused);
         Ok(())
     }
 
     /// Returns whether balancing is paused, or `None` until all live participants that balance have published that.
     #[must_use]
     pub fn agreed_pause(&self) -> Option<bool> {
-        let agrees = |claim: &Claim| !claim.notes.balance.enabled || claim.notes.balance.pauses == self.balancer.pauses;
+        let agrees = |claim: &Claim| !claim.notes.balance.enabled || claim.notes.balance.pause == self.balancer.pause;
         let is_agreed = self.echo().is_some_and(agrees) && self.roster.live().all(|member| agrees(&member.claim));
-        (is_agreed && !self.minority).then_some(self.balancer.is_paused())
+        (is_agreed && !self.minority).then_some(self.balancer.pause.is_paused())
     }
 }

@@ -48,6 +48,11 @@ fn machine(world: &mut World, node: usize) -> &mut ShardMachine {
     world.nodes[node].machine.as_mut().unwrap()
 }
 
+fn set_paused(world: &mut World, node: usize, paused: bool) -> Result<(), String> {
+    let now = world.now;
+    machine(world, node).set_balancing_paused(now, paused)
+}
+
 fn blocker(world: &World) -> String {
     world.status(0).balancing.unwrap().blocked_by.unwrap()
 }
@@ -61,13 +66,13 @@ fn one_participant_without_balancing_restores_the_placement_by_count() {
     let by_count = place(&world.config.name, 40, &[("n0", 1), ("n1", 1), ("n2", 1)]);
     assert_eq!(owners(&world), Vec::from_iter(by_count.iter().map(|node| format!("n{}", node.unwrap()))));
     assert!(blocker(&world).contains("instance n2 does not have"));
-    assert!(machine(&mut world, 2).set_balancing_paused(true).is_err());
+    assert!(set_paused(&mut world, 2, true).is_err());
 }
 
 #[test]
 fn the_plan_and_a_pause_outlast_all_carriers_and_then_all_other_nodes() {
     let mut world = balanced(6);
-    machine(&mut world, 4).set_balancing_paused(true).unwrap();
+    set_paused(&mut world, 4, true).unwrap();
     assert_eq!(machine(&mut world, 4).agreed_pause(), None);
     world.advance(5 * ROUND);
     assert_eq!(machine(&mut world, 4).agreed_pause(), Some(true));
@@ -80,16 +85,42 @@ fn the_plan_and_a_pause_outlast_all_carriers_and_then_all_other_nodes() {
         assert_eq!(owners(&world), before);
     }
 
-    machine(&mut world, 1).set_balancing_paused(false).unwrap();
+    set_paused(&mut world, 1, false).unwrap();
     world.advance(60 * ROUND);
     assert_ne!(owners(&world), before);
     world.history.check(world.now).unwrap();
 }
 
 #[test]
+fn the_latest_pause_wins_after_a_partition_and_a_slow_clock_can_end_it() {
+    let mut world = balanced(3);
+    world.nodes[0].isolated_until = world.now + 10 * ROUND;
+    set_paused(&mut world, 0, true).unwrap();
+    set_paused(&mut world, 0, false).unwrap();
+    world.advance(ROUND);
+    set_paused(&mut world, 1, true).unwrap();
+    world.advance(30 * ROUND);
+    assert_eq!(machine(&mut world, 0).agreed_pause(), Some(true));
+
+    machine(&mut world, 2).set_balancing_paused(Duration::ZERO, false).unwrap();
+    world.advance(5 * ROUND);
+    assert_eq!(machine(&mut world, 0).agreed_pause(), Some(false));
+}
+
+#[test]
+fn a_shard_is_oversized_only_if_it_overloads_an_instance() {
+    let mut world = idle(0, 3, |world| world.config.shards = 3);
+    for (cost, oversized) in [(1050, 0), (1500, 1)] {
+        world.costs = vec![cost, 1000, 1000];
+        world.advance(30 * ROUND);
+        assert_eq!(LoadShares::of(&world.status(0)).unwrap().oversized().len(), oversized);
+    }
+}
+
+#[test]
 fn a_drained_node_gets_no_shard_and_the_others_stay_balanced() {
     let mut world = balanced(4);
-    machine(&mut world, 0).set_balancing_paused(true).unwrap();
+    set_paused(&mut world, 0, true).unwrap();
     world.input(2, Input::Drain(true));
     world.advance(20 * ROUND);
     assert!(!owners(&world).contains(&"n2".to_owned()));
@@ -118,11 +149,11 @@ fn a_move_for_load_takes_no_shard_from_a_silent_owner() {
     let history = |removed| {
         let mut world = idle(0, 3, |world| world.removed = removed);
         world.death_timeout = ms(120_000);
-        machine(&mut world, 0).set_balancing_paused(true).unwrap();
+        set_paused(&mut world, 0, true).unwrap();
         heat(&mut world, 1);
         world.advance(10 * ROUND);
         world.nodes[1].isolated_until = world.now + ms(50_000);
-        machine(&mut world, 0).set_balancing_paused(false).unwrap();
+        set_paused(&mut world, 0, false).unwrap();
         world.advance(ms(120_000));
         world.check_settled().unwrap();
         world.history.check(world.now)
@@ -136,7 +167,7 @@ fn planner(world: &World) -> Option<usize> {
     (0..NODES).filter(|node| world.nodes[*node].machine.is_some()).min_by_key(|node| &world.nodes[*node].id)
 }
 
-/// Advances until just after the planner has moved a shard for load. Returns that node, or `None` after eight rounds.
+/// Advances until just after the planner has a new plan. Returns that node, or `None` after eight rounds.
 fn await_plan(world: &mut World) -> Option<usize> {
     let node = planner(world)?;
     let generation = |world: &World| world.nodes[node].machine.as_ref()?.plan_generation();
