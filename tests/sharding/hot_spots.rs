@@ -109,6 +109,8 @@ struct Gateway {
     setup: Setup,
     _node: Node,
     table: ShardRouter,
+    /// The time limit of a request.
+    deadline: Duration,
     /// The tenant with the most requests. The next ones follow it in rank.
     top_tenant: Cell<usize>,
     /// The number of responses from each shard.
@@ -116,11 +118,18 @@ struct Gateway {
 }
 
 impl Gateway {
-    async fn start(is_balanced: bool) -> Self {
+    async fn start(is_balanced: bool, deadline: Duration) -> Self {
         let setup = Setup { number: WORKERS, ports: PortLease::new(WORKERS + 1).release(), is_balanced };
         let node = setup.start_node().await;
         let table = setup.table(&node).start_router().await.unwrap();
-        Self { setup, _node: node, table, top_tenant: Cell::new(0), responses: vec![0; SHARDS as usize].into() }
+        Self {
+            setup,
+            _node: node,
+            table,
+            deadline,
+            top_tenant: Cell::new(0),
+            responses: vec![0; SHARDS as usize].into(),
+        }
     }
 
     async fn start_workers(&self) -> Vec<ChildGuard> {
@@ -148,7 +157,7 @@ impl Gateway {
             let mut rng = StdRng::seed_from_u64(before + caller);
             while Instant::now() < end {
                 let key = key_hash(format!("tenant-{}", self.top_tenant.get() + rng.sample(&ranks)));
-                self.table.ask(key, Count).await.unwrap();
+                self.table.ask_within(key, Count, self.deadline).await.unwrap();
                 self.responses.borrow_mut()[self.table.shard_of(key) as usize] += 1;
             }
         };
@@ -179,7 +188,7 @@ async fn an_hour_of_hot_spots_and_restarts_fails_no_call_and_loses_no_state() {
     if let Ok(setup) = std::env::var(SETUP) {
         return run_worker(serde_json::from_str(&setup).unwrap()).await;
     }
-    let gateway = Gateway::start(true).await;
+    let gateway = Gateway::start(true, Duration::from_secs(10)).await;
     let mut workers = gateway.start_workers().await;
     let changes = async {
         let before = gateway.move_hot_spots().await;
@@ -200,7 +209,8 @@ async fn an_hour_of_hot_spots_and_restarts_fails_no_call_and_loses_no_state() {
 
 /// Returns the requests a second at which the busiest worker is saturated, after eight minutes of that load.
 async fn highest_rate(is_balanced: bool) -> f64 {
-    let gateway = Gateway::start(is_balanced).await;
+    // A saturated worker serves its shards in turn, so the requests of the hottest one wait long.
+    let gateway = Gateway::start(is_balanced, 2 * MINUTE).await;
     let _workers = gateway.start_workers().await;
     gateway.send(100, 8 * MINUTE).await;
     let began = Instant::now();

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::sharding::{OwnedShard, ShardMessage, Sharding};
-use annulus::testing::RING;
+use annulus::sharding::{OwnedShard, ShardMessage, ShardRouter, Sharding};
+use annulus::testing::{Cluster, RING};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -41,6 +41,10 @@ struct Log {
     counts: BTreeMap<u32, (u64, Duration)>,
 }
 
+pub(crate) fn table_of(node: &Node) -> Option<ShardRouter> {
+    node.shard_tables().into_iter().find(|table| table.name() == "table")
+}
+
 impl Messages {
     pub(crate) fn new(seed: u64) -> Self {
         Self { log: Arc::default(), is_balanced: seed % 7 == 2 }
@@ -48,7 +52,9 @@ impl Messages {
 
     /// Returns a future that starts the table on a node.
     pub(crate) fn serve(&self, node: &Node, oracle: &SharedOracle) -> impl Future<Output = ()> + use<> {
-        let load = |shard: OwnedShard| async move {
+        let load_cost = if node.id() == "node-0" { 100_000 } else { 0 };
+        let load = move |shard: OwnedShard| async move {
+            shard.charge(load_cost);
             let count = Arc::new(AtomicU64::new(shard.take_state().unwrap_or(0)));
             Ok::<_, Infallible>(((shard.clone(), count.clone()), async move {
                 shard.stopping().await;
@@ -83,22 +89,30 @@ impl Messages {
         async move { drop(table.start().await) }
     }
 
+    /// Lets a shard move for load, and pauses balancing. The owners then stay the same only if the migration keeps both the
+    /// plan and the pause.
+    pub(crate) fn balance_and_pause(&self, cluster: &Cluster) {
+        if !self.is_balanced {
+            return;
+        }
+        cluster.advance(200 * SECOND);
+        let table = table_of(cluster.node(0)).unwrap();
+        assert!(table.status().shards.iter().any(|shard| shard.moved_for_load));
+        cluster.run(table.set_balancing_paused(true)).unwrap();
+    }
+
     /// Returns a future that sends one message from a node.
     pub(crate) fn send(&self, node: &Node, oracle: &SharedOracle) -> impl Future<Output = ()> + use<> {
         let log = self.log.clone();
-        let is_balanced = self.is_balanced;
         let node = node.clone();
         let oracle = oracle.clone();
         self.log.lock().last_id += 1;
         let id = self.log.lock().last_id;
         async move {
-            let table = node.shard_tables().into_iter().find(|table| table.name() == "table");
+            let table = table_of(&node);
             let (Some(table), began) = (table, oracle.lock().now()) else { return };
             let result = table.ask_within(id.wrapping_mul(0x9e37_79b9), Add(id), 30 * SECOND).await;
             let mut oracle = oracle.lock();
-            if is_balanced && table.status().shards.iter().any(|shard| shard.moved_for_load) {
-                oracle.count("messages while shards were placed by load");
-            }
             match result {
                 Ok(reply) if reply == id => oracle.count("messages"),
                 Err(error) if !error.may_have_been_handled() && !log.lock().finished.insert(id) => {

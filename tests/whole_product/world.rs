@@ -15,7 +15,7 @@ use crate::clients::{Client, Workload};
 use crate::faults::{self, Faults};
 use crate::fleet::{Fleet, LEASE_STORES, NEIGHBOUR, NODES, Neighbour, Setup, Stores};
 use crate::history::{Change, RECOVERY, TRANSIT};
-use crate::messages::Messages;
+use crate::messages::{Messages, table_of};
 use crate::oracle::{Oracle, SharedOracle};
 use crate::power_cut::Image;
 use crate::tables::{Kind, Table};
@@ -72,6 +72,7 @@ impl World {
         };
         world.trace_servers();
         (0..NODES).for_each(|number| world.start_service(number));
+        world.messages.balance_and_pause(&world.fleet.cluster);
         world.fleet.cluster.advance(RECOVERY);
         world
     }
@@ -285,7 +286,7 @@ impl World {
         self.oracle.lock().count("checks of owners");
         for node in self.fleet.nodes() {
             let ring = node.ring(RING).unwrap();
-            let table = node.shard_tables().into_iter().find(|table| table.name() == "table");
+            let table = table_of(node);
             let owners_of = |key| {
                 let instance = ring.get(key, Operation::Write).ok()?.ids().collect::<Vec<_>>().join(" ");
                 Some(format!("{instance}, shard on {}", table.as_ref()?.owner(key)?.id))

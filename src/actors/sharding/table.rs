@@ -165,8 +165,9 @@ impl Table {
 
     /// Names the shards of a balanced table that alone exceed an instance's share of the load.
     pub(crate) fn hot_shard_notice(&self) -> Option<Notice> {
+        self.machine.lock().balancing_status()?;
         let status = self.status();
-        let shares = LoadShares::of(&status).filter(|_| status.balancing.is_some())?;
+        let shares = LoadShares::of(&status)?;
         let shards: Vec<_> = shares.oversized().iter().map(|one| format!("shard {}", one.shard)).collect();
         if shards.is_empty() {
             return None;

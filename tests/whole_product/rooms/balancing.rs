@@ -82,6 +82,8 @@ fn planner_crashes(fleet: &mut Fleet, _: usize) -> Allowed {
 fn planner_is_cut_off(fleet: &mut Fleet, _: usize) -> Allowed {
     let shards = await_plan(fleet, "the planner is cut off");
     isolation(fleet, PLANNER);
+    // If a state was on its way to the planner, its old owner reports the loss too, up to a handoff timeout from now.
+    fleet.cluster.advance(31 * SECOND);
     Allowed::loss_of(shards)
 }
 

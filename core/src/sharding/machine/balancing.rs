@@ -165,7 +165,9 @@ impl ShardMachine {
         running.filter_map(|(shard, slot)| Some((shard, slot.load?)))
     }
 
-    pub(super) fn balancing_status(&self) -> Option<BalancingStatus> {
+    /// Returns the state of balancing, or `None` if no participant has it switched on.
+    #[must_use]
+    pub fn balancing_status(&self) -> Option<BalancingStatus> {
         let is_enabled = self.balances() || self.roster.live().any(|member| member.claim.notes.balance.enabled);
         is_enabled
             .then(|| BalancingStatus { paused: self.balancer.pause.is_paused(), blocked_by: self.balancing_blocker() })

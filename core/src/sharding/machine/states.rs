@@ -275,6 +275,8 @@ impl ShardMachine {
             let patience = if holder.is_none_or(|holder| holder.claim.notes.paces) { timeout } else { timeout / 4 };
             let cause = if self.stage == Stage::Left && self.leave_overdue {
                 "the leave reached handoff_timeout before the next owner had the state"
+            } else if self.stage == Stage::Left && !offer.claimants.is_empty() {
+                "the next owner started without the state"
             } else if self.stage == Stage::Left {
                 "no other instance was available to take the state"
             } else if holder.is_some_and(|holder| holder.claim.message_port().is_none()) {
