@@ -5,6 +5,8 @@
 //! cargo run -p annulus --features messages --example skewed_load
 //! ```
 
+#![allow(clippy::disallowed_methods, reason = "an application may start its own threads")]
+
 use std::convert::Infallible;
 use std::net::Ipv4Addr;
 use std::process::Stdio;

@@ -129,7 +129,8 @@ impl Fleet {
         sums.into_values().fold(0.0, f64::max) / self.mean_load()
     }
 
-    /// Returns the means over an hour. Placement by count is the one before the first plan, because no node comes or goes.
+    /// Returns the means over an hour. Placement by count is the one before the first plan, because no node comes or
+    /// goes.
     fn run_for_an_hour(mut self, has_hot_spot: bool) -> Result<Comparison> {
         let first_owners = self.owners()?;
         let steady = self.loads.clone();

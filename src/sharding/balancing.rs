@@ -4,11 +4,11 @@ use super::router::POLL_INTERVAL;
 use super::{ShardError, ShardRouter};
 
 impl ShardRouter {
-    /// Pauses or resumes [balancing](super::ShardingBuilder::balance_by_load) for the whole table, and waits until every
-    /// live participant has confirmed that. There is no built-in timeout, and dropping the future undoes nothing.
+    /// Pauses or resumes [balancing](super::ShardingBuilder::balance_by_load) for the whole table, and waits until
+    /// every live participant has confirmed that. There is no built-in timeout, and dropping the future undoes nothing.
     ///
-    /// A pause keeps the placement as it is. Moves in progress finish, and shards still move when instances come and go.
-    /// The pause outlasts a rolling restart, but a stop of all participants can end it.
+    /// A pause keeps the placement as it is. Moves in progress finish, and shards still move when instances come and
+    /// go. The pause outlasts a rolling restart, but a stop of all participants can end it.
     ///
     /// # Errors
     /// Returns [`ShardError::Balancing`] if this node does not take part in balancing or an opposite request has

@@ -83,11 +83,11 @@ impl OwnedShard {
         self.0.run.is_held()
     }
 
-    /// Adds to the load by which the shard is [placed](super::ShardingBuilder::balance_by_load). From the first call on,
-    /// this run's requests no longer count as load.
+    /// Adds to the load by which the shard is [placed](super::ShardingBuilder::balance_by_load). From the first call
+    /// on, this run's requests no longer count as load.
     ///
-    /// Use one fine unit for all shards of the table, such as microseconds of CPU time or bytes. If some shards may never
-    /// have a cost, charge 0 when a shard starts.
+    /// Use one fine unit for all shards of the table, such as microseconds of CPU time or bytes. If some shards may
+    /// never have a cost, charge 0 when a shard starts.
     pub fn charge(&self, cost: u64) {
         self.0.run.meter.charge(cost);
     }

@@ -147,7 +147,8 @@ impl Gateway {
         assert!(wait_until(2 * MINUTE, is_settled).await);
     }
 
-    /// Keeps `callers` requests in flight for `time`, with tenants from a Zipf distribution. Returns the number of requests.
+    /// Keeps `callers` requests in flight for `time`, with tenants from a Zipf distribution. Returns the number of
+    /// requests.
     async fn send(&self, callers: u64, time: Duration) -> u64 {
         let ranks = WeightedIndex::new((1..=TENANTS).map(|rank| f64::from(rank).powf(-0.9))).unwrap();
         let total = || self.responses.borrow().iter().sum::<u64>();

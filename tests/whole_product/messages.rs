@@ -89,8 +89,8 @@ impl Messages {
         async move { drop(table.start().await) }
     }
 
-    /// Lets a shard move for load, and pauses balancing. The owners then stay the same only if the migration keeps both the
-    /// plan and the pause.
+    /// Lets a shard move for load, and pauses balancing. The owners then stay the same only if the migration keeps both
+    /// the plan and the pause.
     pub(crate) fn balance_and_pause(&self, cluster: &Cluster) {
         if !self.is_balanced {
             return;

@@ -126,8 +126,8 @@ pub struct ShardStatus {
     /// The recent rate of requests and messages, or `None` if no owner reports it. The rate of another instance's shard
     /// can be two heartbeats old.
     pub requests_per_minute: Option<u64>,
-    /// The load per minute, or `None` if no owner reports it. If all participants balance by load, it is the mean of the
-    /// requests or charged costs over five minutes. Otherwise it equals `requests_per_minute`.
+    /// The load per minute, or `None` if no owner reports it. If all participants balance by load, it is the mean of
+    /// the requests or charged costs over five minutes. Otherwise it equals `requests_per_minute`.
     pub load: Option<u64>,
     /// Whether balancing has given the shard another target than placement by count would.
     #[serde(default)]

@@ -1,4 +1,5 @@
-//! Rooms that are placed by load. A fault strikes as the first plan spreads, and another episode follows under that plan.
+//! Rooms that are placed by load. A fault strikes as the first plan spreads, and another episode follows under that
+//! plan.
 
 use std::time::Duration;
 
@@ -16,6 +17,13 @@ const PLANNER: usize = 1;
 #[test]
 fn moves_for_load_keep_the_state_and_every_loss_is_reported() {
     check_seeds(10, run);
+}
+
+/// In this seed, the planner is cut off after it has received a state, and the old owner gives that state to a third
+/// node.
+#[test]
+fn a_state_whose_arrival_was_not_confirmed_is_used_once() {
+    run(512, &World::default());
 }
 
 fn run(seed: u64, world: &World) {

@@ -112,8 +112,8 @@ impl<'a> Layout<'a> {
         burdens
     }
 
-    /// Returns the move with the greatest gain, if any leaves its destination below the present level of its source. Ties
-    /// go to the first instance and shard.
+    /// Returns the move with the greatest gain, if any leaves its destination below the present level of its source.
+    /// Ties go to the first instance and shard.
     fn best_move(&self, may_move: impl Fn(usize) -> bool) -> Option<Move> {
         let burdens = self.burdens();
         // An instance's load per weight, after it has received `quarters` of further load.

@@ -83,7 +83,8 @@ impl Plan {
         plan.map_or_else(|| fleet.homes.clone(), |plan| plan.targets(fleet))
     }
 
-    /// Applies the exceptions. If the fleet has changed since the plan was made, restores the balance by the plan's loads.
+    /// Applies the exceptions. If the fleet has changed since the plan was made, restores the balance by the plan's
+    /// loads.
     fn targets(&self, fleet: &Fleet) -> Vec<usize> {
         let instances = by_tag(fleet, self.content.generation);
         let exception = |shard: u32| instances.get(self.content.exceptions.get(&shard)?);

@@ -6,6 +6,9 @@
 //! A state is outdated once a later run has served without it. A run that has begun to read a state serves only after
 //! confirming it, or after waiting for a handoff timeout. If that run ends within a handoff timeout of the handover, an
 //! unconfirmed state is therefore still current, and the run after it may have it.
+//!
+//! Without leases, the earlier run may only be cut off, so two runs can have copies. The first to confirm its copy may
+//! use it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,6 +29,8 @@ pub type State = Result<Bytes, String>;
 pub(super) struct States {
     pub(super) offers: BTreeMap<u32, Offer>,
     count: u64,
+    /// The id of each shard's latest state that one run has taken while another may have a copy.
+    awarded: BTreeMap<u32, u64>,
     /// The shards whose new owner has yet to report whether it decoded the state, and the time at which it arrived.
     unreported: BTreeMap<u32, Duration>,
 }
@@ -46,6 +51,8 @@ pub(super) struct Offer {
     is_shut_down: bool,
     /// Whether a peer may have received the state.
     was_requested: bool,
+    /// Whether several peers may have received it.
+    is_contested: bool,
     /// The number of bytes that are known to have arrived.
     delivered: usize,
     /// The latest query that was accepted.
@@ -123,6 +130,7 @@ impl ShardMachine {
             to,
             is_shut_down: reason == Some(&StopReason::Shutdown),
             was_requested: false,
+            is_contested: false,
             delivered: 0,
             query: None,
             claimants: BTreeSet::new(),
@@ -132,11 +140,14 @@ impl ShardMachine {
         self.states.offers.insert(shard, offer);
     }
 
-    /// Returns the state that this node has kept, if it is current for its own run.
+    /// Returns the state that this node has kept, if it is current for its own run. No peer can then confirm it.
     #[must_use]
-    pub fn kept_state(&self, shard: u32, query: &Query) -> Option<State> {
-        let offer = self.states.offers.get(&shard)?;
-        offer.is_current(&self.config.own.id, query).then(|| offer.state.clone())
+    pub fn kept_state(&mut self, shard: u32, query: &Query) -> Option<State> {
+        let offer = self.states.offers.get(&shard).filter(|offer| offer.is_current(&self.config.own.id, query))?;
+        if offer.was_requested {
+            self.states.awarded.insert(shard, offer.id);
+        }
+        Some(offer.state.clone())
     }
 
     /// Frees a state that a run has taken over.
@@ -160,7 +171,7 @@ impl ShardMachine {
             Verb::OPEN_STATE => return self.open_state(now, shard, from_payload(payload)?),
             Verb::READ_STATE => return self.read_state(now, shard, from_payload(payload)?),
             Verb::FETCH_STATE => return self.whole_state(shard),
-            Verb::CONFIRM_STATE => self.confirm_state(now, shard, from_payload(payload)?),
+            Verb::CONFIRM_STATE => self.confirm_state(now, shard, from_payload(payload)?)?,
             Verb::DISCARD_STATE => self.finish_transfer(now, shard),
             Verb::REPORT_STATE => {
                 let failure: Option<String> = from_payload(payload)?;
@@ -183,6 +194,8 @@ impl ShardMachine {
             lost: offer.state.clone().err(),
             wants_report: self.losses.is_departing() && offer.size() > 0,
         };
+        offer.is_contested |=
+            offer.was_requested && offer.query.as_ref().is_none_or(|last| last.reader != query.reader);
         offer.was_requested = true;
         offer.delivered = 0;
         // Only participants become readers, which bounds their number.
@@ -232,12 +245,19 @@ impl ShardMachine {
         Ok(state.unwrap_or(Bytes::from_static(LOST)))
     }
 
-    fn confirm_state(&mut self, now: Duration, shard: u32, id: u64) {
-        let Some(offer) = self.states.offers.get(&shard).filter(|offer| offer.id == id) else { return };
+    fn confirm_state(&mut self, now: Duration, shard: u32, id: u64) -> Result<(), String> {
+        if self.states.awarded.get(&shard) == Some(&id) {
+            return Err("another run has taken the state".to_owned());
+        }
+        let Some(offer) = self.states.offers.get(&shard).filter(|offer| offer.id == id) else { return Ok(()) };
+        if offer.is_contested {
+            self.states.awarded.insert(shard, id);
+        }
         if self.losses.is_departing() && offer.size() > 0 {
             self.states.unreported.insert(shard, now);
         }
         self.finish_transfer(now, shard);
+        Ok(())
     }
 
     fn finish_transfer(&mut self, now: Duration, shard: u32) {

@@ -79,3 +79,26 @@ fn invalid_requests_leave_the_state_in_place() {
     assert_eq!(machine.departure_losses(), [""; 0]);
     assert_eq!(request(machine, Verb::READ_STATE, Position { id, offset: 1 }).unwrap(), vec![7_u8; 2]);
 }
+
+#[test]
+fn only_one_of_two_runs_with_a_copy_may_use_it() {
+    let query = |reader: &str| Query {
+        reader: reader.into(),
+        epoch: 0,
+        previous: Some("old".into()),
+        is_takeover: false,
+        waits: true,
+    };
+    for rival in ["old", "third"] {
+        let mut machine = old_owner(10);
+        let reply = request(&mut machine, Verb::OPEN_STATE, query("new")).unwrap();
+        let (manifest, _) = Manifest::decode(&reply).unwrap();
+        if rival == "old" {
+            assert!(machine.kept_state(0, &query(rival)).is_some());
+        } else {
+            request(&mut machine, Verb::OPEN_STATE, query(rival)).unwrap();
+            request(&mut machine, Verb::CONFIRM_STATE, manifest.id).unwrap();
+        }
+        assert!(request(&mut machine, Verb::CONFIRM_STATE, manifest.id).unwrap_err().contains("another run"));
+    }
+}

@@ -148,9 +148,12 @@ impl Fetch<'_> {
         self.table.machine.lock().keep_state(self.table.clock.now(), self.run.shard, state.clone());
         let verb = if source.has_chunks { Verb::CONFIRM_STATE } else { Verb::DISCARD_STATE };
         let deadline = Instant::now() + self.table.handoff_timeout;
-        // If this fails, the peer's copy has expired.
-        let _ = self.insist(&source, deadline, || self.request(&source, verb, &manifest.id, deadline)).await;
-        Ok(Fetched { state, report_to: manifest.wants_report.then_some(source) })
+        match self.insist(&source, deadline, || self.request(&source, verb, &manifest.id, deadline)).await {
+            // Without leases, a peer that still runs may have given the state to another run, which would repeat its
+            // work.
+            Err(fault) if fault.kind != Kind::Closed && self.table.leases.is_empty() => Err(fault),
+            _ => Ok(Fetched { state, report_to: manifest.wants_report.then_some(source) }),
+        }
     }
 
     async fn download(&self, source: &Source, manifest: &Manifest, bytes: &mut Vec<u8>) -> Result<(), Fault> {
