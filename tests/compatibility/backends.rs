@@ -145,7 +145,9 @@ fn released_shard_claims_and_leases_keep_their_owners_and_epochs() {
         record_shards(&fixture);
     }
     for fixture in released("shards") {
-        let recorded: Shards = read_json(&fixture, "reported");
+        let mut recorded: Shards = read_json(&fixture, "reported");
+        // Releases up to 0.1.3 have no `load`. Without balancing, it equals the request rate.
+        recorded.values_mut().flatten().for_each(|shard| shard.load = shard.requests_per_minute);
         let backend = MemoryBackend::default();
         let gateway = Cluster::builder(0).backend(STORES[0], backend.clone()).configure(|_, config| {
             config.node.id = "gateway".to_owned();
