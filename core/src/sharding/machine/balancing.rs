@@ -21,8 +21,9 @@ pub(super) struct Balancer {
     plan: Option<Arc<Plan>>,
     carries_plan: bool,
     pause: PauseStamp,
-    /// The current view's fleet, and its digest without the plan.
+    /// The current view's fleet.
     fleet: Fleet,
+    /// The current view's digest without the plan.
     members: Option<u64>,
     /// Whether the current view differs from the previous one only in its plan.
     pub(super) is_replanned: bool,
@@ -72,7 +73,7 @@ impl ShardMachine {
             balancer.plan = None;
             balancer.pause = PauseStamp::default();
         }
-        // The claims of ended processes count too, so that a pause lasts as long as the board.
+        // The claims of ended processes count too, so that a pause can outlast a stop of all participants.
         let pauses = self.roster.members.values().map(|member| member.claim.notes.balance.pause);
         balancer.pause = pauses.fold(balancer.pause, PauseStamp::max);
         let published = self.roster.live().filter_map(|member| member.claim.notes.balance.plan.as_ref());
@@ -82,7 +83,7 @@ impl ShardMachine {
         let is_earlier = |member: &Member| member.peer.id < self.config.own.id;
         let is_carrier =
             |member: &&Member| member.claim.notes.balance.plan.as_ref().is_some_and(|one| one.hash() == plan.hash());
-        // Of several nodes that have stepped in, the first continues.
+        // If several nodes have published a missing plan again, only the one with the smallest id keeps doing so.
         let is_needed = match self.roster.live().find(is_carrier) {
             Some(carrier) => balancer.carries_plan && !is_earlier(carrier),
             None => true,

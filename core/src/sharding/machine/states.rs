@@ -7,8 +7,8 @@
 //! confirming it, or after waiting for a handoff timeout. If that run ends within a handoff timeout of the handover, an
 //! unconfirmed state is therefore still current, and the run after it may have it.
 //!
-//! Without leases, the earlier run may only be cut off, so two runs can have copies. The first to confirm its copy may
-//! use it.
+//! Without leases, a run that seems to have ended can still be alive behind a partition, so two runs can have copies.
+//! Only the first to confirm its copy may use it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
