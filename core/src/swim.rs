@@ -34,6 +34,8 @@
 //! * Incarnation numbers saturate instead of wrapping.
 //! * A dead message with a higher incarnation raises the stored one, so an old announcement cannot revive the member.
 //! * An old announcement also cannot revive a dead or left member that has been removed from the member table.
+//! * A dead message counts only as a suspicion if its author is unreachable, or was a short time ago. A member that
+//!   returns from a partition therefore cannot remove healthy members.
 //! * A member with missing or incompatible versions is rejected individually. memberlist rejects the whole exchange, so
 //!   one bad entry blocks every join. Annulus does that only if the exchanging peer itself is incompatible.
 //! * A probe or suspicion that expires while this node is stalled accuses no member before queued packets are read.

@@ -13,6 +13,7 @@ pub(super) mod networks;
 pub(super) mod rate_limits;
 pub(super) mod reminders;
 pub(super) mod suspicions;
+mod witnesses;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -21,6 +22,7 @@ use self::admission::{Announcements, Origin};
 use self::claims::Claims;
 use self::reminders::Reminders;
 use self::suspicions::Suspicions;
+use self::witnesses::{Witnesses, is_unreachable};
 use super::api::MemberEvent;
 use super::members::member::Member;
 use super::members::trailer::application;
@@ -61,15 +63,27 @@ pub(super) struct Rules {
     announcements: Announcements,
     suspicions: Suspicions,
     reminders: Reminders,
+    witnesses: Witnesses,
 }
 
 impl Rules {
     /// Applies a message, and rebroadcasts it if it is accepted.
     pub(super) fn apply(&mut self, now: Instant, message: MemberMessage, shared: &mut Shared) -> Option<MemberChange> {
         match message {
-            MemberMessage::Alive(alive, origin) => self.alive(now, alive, origin, shared),
+            MemberMessage::Alive(alive, origin) => {
+                let returning = is_unreachable(&alive.node, shared).then(|| alive.node.clone());
+                let change = self.alive(now, alive, origin, shared)?;
+                if let Some(name) = returning {
+                    self.witnesses.record_return(now, &name, shared);
+                }
+                Some(change)
+            }
             MemberMessage::Suspect(suspect) => {
                 self.suspect(now, suspect, shared);
+                None
+            }
+            MemberMessage::Dead(dead) if self.witnesses.doubts(now, &dead, shared) => {
+                self.suspect(now, Suspect { incarnation: dead.incarnation, node: dead.node, from: dead.from }, shared);
                 None
             }
             MemberMessage::Dead(dead) => self.dead(now, dead, shared),

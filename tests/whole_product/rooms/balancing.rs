@@ -26,6 +26,12 @@ fn a_state_whose_arrival_was_not_confirmed_is_used_once() {
     run(512, &World::default());
 }
 
+/// In this seed, the planner returns from a partition with the verdict that a healthy node is dead.
+#[test]
+fn a_healed_partition_takes_no_shard_from_a_healthy_node() {
+    run(1642, &World::default());
+}
+
 fn run(seed: u64, world: &World) {
     world.lock().costs = vec![0; SHARDS as usize];
     let mut fleet = Fleet::start(seed, world.clone());

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::member::Member;
-use crate::wire::message::Alive;
+use crate::wire::message::{Alive, NodeName};
 
 /// Maximum number of former members. Above it, the one that was removed first is dropped.
 const MAX_FORMER: usize = 256;
@@ -26,6 +26,10 @@ impl FormerMembers {
             self.0.pop_front();
         }
         self.0.push_back(Arc::clone(member));
+    }
+
+    pub(super) fn get(&self, name: &NodeName) -> Option<&Arc<Member>> {
+        self.0.iter().find(|member| member.name == *name)
     }
 
     /// Removes the entry with the announced name. Returns it if it overrides the announcement.

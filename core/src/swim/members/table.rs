@@ -10,7 +10,7 @@ use rand::{Rng, RngExt};
 use super::former::FormerMembers;
 use super::member::Member;
 use crate::hash::{HashKeys, Map};
-use crate::wire::message::{Alive, NodeName};
+use crate::wire::message::{Alive, MemberState, NodeName};
 
 /// Maximum size of the member table, the same as the limit of a push/pull. Beyond it, new members replace dead ones or
 /// are rejected and counted, so that forged announcements cannot exhaust memory.
@@ -91,6 +91,11 @@ impl MemberTable {
         for position in [place, last] {
             self.index.insert(self.members[position].name.clone(), position);
         }
+    }
+
+    /// Returns the state of a member, even if it has been removed from the table.
+    pub(crate) fn last_state(&self, name: &NodeName) -> Option<MemberState> {
+        self.get(name).or_else(|| self.former.get(name)).map(|member| member.state)
     }
 
     /// Returns a removed member to the table if its death or leave overrides `alive`, whose name must be unknown. The

@@ -22,13 +22,7 @@ pub(crate) struct Suspicions {
 impl Suspicions {
     /// Starts or restarts a suspicion.
     pub(crate) fn start(&mut self, now: Instant, name: NodeName, from: NodeName, shared: &mut Shared) {
-        let config = &shared.config;
-        let members = shared.members.len();
-        // A node that never probes still gives suspects time to refute.
-        let unit = if config.probe_interval.is_zero() { Duration::from_secs(1) } else { config.probe_interval };
-        let min = min_timeout(config.suspicion_mult, members, unit);
-        let max = min.saturating_mul(config.suspicion_max_mult.max(1));
-        let bounds = Bounds { min, max, needed: confirmations_needed(config.suspicion_mult, members) };
+        let bounds = Bounds::of(shared);
         self.end(&name, shared);
         let suspicion = Suspicion::new(now, from, bounds, &mut shared.effects.timers, &name);
         self.running.insert(name, suspicion);
@@ -70,6 +64,23 @@ struct Bounds {
     max: Duration,
     /// Confirmations that bring the timeout down to `min`.
     needed: u32,
+}
+
+impl Bounds {
+    fn of(shared: &Shared) -> Self {
+        let config = &shared.config;
+        let members = shared.members.len();
+        // A node that never probes still gives suspects time to refute.
+        let unit = if config.probe_interval.is_zero() { Duration::from_secs(1) } else { config.probe_interval };
+        let min = min_timeout(config.suspicion_mult, members, unit);
+        let max = min.saturating_mul(config.suspicion_max_mult.max(1));
+        Self { min, max, needed: confirmations_needed(config.suspicion_mult, members) }
+    }
+}
+
+/// Returns the longest time that a suspicion can run.
+pub(super) fn longest_timeout(shared: &Shared) -> Duration {
+    Bounds::of(shared).max
 }
 
 /// One active suspicion and its timer. The bounds of the timeout are fixed when it starts.

@@ -437,3 +437,44 @@ fn resumed_core_keeps_its_latest_metadata() {
     one.swim.handle(one.now, Input::UpdateMeta(Bytes::from_static(b"first")));
     assert_eq!(events(&one.outputs()), ["updated"]);
 }
+
+/// Returns a node that knows the live member "n", and has seen "w" die.
+fn with_dead_witness() -> One {
+    let mut one = One::new();
+    one.alive(2, 1);
+    one.packet(Message::Alive(alive("w", 3, 1)));
+    one.dead("w", "n", 1);
+    one
+}
+
+#[test]
+fn a_verdict_of_a_member_that_was_cut_off_can_still_be_refuted() {
+    for has_returned in [false, true] {
+        let mut one = with_dead_witness();
+        if has_returned {
+            one.packet(Message::Alive(alive("w", 3, 2)));
+        }
+        assert_eq!(events(&one.dead("n", "w", 1)), ["suspected"]);
+        assert!(events(&one.dead("n", "w", 1)).is_empty());
+        assert_eq!(events(&one.alive(2, 2)), ["recovered"]);
+    }
+}
+
+#[test]
+fn a_doubted_verdict_takes_effect_unless_it_is_refuted() {
+    let mut one = with_dead_witness();
+    one.dead("n", "w", 1);
+    assert_eq!(one.state("n"), Some((S, 1)));
+    for _ in 0..50 {
+        one.tick(Duration::from_millis(100));
+    }
+    assert_eq!(one.state("n"), Some((D, 1)));
+}
+
+#[test]
+fn a_member_that_returned_long_ago_is_believed() {
+    let mut one = with_dead_witness();
+    one.packet(Message::Alive(alive("w", 3, 2)));
+    one.tick(Duration::from_secs(60));
+    assert_eq!(events(&one.dead("n", "w", 1)), ["failed"]);
+}
