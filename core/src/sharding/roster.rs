@@ -254,9 +254,14 @@ impl Roster {
         sessions
     }
 
+    /// Returns whether no live participant has a smaller id than `own`.
+    pub(super) fn is_first(&self, own: &str) -> bool {
+        self.live().next().is_none_or(|first| *own <= *first.peer.id)
+    }
+
     /// Returns the claims that `own` should remove from the board. Only the first live participant removes any.
     pub(super) fn obsolete(&self, now: Duration, own: &str) -> Vec<ObsoleteClaim> {
-        if self.live().next().is_some_and(|first| *first.peer.id < *own) {
+        if !self.is_first(own) {
             return Vec::new();
         }
         let is_obsolete = |member: &&Member| {

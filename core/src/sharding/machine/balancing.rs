@@ -113,8 +113,7 @@ impl ShardMachine {
 
     /// Runs a round of the planner, if this node is the first participant. A new plan takes effect in the next step.
     pub(super) fn plan_moves(&mut self, now: Duration) {
-        let is_first = || self.roster.live().next().is_none_or(|first| self.config.own.id < first.peer.id);
-        if !(self.balances() && self.balancer.planner.is_due(now) && is_first()) {
+        if !(self.balances() && self.balancer.planner.is_due(now) && self.roster.is_first(&self.config.own.id)) {
             return;
         }
         if self.balancer.pause.is_paused() || self.balancing_blocker().is_some() {
@@ -179,6 +178,9 @@ impl ShardMachine {
     /// # Errors
     /// Returns the reason if this node does not take part in balancing.
     pub fn set_balancing_paused(&mut self, unix_time: Duration, paused: bool) -> Result<(), String> {
+        if matches!(self.stage, Stage::Settling(_)) {
+            return Err("this node is still joining the table; try again in a few seconds".to_owned());
+        }
         if !self.balances() || self.stage != Stage::Active {
             return Err("this node does not run the table's shards with balance_by_load; use one that does".to_owned());
         }
