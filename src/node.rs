@@ -192,7 +192,7 @@ impl Node {
     /// Returns the local address of the gossip socket, or `None` if the node does not use gossip.
     #[must_use]
     pub fn gossip_addr(&self) -> Option<SocketAddr> {
-        self.system.transport.as_ref().map(|shared| shared.transport.local_addr())
+        self.system.gossip.as_ref().map(|gossip| gossip.transport.transport.local_addr())
     }
 
     /// Returns the ring with this name (`rings[].name`), or `None` if no such ring is configured.
@@ -250,8 +250,8 @@ impl Node {
         let known = self.system.codecs.for_key(prefix);
         if known.is_none_or(|codec| codec.empty().is_some_and(|empty| !empty.is::<T>())) {
             self.system.codecs.register(prefix, cbor_codec::<T>(prefix));
-            if let Some(gossip) = &self.system.gossip_actor {
-                gossip.do_send(RearmTimer);
+            if let Some(gossip) = &self.system.gossip {
+                gossip.actor.do_send(RearmTimer);
             }
         }
         Kv::new(self.store.clone(), prefix).with_codecs(self.system.codecs.clone())
@@ -296,8 +296,8 @@ impl Node {
     /// # Errors
     /// Returns [`JoinError`] if no other member responded or the node does not use gossip.
     pub async fn join(&self, seeds: Vec<SocketAddr>) -> Result<usize, JoinError> {
-        let Some(membership) = &self.system.membership else { return Err(JoinError::NoGossip) };
-        match ask_once(membership.clone(), JoinSeeds { seeds, enough: None }).await {
+        let Some(gossip) = &self.system.gossip else { return Err(JoinError::NoGossip) };
+        match ask_once(gossip.membership.clone(), JoinSeeds { seeds, enough: None }).await {
             Ok(outcome) if outcome.joined > 0 => Ok(outcome.joined),
             Ok(outcome) if outcome.errors.is_empty() => Err(JoinError::OnlyItself),
             Ok(outcome) => Err(JoinError::NobodyAnswered(outcome.errors)),
@@ -309,7 +309,7 @@ impl Node {
     /// the error if it does not. The list is empty if there are no seeds or the node does not use gossip.
     #[must_use]
     pub fn seeds(&self) -> Vec<SeedStatus> {
-        self.system.membership_shared.as_ref().map(|shared| shared.seed_status()).unwrap_or_default()
+        self.system.gossip.as_ref().map(|gossip| gossip.shared.seed_status()).unwrap_or_default()
     }
 
     /// Returns the last loaded runtime configuration, or `None` if no runtime file is configured.
@@ -380,7 +380,7 @@ impl Node {
     #[cfg(feature = "http")]
     pub(crate) fn message_history(&self) -> Option<&annulus_core::kv::gossip::Contents> {
         let is_kept = self.config().memberlist.message_history_buffer_bytes.0 > 0;
-        self.system.contents.as_ref().filter(|_| is_kept)
+        self.system.contents().filter(|_| is_kept)
     }
 
     /// Returns a receiver that is notified on each call to [`Node::reload`].
@@ -448,7 +448,7 @@ impl Node {
     /// # Errors
     /// Returns the node's [`Exit`] if the node shuts down first.
     pub async fn joined(&self) -> Result<Vec<SeedStatus>, Exit> {
-        if let Some(mut joined) = self.system.joined.clone() {
+        if let Some(mut joined) = self.system.joined() {
             tokio::select! {
                 biased;
                 state = joined.wait_for(|joined| *joined != JoinState::Trying) => {

@@ -38,20 +38,17 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::file_locks::FileLocks;
+use self::gossip_stack::GossipStack;
 use self::partition_rings::PartitionRingEntry;
 use self::rings::RingEntry;
 use self::spawner::Drills;
 use super::config_watcher::ConfigShared;
 use super::diagnostics::events::EventHub;
-use super::diagnostics::lost_broadcasts::UpdateSources;
-use super::gossip::Gossip;
 use super::gossip::catch_up::CatchUp;
 use super::gossip::propagation::Propagation;
 use super::gossip::shared::GossipShared;
-use super::gossip::watch_hub::WatchHub;
-use super::membership::Membership;
 use super::membership::members::Members;
-use super::membership::shared::{JoinState, MembershipShared};
+use super::membership::shared::JoinState;
 use super::migration::coordinator::Guide;
 use super::migration::coordinator::shared::GuideShared;
 use super::migration::mirror::Mirror;
@@ -61,7 +58,6 @@ use super::ring::heartbeat::hand_over::{InstanceOptions, ShardSizes};
 use super::supervision::ask::ask;
 use super::supervision::exit::Exit;
 use super::supervision::supervisor::Tree;
-use super::transport::TransportShared;
 use super::transport::tls::handshakes::Handshakes;
 use crate::config::{Config, StoreKind};
 use crate::env::Env;
@@ -80,24 +76,16 @@ pub(crate) struct System {
     /// Latency metrics of store requests.
     pub(crate) requests: Arc<Requests>,
     pub(crate) members: Arc<ArcSwap<Members>>,
-    pub(crate) membership: Option<Addr<Membership>>,
-    pub(crate) membership_shared: Option<Arc<MembershipShared>>,
-    pub(crate) transport: Option<Arc<TransportShared>>,
     /// TLS handshake outcomes, if gossip uses TLS.
     pub(crate) handshakes: Option<Arc<Handshakes>>,
     /// The expiry times of the certificates in use, for metrics.
     pub(crate) certificate_expiries: super::transport::tls::certificates::Expiries,
-    /// The contents of the gossip store, for metrics.
-    pub(crate) contents: Option<Contents>,
-    /// The gossip store itself.
-    pub(crate) gossip: Option<Arc<GossipShared>>,
-    pub(crate) gossip_actor: Option<Addr<Gossip>>,
+    /// The transport, membership and store of gossip, if the node gossips.
+    pub(crate) gossip: Option<GossipStack>,
     /// Detects lost values, if the node has a data directory.
     pub(crate) held_values: Option<Arc<held_values::HeldValues>>,
     /// Measures the gossip propagation delay, if enabled.
     pub(crate) propagation: Option<Arc<Propagation>>,
-    /// Counts whether updates arrive by broadcast or by push/pull.
-    pub(crate) news: Option<Arc<UpdateSources>>,
     pub(crate) mirror: Option<Arc<MirrorShared>>,
     pub(crate) mirror_actor: Option<Addr<Mirror>>,
     /// The coordinator of guided migrations, if they are enabled.
@@ -122,8 +110,6 @@ pub(crate) struct System {
     pub(crate) reloads: watch::Sender<u64>,
     /// The result of leaving, once finished.
     pub(crate) left: OnceLock<LeaveReport>,
-    pub(crate) joined: Option<watch::Receiver<JoinState>>,
-    hub: Option<Arc<WatchHub>>,
     pub(crate) file_locks: FileLocks,
 }
 
@@ -163,16 +149,30 @@ pub struct LeaveReport {
 }
 
 impl System {
+    pub(crate) fn gossip_store(&self) -> Option<&Arc<GossipShared>> {
+        self.gossip.as_ref().map(|gossip| &gossip.store)
+    }
+
+    /// Returns the contents of the gossip store.
+    pub(crate) fn contents(&self) -> Option<&Contents> {
+        self.gossip_store().map(|store| &store.contents)
+    }
+
+    /// Returns the progress of the first join, if the node gossips.
+    pub(crate) fn joined(&self) -> Option<watch::Receiver<JoinState>> {
+        self.gossip.as_ref().map(|gossip| gossip.shared.joined.subscribe())
+    }
+
     /// Returns whether the first join is still in progress and no other member is known.
     pub(crate) fn is_joining(&self) -> bool {
-        let is_trying = self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying);
+        let is_trying = self.joined().is_some_and(|joined| *joined.borrow() == JoinState::Trying);
         is_trying && self.members.load().list.iter().filter(|member| member.is_live()).count() <= 1
     }
 
     /// Passes an order to the gossip actor, if there is one, and waits until it has taken effect or the node has ended.
     pub(crate) async fn order_transfer(&self, order: TransferOrder) {
-        if let Some(actor) = &self.gossip_actor {
-            let _ = ask(actor.clone(), u32::MAX, || order.clone()).await;
+        if let Some(gossip) = &self.gossip {
+            let _ = ask(gossip.actor.clone(), u32::MAX, || order.clone()).await;
         }
     }
 
@@ -182,12 +182,12 @@ impl System {
             Some(mirror) => mirror.config.name(mirror.views.borrow().primary),
             None => self.config.kv.store_name(),
         };
-        self.gossip.as_ref().filter(|_| primary == StoreKind::Memberlist).map(|gossip| &gossip.catch_up)
+        self.gossip_store().filter(|_| primary == StoreKind::Memberlist).map(|gossip| &gossip.catch_up)
     }
 
     /// Returns this node's member name.
     pub(crate) fn gossip_name(&self) -> &str {
-        self.membership_shared.as_ref().map_or(&self.config.node.id, |shared| shared.local.name.as_str())
+        self.gossip.as_ref().map_or(&self.config.node.id, |gossip| gossip.shared.local.name.as_str())
     }
 
     /// Runs on the node's thread until the node ends.
@@ -197,7 +197,7 @@ impl System {
             // The channel closes when all handles to the node have been dropped.
             command = commands.recv() => command,
             _ = exit.wait_for(Option::is_some) => None,
-            () = end_if_aborted(self.joined.clone(), &self.tree) => None,
+            () = end_if_aborted(self.joined(), &self.tree) => None,
         };
         let report = match &command {
             Some(Command::Leave(_)) => self.leave_gracefully().await,
@@ -217,11 +217,9 @@ impl System {
 
     async fn shut_down(&self) {
         self.tree.stop_all().await;
-        if let Some(hub) = &self.hub {
-            hub.close();
-        }
-        if let Some(transport) = &self.transport {
-            transport.transport.close();
+        if let Some(gossip) = &self.gossip {
+            gossip.store.hub.close();
+            gossip.transport.transport.close();
         }
         self.file_locks.release();
     }

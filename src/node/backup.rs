@@ -73,7 +73,7 @@ impl Stores {
 
     /// Returns the contents of the gossip store, if an import writes it.
     fn written_gossip(&self) -> Option<&Contents> {
-        let gossip = self.node.system.gossip.as_ref()?;
+        let gossip = self.node.system.gossip_store()?;
         self.written().iter().any(|store| store.name() == StoreKind::Memberlist).then_some(&gossip.contents)
     }
 

@@ -32,7 +32,7 @@ pub struct Durability {
 impl Durability {
     /// Returns `None` if the node does not use gossip.
     pub(crate) fn of(system: &System) -> Option<Self> {
-        let gossip = system.gossip.as_ref()?;
+        let gossip = system.gossip_store()?;
         let disk = gossip.disk.get();
         let now = system.env.instant();
         let unsynced = now.saturating_duration_since(gossip.contents.unsynced_since().unwrap_or(now));

@@ -114,8 +114,8 @@ impl Node {
     /// Reads the claims of all shard tables, including those that this node does not run.
     async fn survey_claims(&self, primary: &dyn Store, survey: &mut Survey) -> Result<(), StoreError> {
         // A node relays the claims of only a limited number of tables that it does not run.
-        if let Some(gossip) = &self.system.contents {
-            for key in gossip.unknown_keys(self.now().mono, BOARD_CODEC) {
+        if let Some(gossip) = self.system.gossip_store() {
+            for key in gossip.contents.unknown_keys(self.now().mono, BOARD_CODEC) {
                 survey.errors.insert(format!("this node does not store the claims {key}; query a node of that table"));
             }
         }

@@ -153,16 +153,16 @@ fn notices(system: &System) -> Vec<Notice> {
         let text = "This node is an observer (node.observer). It writes to no store and mirrors nothing.";
         found.push(notices::OBSERVER.with(text));
     }
-    let seeds = system.membership_shared.as_deref().and_then(no_seeds::notice);
+    let seeds = system.gossip.as_ref().and_then(|gossip| no_seeds::notice(&gossip.shared));
     found.extend(seeds.map(|text| notices::NO_SEEDS.with(text)));
     let merges = system.rings.iter().filter_map(|ring| earlier_merge(&ring.shared));
     found.extend(merges.map(|text| Notice { code: ProblemCode::SuspectedMerge.as_str().to_owned(), text }));
-    let windows = system.contents.iter().flat_map(|contents| contents.short_windows(system.env.now()));
+    let windows = system.gossip.iter().flat_map(|gossip| gossip.store.contents.short_windows(system.env.now()));
     found.extend(windows.map(|window| notices::REMOVAL_WINDOW_SHORT.with(short_window_text(&window))));
-    found.extend(system.gossip.iter().flat_map(|gossip| gossip.disk_notices()));
+    found.extend(system.gossip_store().iter().flat_map(|gossip| gossip.disk_notices()));
     found.extend(durability::notice(system));
     found.extend(system.sharding.tables().iter().filter_map(|table| table.hot_shard_notice()));
-    if system.transport.as_ref().is_some_and(|transport| transport.wire.options().label.is_empty()) {
+    if system.gossip.as_ref().is_some_and(|gossip| gossip.transport.wire.options().label.is_empty()) {
         found.push(notices::NO_CLUSTER_LABEL.with(
             "This gossip cluster has no label, so it can merge with another cluster that reuses one of its \
              addresses. To add a label without downtime, run `annulus label plan --all --to LABEL`.",

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use actix::{Addr, AsyncContext as _, Context};
 use annulus_core::backoff::Backoff;
-use annulus_core::kv::gossip::{Contents, GossipConfig};
+use annulus_core::kv::gossip::GossipConfig;
 use annulus_core::kv::{Codecs, SharedStore};
 use annulus_core::swim::{Durable, LocalNode, Mirroring, Place, RemovalWindow, SwimConfig, Trailer};
 use annulus_core::wire::grafana;
@@ -23,12 +23,11 @@ use super::placement_check;
 use super::spawner::Spawner;
 use super::tls_setup::GossipTlsSetup;
 use crate::actors::diagnostics::events::EventHub;
-use crate::actors::diagnostics::lost_broadcasts::UpdateSources;
 use crate::actors::diagnostics::rejected_peers::RejectedPeers;
 use crate::actors::gossip::Gossip;
 use crate::actors::gossip::client::GossipClient;
 use crate::actors::gossip::shared::GossipShared;
-use crate::actors::gossip::watch_hub::{NotifyConfig, WatchHub};
+use crate::actors::gossip::watch_hub::NotifyConfig;
 use crate::actors::membership::Membership;
 use crate::actors::membership::keys::WireOptions;
 use crate::actors::membership::members::Members;
@@ -45,16 +44,13 @@ use crate::transport::{ByteBudget, Limits, NetTransport, PacketQueue, Rates, Tcp
 const MAX_QUEUED_STATE_BYTES: usize = 3 * annulus_core::wire::stream::MAX_USER_STATE;
 
 /// The gossip side of a node: transport, membership, store.
-pub(super) struct GossipStack {
+pub(crate) struct GossipStack {
     pub(super) client: SharedStore,
-    pub(super) actor: Addr<Gossip>,
-    pub(super) hub: Arc<WatchHub>,
-    pub(super) membership: Addr<Membership>,
-    pub(super) transport: Arc<TransportShared>,
-    pub(super) shared: Arc<MembershipShared>,
-    pub(super) contents: Contents,
-    pub(super) store: Arc<GossipShared>,
-    pub(super) news: Arc<UpdateSources>,
+    pub(crate) actor: Addr<Gossip>,
+    pub(crate) membership: Addr<Membership>,
+    pub(crate) transport: Arc<TransportShared>,
+    pub(crate) shared: Arc<MembershipShared>,
+    pub(crate) store: Arc<GossipShared>,
 }
 
 /// Binds the gossip sockets, unless the application supplies a transport in `custom`.
@@ -256,12 +252,9 @@ pub(super) fn start_gossip(
     GossipStack {
         actor: gossip.clone(),
         client: ReadOnlyStore::wrap_if(observer, GossipClient::new(env, gossip, gossip_shared.clone(), joined)),
-        hub: gossip_shared.hub.clone(),
         membership,
         transport: transport_shared,
         shared: membership_shared,
-        contents: gossip_shared.contents.clone(),
-        news: gossip_shared.news.clone(),
         store: gossip_shared,
     }
 }

@@ -67,7 +67,7 @@ impl HeldValues {
         }
 
         let directory = Path::new(&config.node.data_dir);
-        let contents = gossip.contents.clone();
+        let contents = gossip.store.contents.clone();
         let node = config.node.id.clone();
         let now = gossip.store.now();
 

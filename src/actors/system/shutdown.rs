@@ -35,8 +35,8 @@ impl System {
         if let Some((guide, _)) = &self.guide {
             guide.leave(self.config.memberlist.leave_timeout).await;
         }
-        if let Some(membership) = &self.membership {
-            unfinished.extend(self.leave_members(membership).await);
+        if let Some(gossip) = &self.gossip {
+            unfinished.extend(self.leave_members(&gossip.membership).await);
         }
         unfinished.extend(self.sync_disk().await);
         LeaveReport { unfinished }
@@ -44,7 +44,7 @@ impl System {
 
     /// Writes the last changes to the disk. Returns a description of the failure, if any.
     async fn sync_disk(&self) -> Option<String> {
-        let reason = self.gossip.as_ref()?.sync_disk(self.config.memberlist.leave_timeout).await.err()?;
+        let reason = self.gossip_store()?.sync_disk(self.config.memberlist.leave_timeout).await.err()?;
         Some(format!("disk: the last changes were not saved: {reason}"))
     }
 
@@ -77,7 +77,7 @@ impl System {
         // A gossip node writes nothing before its first join has finished. It then has no ring entries to remove, so
         // report no failures.
         let unwritten = self.config.kv.store == StoreKind::Memberlist
-            && self.joined.as_ref().is_some_and(|joined| *joined.borrow() == JoinState::Trying);
+            && self.joined().is_some_and(|joined| *joined.borrow() == JoinState::Trying);
         if unwritten { Vec::new() } else { unfinished }
     }
 
@@ -143,8 +143,8 @@ impl System {
             unfinished.push("gossip: the leave message was not delivered".to_owned());
         }
         // The transport has the packets, but over TCP they may not have been sent yet.
-        if let Some(transport) = &self.transport
-            && tokio::time::timeout(limit, transport.transport.flush()).await.is_err()
+        if let Some(gossip) = &self.gossip
+            && tokio::time::timeout(limit, gossip.transport.transport.flush()).await.is_err()
         {
             unfinished.push("gossip: packets were still waiting to be sent".to_owned());
         }
@@ -176,7 +176,7 @@ impl System {
 
     /// Returns `true` if this node has values, and knows no live member that could hold them too.
     fn has_only_copy(&self) -> bool {
-        let has_values = self.gossip.as_ref().is_some_and(|gossip| gossip.contents.has_values());
+        let has_values = self.gossip_store().is_some_and(|gossip| gossip.contents.has_values());
         has_values && peers(&self.members.load().list, &self.gossip_name().into()).is_empty()
     }
 
@@ -186,7 +186,7 @@ impl System {
     fn unsent_leave_error(&self, sent: u64) -> Option<String> {
         let members = self.members.load();
         let others = members.list.iter().filter(|one| one.is_live() && one.name.as_str() != self.gossip_name()).count();
-        let counters = self.transport.as_ref()?.transport.counters().snapshot();
+        let counters = self.gossip.as_ref()?.transport.transport.counters().snapshot();
         // A custom transport may not update its counters. If both are zero, assume so and report no error.
         let counts = counters.packets_out > 0 || counters.packet_errors > 0;
         (others > 0 && counts && counters.packets_out == sent).then(|| {
@@ -200,7 +200,7 @@ impl System {
 
     /// Returns the number of packets that the transport has sent.
     fn packets_sent(&self) -> u64 {
-        self.transport.as_ref().map_or(0, |shared| shared.transport.counters().snapshot().packets_out)
+        self.gossip.as_ref().map_or(0, |gossip| gossip.transport.transport.counters().snapshot().packets_out)
     }
 
     /// Waits until no local updates are queued or no other member is live.

@@ -212,7 +212,7 @@ impl System {
                 let rings = rings.iter().map(|ring| ring.shared.clone()).collect();
                 spawner.spawn_task(no_seeds::run_checks(gossip.shared.clone(), rings));
             }
-            let contents = gossip.contents.clone();
+            let contents = gossip.store.contents.clone();
             let name = gossip.shared.local.name.clone();
             let members = members.clone();
             spawner.spawn_task(isolated_ring::run_checks(
@@ -257,19 +257,11 @@ impl System {
             sharding,
             requests,
             members,
-            membership: gossip.as_ref().map(|gossip| gossip.membership.clone()),
-            transport: gossip.as_ref().map(|gossip| gossip.transport.clone()),
             handshakes,
             certificate_expiries,
-            contents: gossip.as_ref().map(|gossip| gossip.contents.clone()),
             held_values,
             propagation,
-            news: gossip.as_ref().map(|gossip| gossip.news.clone()),
-            gossip: gossip.as_ref().map(|gossip| gossip.store.clone()),
-            gossip_actor: gossip.as_ref().map(|gossip| gossip.actor.clone()),
-            joined: gossip.as_ref().map(|gossip| gossip.shared.joined.subscribe()),
-            membership_shared: gossip.as_ref().map(|gossip| gossip.shared.clone()),
-            hub: gossip.map(|gossip| gossip.hub),
+            gossip,
             guide,
             mirror_actor: two_stores.as_ref().map(|two_stores| two_stores.mirror.clone()),
             mirror: two_stores.map(|two_stores| two_stores.shared),

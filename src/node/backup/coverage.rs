@@ -31,14 +31,14 @@ const CONCURRENT_REQUESTS: usize = 4;
 impl Stores {
     /// Fails if the node is catching up on keys under `prefix`, or could not get all of them.
     pub(super) async fn check_caught_up(&self, prefix: &str) -> Result<(), BackupFailure> {
-        let Some(gossip) = self.node.system.gossip.as_ref().filter(|_| self.is_gossip()) else { return Ok(()) };
+        let Some(gossip) = self.node.system.gossip_store().filter(|_| self.is_gossip()) else { return Ok(()) };
         gossip.catch_up.check_complete(prefix, CATCH_UP_WAIT).await.map_err(BackupFailure::Unavailable)
     }
 
     /// Fails if the cluster may have values under `prefix` that this node cannot read.
     pub(super) async fn check_coverage(&self, prefix: &str) -> Result<(), BackupFailure> {
-        match self.node.system.membership_shared.as_ref().filter(|_| self.is_gossip()) {
-            Some(membership) => self.check_members(membership, prefix).await?,
+        match self.node.system.gossip.as_ref().filter(|_| self.is_gossip()) {
+            Some(gossip) => self.check_members(&gossip.shared, prefix).await?,
             None => self.check_listing(prefix).await?,
         }
         self.check_doubts()
@@ -47,7 +47,7 @@ impl Stores {
     /// Fails while the values are in doubt. A scheduled export must not replace the last good backup after a loss.
     pub(super) fn check_doubts(&self) -> Result<(), BackupFailure> {
         let system = &self.node.system;
-        let Some(contents) = &system.contents else { return Ok(()) };
+        let Some(contents) = system.contents() else { return Ok(()) };
         let unfound = system.held_values.as_ref().and_then(|held| held.look_for_keys());
         if let Some((problem, text)) = contents.doubt_problems().first_key_value() {
             return Err(unchecked(&format!("the cluster has the problem {}: {text}", doubt_code(problem))));
@@ -70,7 +70,7 @@ impl Stores {
     }
 
     async fn check_members(&self, membership: &MembershipShared, prefix: &str) -> Result<(), BackupFailure> {
-        let Some(contents) = &self.node.system.contents else { return Ok(()) };
+        let Some(contents) = self.node.system.contents() else { return Ok(()) };
         // A node whose only seed is itself is alone too, but is the whole cluster.
         let problems = self.node.problems();
         let has = |code: ProblemCode| problems.iter().any(|problem| problem.code == code.as_str());

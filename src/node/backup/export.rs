@@ -41,11 +41,11 @@ impl Node {
     pub(crate) fn export_saved(&self, prefix: &str) {
         let system = &self.system;
         let is_whole = Scope::all(&system.codecs).iter().all(|scope| scope.name.starts_with(prefix));
-        if let Some((contents, actor)) = system.contents.as_ref().zip(system.gossip_actor.as_ref())
+        if let Some(gossip) = &system.gossip
             && is_whole
         {
-            contents.exported(self.now());
-            actor.do_send(RearmTimer);
+            gossip.store.contents.exported(self.now());
+            gossip.actor.do_send(RearmTimer);
         }
     }
 }

@@ -129,7 +129,7 @@ impl Node {
     /// Waits until the imported keys are on this node's disk, if it has one.
     pub(crate) async fn sync_imports(&self) -> Result<(), BackupFailure> {
         let sync = |stores: Stores| async move {
-            let Some(gossip) = stores.node.system.gossip.as_ref().filter(|_| stores.is_gossip()) else { return Ok(()) };
+            let Some(gossip) = stores.node.system.gossip_store().filter(|_| stores.is_gossip()) else { return Ok(()) };
             stores.node.system.order_transfer(TransferOrder::Imported).await;
             let synced = gossip.sync_disk(SYNC_TIMEOUT).await;
             synced.map_err(|reason| {

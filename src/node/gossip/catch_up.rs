@@ -18,8 +18,8 @@ impl Node {
 
     /// Like [`Node::skip_catch_up`]. Returns the descriptions of the doubts that have ended.
     pub(crate) async fn skip_and_list_doubts(&self) -> Vec<String> {
-        let Some(actor) = &self.system.gossip_actor else { return Vec::new() };
-        let ended = ask(actor.clone(), u32::MAX, || SkipCatchUp).await.unwrap_or_default();
+        let Some(gossip) = &self.system.gossip else { return Vec::new() };
+        let ended = ask(gossip.actor.clone(), u32::MAX, || SkipCatchUp).await.unwrap_or_default();
         for doubt in &ended {
             tracing::info!(?doubt, "an operator ended a doubt about the values");
         }
@@ -40,6 +40,6 @@ impl Node {
     /// Returns the state of each registered prefix in gossip.
     #[cfg(feature = "http")]
     pub(crate) fn catch_up_status(&self) -> Vec<annulus_core::kv::gossip::transfer::ScopeStatus> {
-        self.system.gossip.as_ref().map(|gossip| gossip.catch_up.scopes()).unwrap_or_default()
+        self.system.gossip_store().map(|gossip| gossip.catch_up.scopes()).unwrap_or_default()
     }
 }

@@ -52,7 +52,7 @@ impl Node {
         concern: Concern,
         within: Duration,
     ) -> Result<Vec<Witness>, Unconfirmed> {
-        let gossip = self.system.gossip.as_ref().filter(|_| self.primary_store() == StoreKind::Memberlist);
+        let gossip = self.system.gossip_store().filter(|_| self.primary_store() == StoreKind::Memberlist);
         let Some(gossip) = gossip else { return Ok(Vec::new()) };
 
         let claim = match written {

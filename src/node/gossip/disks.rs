@@ -63,7 +63,7 @@ impl Node {
         concern: Concern,
         within: Duration,
     ) -> Result<Vec<String>, NotOnDisks> {
-        let gossip = self.system.gossip.clone().filter(|_| self.primary_store() == StoreKind::Memberlist);
+        let gossip = self.system.gossip_store().cloned().filter(|_| self.primary_store() == StoreKind::Memberlist);
         let Some(gossip) = gossip else { return Ok(Vec::new()) };
 
         let own = NodeName::from(self.gossip_name());

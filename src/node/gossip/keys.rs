@@ -26,8 +26,8 @@ impl Node {
     /// does not use gossip.
     #[must_use]
     pub fn keys(&self) -> Vec<KeyStatus> {
-        let Some(transport) = &self.system.transport else { return Vec::new() };
-        let keyring = transport.wire.options().keyring.clone();
+        let Some(gossip) = &self.system.gossip else { return Vec::new() };
+        let keyring = gossip.transport.wire.options().keyring.clone();
         let configured: Vec<Key> = self
             .config()
             .memberlist
@@ -72,8 +72,8 @@ impl Node {
     }
 
     async fn change_keys(&self, change: ChangeKeys) -> Result<(), KeyChangeError> {
-        let Some(membership) = &self.system.membership else { return Err(KeyChangeError::NoGossip) };
-        ask_once(membership.clone(), change).await.unwrap_or_else(|unanswered| match unanswered {
+        let Some(gossip) = &self.system.gossip else { return Err(KeyChangeError::NoGossip) };
+        ask_once(gossip.membership.clone(), change).await.unwrap_or_else(|unanswered| match unanswered {
             AskError::Died => Err(KeyChangeError::Interrupted),
             AskError::Closed => Err(KeyChangeError::Closed),
         })

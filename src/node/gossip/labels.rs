@@ -69,7 +69,7 @@ impl Node {
     /// Returns the labels that this node and the other members send, or `None` if the node does not use gossip.
     #[must_use]
     pub fn labels(&self) -> Option<LabelStatus> {
-        let wire = &self.system.transport.as_ref()?.wire;
+        let wire = &self.system.gossip.as_ref()?.transport.wire;
         let options = wire.options();
         let members = self.heard_labels();
         let mut sent = BTreeMap::from([(text(&options.label), 1)]);
@@ -96,12 +96,12 @@ impl Node {
     /// # Errors
     /// Returns [`LabelError`] if the node does not use gossip, has shut down or cannot run the check.
     pub async fn plan_label(&self, to: Option<Label>) -> Result<LabelPlan, LabelError> {
-        let (Some(transport), Some(membership)) = (&self.system.transport, &self.system.membership) else {
+        let Some(gossip) = &self.system.gossip else {
             return Err(LabelError::NoGossip);
         };
-        let options = transport.wire.options();
+        let options = gossip.transport.wire.options();
         let to = to.unwrap_or_else(|| options.label.clone());
-        let check = match ask_once(membership.clone(), CheckLabel(to.clone())).await {
+        let check = match ask_once(gossip.membership.clone(), CheckLabel(to.clone())).await {
             Ok(answer) => answer.map_err(LabelError::Unchecked)?,
             Err(AskError::Closed) => return Err(LabelError::Closed),
             Err(AskError::Died) => {

@@ -44,8 +44,8 @@ impl Node {
     }
 
     async fn send_meta_change(&self, change: impl Fn() -> SetMeta) -> Result<(), MetaError> {
-        let Some(membership) = &self.system.membership else { return Err(MetaError::NoGossip) };
-        let answer = ask(membership.clone(), MAX_ATTEMPTS, change).await;
+        let Some(gossip) = &self.system.gossip else { return Err(MetaError::NoGossip) };
+        let answer = ask(gossip.membership.clone(), MAX_ATTEMPTS, change).await;
         answer.unwrap_or_else(|unanswered| match unanswered {
             AskError::Died => Err(MetaError::Interrupted),
             AskError::Closed => Err(MetaError::Closed),

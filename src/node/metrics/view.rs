@@ -55,16 +55,16 @@ pub(super) struct GossipView<'a> {
 
 impl<'a> NodeView<'a> {
     pub(super) fn of(system: &'a System) -> Self {
-        let gossip = system.transport.as_deref().map(|transport| GossipView {
-            transport,
+        let gossip = system.gossip.as_ref().map(|gossip| GossipView {
+            transport: &gossip.transport,
             members: system.members.load_full(),
-            traffic: transport.transport.counters().snapshot(),
+            traffic: gossip.transport.transport.counters().snapshot(),
         });
         let rings = system.rings.iter().map(|ring| (ring.config.name.as_str(), ring.shared.snapshot.load_full()));
         Self {
             system,
             gossip,
-            store: system.contents.as_ref().map(|contents| contents.stats()).unwrap_or_default(),
+            store: system.gossip.as_ref().map(|gossip| gossip.store.contents.stats()).unwrap_or_default(),
             migration: system.mirror.as_ref().map(|mirror| mirror.status.load_full()),
             rings: rings.collect(),
             verdict: verdict::of(system),
@@ -246,12 +246,12 @@ impl<'a> NodeView<'a> {
 
     /// Returns the tombstone counts of the gossip store's values, by key.
     pub(super) fn tombstones(&self) -> Option<Vec<(Arc<str>, TombstoneCount)>> {
-        Some(self.system.contents.as_ref()?.tombstones())
+        Some(self.system.gossip.as_ref()?.store.contents.tombstones())
     }
 
     /// Returns the counters of DNS lookups for seeds.
     pub(super) fn lookups(&self) -> Option<DnsStats> {
-        Some(self.system.membership_shared.as_ref()?.lookups())
+        Some(self.system.gossip.as_ref()?.shared.lookups())
     }
 
     /// Returns the value of `counter` for each partition ring in which this node owns partitions. The same count

@@ -95,7 +95,7 @@ pub(super) static METRICS: &[Metric] = &[
     gauge("annulus_seeds", "Seed addresses by status", &["outcome"], |node| {
         node.gossip()?;
         let mut counts = BTreeMap::<_, usize>::new();
-        for seed in node.system.membership_shared.iter().flat_map(|shared| shared.seed_status()) {
+        for seed in node.system.gossip.iter().flat_map(|gossip| gossip.shared.seed_status()) {
             *counts.entry(seed.outcome).or_default() += 1;
         }
         each(counts)

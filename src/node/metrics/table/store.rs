@@ -64,13 +64,13 @@ pub(super) static METRICS: &[Metric] = &[
     ),
     // Local writes and stored keys.
     counter("memberlist_client_cas_attempt", "Compare-and-swap attempts in the gossip store", &[], |node| {
-        one(&node.system.gossip.as_ref()?.cas.attempts)
+        one(&node.system.gossip_store()?.cas.attempts)
     }),
     counter("memberlist_client_cas_success", "Compare-and-swaps that changed a value", &[], |node| {
-        one(&node.system.gossip.as_ref()?.cas.successes)
+        one(&node.system.gossip_store()?.cas.successes)
     }),
     counter("memberlist_client_cas_failure", "Compare-and-swaps that failed", &[], |node| {
-        one(&node.system.gossip.as_ref()?.cas.failures)
+        one(&node.system.gossip_store()?.cas.failures)
     }),
     gauge("memberlist_client_kv_store_count", "Keys in the gossip store, including deleted keys", &[], |node| {
         let kept = node.store_counters()?;
@@ -93,13 +93,13 @@ pub(super) static METRICS: &[Metric] = &[
         "memberlist_client_watch_prefix_dropped_notifications",
         "Changes skipped by a slow prefix watcher, which still receives the latest value of each key",
         &["prefix"],
-        |node| each(node.system.gossip.as_ref()?.hub.skipped()),
+        |node| each(node.system.gossip_store()?.hub.skipped()),
     ),
     gauge(
         "memberlist_client_pending_key_notifications",
         "Changed keys whose watcher notifications are delayed by memberlist.notify_interval",
         &[],
-        |node| one(node.system.gossip.as_ref()?.hub.unnotified()),
+        |node| one(node.system.gossip_store()?.hub.unnotified()),
     ),
     counter(
         "annulus_entries_refused",
@@ -133,7 +133,7 @@ pub(super) static METRICS: &[Metric] = &[
         &["way"],
         |node| {
             node.gossip()?;
-            each(node.system.news.as_ref().map(|news| news.counts()).into_iter().flatten())
+            each(node.system.gossip.as_ref().map(|gossip| gossip.store.news.counts()).into_iter().flatten())
         },
     ),
     // Propagation beacons.
