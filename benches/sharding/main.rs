@@ -41,7 +41,7 @@ const SHARDS: u32 = 256;
 const LEASE: Duration = Duration::from_secs(4);
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The results, each with its aim.
+/// The results, and the aims that they missed.
 struct Report {
     quick: bool,
     table: Table,
@@ -58,7 +58,7 @@ impl Report {
 
     /// Adds a row of times. With `--quick`, their median is not compared with `aim`.
     fn time(&mut self, name: &str, samples: &Samples, aim: Option<f64>) {
-        self.table.row(name, [samples.plain(), aim.map(|aim| aim.to_string()).unwrap_or_default()]);
+        self.table.row(name, [samples.plain()]);
         if let Some((median, aim)) = samples.median().zip(aim).filter(|_| !self.quick) {
             self.check(name, median, aim);
         }
@@ -294,7 +294,7 @@ async fn real_time(report: &mut Report) -> Result<()> {
 
 fn main() -> Result<()> {
     let quick = std::env::args().any(|argument| argument == "--quick");
-    let table = Table::new("sharding", ["Measurement", "Result", "Aim, at most"]);
+    let table = Table::new("sharding", ["Measurement", "Result"]);
     let mut report = Report { quick, table, missed: Vec::new() };
     if std::env::args().any(|argument| argument == "--restarts") {
         restarts::measure(&mut report)?;
