@@ -262,7 +262,7 @@ pub(in crate::config) const LIFECYCLER: &[DskitSetting] = &[
 ];
 
 const DERIVED: &str =
-    "Annulus reads partition tokens from the ring; keep this disabled in dskit while Annulus nodes read that ring";
+    "Annulus derives these tokens without a setting, and stores those of the partitions that it creates";
 
 /// A `partition_ring` block. Each ring has its own flag prefix.
 pub(in crate::config) const PARTITION_RING: &[DskitSetting] = &[
