@@ -1,4 +1,5 @@
-//! The file format of `annulus kv export`, which `docs/backup.md` specifies. Every later release must read version 1.
+//! The file format of `annulus kv export`, which `docs/reference/formats.md` specifies. Every later release must read
+//! version 1.
 //!
 //! A backup is a header, one line of JSON for each key, and a trailer with a checksum. [`Encoder`] and [`Decoder`] hold
 //! one line at a time, and need no codecs.
