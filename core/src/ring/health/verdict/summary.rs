@@ -157,7 +157,7 @@ fn impact(verdict: &RingVerdict, snapshot: &Snapshot) -> String {
     let RingVerdict { unwritable, unreadable, at_risk, .. } = *verdict;
     let failure = if verdict.dead_instances > 0 { "one more failure" } else { "one failure" };
     match (unwritable > 0.0, unreadable > 0.0) {
-        _ if unwritable.min(unreadable) >= 1.0 => "All writes and reads fail.".to_owned(),
+        _ if unwritable.min(unreadable) >= 1.0 => "All lookups for writes and reads fail.".to_owned(),
         (true, true) => {
             format!("Ring lookups fail for {} of writes and {} of reads.", percent(unwritable), percent(unreadable))
         }

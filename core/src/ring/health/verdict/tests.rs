@@ -77,7 +77,7 @@ fn each_death_worsens_the_verdict() {
     ring.expect(Health::Degraded, &[RingFault::Degraded], summary);
     assert!(ring.check().1[0].1.ends_with("`annulus ring forget r n3`"));
     ring.kill(2, 70);
-    let summary = "n2 and n3 have been dead for at least 70 s. All writes and reads fail.";
+    let summary = "n2 and n3 have been dead for at least 70 s. All lookups for writes and reads fail.";
     ring.expect(Health::Failing, &[RingFault::TooFewInstances], summary);
     let (_, text) = &ring.check().1[0];
     assert!(text.starts_with("1 of 3 instances are healthy, and a lookup needs 2"), "{text}");
@@ -122,10 +122,10 @@ fn starting_ring_waits_for_one_heartbeat_timeout() {
     let mut ring = Scenario::new(1, 3);
     ring.elapsed = 12;
     let summary = "Starting: waiting for 2 more instances (1 of 3 ACTIVE), for 12 s so far and up to 48 s more. All \
-                   writes and reads fail.";
+                   lookups for writes and reads fail.";
     ring.expect(Health::Degraded, &[], summary);
     ring.elapsed = 61;
-    let summary = "The ring has only 1 instance with tokens for 3 replicas. All writes and reads fail.";
+    let summary = "The ring has only 1 instance with tokens for 3 replicas. All lookups for writes and reads fail.";
     ring.expect(Health::Failing, &[RingFault::TooFewInstances], summary);
     assert!(ring.check().1[0].1.contains("ring key \"rings/r\""));
 }
@@ -211,9 +211,13 @@ fn quorum_lost_without_a_crash_is_no_fault_for_one_heartbeat_timeout() {
     assert_eq!((verdict.health, faults), (Health::Failing, vec![]));
     ring.instances.clear();
     ring.elapsed = 659;
-    ring.expect(Health::Failing, &[], "The ring is empty. All writes and reads fail.");
+    ring.expect(Health::Failing, &[], "The ring is empty. All lookups for writes and reads fail.");
     ring.elapsed = 660;
-    ring.expect(Health::Failing, &[RingFault::TooFewInstances], "The ring is empty. All writes and reads fail.");
+    ring.expect(
+        Health::Failing,
+        &[RingFault::TooFewInstances],
+        "The ring is empty. All lookups for writes and reads fail.",
+    );
 }
 
 #[test]
@@ -303,7 +307,7 @@ fn store_outage_is_never_healthy_and_raises_no_fault_of_its_own() {
     ring.outage = true;
     ring.expect(Health::Degraded, &[], &format!("{outage} Lookups use the last known ring."));
     ring.instances.clear();
-    ring.expect(Health::Failing, &[], &format!("{outage} The ring is empty. All writes and reads fail."));
+    ring.expect(Health::Failing, &[], &format!("{outage} The ring is empty. All lookups for writes and reads fail."));
 }
 
 #[test]
