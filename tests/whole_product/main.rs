@@ -150,6 +150,13 @@ fn a_delete_removes_an_entry_without_a_stamp_that_only_the_other_store_has() {
     assert!(passed);
 }
 
+/// In this seed, the key is deleted again only five seconds after such a race.
+#[test]
+fn a_delete_removes_a_recent_entry_that_only_the_other_store_has() {
+    let (_, passed) = run(574);
+    assert!(passed);
+}
+
 /// In this seed, all nodes reach `shadow` some seconds before the leader can record that.
 #[test]
 fn a_dry_run_reports_closed_gates_while_the_previous_step_is_recorded() {

@@ -15,6 +15,9 @@ use crate::ring::Desc;
 use crate::ring::partition::PartitionRingDesc;
 use crate::sharding::Board;
 
+/// The time in which a mirrored write normally reaches the readers of the other store.
+const MIRROR_DELAY: Duration = Duration::from_secs(1);
+
 /// Returns whether the value describes the fleet itself: a ring, a partition ring or the claims of a shard table.
 ///
 /// A node remembers such values and carries them over at a flip, because a missing entry would change owners at once.
@@ -110,11 +113,11 @@ pub fn still_valid(delta: &Value, source: Option<&Value>, now: Now) -> Option<Va
 /// Returns the entries that a delete removes from the other store: those that it has `seen`, and those of that store's
 /// `copy`. After a race with an earlier delete, only that store may have them.
 ///
-/// Entries whose stamps are more recent than `in_flight` are spared, because their mirrored writes may still arrive.
+/// Entries with stamps from the last second are spared, because their mirrored writes may still arrive.
 #[must_use]
-pub fn with_leftovers(seen: Value, copy: Option<&Value>, in_flight: Duration, now: Now) -> Value {
+pub fn with_leftovers(seen: Value, copy: Option<&Value>, now: Now) -> Value {
     let Some(copy) = copy else { return seen };
-    let before = micros(Now { unix: now.unix.saturating_sub(in_flight), ..now });
+    let before = micros(Now { unix: now.unix.saturating_sub(MIRROR_DELAY), ..now });
     let old = copy.with_stamps(|stamp| stamp < before);
     merged(&seen, old.as_ref().unwrap_or(copy), now)
 }

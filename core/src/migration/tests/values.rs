@@ -149,14 +149,14 @@ fn a_delete_that_spares_an_entry_leaves_no_tombstone_that_would_reject_a_new_one
 #[test]
 fn a_delete_includes_the_old_entries_of_the_other_store_but_not_those_in_flight() {
     let began = Now::read();
-    let now = began + secs(60);
+    let now = began + secs(2);
     let mut seen = LwwSet::new();
     seen.insert(began, "seen");
     let mut copy = LwwSet::new();
     copy.insert(began, "old");
     copy.insert(now, "in flight");
 
-    let removed = with_leftovers(Value::new(seen), Some(&Value::new(copy)), secs(10), now);
+    let removed = with_leftovers(Value::new(seen), Some(&Value::new(copy)), now);
     assert_eq!(removed.content(), ["old", "seen"]);
 }
 
@@ -169,6 +169,6 @@ fn a_delete_includes_all_entries_of_the_other_store_if_they_have_no_stamps() {
         Value::new(map)
     };
 
-    let removed = with_leftovers(map("seen"), Some(&map("left over")), secs(10), now);
+    let removed = with_leftovers(map("seen"), Some(&map("left over")), now);
     assert_eq!(removed.content(), ["left over", "seen"]);
 }

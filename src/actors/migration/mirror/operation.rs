@@ -57,8 +57,7 @@ async fn delete(
                 if is_membership(&value) {
                     break;
                 }
-                effect =
-                    Effect::Removed(with_leftovers(value, copy.as_ref(), shared.config.in_flight, shared.env.now()));
+                effect = Effect::Removed(with_leftovers(value, copy.as_ref(), shared.env.now()));
                 if store.replace(key, version, None).await? {
                     return Ok(effect);
                 }
