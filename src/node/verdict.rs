@@ -157,7 +157,7 @@ fn notices(system: &System) -> Vec<Notice> {
     found.extend(seeds.map(|text| notices::NO_SEEDS.with(text)));
     let merges = system.rings.iter().filter_map(|ring| earlier_merge(&ring.shared));
     found.extend(merges.map(|text| Notice { code: ProblemCode::SuspectedMerge.as_str().to_owned(), text }));
-    let windows = system.gossip.iter().flat_map(|gossip| gossip.store.contents.short_windows(system.env.now()));
+    let windows = system.contents().into_iter().flat_map(|contents| contents.short_windows(system.env.now()));
     found.extend(windows.map(|window| notices::REMOVAL_WINDOW_SHORT.with(short_window_text(&window))));
     found.extend(system.gossip_store().iter().flat_map(|gossip| gossip.disk_notices()));
     found.extend(durability::notice(system));

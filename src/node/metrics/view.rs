@@ -246,7 +246,7 @@ impl<'a> NodeView<'a> {
 
     /// Returns the tombstone counts of the gossip store's values, by key.
     pub(super) fn tombstones(&self) -> Option<Vec<(Arc<str>, TombstoneCount)>> {
-        Some(self.system.gossip.as_ref()?.store.contents.tombstones())
+        Some(self.system.contents()?.tombstones())
     }
 
     /// Returns the counters of DNS lookups for seeds.
