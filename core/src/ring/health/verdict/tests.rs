@@ -237,8 +237,8 @@ fn restarted_fleet_waits_only_for_instances_that_stopped_gracefully() {
     ring.kill(2, 300);
     assert_eq!(ring.check().0.health, Health::Failing);
     ring.instances[1].state = InstanceState::Leaving;
-    let summary = "Starting: waiting for n1 and n2 to become ACTIVE, for 0 s so far and up to 60 s more. All writes \
-                   and reads fail.";
+    let summary = "Starting: waiting for n1 and n2 to become ACTIVE, for 0 s so far and up to 60 s more. All lookups \
+                   for writes and reads fail.";
     ring.expect(Health::Degraded, &[], summary);
 }
 
