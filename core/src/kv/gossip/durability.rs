@@ -149,10 +149,10 @@ impl Disk {
     }
 
     /// Stops the expiry of removals for a while, if some have left the window since the record was written. Otherwise
-    /// continues the hold of the process that wrote it.
+    /// continues the hold that was in force at that time, whether for this disk or for a peer's.
     pub(super) fn hold_expiry_for(&mut self, now: Now, config: &GossipConfig, record: &Record) {
         let is_old = record.has_keys && record.time.saturating_add(config.batch_secs()) < now.unix_secs();
-        let hold = if is_old { EXPIRY_HOLD } else { EXPIRY_HOLD.min(Duration::from_secs(record.hold_secs)) };
+        let hold = if is_old { EXPIRY_HOLD } else { EXPIRY_HOLD.min(interrupted_hold(config, record)) };
         self.hold_until = self.hold_until.max(now.mono + hold.min(config.removal_window));
     }
 
@@ -177,4 +177,12 @@ impl Disk {
         self.next_idle_write = now.mono;
         self.waiters.clear();
     }
+}
+
+/// Returns what remained of the longest hold on expiry when `record` was written.
+fn interrupted_hold(config: &GossipConfig, record: &Record) -> Duration {
+    let old_loads =
+        record.lineage.loads.iter().filter(|load| load.contact.saturating_add(config.batch_secs()) < load.at);
+    let ages = old_loads.map(|load| Duration::from_secs(record.time.saturating_sub(load.at).try_into().unwrap_or(0)));
+    ages.map(|age| EXPIRY_HOLD.saturating_sub(age)).fold(Duration::from_secs(record.hold_secs), Duration::max)
 }
