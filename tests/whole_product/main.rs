@@ -164,6 +164,20 @@ fn a_dry_run_reports_closed_gates_while_the_previous_step_is_recorded() {
     assert!(passed);
 }
 
+/// In this seed, a counter is created again after its delete was purged, and a disk from before the delete returns.
+#[test]
+fn an_outdated_disk_does_not_hide_the_increments_of_a_recreated_counter() {
+    let (_, passed) = run(721);
+    assert!(passed);
+}
+
+/// In this seed, a node gets its values from a disk that was off for a month, and soon restarts alone.
+#[test]
+fn the_hold_on_removals_outlasts_the_restart_of_a_node_that_started_empty() {
+    let (_, passed) = run(1135);
+    assert!(passed);
+}
+
 /// Returns the oracle's counts, and whether the seed passed.
 fn run(seed: u64) -> (BTreeMap<String, usize>, bool) {
     let setup = Setup::of(seed);

@@ -10,6 +10,7 @@ pub(super) mod liveness;
 mod occupancy;
 mod packed;
 pub(super) mod peers;
+mod purged_deletes;
 pub(super) mod races;
 pub(super) mod retained;
 pub(super) mod roster;
@@ -33,6 +34,7 @@ use self::history::{History, RecordedMessage, RecordedMessages};
 use self::journal::Journal;
 use self::key_table::KeyTable;
 use self::ledger::Ledger;
+use self::purged_deletes::PurgedDeletes;
 use self::races::Races;
 use self::slot::Slot;
 use self::stored::Stored;
@@ -198,6 +200,7 @@ pub(crate) struct State {
     /// The latest timestamp of any delete that was purged early because it was timestamped in the future. New keys are
     /// timestamped after it.
     pub(crate) purged_ahead: i64,
+    pub(crate) purged_deletes: PurgedDeletes,
     /// Keys that peers gossip and this node rejects.
     pub(crate) unknown: UnknownKeys,
     /// Recent messages, for debugging.
@@ -257,7 +260,7 @@ impl State {
         self.entries.insert(key, slot)
     }
 
-    /// Removes a key and returns its entry. Drop it after releasing the lock.
+    /// Removes a deleted key and returns its entry. Drop it after releasing the lock.
     pub(crate) fn purge(&mut self, key: &str) -> Option<Slot> {
         let (key, old) = self.entries.remove_entry(key)?;
         self.bytes = self.bytes.saturating_sub(old.size_bound());
@@ -268,6 +271,9 @@ impl State {
         self.races.fates.remove(&key);
         if let Some(journal) = &mut self.journal {
             journal.add(&key, old.route());
+        }
+        if old.route().holds_values() {
+            self.purged_deletes.insert(key, old.liveness());
         }
         Some(old)
     }

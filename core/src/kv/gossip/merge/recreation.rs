@@ -64,6 +64,15 @@ impl GossipStore {
         self.write(now, key, codec, Some(stored), value, combine::replaced).map(|_| true)
     }
 
+    /// Gives a new key the cutoff of an earlier delete that this node has purged. A delete that was purged for being in
+    /// the future does not count, because it would discard the creations of nodes with correct clocks.
+    pub(super) fn restore_cutoff(&self, now: Now, key: &str, new: &mut Stored) {
+        let Some(delete) = self.contents.lock().purged_deletes.get(key) else { return };
+        if new.liveness.follows(delete) && delete.expired(now, self.config.obsolete_timeout) {
+            new.liveness = new.liveness.merge(delete, &new.codec);
+        }
+    }
+
     /// Returns `true` if every member that receives values of this codec honours their cutoff.
     pub(crate) fn all_discard(&self, codec: &KeyCodec) -> bool {
         let tolerated = if self.is_annulus_only(&codec.route) { MergingPeers::Foreign } else { MergingPeers::None };

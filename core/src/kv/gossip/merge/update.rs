@@ -135,6 +135,7 @@ impl GossipStore {
                     Some(old) => Stored { codec, value: incoming.clone(), ..old.restarted(latest, now) },
                     None => new_key(codec, incoming.clone(), latest),
                 };
+                self.restore_cutoff(now, key, &mut next);
                 next.retained.horizon = horizon;
                 let first = combine::first(&*next.codec, incoming, now)?
                     .and_then(|first| first.without_expired(None, self.expired_before(now, &next)));

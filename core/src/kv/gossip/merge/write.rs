@@ -105,6 +105,7 @@ impl GossipStore {
             None => {
                 // Timestamp the creation, so that an in-flight delete of an earlier key of this name cannot remove it.
                 next.liveness = Liveness::purged(self.contents.lock().purged_ahead).created(now, &rules);
+                self.restore_cutoff(now, key, &mut next);
                 combine::first(&*rules, incoming, now)
             }
             Some(stored) if stored.liveness.deleted => {

@@ -149,6 +149,11 @@ impl Liveness {
         !self.deleted && !self.discards(copy) && 0 < copy.since_micros && copy.since_micros <= self.delete_micros
     }
 
+    /// Returns `true` if all content of this live key is known to be from after `event`.
+    pub(crate) const fn follows(self, event: Self) -> bool {
+        self.since_micros > end_of(event.millis)
+    }
+
     /// Returns `true` if the content of `copy` is from before the cutoff.
     pub(crate) const fn discards(self, copy: Self) -> bool {
         self.cutoff > 0 && copy.millis <= self.cutoff

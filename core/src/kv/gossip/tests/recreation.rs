@@ -251,16 +251,44 @@ fn random_histories_converge_and_then_compare_equal() {
     }
 }
 
-#[test]
-fn a_copy_that_an_expired_delete_splits_is_accepted_because_its_sender_rejects_that_delete() {
+fn without_window() -> Cluster {
     let mut cluster = Cluster::counting(0);
     for store in &mut cluster.stores {
         store.set_fleet(cluster.now, Fleet { lacks_window: true, ..Fleet::default() });
     }
-    let pull = |cluster: &mut Cluster, to: usize, from: usize| {
-        let bytes = cluster.stores[from].local_state();
-        cluster.stores[to].handle(cluster.now, Input::RemoteState { bytes, join: false });
-    };
+    cluster
+}
+
+fn pull(cluster: &mut Cluster, to: usize, from: usize) {
+    let bytes = cluster.stores[from].local_state();
+    cluster.stores[to].handle(cluster.now, Input::RemoteState { bytes, join: false });
+}
+
+#[test]
+fn an_outdated_copy_does_not_hide_the_counts_that_follow_a_purged_delete() {
+    // Node 3 never sees the delete.
+    for creator in [0, 3] {
+        let mut cluster = without_window();
+        cluster.add(0, &[("a", 9)]);
+        cluster.settle();
+        let outdated = cluster.stores[0].local_state();
+        cluster.delete(0);
+        cluster.settle();
+        cluster.pass(GossipConfig::default().obsolete_timeout + 2 * MINUTE);
+        assert!(cluster.stores.iter().all(|store| !store.holds_value(KEY)));
+
+        cluster.stores[3] = without_window().stores.remove(3);
+        cluster.add(creator, &[("a", 1)]);
+        cluster.settle();
+        cluster.stores[3].handle(cluster.now, Input::RemoteState { bytes: outdated, join: false });
+        cluster.settle();
+        cluster.assert_all(&[("a", 1)]);
+    }
+}
+
+#[test]
+fn a_copy_that_an_expired_delete_splits_is_accepted_because_its_sender_rejects_that_delete() {
+    let mut cluster = without_window();
     cluster.add(0, &[("before", 1)]);
     pull(&mut cluster, 1, 0);
     cluster.now = cluster.now + SECOND;
