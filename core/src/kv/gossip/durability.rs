@@ -181,8 +181,8 @@ impl Disk {
 
 /// Returns what remained of the longest hold on expiry when `record` was written.
 fn interrupted_hold(config: &GossipConfig, record: &Record) -> Duration {
-    let old_loads =
-        record.lineage.loads.iter().filter(|load| load.contact.saturating_add(config.batch_secs()) < load.at);
+    let of_peers = record.lineage.loads.iter().filter(|load| load.node != record.owner.node);
+    let old_loads = of_peers.filter(|load| load.contact.saturating_add(config.batch_secs()) < load.at);
     let ages = old_loads.map(|load| Duration::from_secs(record.time.saturating_sub(load.at).try_into().unwrap_or(0)));
     ages.map(|age| EXPIRY_HOLD.saturating_sub(age)).fold(Duration::from_secs(record.hold_secs), Duration::max)
 }

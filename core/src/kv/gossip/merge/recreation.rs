@@ -64,11 +64,14 @@ impl GossipStore {
         self.write(now, key, codec, Some(stored), value, combine::replaced).map(|_| true)
     }
 
-    /// Gives a new key the cutoff of an earlier delete that this node has purged. A delete that was purged for being in
-    /// the future does not count, because it would discard the creations of nodes with correct clocks.
+    /// Gives a new key the cutoff of an earlier delete that this node has purged.
+    ///
+    /// A last-writer-wins value needs none, because its old entries cannot hide new ones. A delete that is still in the
+    /// future does not count, because it would discard the creations of nodes with correct clocks.
     pub(super) fn restore_cutoff(&self, now: Now, key: &str, new: &mut Stored) {
         let Some(delete) = self.contents.lock().purged_deletes.get(key) else { return };
-        if new.liveness.follows(delete) && delete.expired(now, self.config.obsolete_timeout) {
+        let is_earlier = new.liveness.follows(delete) && delete.expired(now, self.config.obsolete_timeout);
+        if is_earlier && new.value.with_stamps(|_| true).is_none() {
             new.liveness = new.liveness.merge(delete, &new.codec);
         }
     }

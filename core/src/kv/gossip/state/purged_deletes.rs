@@ -1,8 +1,8 @@
 //! The latest deletes that a process has purged. They are neither sent nor saved.
 //!
-//! A key that is created after one of them takes it as its [cutoff](Liveness::cutoff). Otherwise an outdated copy would
-//! be merged into the new key, where a writer's old total in a counter would hide its new increments. Writers end with
-//! their process, so this record need not last longer.
+//! A key that is created after one of them can take it as its [cutoff](Liveness::cutoff). Otherwise an outdated copy
+//! would be merged into the new key, where a writer's old total in a counter would hide its new increments. Writers end
+//! with their process, so this record need not last longer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
