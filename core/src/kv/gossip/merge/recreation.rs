@@ -89,13 +89,6 @@ impl Stored {
         !self.is_old_delete() && !latest.discards(self.liveness)
     }
 
-    /// Returns this node's latest changes to the key, if they may be discarded when its liveness becomes `latest`.
-    pub(crate) fn own_change_lost_to(&self, latest: Liveness) -> Option<Value> {
-        let is_affected = latest.deleted || latest.discards(self.liveness) || latest.splits(self.liveness);
-        let is_lost = !self.liveness.deleted && is_affected;
-        self.own.as_ref().filter(|_| is_lost).map(|own| own.change.clone())
-    }
-
     /// Returns the state to commit new content to, without any record of the old content.
     pub(crate) fn restarted(&self, liveness: Liveness, now: Now) -> Self {
         let new = new_key(self.codec.clone(), self.value.clone(), liveness);

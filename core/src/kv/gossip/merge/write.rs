@@ -240,7 +240,7 @@ impl GossipStore {
         replaced = state.put(&name, slot);
         let before = replaced.as_ref().map(|replaced| replaced.liveness().deleted);
         if origin != Origin::Local
-            && let Some(change) = replaced.as_ref().and_then(|replaced| replaced.open()?.own_change_lost_to(liveness))
+            && let Some(change) = replaced.as_ref().and_then(|replaced| replaced.own_change_lost_to(liveness))
         {
             state.outputs.push_back(Output::Discarded { key: name.clone(), change });
         }

@@ -7,7 +7,7 @@ use crate::clock::Now;
 use crate::kv::gossip::merge::combine;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::history::Direction;
-use crate::kv::gossip::state::stored::{Stored, is_recent};
+use crate::kv::gossip::state::stored::is_recent;
 use crate::kv::gossip::{GossipStore, MessageWay, Output};
 use crate::kv::pair::ExtendedPair;
 use crate::wire::message::UserBroadcast;
@@ -39,14 +39,13 @@ impl GossipStore {
         }
         let recent: Vec<_> = {
             let state = self.contents.lock();
-            let recent = |stored: &Stored| {
-                let own = stored.own.as_ref()?;
-                is_recent(own.last, now).then(|| own.change.clone())
-            };
-            let entries = state.entries.iter().filter_map(|(key, slot)| Some((key, slot.open()?)));
-            entries.filter_map(|(key, stored)| Some((key.clone(), stored.clone(), recent(stored)?))).collect()
+            let recent =
+                state.entries.iter().filter(|(_, slot)| slot.own().is_some_and(|own| is_recent(own.last, now)));
+            recent.map(|(key, _)| key.clone()).collect()
         };
-        for (key, stored, change) in recent {
+        for key in recent {
+            let Some(stored) = self.lookup(&key) else { continue };
+            let Some(change) = stored.own.as_ref().map(|own| own.change.clone()) else { continue };
             let change = match combine::expiry(now, self.config.left_timeout) {
                 Some(before) => change.without_tombstones(Some(before)).0,
                 None => change,

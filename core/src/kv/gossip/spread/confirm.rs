@@ -98,7 +98,7 @@ impl GossipStore {
         let mut claim = Claim {
             key: key.to_owned(),
             version: slot.map_or(0, Slot::version),
-            change: slot.and_then(|slot| Some(slot.open()?.own.as_ref()?.latest.clone())),
+            change: slot.and_then(Slot::own).map(|own| own.latest),
             asked_micros: micros(now),
         };
         if let Some(fate) = state.races.fates.get(key).filter(|fate| fate.is_latest_lost) {

@@ -4,12 +4,13 @@
 //! content. Other types may find their changes by the identity of the entries, which decoding does not keep.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bytes::Bytes;
 
 use super::liveness::Liveness;
 use super::retained::{Cost, Retained, Whole};
-use super::stored::{Stored, new_key};
+use super::stored::{OwnChange, Stored, new_key};
 use crate::clock::Now;
 use crate::kv::codec::Codec as _;
 use crate::kv::pair::ExtendedPair;
@@ -28,6 +29,15 @@ pub(crate) struct Packed {
     pub(super) horizon: i64,
     removed_at: i64,
     removals: Option<Box<Removals>>,
+    own: Option<Box<OwnWrite>>,
+}
+
+/// The times of an [`OwnChange`] that wrote the whole value.
+#[derive(Clone, Copy)]
+struct OwnWrite {
+    last: Instant,
+    micros: i64,
+    unstamped_micros: i64,
 }
 
 /// The facts that a key has only after removals.
@@ -40,14 +50,14 @@ struct Removals {
 }
 
 impl Stored {
-    /// Returns `true` if the key can be packed once it has settled.
+    /// Returns `true` if the key may be packed once it has settled.
     pub(crate) fn is_packable(&self) -> bool {
-        let has_local_state = self.own.is_some() || self.forgotten.is_some() || self.deleted_since.is_some();
+        let has_local_state = self.forgotten.is_some() || self.deleted_since.is_some();
         if has_local_state || !self.codec.holds_values() || self.size_bound > MAX_VALUE_BYTES {
             return false;
         }
         if self.liveness.deleted {
-            return self.is_old_delete();
+            return self.is_old_delete() && self.own.is_none();
         }
         self.value.with_stamps(|_| true).is_some() && self.value.without_tombstones(None).1 == 0
     }
@@ -60,6 +70,11 @@ impl Packed {
             return None;
         }
         let pair = stored.whole_pair(key).ok()?;
+        let is_whole = |change: &Value| stored.codec.encode(change).is_ok_and(|bytes| bytes == pair.value);
+        if stored.own.as_ref().is_some_and(|own| !is_whole(&own.latest) || !is_whole(&own.change)) {
+            return None;
+        }
+
         let decodes = |bytes: &Bytes| stored.codec.decode(bytes).is_ok();
         let can_restore_value = stored.liveness.deleted || decodes(&pair.value);
         let can_restore_tombstones = stored.retained.is_empty() || decodes(&pair.added.old_tombstones);
@@ -73,6 +88,11 @@ impl Packed {
             cost: stored.retained.cost,
         };
         let has_removals = removals.discarded_at.is_some() || removals.retained_since.is_some();
+        let own = stored.own.as_ref().map(|own| OwnWrite {
+            last: own.last,
+            micros: own.micros,
+            unstamped_micros: own.unstamped_micros,
+        });
         Some(Self {
             content: EncodedValue::new(stored.codec.route.clone(), &pair.to_bytes()),
             liveness: stored.liveness,
@@ -81,11 +101,17 @@ impl Packed {
             horizon: stored.retained.horizon,
             removed_at: stored.retained.removed_at,
             removals: has_removals.then(|| Box::new(removals)),
+            own: own.map(Box::new),
         })
     }
 
     pub(super) fn value(&self) -> Value {
         if self.liveness.deleted { Value::new(NoContent) } else { Value::encoded(self.content.clone()) }
+    }
+
+    pub(super) fn own(&self) -> Option<OwnChange> {
+        let OwnWrite { last, micros, unstamped_micros } = *self.own.as_deref()?;
+        Some(OwnChange { change: self.value(), latest: self.value(), last, micros, unstamped_micros })
     }
 
     pub(super) fn cost(&self) -> Option<Cost> {
@@ -102,6 +128,7 @@ impl Packed {
             size_bound: self.size,
             encoded: Some(self.content.pair()),
             settled: true,
+            own: self.own(),
             ..new_key(self.content.route.clone().for_key(key), self.value(), self.liveness)
         };
         if let Some(since) = removals.retained_since {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::liveness::Liveness;
 use super::packed::Packed;
 use super::retained::Cost;
-use super::stored::Stored;
+use super::stored::{OwnChange, Stored};
 use crate::kv::codec::Route;
 use crate::kv::store::Entry;
 use crate::kv::value::Value;
@@ -36,7 +36,7 @@ impl Slot {
         }
     }
 
-    /// Returns the state unless it is packed. A packed key is settled, and has no recent tombstones or local changes.
+    /// Returns the state unless it is packed. A packed key is settled, and has no recent tombstones.
     pub(crate) fn open(&self) -> Option<&Stored> {
         match self {
             Self::Open(stored) => Some(stored),
@@ -91,6 +91,23 @@ impl Slot {
             Self::Open(stored) => stored.retained.cost,
             Self::Packed(packed) => packed.cost(),
         }
+    }
+
+    pub(crate) fn own(&self) -> Option<OwnChange> {
+        match self {
+            Self::Open(stored) => stored.own.clone(),
+            Self::Packed(packed) => packed.own(),
+        }
+    }
+
+    /// Returns this node's latest changes to the key, if they may be discarded when its liveness becomes `latest`.
+    pub(crate) fn own_change_lost_to(&self, latest: Liveness) -> Option<Value> {
+        let held = self.liveness();
+        let is_affected = latest.deleted || latest.discards(held) || latest.splits(held);
+        if held.deleted || !is_affected {
+            return None;
+        }
+        self.own().map(|own| own.change)
     }
 
     /// Returns the encoded pair, if it is at hand.

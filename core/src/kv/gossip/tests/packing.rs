@@ -114,3 +114,25 @@ fn a_packed_key_keeps_its_old_tombstones_and_reports_only_real_changes() {
     let after = reader.get(KEY).unwrap().value;
     assert_eq!(after.downcast_ref::<Map>().unwrap().changed_since(before.downcast_ref().unwrap()), ["new"]);
 }
+
+#[test]
+fn a_writer_packs_a_value_that_it_wrote_whole_and_still_repeats_it_after_an_earlier_delete() {
+    let now = start();
+    let mut writer = node(keeping());
+    let mut deleter = node(keeping());
+    insert(&mut writer, now, KEY, "a", 1);
+    deliver(&mut deleter, now, &broadcasts(&mut writer));
+    outputs(&mut deleter);
+
+    let first_sweep = now + MINUTE;
+    deleter.delete(now + Duration::from_secs(58), KEY).unwrap();
+    insert(&mut writer, now + Duration::from_secs(59), KEY, "a", 2);
+    let written = broadcasts(&mut writer);
+    sweep(&mut writer, first_sweep);
+    assert!(is_packed(&writer));
+
+    writer.rebroadcast_own(first_sweep);
+    assert_eq!(broadcasts(&mut writer)[0].payload, written[0].payload);
+    deliver(&mut writer, first_sweep, &broadcasts(&mut deleter));
+    assert_eq!(entries(&writer, KEY), Some(vec![("a".into(), 2)]));
+}
