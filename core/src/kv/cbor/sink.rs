@@ -17,6 +17,9 @@ use crate::kv::undecodable::Undecodable;
 
 const NULL: u8 = 0xf6;
 
+/// Enough for a small value, whose buffer would otherwise grow several times.
+const FIRST_CAPACITY: usize = 256;
+
 thread_local! {
     static PENDING: Cell<Option<Original<()>>> = const { Cell::new(None) };
 }
@@ -67,7 +70,7 @@ impl Write for Sink {
 
 /// Encodes a value. Entries that kept their bytes are copied unchanged.
 pub(in crate::kv) fn encode(value: &impl Serialize) -> Result<Vec<u8>, Error> {
-    Sink::of(value, 0).map(|sink| sink.bytes)
+    Sink::of(value, FIRST_CAPACITY).map(|sink| sink.bytes)
 }
 
 /// Returns `true` if the value's encoding is exactly `bytes`.

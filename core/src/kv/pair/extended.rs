@@ -48,9 +48,10 @@ impl ExtendedPair {
     }
 
     pub(crate) fn to_bytes(&self) -> Bytes {
-        let mut bytes = self.pair.encode_to_vec();
-        bytes.reserve_exact(self.added.encoded_len());
-        bytes.extend(self.added.encode_to_vec());
+        let mut bytes = Vec::with_capacity(self.pair.encoded_len() + self.added.encoded_len());
+        // Encoding fails only in a buffer that cannot grow.
+        let _ = self.pair.encode(&mut bytes);
+        let _ = self.added.encode(&mut bytes);
         bytes.into()
     }
 }
