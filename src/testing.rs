@@ -485,6 +485,13 @@ impl Cluster {
         self.network.limit_bandwidth(gossip(number), bytes_per_second);
     }
 
+    /// Returns the bytes sent on all connections so far. This is for Annulus's own benchmarks, and may change.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stream_bytes(&self) -> u64 {
+        self.network.stream_bytes()
+    }
+
     /// Sets the fraction of packets that the network drops, from 0 (none) to 1 (all).
     pub fn lose(&self, part: f64) {
         self.network.set_loss(part, self.setup.seed);

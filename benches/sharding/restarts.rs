@@ -11,6 +11,7 @@ use annulus_testkit::faults::distant::DistantStore;
 use annulus_testkit::measure::samples::digits;
 use annulus_testkit::measure::table::Table;
 use annulus_testkit::measure::timing;
+use annulus_testkit::metric_value;
 use anyhow::{Result, ensure};
 
 use super::{DEADLINE, Report, Timeline, record};
@@ -38,19 +39,17 @@ pub(super) fn settle(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Returns the bytes that a node has sent to other members.
-fn sent_bytes(node: &Node) -> f64 {
-    let metrics = node.metrics();
-    let names = ["memberlist_udp_sent_bytes_total", "memberlist_client_state_pulls_bytes_total"];
-    let lines = metrics.lines().filter(|line| names.iter().any(|name| line.starts_with(name)));
-    lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+/// Returns the bytes that a node has sent in packets.
+fn packet_bytes(node: &Node) -> f64 {
+    metric_value(&node.metrics(), "memberlist_udp_sent_bytes_total")
 }
 
 /// The results for one fleet. Moves and megabytes are per restart.
 struct Outcome {
     moves: f64,
     pause_ms: [f64; 2],
-    gossip_mb: f64,
+    packet_mb: f64,
+    stream_mb: f64,
     store_mb: f64,
     cold_start_s: f64,
 }
@@ -77,12 +76,13 @@ fn run(nodes: usize, shards: u32, leases: bool) -> Result<Outcome> {
 
     *timeline.lock().expect("no task panics") = Timeline::default();
     let transferred_before = measured.transferred();
-    let sent_by_all = |cluster: &Cluster| cluster.run(async { cluster.nodes().map(sent_bytes).sum::<f64>() });
+    let streamed_before = cluster.stream_bytes();
+    let sent_by_all = |cluster: &Cluster| cluster.run(async { cluster.nodes().map(packet_bytes).sum::<f64>() });
     let mut sent = -sent_by_all(&cluster);
     for number in nodes - RESTARTS..nodes {
         let leaver = cluster.node(number).clone();
         ensure!(cluster.leave(number).is_empty(), "node {number} did not finish leaving");
-        sent += cluster.run(async move { sent_bytes(&leaver) });
+        sent += cluster.run(async move { packet_bytes(&leaver) });
         cluster.restart(number);
         settle(&cluster)?;
     }
@@ -92,7 +92,8 @@ fn run(nodes: usize, shards: u32, leases: bool) -> Result<Outcome> {
     Ok(Outcome {
         moves: pauses.len() as f64 / RESTARTS as f64,
         pause_ms: [0.5, 0.99].map(|share| timing::quantile(&mut pauses, share)),
-        gossip_mb: sent / 1e6 / RESTARTS as f64,
+        packet_mb: sent / 1e6 / RESTARTS as f64,
+        stream_mb: (cluster.stream_bytes() - streamed_before) as f64 / 1e6 / RESTARTS as f64,
         store_mb: (measured.transferred() - transferred_before) as f64 / 1e6 / RESTARTS as f64,
         cold_start_s,
     })
@@ -104,7 +105,8 @@ pub(super) fn measure(report: &mut Report) -> Result<()> {
         "Moves",
         "Median pause, ms",
         "p99 pause, ms",
-        "Gossip, MB",
+        "Packets, MB",
+        "Streams, MB",
         "Lease store, MB",
         "Cold start, s",
     ];
@@ -112,14 +114,15 @@ pub(super) fn measure(report: &mut Report) -> Result<()> {
     let mut outcomes = Vec::new();
     for (nodes, shards, leases) in FLEETS.into_iter().take(if report.quick { 2 } else { FLEETS.len() }) {
         let one = run(nodes, shards, leases)?;
-        let cells = [one.moves, one.pause_ms[0], one.pause_ms[1], one.gossip_mb, one.store_mb, one.cold_start_s];
+        let cells =
+            [one.moves, one.pause_ms[0], one.pause_ms[1], one.packet_mb, one.stream_mb, one.store_mb, one.cold_start_s];
         table.row(format!("{nodes} × {shards}, {}", if leases { "leases" } else { "no leases" }), cells.map(digits));
         outcomes.push(one);
     }
     if let [small, large, _, largest] = &outcomes[..] {
-        let bytes = |one: &Outcome| one.gossip_mb + one.store_mb;
+        let bytes = |one: &Outcome| one.packet_mb + one.stream_mb + one.store_mb;
         report.check("Median pause of 50 nodes, relative to 5", large.pause_ms[0] / small.pause_ms[0], 10.0);
-        report.check("Bytes of 50 nodes, relative to 5", bytes(large) / bytes(small), 30.0);
+        report.check("Bytes of 50 nodes, relative to 5", bytes(large) / bytes(small), 15.0);
         report.check("Cold start of 100 nodes, relative to 5", largest.cold_start_s / small.cold_start_s, 10.0);
     }
     report.print(&table, "One run in virtual time");

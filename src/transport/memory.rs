@@ -64,6 +64,8 @@ struct Hub {
     delays: HashMap<(SocketAddr, SocketAddr), Duration>,
     /// The bandwidth limits by sending address.
     uplinks: HashMap<SocketAddr, stream::Uplink>,
+    /// The bytes written to all streams.
+    stream_bytes: u64,
     loss: Option<Loss>,
     ports_given: u16,
     /// Tasks blocked on a stalled stream, woken when the faults change.
@@ -187,6 +189,11 @@ impl MemoryNetwork {
     #[cfg(feature = "testing")]
     pub(crate) fn limit_bandwidth(&self, addr: SocketAddr, bytes_per_second: u64) {
         self.hub.lock().uplinks.entry(canonical(addr)).or_default().bytes_per_second = bytes_per_second;
+    }
+
+    #[cfg(feature = "testing")]
+    pub(crate) fn stream_bytes(&self) -> u64 {
+        self.hub.lock().stream_bytes
     }
 
     /// Waits until `from` can reach `to`. Returns a new stream.

@@ -125,6 +125,7 @@ impl AsyncWrite for MemoryStream {
         let mut hub = this.hub.lock();
         let mut transit = this.outgoing.lock();
         let count = ready!(Pin::new(&mut this.pipe).poll_write(cx, bytes))?;
+        hub.stream_bytes += count as u64;
         let queued = hub.uplinks.get_mut(&this.local).map(|uplink| uplink.send(count));
         transit.hold(this.delay + queued.unwrap_or_default());
         transit.written += count as u64;
