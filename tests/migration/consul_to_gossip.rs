@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulus::Node;
-use annulus::kv::StoreKind;
+use annulus::kv::{StoreError, StoreKind};
 use annulus::migration::Phase;
 use annulus::ring::{Desc, Snapshot};
-use annulus_testkit::checks::json_map::{Map, set_entry, values};
+use annulus_testkit::checks::json_map::{Map, set_entry, try_set_entry, values};
 use annulus_testkit::checks::workload::Workload;
 use annulus_testkit::cluster::fleet::{
     self, FLIPPED, Fleet, MIRROR, RING, RING_KEY, RuntimeFile, WAIT_TIMEOUT, WIRED, identities, two_stores, until,
@@ -89,8 +89,12 @@ impl Watchers {
 async fn count_up(node: Node, stop: Stop) -> u64 {
     let mut number = 0;
     while !*stop.borrow() {
-        number += 1;
-        set_entry(&node, COUNTERS, node.id(), number).await;
+        match try_set_entry(&values(&node), COUNTERS, node.id(), json!(number + 1)).await {
+            Ok(()) => number += 1,
+            // Five nodes compete for the key, so a write can run out of attempts on a busy machine.
+            Err(StoreError::Conflict { .. }) => {}
+            Err(error) => panic!("{} could not count: {error}", node.id()),
+        }
         tokio::time::sleep(Duration::from_millis(150)).await;
     }
     number
