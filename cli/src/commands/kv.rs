@@ -93,7 +93,7 @@ pub(crate) enum KvCommand {
     /// Write a backup of the application's values to standard output.
     ///
     /// Rings, shard tables and migration records are left out. Exits with 1 and names the cause if the node lacks the
-    /// type of some keys, or is catching up.
+    /// type of some keys, is catching up, has a full store, reaches no majority, or has a doubt about the values.
     #[command(after_help = "Example:\n  annulus kv export > values.jsonl")]
     Export(export::ExportArgs),
     /// Add the keys of a backup that are missing or were deleted.
