@@ -4,4 +4,5 @@ pub(super) mod compact;
 pub(super) mod digests;
 pub(super) mod fallback;
 mod key_digest;
+mod large_records;
 pub(super) mod sketch;

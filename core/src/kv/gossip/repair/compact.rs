@@ -234,9 +234,13 @@ impl GossipStore {
             Some((local, remote)) if self.is_bulky(from, local.len() + remote.len()) => {
                 self.repair_over_streams(Some(from));
             }
-            Some((annulus_only, only_theirs)) => {
-                self.send_entries(now, from, &annulus_only, false);
-                self.request_entries(now, from, only_theirs);
+            Some((local, remote)) => {
+                self.send_entries(now, from, &local, false);
+                // The response to a large record needs no request. If the peer's digests stand for other keys, its own
+                // comparison sends those.
+                if remote.len() > self.count_large_records(&local) {
+                    self.request_entries(now, from, remote);
+                }
             }
             // The sketch was too small, so request a larger one. Stop growing at twice as many symbols as there are
             // entries, which is enough to resolve every difference.
@@ -368,18 +372,19 @@ impl GossipStore {
         let mut newer = Vec::new();
         for pair in read_state(pairs, self.config.max_keys_with_reserve()).extended() {
             if !is_answer && let Ok(pair) = &pair {
-                newer.extend(self.newer_than(pair));
+                newer.extend(self.newer_than(now, pair));
             }
             self.merge_pair(now, pair, Origin::Remote, MessageWay::Repair);
         }
         self.send_pairs(now, from, newer, true);
     }
 
-    fn newer_than(&self, theirs: &ExtendedPair) -> Option<Bytes> {
+    fn newer_than(&self, now: Now, theirs: &ExtendedPair) -> Option<Bytes> {
         let stored = self.lookup(&theirs.key)?;
         let Some(roll) = self.digests.roll(&theirs.key).filter(|_| !stored.liveness.deleted) else {
             let ours = self.encoded(&theirs.key)?;
-            return (ExtendedPair::from_bytes(ours.clone()).ok()? != *theirs).then_some(ours);
+            let is_equal = ExtendedPair::from_bytes(ours.clone()).ok()? == *theirs;
+            return if is_equal { None } else { stored.response_to(theirs, ours, now) };
         };
         let names = roll.newer(&stored.value, &stored.codec.decode_sharing(&theirs.value, &stored.value).ok()?);
         if names.is_empty() { None } else { self.part(&theirs.key, &names) }

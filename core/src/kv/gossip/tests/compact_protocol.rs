@@ -11,7 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::clock::Now;
 use crate::kv::gossip::{GossipConfig, GossipStore, Input, Output};
 use crate::kv::pair::KeyValuePair;
-use crate::kv::{CasAction, Codec, CodecError, Codecs, Joined, LwwMap, Value, ValueError};
+use crate::kv::{CasAction, CborCodec, Codec, CodecError, Codecs, Joined, LwwMap, Value, ValueError};
 use crate::test_support::seeds::seeds;
 use crate::wire::NodeName;
 use crate::wire::compact::Outbound;
@@ -263,4 +263,28 @@ fn incomparable_values_fall_back_to_rate_limited_full_exchanges() {
     assert!(cluster.agree());
     assert!((1..30).contains(&cluster.exchanges), "{}", cluster.exchanges);
     assert!(cluster.said < 60 * 2 * 2000, "{} bytes", cluster.said);
+}
+
+#[test]
+fn two_differing_copies_of_a_large_board_are_repaired_by_sending_one() {
+    let codec = Arc::new(CborCodec::<LwwMap<u32>>::new("annulus.shards"));
+    let mut cluster = Cluster::new(2, |codecs| codecs.register(FLAGS, codec.clone()), 0);
+    for entry in 0..100 {
+        cluster.write(0, &format!("{entry:0200}"), Some(1));
+    }
+    cluster.settle();
+
+    cluster.loss = 100;
+    cluster.write(0, "first", Some(1));
+    cluster.write(1, "second", Some(2));
+    cluster.write(1, &format!("{:0200}", 7), None);
+    cluster.settle();
+    cluster.loss = 0;
+    cluster.now = cluster.now + 2 * SECOND;
+    cluster.stores[0].handle(cluster.now, Input::Tick);
+    cluster.settle();
+
+    let state = cluster.stores[0].local_state();
+    assert!(cluster.stores[1].local_state() == state, "the copies differ");
+    assert_eq!(cluster.said / state.len(), 1);
 }
