@@ -190,7 +190,12 @@ impl Overwrite {
             return Edit::Outdated;
         }
         let Some(current) = current else { return Edit::Done };
-        let wanted = union(with, minus(Some(current), seen, now).as_ref(), now);
+        let replaced = match with {
+            // A tombstone that the key has dropped since would cover the entry that was created in its place.
+            Some(_) => union(live(seen, now).as_ref(), within(seen, Some(current), now).as_ref(), now),
+            None => seen.cloned(),
+        };
+        let wanted = union(with, minus(Some(current), replaced.as_ref(), now).as_ref(), now);
         let Some(wanted) = wanted.filter(|wanted| with.is_some() || live(Some(wanted), now).is_some()) else {
             return Edit::Replace(None);
         };

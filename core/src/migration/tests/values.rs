@@ -172,3 +172,30 @@ fn a_delete_includes_all_entries_of_the_other_store_if_they_have_no_stamps() {
     let removed = with_leftovers(map("seen"), Some(&map("left over")), now);
     assert_eq!(removed.content(), ["left over", "seen"]);
 }
+
+#[test]
+fn two_writes_past_the_same_expired_tombstone_are_both_kept() {
+    let removed_at = Now::read();
+    let now = removed_at + secs(90);
+    let count = |writers: &[&str]| {
+        let mut map = MergeMap::<Counter>::new();
+        for writer in writers {
+            map.update("entry", |counter| counter.increment(&Writer::new(*writer), 1));
+        }
+        map
+    };
+    let mut found = count(&["old"]);
+    found.remove(removed_at, "entry");
+    let found = Value::new(found);
+
+    let mut stored = found.clone();
+    for writer in ["first", "second"] {
+        let overwrite = Overwrite::past_expired(&found, &Value::new(count(&[writer])), secs(60), now).unwrap();
+        stored = match overwrite.edit(Some(&stored), now) {
+            Edit::Merge(value) => stored.join(&value, now).unwrap().value,
+            Edit::Replace(Some(value)) => value,
+            edit => panic!("the write of {writer} became {edit:?}"),
+        };
+    }
+    assert_eq!(stored.downcast_ref(), Some(&count(&["first", "second"])));
+}
