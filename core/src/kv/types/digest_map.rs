@@ -17,6 +17,9 @@ use crate::shared_map::{self, Change, SharedMap};
 /// The size up to which searching a map for tombstones is about as quick as cloning it.
 const MAX_UNLISTED: usize = 16;
 
+/// The number of entries from which building a new map can be quicker than editing one entry at a time.
+const MIN_BULK: usize = 32;
+
 /// An entry of a [`DigestMap`].
 pub trait MapEntry {
     /// Returns the entry's contribution to the map's [digest](DigestMap::digest): a hash of the key and the entry. Two
@@ -152,6 +155,11 @@ fn is_shared<V>((key, value): &NamedEntry<V>, (other, its): &NamedEntry<V>) -> b
     Arc::ptr_eq(value, its) && (Arc::ptr_eq(key, other) || key == other)
 }
 
+/// Returns `true` if visiting all `total` entries is quicker than looking up `part` of them.
+const fn is_bulk(part: usize, total: usize) -> bool {
+    part >= MIN_BULK && part > total / 2
+}
+
 impl<V: MapEntry> DigestMap<V> {
     /// Returns the order-independent sum of all entry digests. The first call visits every entry. Later changes update
     /// the sum incrementally.
@@ -215,6 +223,20 @@ impl<V: MapEntry> DigestMap<V> {
         old
     }
 
+    /// Inserts all entries of `other`. The cost is proportional to the size of the smaller map.
+    pub(crate) fn insert_all(&mut self, other: &Self) {
+        if !is_bulk(other.len(), self.len() + other.len()) {
+            for (key, value) in other.iter_shared() {
+                self.insert(key.clone(), value.clone());
+            }
+            return;
+        }
+        let earlier = std::mem::replace(self, other.clone());
+        for (key, value) in earlier.iter_shared().filter(|(key, _)| !other.contains_key(key)) {
+            self.insert(key.clone(), value.clone());
+        }
+    }
+
     /// Replaces an existing entry if `wanted` accepts it, and returns the old entry. Does a single lookup.
     pub(crate) fn replace_if(&mut self, key: &str, value: &Arc<V>, wanted: impl FnOnce(&V) -> bool) -> Option<Arc<V>> {
         let old = self.entries.replace_if(key, |old| wanted(old).then(|| value.clone()))?;
@@ -233,24 +255,48 @@ impl<V: MapEntry> DigestMap<V> {
     pub fn retain(&mut self, mut keep: impl FnMut(&Arc<str>, &V) -> bool) {
         let gone: Vec<Arc<str>> =
             self.iter().filter(|(key, value)| !keep(key, value)).map(|(key, _)| key.clone()).collect();
-        for key in &gone {
-            self.remove(key);
-        }
+        self.remove_all(&gone);
     }
 
-    /// Removes the tombstones for which `keep` returns `false`, and returns their number. Visits no other entries.
+    /// Removes the tombstones for which `keep` returns `false`, and returns their number. Once the tombstones are
+    /// listed, the cost is proportional to their number.
     pub fn retain_tombstones(&mut self, keep: impl Fn(&V) -> bool) -> usize {
         // Fast path for heartbeats, which have a single entry. Checking that entry is cheaper than building the
         // tombstone list.
         if self.len() == 1 && !self.values().any(V::is_tombstone) {
             return 0;
         }
-        let gone = self.tombstones().map(|(key, ())| key).filter(|key| !self.get(&***key).is_some_and(&keep));
-        let gone: Vec<Arc<str>> = gone.cloned().collect();
-        for key in &gone {
-            self.remove(key);
+        let before = self.len();
+        if is_bulk(self.tombstone_count(), before) {
+            self.retain(|_, value| !value.is_tombstone() || keep(value));
+        } else {
+            let gone = self.tombstones().map(|(key, ())| key).filter(|key| !self.get(&***key).is_some_and(&keep));
+            let gone: Vec<Arc<str>> = gone.cloned().collect();
+            self.remove_all(&gone);
         }
-        gone.len()
+        before - self.len()
+    }
+
+    /// Returns the number of tombstones without listing them.
+    fn tombstone_count(&self) -> usize {
+        match self.tombstones.get() {
+            Some(listed) => listed.len(),
+            None => self.values().filter(|value| value.is_tombstone()).count(),
+        }
+    }
+
+    /// Removes entries. `keys` must be in the map, and in order.
+    fn remove_all(&mut self, keys: &[Arc<str>]) {
+        if !is_bulk(keys.len(), self.len()) {
+            for key in keys {
+                self.remove(key);
+            }
+            return;
+        }
+        let mut gone = keys.iter().peekable();
+        let kept = self.iter_shared().filter(|(key, _)| gone.next_if_eq(key).is_none());
+        *self = kept.map(|(key, value)| (key.clone(), value.clone())).collect();
+        self.list_tombstones();
     }
 
     /// Updates the cached digest and tombstone list after a write.

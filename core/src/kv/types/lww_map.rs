@@ -259,14 +259,13 @@ impl<V: LwwValue> Mergeable for LwwMap<V> {
                 change.push((key.clone(), slot.clone()));
             }
         }
-        for (key, slot) in &change {
-            self.entries.insert(key.clone(), slot.clone());
-        }
         if change.is_empty() {
             return None;
         }
+        let entries: DigestMap<_> = change.into_iter().collect();
+        self.entries.insert_all(&entries);
         self.entries.list_tombstones();
-        Some(Self { entries: change.into_iter().collect() })
+        Some(Self { entries })
     }
 
     fn delta(&self, base: Option<&Self>, now: Now) -> Option<Self> {

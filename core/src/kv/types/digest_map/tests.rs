@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+use std::collections::BTreeMap;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -60,6 +62,26 @@ proptest! {
         let tombstones = map.tombstones().len();
         let gone = map.retain_tombstones(|_| kept == 0);
         prop_assert_eq!((gone, map.len()), if kept == 0 { (0, all) } else { (tombstones, all - tombstones) });
+        assert_totals(&map);
+    }
+
+    #[test]
+    fn changes_of_many_entries_match_a_plain_map(list in entries(), added in entries(), live in 0_usize..75) {
+        let tombstones = added.iter().skip(live).map(|(key, _)| (key.clone(), Arc::new(0)));
+        let added: Vec<_> = added.iter().cloned().chain(tombstones).collect();
+        let mut plain: BTreeMap<_, _> = list.iter().chain(&added).cloned().collect();
+        let mut map: DigestMap<u8> = list.into_iter().collect();
+        assert_totals(&map);
+
+        map.insert_all(&added.into_iter().collect());
+        prop_assert!(map.iter_shared().eq(&plain));
+        assert_totals(&map.clone());
+
+        let all = plain.len();
+        plain.retain(|_, value| **value != 0);
+        prop_assert_eq!(map.retain_tombstones(|_| true), 0);
+        prop_assert_eq!(map.retain_tombstones(|_| false), all - plain.len());
+        prop_assert!(map.iter_shared().eq(&plain));
         assert_totals(&map);
     }
 
