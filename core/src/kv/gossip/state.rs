@@ -272,9 +272,6 @@ impl State {
         if let Some(journal) = &mut self.journal {
             journal.add(&key, old.route());
         }
-        if old.route().holds_values() {
-            self.purged_deletes.insert(key, old.liveness());
-        }
         Some(old)
     }
 

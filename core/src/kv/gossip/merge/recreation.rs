@@ -13,6 +13,7 @@ use crate::kv::codec::{Codec, KeyCodec};
 use crate::kv::gossip::GossipStore;
 use crate::kv::gossip::state::Origin;
 use crate::kv::gossip::state::liveness::Liveness;
+use crate::kv::gossip::state::slot::Slot;
 use crate::kv::gossip::state::stored::{Stored, new_key};
 use crate::kv::store::{StoreError, StoreKind};
 use crate::kv::value::{Value, ValueError};
@@ -62,6 +63,14 @@ impl GossipStore {
             return Err(StoreError::refused(StoreKind::Memberlist, "a replacement", key, reason));
         }
         self.write(now, key, codec, Some(stored), value, combine::replaced).map(|_| true)
+    }
+
+    /// Keeps a purged delete for [`Self::restore_cutoff`], unless the key's type is known not to need it.
+    pub(super) fn remember_cutoff(&self, key: &str, purged: &Slot) {
+        let codec = purged.route().clone().for_key(key);
+        if codec.holds_values() && codec.empty().is_none_or(|empty| empty.with_stamps(|_| true).is_none()) {
+            self.contents.lock().purged_deletes.insert(key.into(), purged.liveness());
+        }
     }
 
     /// Gives a new key the cutoff of an earlier delete that this node has purged.

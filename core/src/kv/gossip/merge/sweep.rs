@@ -92,10 +92,13 @@ impl GossipStore {
         self.stats.keys_purged += 1;
         self.stats.deleted_keys = self.stats.deleted_keys.saturating_sub(1);
         let mut state = self.contents.lock();
-        let _purged = state.purge(key);
+        let purged = state.purge(key);
         state.stats = self.stats;
         drop(state);
         self.digests.forget(&key.into());
+        if let Some(purged) = purged {
+            self.remember_cutoff(key, &purged);
+        }
     }
 
     /// Stores a key whose live entries have not changed, and packs it if it has settled.

@@ -301,3 +301,17 @@ fn a_copy_that_an_expired_delete_splits_is_accepted_because_its_sender_rejects_t
     pull(&mut cluster, 0, 1);
     assert_eq!(cluster.held(0), cluster.held(1));
 }
+
+#[test]
+fn only_the_purged_deletes_of_types_without_stamps_take_room() {
+    let mut store = store();
+    store.codecs.register("counts", Arc::new(codec()));
+    let now = start();
+    for key in [KEY, "counts"] {
+        store.delete(now, key).unwrap();
+        store.purge(key);
+    }
+    let state = store.contents.lock();
+    assert!(state.purged_deletes.get(KEY).is_none());
+    assert!(state.purged_deletes.get("counts").is_some());
+}
