@@ -116,6 +116,7 @@ async fn start(instances: usize, options: &FleetOptions) -> Result<Vec<Node>> {
         for node in &nodes {
             tombstones::wait_until_settled(node).await?;
         }
+        tombstones::wait_until_merged().await?;
     }
     let complete = wait_until(WAIT_TIMEOUT, async || {
         for node in &nodes {
