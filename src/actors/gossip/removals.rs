@@ -71,7 +71,10 @@ pub(crate) fn short_window_text(window: &ShortWindow) -> String {
     let remaining = rounded_duration(window.remaining);
     let (subject, remedy) = match window.deleted {
         true => (format!("Deleted keys, such as {key},"), "Raise memberlist.max_keys"),
-        false => (format!("Removed entries of key {key}"), "Split the key or raise memberlist.max_bytes"),
+        false => (
+            format!("Removed entries of key {key}"),
+            "Split the key, or raise memberlist.max_bytes if many keys have removals",
+        ),
     };
     format!(
         "{subject} are remembered for only {remaining}, which is less than memberlist.removal_window. A member that is \
