@@ -1,5 +1,6 @@
 //! Node methods that apply only to gossip: write confirmation, encryption keys, cluster labels and metadata.
 
+mod absence;
 mod catch_up;
 pub(super) mod confirm;
 pub(super) mod disks;

@@ -9,6 +9,7 @@ use annulus_core::wire::NodeName;
 use annulus_core::wire::compact::Outbound;
 use rand::seq::SliceRandom as _;
 
+use super::tally::Tally;
 use crate::actors::gossip::shared::GossipShared;
 use crate::node::Node;
 
@@ -26,6 +27,8 @@ impl Node {
     /// Returns an empty list immediately if the primary store is Consul or etcd, where a successful write is already
     /// confirmed. It also does so if the write changed nothing, with one exception. Removing an entry that has not
     /// arrived here yet reports no change, so the call waits for this node's removals from the key in the last minute.
+    /// If this node lacks the whole key and a member that may have it does not respond, the call creates the key
+    /// without entries, to hold the tombstones.
     ///
     /// ```
     /// # async fn example(node: annulus::Node) -> Result<(), Box<dyn std::error::Error>> {
@@ -55,6 +58,8 @@ impl Node {
         let gossip = self.system.gossip_store().filter(|_| self.primary_store() == StoreKind::Memberlist);
         let Some(gossip) = gossip else { return Ok(Vec::new()) };
 
+        let remaining = self.store_waiting_removal(gossip, key, within).await;
+        let within = remaining.map_err(|error| Unconfirmed::because(concern, error.to_string()))?;
         let claim = match written {
             CasOutcome::Unchanged => match gossip.read(|store| store.claim_removals(self.now(), key)) {
                 Some(claim) if self.can_confirm_absence() => claim,
@@ -81,21 +86,12 @@ impl Node {
             check_key()?;
         }
 
-        let own = self.gossip_name();
-        let mut tally = self.tally(concern, |members| {
-            members.retain(|member| member.reads_compact() && member.name.as_str() != own);
-            members.shuffle(&mut self.system.env.rng());
-        });
-        tally.by.insert(own.to_owned(), 0);
-
-        let request = |gossip: &GossipShared, claim: &Claim, round: Vec<NodeName>, id: u64| {
-            let Some(bytes) = gossip.read(|store| store.confirm_request(gossip.now(), claim, id)) else { return };
-            round.into_iter().for_each(|to| gossip.send_compact(Outbound::ToMember { to, bytes: bytes.clone() }));
-        };
-        let Ok(tally) = self.collect(gossip.clone(), claim.clone(), tally, request, within).await else {
+        let tally = self.tally_of_copies(concern);
+        let Ok(tally) = self.collect(gossip.clone(), claim.clone(), tally, request_copies, within).await else {
             return Err(Unconfirmed::discarded(concern));
         };
 
+        let own = self.gossip_name();
         let others = tally.by.iter().filter(|(node, _)| *node != own);
         let by = others.map(|(node, ahead)| Witness { node: node.clone(), clock_ahead_ms: *ahead }).collect();
         if tally.is_enough() {
@@ -104,6 +100,23 @@ impl Node {
         check_key()?;
         Err(Unconfirmed::too_few(concern, by, tally.silent().collect()))
     }
+
+    /// Returns a tally of copies in memory, in which only this node has confirmed.
+    pub(super) fn tally_of_copies(&self, concern: Concern) -> Tally {
+        let own = self.gossip_name();
+        let mut tally = self.tally(concern, |members| {
+            members.retain(|member| member.reads_compact() && member.name.as_str() != own);
+            members.shuffle(&mut self.system.env.rng());
+        });
+        tally.by.insert(own.to_owned(), 0);
+        tally
+    }
+}
+
+/// Asks the members of a round to store the claimed change in memory.
+pub(super) fn request_copies(gossip: &GossipShared, claim: &Claim, round: Vec<NodeName>, id: u64) {
+    let Some(bytes) = gossip.read(|store| store.confirm_request(gossip.now(), claim, id)) else { return };
+    round.into_iter().for_each(|to| gossip.send_compact(Outbound::ToMember { to, bytes: bytes.clone() }));
 }
 
 #[doc(hidden)]

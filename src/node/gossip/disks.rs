@@ -25,7 +25,7 @@ impl Node {
     ///
     /// Call it after a write or a removal, also after a retry that changed nothing. `key` is the full key including its
     /// prefix. Only nodes with `memberlist.durable` confirm, and this node counts only if its own disk does. Like
-    /// [`Node::confirm`], this is not consensus.
+    /// [`Node::confirm`], this is not consensus, and it may create the key for a removal of entries.
     ///
     /// The call fails if an earlier removal has discarded this node's last operation on the key. Tasks that share a key
     /// should therefore not write it between another task's write and its confirmation.
@@ -66,6 +66,8 @@ impl Node {
         let gossip = self.system.gossip_store().cloned().filter(|_| self.primary_store() == StoreKind::Memberlist);
         let Some(gossip) = gossip else { return Ok(Vec::new()) };
 
+        let remaining = self.store_waiting_removal(&gossip, key, within).await;
+        let within = remaining.map_err(|error| NotOnDisks::NotStored(error.to_string()))?;
         let own = NodeName::from(self.gossip_name());
         let now = self.now();
         let claim = gossip.read(|store| {

@@ -72,12 +72,18 @@ fn remove_absent(fleet: &Fleet, node: usize, key: &str, entry: &str) {
     fleet.update(node, key, |map| assert_eq!(map.remove(now, entry), None));
 }
 
+/// Returns whether a majority confirms node 2's removal.
+fn in_memory(fleet: &Fleet) -> bool {
+    fleet.run(fleet.kv(2).confirm("one", &CasOutcome::Unchanged, Concern::majority_of(3), 2 * SECOND)).is_ok()
+}
+
+/// Like [`in_memory`], for disks.
+fn on_disks(fleet: &Fleet) -> bool {
+    fleet.confirm(2, "one", 2).is_ok()
+}
+
 #[test]
 fn a_confirmed_removal_survives_its_node_even_if_the_write_had_not_reached_it() {
-    let in_memory: fn(&Fleet) -> bool = |fleet| {
-        fleet.run(fleet.kv(2).confirm("one", &CasOutcome::Unchanged, Concern::majority_of(3), 2 * SECOND)).is_ok()
-    };
-    let on_disks: fn(&Fleet) -> bool = |fleet| fleet.confirm(2, "one", 2).is_ok();
     for confirm in [in_memory, on_disks] {
         for has_key in [false, true] {
             let mut fleet = Fleet::new(3);
@@ -100,6 +106,46 @@ fn a_confirmed_removal_survives_its_node_even_if_the_write_had_not_reached_it() 
             fleet.assert_entries(&["kept"]);
         }
     }
+}
+
+#[test]
+fn a_confirmed_removal_survives_restarts_while_only_a_failed_member_has_the_key() {
+    for confirm in [in_memory, on_disks] {
+        for was_deleted in [false, true] {
+            // Before the failure is noticed, and after the fleet has become stable without the member.
+            for pause in [SECOND / 2, 5 * MINUTE] {
+                let mut fleet = Fleet::new(3);
+                if was_deleted {
+                    fleet.run(fleet.kv(0).delete("one")).unwrap();
+                }
+                fleet.advance(MINUTE);
+                fleet.cut(&[0], &[1, 2]);
+                fleet.add(0, "one", "kept");
+                fleet.add(0, "one", "removed");
+                fleet.confirm(0, "one", 1).unwrap();
+                fleet.kill(&[0]);
+                fleet.heal();
+                fleet.advance(pause);
+
+                remove_absent(&fleet, 2, "one", "removed");
+                assert!(confirm(&fleet));
+                fleet.advance(5 * SECOND);
+                fleet.kill(&[1, 2]);
+                fleet.start(ALL);
+                fleet.assert_entries(&["kept"]);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_confirmation_of_a_delete_does_not_create_the_key_for_an_earlier_removal() {
+    let mut fleet = Fleet::new(3);
+    fleet.kill(&[0]);
+    remove_absent(&fleet, 2, "one", "entry");
+    fleet.run(fleet.kv(2).delete("one")).unwrap();
+    assert!(on_disks(&fleet));
+    assert!(fleet.run(fleet.kv(2).list()).unwrap().is_empty());
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //!
 //! A writer that removes entries from a key that it lacks has no change to send. It asks its peers to confirm that they
 //! lack the key too, with a delete that has no time. A peer that has the key responds with it, and the writer then
-//! applies its removal and asks again.
+//! applies its removal and asks again. Unless all members confirm, the writer creates the key with only the tombstones.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message as _;
@@ -74,6 +74,29 @@ impl GossipStore {
     #[must_use]
     pub fn has_waiting_removal(&self, now: Now, key: &str) -> bool {
         self.contents.lock().races.waiting.get(key).is_some_and(|waiting| is_recent(waiting.last, now))
+    }
+
+    /// Returns the tombstones of such a removal, unless the key has arrived or a later delete has made them needless.
+    #[must_use]
+    pub fn unstored_removal(&self, now: Now, key: &str) -> Option<Value> {
+        let state = self.contents.lock();
+        let waiting = state.races.waiting.get(key).filter(|waiting| is_recent(waiting.last, now))?;
+        let deleted_at = match state.entries.get(key).map(Slot::liveness) {
+            Some(held) if held.deleted => held.delete_time(),
+            Some(_) => return None,
+            None => 0,
+        };
+        let tombstones = waiting.tombstones.clone();
+        drop(state);
+        tombstones.with_stamps(|stamp| stamp > deleted_at).filter(|later| !later.is_empty())
+    }
+
+    /// Returns `true` if a failed member or this node's disk may have keys that no member has in memory.
+    #[must_use]
+    pub fn may_miss_keys(&self, now: Now) -> bool {
+        let state = self.contents.lock();
+        let reach = state.doubts.record.roster.reach(&state.fleet.current);
+        self.is_loading || reach.live < reach.total || state.fleet.misses_peer_since(self.config.window_start(now))
     }
 
     /// Begins the confirmation of a write that reported no change. Returns `None` unless this node has recently removed
@@ -213,10 +236,12 @@ impl GossipStore {
         if !has_codec || self.codecs.faults().in_quarantine(&pair.key, now.mono) {
             return Response::None;
         }
-        match self.contents.lock().entries.get(&pair.key).map(Slot::liveness) {
+        let held = self.contents.lock().entries.get(&pair.key).map(Slot::liveness);
+        match held {
             Some(held) if !held.deleted && may_precede(held.since_micros, pair.added.asked_micros, now) => {
                 Response::SendState
             }
+            _ if self.may_miss_keys(now) => Response::None,
             _ => Response::Acknowledge,
         }
     }

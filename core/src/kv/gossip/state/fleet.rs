@@ -77,6 +77,11 @@ impl FleetView {
         self.current.peers.values().any(|started| *started < unix_secs)
     }
 
+    /// Returns `true` if a peer has failed at or after this time, and has not returned.
+    pub(crate) fn misses_peer_since(&self, unix_secs: i64) -> bool {
+        self.absent.values().any(|absence| absence.since >= unix_secs)
+    }
+
     /// Replaces the fleet. Returns the peers that are back, each with the start of its absence.
     pub(crate) fn update(&mut self, now: i64, fleet: Fleet) -> BTreeMap<NodeName, i64> {
         let mut returned = BTreeMap::new();

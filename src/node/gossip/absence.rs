@@ -1,0 +1,51 @@
+//! Prepares the confirmation of a removal from a key that this node lacks.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulus_core::kv::StoreError;
+use annulus_core::kv::confirmation::Concern;
+
+use super::confirm::request_copies;
+use crate::actors::gossip::shared::GossipShared;
+use crate::node::Node;
+
+/// The longest wait for all members to confirm that they lack a key.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+
+impl Node {
+    /// Creates the key for the tombstones of such a removal, unless every member confirms that it lacks the key too.
+    /// They would otherwise end with this process. Returns the time that remains of `within`.
+    pub(super) async fn store_waiting_removal(
+        &self,
+        gossip: &Arc<GossipShared>,
+        key: &str,
+        within: Duration,
+    ) -> Result<Duration, StoreError> {
+        let unstored = || gossip.read(|store| store.unstored_removal(self.now(), key));
+        if unstored().is_none() || !self.can_confirm_absence() {
+            return Ok(within);
+        }
+
+        let began = self.now().mono;
+        if !self.all_confirm_removal(gossip, key, MAX_WAIT.min(within / 2)).await {
+            // The key may have arrived meanwhile.
+            let tombstones = unstored();
+            if let Some(tombstones) = tombstones {
+                self.store().join(key, tombstones).await?;
+            }
+        }
+        Ok(within.saturating_sub(self.now().mono.saturating_duration_since(began)))
+    }
+
+    async fn all_confirm_removal(&self, gossip: &Arc<GossipShared>, key: &str, within: Duration) -> bool {
+        let now = self.now();
+        let claim = gossip.read(|store| store.claim_removals(now, key).filter(|_| !store.may_miss_keys(now)));
+        let Some(claim) = claim else { return false };
+
+        let mut tally = self.tally_of_copies(Concern::Majority);
+        tally.concern = Concern::Nodes(tally.by.len() + tally.able.len());
+        let tally = self.collect(gossip.clone(), claim, tally, request_copies, within).await;
+        tally.is_ok_and(|tally| tally.is_enough())
+    }
+}
