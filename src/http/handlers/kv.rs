@@ -158,14 +158,18 @@ pub(crate) async fn put(call: Call) -> Result<Response, ApiError> {
     let within = within(&call)?;
     let edit = Edit::of_request(&call, key)?;
     let outcome = apply(call.node(), key, edit, condition).await?;
-    let mut written = written(call.node(), key, &outcome).await?;
+    let mut response = written(call.node(), key, &outcome).await?;
     let on_disks = await_disks(&call, Some(&outcome), disks, within).await?;
     if let Some(concern) = concern {
         let confirmed = call.node().confirm(key, &outcome, concern, within).await;
         let by = confirmed.map_err(|unconfirmed| ApiError::unavailable(unconfirmed.to_string()))?;
-        written.confirmed_by = by.into_iter().map(|witness| witness.node).collect();
+        response.confirmed_by = by.into_iter().map(|witness| witness.node).collect();
     }
-    Ok(json(&WithDisks { response: written, on_disks }))
+    // Confirming a removal may have created the key.
+    if response.version.is_none() && (disks.is_some() || concern.is_some()) {
+        response.version = written(call.node(), key, &outcome).await?.version;
+    }
+    Ok(json(&WithDisks { response, on_disks }))
 }
 
 async fn await_disks(

@@ -2,6 +2,7 @@
 
 use annulus::Fault;
 use annulus::kv::CasOutcome;
+use annulus_testkit::{api_request, page};
 
 use super::*;
 
@@ -113,7 +114,7 @@ fn a_confirmed_removal_survives_restarts_while_only_a_failed_member_has_the_key(
     for confirm in [in_memory, on_disks] {
         for was_deleted in [false, true] {
             // Before the failure is noticed, and after the fleet has become stable without the member.
-            for pause in [SECOND / 2, 5 * MINUTE] {
+            for pause in [SECOND / 2, 2 * MINUTE] {
                 let mut fleet = Fleet::new(3);
                 if was_deleted {
                     fleet.run(fleet.kv(0).delete("one")).unwrap();
@@ -136,6 +137,17 @@ fn a_confirmed_removal_survives_restarts_while_only_a_failed_member_has_the_key(
             }
         }
     }
+}
+
+#[test]
+fn a_put_returns_the_version_of_the_key_that_its_confirmation_created() {
+    let mut fleet = Fleet::new(3);
+    fleet.kill(&[0]);
+    let version = |(_, body): (u16, String)| body.parse::<serde_json::Value>().unwrap()["version"].as_u64().unwrap();
+    let path = "/api/v1/kv/annulus/kv/one";
+    let confirmed = format!("{path}?disks=2");
+    let put = fleet.run(api_request(fleet.node(2), "PUT".parse().unwrap(), &confirmed, r#"{"entry":null}"#));
+    assert_eq!(version(put), version(fleet.run(page(fleet.node(2), path))));
 }
 
 #[test]
