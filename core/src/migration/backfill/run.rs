@@ -77,18 +77,15 @@ pub(super) enum KeyState {
 
 impl KeyProgress {
     const fn new() -> Self {
-        let counted = false;
-        let sent = false;
-        let settled = false;
         Self {
             state: KeyState::Reading,
-            counted,
-            sent,
+            counted: false,
+            sent: false,
             failures: 0,
             outages: 0,
             error: None,
             last_seen_task: 0,
-            settled,
+            settled: false,
         }
     }
 }
