@@ -1,4 +1,4 @@
-//! Checks that `docs/reference/interop-tests.md` matches the interop tests.
+//! Checks that `docs/reference/interop-tests.md` and `README.md` in this directory match the interop tests.
 
 use annulus_testkit::peers::matrix::{self, Peer, Scenario};
 
@@ -33,9 +33,8 @@ fn matrix_page_has_results_for_exactly_the_tested_combinations() {
 
 #[test]
 fn every_test_cited_for_an_upstream_scenario_exists() {
-    let page = std::fs::read_to_string(matrix::page()).unwrap();
-    let section = page.split_once("\n## Their own scenarios\n").unwrap().1.split("\n## ").next().unwrap();
-    let named: Vec<&str> = section.split('`').skip(1).step_by(2).filter(|code| code.contains("::")).collect();
+    let page = include_str!("README.md");
+    let named: Vec<&str> = page.split('`').skip(1).step_by(2).filter(|code| code.contains("::")).collect();
     assert!(named.len() > 50, "{named:?}");
     for test in named {
         let (module, name) = test.rsplit_once("::").unwrap();

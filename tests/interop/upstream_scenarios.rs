@@ -1,5 +1,5 @@
 //! Runs scenarios from the dskit and memberlist test suites in mixed clusters, where no other test here does.
-//! `docs/reference/interop-tests.md` lists all their scenarios and the tests that cover each.
+//! `tests/interop/README.md` lists all their scenarios and the tests that cover each.
 //!
 //! Takes about 15 s: dskit's timestamps have one-second resolution, so it waits for the next second when two changes
 //! conflict, and it takes four seconds to leave.
