@@ -234,8 +234,8 @@ section! {
         /// Let annulus migrate coordinate a migration of all nodes. Its decisions override the runtime file. Must be
         /// the same on every node. Needs kv.store multi, and starts gossip with any stores.
         pub enabled: bool,
-        /// Switch the primary store only while every gate (safety check) is open. Until then the node keeps the old
-        /// primary, reports the blocker and retries.
+        /// Switch the primary store only while the gates (safety checks) for this setting are open. Until then the node
+        /// keeps the old primary, reports the blocker and retries.
         pub require_parity: bool,
         /// A guided flip waits until no instance has joined, left or changed for this long. Higher values delay the
         /// flip. Lower values risk flipping during a rollout. 0s disables the wait.

@@ -31,7 +31,7 @@ pub struct ClientTls {
     server_name: Option<String>,
 }
 
-/// An unusable file or server name in a [`ClientTls`].
+/// An unusable file or server name in a [`ClientTls`]. Requires the feature `routing-tls`.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("invalid TLS settings for routing: {0}")]
 pub struct TlsError(String);

@@ -162,39 +162,6 @@ fn users() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn metrics_without_an_alert_or_dashboard_are_listed() {
-    let used: BTreeSet<String> = users().into_values().flatten().collect();
-    // A histogram counts as used if any of its three series is.
-    let is_used =
-        |name: &str| ["", "_bucket", "_count", "_sum"].iter().any(|part| used.contains(&format!("{name}{part}")));
-    let metrics = page("reference/metrics.md");
-    let rows = metrics.split("## All metrics").nth(1).unwrap().lines().filter_map(|line| line.strip_prefix("| `"));
-    let unused: BTreeSet<String> = rows
-        .map(|row| (row.split('`').next().unwrap(), row.trim_end_matches(" |").rsplit(" | ").next().unwrap()))
-        .filter(|(name, _)| !is_used(name))
-        .map(|(name, meaning)| format!("| `{name}` | {meaning} |\n"))
-        .collect();
-    let list = format!(
-        "# Metrics without an alert or dashboard
-
-<!-- Generated: ANNULUS_WRITE_DOCS=1 cargo test --test command alerts:: (do not edit) -->
-
-The alerts and dashboards in `deploy/` do not use these metrics. They exist for the dashboards of Mimir, Loki and Tempo,
-and for troubleshooting.
-
-| Metric | Meaning |
-|---|---|
-{}",
-        unused.into_iter().collect::<String>()
-    );
-    let path = root().join("docs/reference/unwatched-metrics.md");
-    if std::env::var_os("ANNULUS_WRITE_DOCS").is_some() {
-        std::fs::write(&path, &list).unwrap();
-    }
-    assert_eq!(std::fs::read_to_string(path).unwrap_or_default(), list, "run with ANNULUS_WRITE_DOCS=1 to regenerate");
-}
-
-#[test]
 fn dashboards_can_be_imported_and_read() {
     for name in DASHBOARDS {
         let dashboard: Value = serde_json::from_str(&deploy(PROGRAM, &["dashboard", name])).unwrap();

@@ -29,7 +29,7 @@ spec:
         prometheus.io/port: "8080"
         prometheus.io/path: /metrics
     spec:
-      # Shutdown has four steps of up to `memberlist.leave_timeout` (20 s) each, plus 5 s for HTTP responses. On a quiet
+      # Allows four shutdown steps to reach `memberlist.leave_timeout` (20 s), plus 5 s for HTTP responses. On a quiet
       # ring it takes under a second. Add the largest `rings[].final_sleep`, and `hand_over_timeout` if you use it.
       terminationGracePeriodSeconds: 90
       # Nodes do not use the Kubernetes API or the environment variables for services.

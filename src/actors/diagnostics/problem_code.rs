@@ -272,7 +272,7 @@ problem_codes! {
             not in its primary store. A flip would give them a part of the ring, so it is blocked. The problem ends \
             one heartbeat timeout after their last write.",
         remedy: "If they belong to another cluster, separate the clusters with a [cluster label](labels.md) or \
-            `kv.prefix`, then remove them with `annulus ring forget`. Otherwise configure them to write to both \
+            `kv.root`, then remove them with `annulus ring forget`. Otherwise configure them to write to both \
             stores.",
     }
     ForeignKeys = "foreign_keys" {

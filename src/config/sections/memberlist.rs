@@ -232,8 +232,8 @@ section! {
         /// peers can occupy at most half of the writers.
         #[at_least(1)]
         pub max_concurrent_writes: u32 = 64,
-        /// How long the tombstone of a removed instance stays in the ring. Lower values keep the ring smaller but let a
-        /// lagging node restore the instance. 0s keeps tombstones forever.
+        /// How long the tombstone of a removed instance is kept, and that of a map entry where removal_window does not
+        /// apply. Lower values save space but let a lagging node undo the removal. 0s keeps tombstones forever.
         #[serde(with = "units::duration")]
         pub left_ingesters_timeout: Duration = Duration::from_secs(300),
         /// How long a deleted key is remembered where removal_window does not apply. Below two push/pull intervals, as
@@ -247,8 +247,8 @@ section! {
         /// Keeps the application's values in node.data_dir, so that they survive a stop of all nodes. Needs the Cargo
         /// feature durable.
         pub durable: bool,
-        /// Maximum keys in the gossip store, including remembered deletions. Further keys are rejected and reported as
-        /// a problem. Higher values allow more memory use.
+        /// Maximum keys in the gossip store, including recent deletions. Further keys are rejected and reported as a
+        /// problem. Higher values allow more memory use.
         #[at_least(1)]
         pub max_keys: u32 = 100_000,
         /// Maximum total size of the values in the gossip store. Values beyond it, except rings, are rejected and

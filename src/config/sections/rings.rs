@@ -90,7 +90,7 @@ section! {
         /// exactly, and cannot be used with kv.store multi.
         pub merge_strategy: MergeStrategy = MergeStrategy::Lattice,
         /// How quorums are computed. With annulus, adding or removing a whole zone does not block writes. dskit follows
-        /// dskit's rules exactly.
+        /// dskit's rules exactly, and so ignores the deaths that gossip reports.
         pub lookup_strategy: LookupStrategy,
         /// Whose rules choose replicas. cortex gives Cortex's replicas, quorums and shards, with three replicas in two
         /// zones. Must be the same on every node.

@@ -37,7 +37,7 @@ impl Clients {
 fn clean_up(consul: &Consul) {
     let page = std::fs::read_to_string(annulus_testkit::root().join("docs/stores.md")).unwrap();
     let script: Vec<_> =
-        page.lines().filter(|line| line.contains("except_seals") && !line.contains("etcdctl")).collect();
+        page.lines().filter(|line| line.contains("except_redirects") && !line.contains("etcdctl")).collect();
     let path = format!("{}:/usr/bin:/bin", consul::program().unwrap().parent().unwrap().display());
     let mut shell = clean_command("/bin/sh");
     let output =
