@@ -146,8 +146,8 @@ fn released_shard_claims_and_leases_keep_their_owners_and_epochs() {
     }
     for fixture in released("shards") {
         let mut recorded: Shards = read_json(&fixture, "reported");
-        // Releases up to 0.1.3 have no `load`. Without balancing, it equals the request rate.
-        recorded.values_mut().flatten().for_each(|shard| shard.load = shard.requests_per_minute);
+        // A router that has seen only one claim of each owner knows no load yet.
+        recorded.values_mut().flatten().for_each(|shard| shard.load = None);
         let backend = MemoryBackend::default();
         let gateway = Cluster::builder(0).backend(STORES[0], backend.clone()).configure(|_, config| {
             config.node.id = "gateway".to_owned();

@@ -55,7 +55,7 @@ async fn shards_are_listed_drained_and_resumed_and_their_leases_moved() {
     let listed: ShardTables = serde_json::from_str(&run(&["--output", "json"]).1).unwrap();
     let of_b = listed.tables[0].shards.iter().filter(|shard| shard.owner.as_deref() == Some("b"));
     let expected: Vec<_> =
-        of_b.map(|shard| format!("{} b running - - {} 0 0 count", shard.shard, shard.moves)).collect();
+        of_b.map(|shard| format!("{} b running - - {} 0 - count", shard.shard, shard.moves)).collect();
     let rows = text.lines().skip_while(|line| !line.starts_with("SHARD")).skip(1).take_while(|line| !line.is_empty());
     assert_eq!(rows.map(|row| row.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>(), expected);
 

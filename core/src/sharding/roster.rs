@@ -65,6 +65,8 @@ pub(super) struct Member {
     /// Whether this node has seen the member's process recover from a crash.
     pub(super) restarted: bool,
     pub(super) changed_at: Duration,
+    /// When this node first saw the member with its current shards.
+    pub(super) holds_since: Duration,
     /// Set when a live member is declared dead. Only a new claim revives it, because its instance may return without
     /// running the table.
     declared_dead: bool,
@@ -118,6 +120,9 @@ impl Roster {
                 beats: 0,
                 restarted: claim.notes.recovering || known.is_some_and(|known| known.restarted),
                 changed_at: now,
+                holds_since: known
+                    .filter(|known| known.claim.held == claim.held)
+                    .map_or(now, |known| known.holds_since),
                 declared_dead: false,
                 stale: false,
                 gone_since: None,

@@ -127,7 +127,8 @@ pub struct ShardStatus {
     /// can be two heartbeats old.
     pub requests_per_minute: Option<u64>,
     /// The load per minute, or `None` if no owner reports it. If all participants balance by load, it is the mean of
-    /// the requests or charged costs over five minutes. Otherwise it equals `requests_per_minute`.
+    /// the requests or charged costs over five minutes. Otherwise it equals `requests_per_minute`, once the owner has
+    /// reported a measurement of its current shards.
     pub load: Option<u64>,
     /// Whether balancing has given the shard another target than placement by count would.
     #[serde(default)]

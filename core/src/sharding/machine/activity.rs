@@ -142,6 +142,13 @@ impl ShardMachine {
         }
     }
 
+    /// Returns `true` if a shard's rate comes from a claim that its owner may have sent before measuring it. A claim
+    /// does not distinguish such a shard from an idle one.
+    pub(super) fn is_rate_premature(&self, slot: &Slot) -> bool {
+        let holder = slot.holder.as_ref().and_then(|holder| self.roster.members.get(&holder.id));
+        !slot.is_held() && holder.is_some_and(|holder| holder.changed_at < holder.holds_since + RATE_WINDOW)
+    }
+
     /// Describes the shards that block their thread or make no progress.
     pub(super) fn stuck_problem(&self) -> Option<String> {
         let describe = |applies: &dyn Fn(&History) -> bool, limit: Duration, fault: &str| {

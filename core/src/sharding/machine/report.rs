@@ -163,7 +163,10 @@ impl ShardMachine {
         let status = |(shard, slot): (u32, &Slot)| {
             let owner = self.known_owner(slot);
             let requests_per_minute = self.rate(shard, slot);
-            let load = if is_balanced { slot.load.map(Load::per_minute) } else { requests_per_minute };
+            let load = match is_balanced {
+                true => slot.load.map(Load::per_minute),
+                false => requests_per_minute.filter(|_| !self.is_rate_premature(slot)),
+            };
             ShardStatus {
                 shard,
                 owner: owner.map(|peer| peer.id.to_string()),

@@ -118,6 +118,21 @@ fn a_shard_is_oversized_only_if_it_overloads_an_instance() {
 }
 
 #[test]
+fn the_load_of_a_peer_is_unknown_until_it_has_measured_its_new_shards() {
+    let mut world = World::settled(0, 3, false);
+    let load_of_peer = |world: &World| world.status(0).instances[1].load;
+    assert_eq!(load_of_peer(&world), None);
+    world.advance(ms(20_000));
+    assert_eq!(load_of_peer(&world), Some(0));
+
+    world.input(2, Input::Drain(true));
+    world.advance(ms(5000));
+    assert_eq!(load_of_peer(&world), None);
+    world.advance(ms(20_000));
+    assert_eq!(load_of_peer(&world), Some(0));
+}
+
+#[test]
 fn a_drained_node_gets_no_shard_and_the_others_stay_balanced() {
     let mut world = balanced(4);
     set_paused(&mut world, 0, true).unwrap();
