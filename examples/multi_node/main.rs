@@ -8,7 +8,7 @@
 //! ```text
 //! cargo run -p annulus --example multi_node
 //! cargo run --release -p annulus --example multi_node -- --fast --output json
-//! cargo run --release -p annulus --example multi_node -- --old-store consul=http://127.0.0.1:8500 --processes
+//! cargo run --release --example multi_node -- --old-store consul=http://127.0.0.1:8500 --processes
 //! cargo run --release -p annulus --features etcd --example multi_node -- --old-store etcd=http://127.0.0.1:2379
 //! ```
 //!

@@ -317,10 +317,10 @@ pub async fn agent_binary() -> anyhow::Result<PathBuf> {
     eprintln!("building the annulus binary …");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = tokio::process::Command::new(cargo);
-    // Also name this example as a target. Cargo then selects the same dependency features as when it built the example,
-    // and does not rebuild the dependencies.
+    // Name this example too, and no package. Cargo then selects the same features as `cargo run --example multi_node`,
+    // and does not compile the library again.
     build
-        .args(["build", "--quiet", "-p", "annulus-cli", "--bin", "annulus", "-p", "annulus", "--example", "multi_node"])
+        .args(["build", "--quiet", "--bin", "annulus", "--example", "multi_node"])
         .current_dir(env!("CARGO_MANIFEST_DIR"));
     if profile.file_name().is_some_and(|name| name == "release") {
         build.arg("--release");
