@@ -211,7 +211,15 @@ impl GossipStore {
         if let Some(rest) = waiting.with_stamps(|stamp| stamp < since).filter(|rest| !rest.is_empty()) {
             self.await_creation(now, key, rest);
         }
-        if let Ok(Some(done)) = self.write(now, key, stored.codec.clone(), Some(stored), &due, combine::merged) {
+        let Ok(written) = self.write(now, key, stored.codec.clone(), Some(stored), &due, combine::merged) else {
+            return;
+        };
+        // The write records only what it has changed. Rule 4 also needs the tombstones that the key had already.
+        if let Some(mut stored) = self.lookup(key) {
+            stored.own = Some(OwnChange::with(stored.own, &due, &stored.codec, now));
+            self.put_back(key, stored);
+        }
+        if let Some(done) = written {
             let mut state = self.contents.lock();
             state.races.fate_mut(key).repeated = done.version;
             state.outputs.push_back(Output::Amended { key: key.into(), change: done.change });
