@@ -233,7 +233,7 @@ section! {
         #[at_least(1)]
         pub max_concurrent_writes: u32 = 64,
         /// How long the tombstone of a removed instance is kept, and that of a map entry where removal_window does not
-        /// apply. Lower values save space but let a lagging node undo the removal. 0s keeps tombstones forever.
+        /// apply. Lower values risk undoing a removal. 0s keeps tombstones forever.
         #[serde(with = "units::duration")]
         pub left_ingesters_timeout: Duration = Duration::from_secs(300),
         /// How long a deleted key is remembered where removal_window does not apply. Below two push/pull intervals, as
