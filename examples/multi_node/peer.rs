@@ -317,6 +317,13 @@ pub async fn agent_binary() -> anyhow::Result<PathBuf> {
     eprintln!("building the annulus binary …");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = tokio::process::Command::new(cargo);
+    // `cargo run` set these for the example. The build script of the `ring` crate reruns when they change, and all that
+    // depends on it is then compiled again.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            build.env_remove(name);
+        }
+    }
     // Name this example too, and no package. Cargo then selects the same features as `cargo run --example multi_node`,
     // and does not compile the library again.
     build
