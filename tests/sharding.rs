@@ -18,6 +18,7 @@ mod pauses;
 mod processes;
 mod servers;
 mod settings;
+mod span_chains;
 mod states;
 mod stops;
 mod threads;

@@ -45,12 +45,13 @@ impl SpanExporter for Printer {
             let mut line = serde_json::json!({
                 "process": self.process,
                 "span": span.name,
+                "kind": format!("{:?}", span.span_kind),
                 "trace": span.span_context.trace_id().to_string(),
                 "id": span.span_context.span_id().to_string(),
                 "parent": span.parent_span_id.to_string(),
             });
-            for field in span.attributes.iter().filter(|field| ["table", "shard", "name"].contains(&field.key.as_str()))
-            {
+            let printed = ["table", "shard", "message_name"];
+            for field in span.attributes.iter().filter(|field| printed.contains(&field.key.as_str())) {
                 line[field.key.as_str()] = field.value.to_string().into();
             }
             println!("{line}");

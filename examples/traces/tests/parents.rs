@@ -12,13 +12,14 @@ fn one_trace_crosses_both_processes() {
     let spans: Vec<Value> = text.lines().map(|line| serde_json::from_str(line).expect(line)).collect();
     let find = |name: &str| spans.iter().find(|span| span["span"] == name).expect(&text);
     let request = find("request");
-    let message = find("shard_message");
+    let message = find("greetings/greet");
     let compose = find("compose");
 
     assert_eq!([&request["process"], &message["process"]], ["caller", "owner"]);
     assert_eq!(message["parent"], request["id"]);
     assert_eq!(compose["parent"], message["id"]);
     assert!(spans.iter().all(|span| span["trace"] == request["trace"]), "{text}");
-    assert_eq!([&message["table"], &message["name"]], ["greetings", "greet"]);
+    assert_eq!([&message["table"], &message["message_name"]], ["greetings", "greet"]);
+    assert_eq!(message["kind"], "Server");
     assert!(message["shard"].is_string());
 }

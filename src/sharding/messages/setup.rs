@@ -49,7 +49,7 @@ impl ShardingBuilder {
         self
     }
 
-    /// Continues traces across nodes. Within a node, a handler's span is always a child of its caller's.
+    /// Continues traces across nodes. Within a node, a handler's span is linked to its caller's without this.
     ///
     /// `write` encodes the context of the caller's span, in at most 1,024 bytes. A larger or empty context is not sent.
     /// On the owner, `read` gets the handler's new span and those bytes, and sets the span's parent. It must not block

@@ -84,7 +84,7 @@ pub(crate) async fn tell<M: ShardMessage>(table: &Arc<Table>, shard: u32, mut me
             // A tell outlives its call, so its size must count against the mailbox's limit.
             let bytes = encode(&message, "message")?.len();
             handler.check.run(table, M::NAME, &message, "message");
-            let job = |message| handler.job(message, None, table.local_span(shard, M::NAME));
+            let job = |message| handler.job(message, None, table.local_span(shard, Verb::TELL, M::NAME));
             match mailbox.post(message, bytes, call.depth, job) {
                 Ok(_) => return Ok(()),
                 Err(rejected) => message = for_retry(rejected)?,
@@ -131,7 +131,8 @@ async fn ask_locally<M: ShardMessage>(
     message: M,
 ) -> Result<Result<M::Result, M>, Fault> {
     let (sender, mut reply) = oneshot::channel();
-    let job = |message| handler.job(message, Some(Caller::Local(sender)), call.table.local_span(call.shard, M::NAME));
+    let span = || call.table.local_span(call.shard, Verb::ASK, M::NAME);
+    let job = |message| handler.job(message, Some(Caller::Local(sender)), span());
     let mut posted = match mailbox.post(message, size_of::<M>(), call.depth, job) {
         Ok(id) => Posted { mailbox, id: Some(id) },
         Err(rejected) => return for_retry(rejected).map(Err),

@@ -138,7 +138,7 @@ impl Session {
                 let mailbox =
                     mailboxes.get(request.shard as usize).filter(|one| one.is_open()).ok_or(Fault::IN_TRANSIT)?;
                 let unknown = Fault::fixed(Kind::UnknownMessage, "no handler is registered for this name");
-                let span = |name| self.table.remote_span(request.shard, name, trace_context);
+                let span = |name| self.table.remote_span(request.shard, request.verb, name, trace_context);
                 settings.handlers.by_name(request.name).ok_or(unknown)?.receive(
                     request,
                     mailbox,

@@ -1,13 +1,23 @@
 //! The span of a message, and the context that links it to a caller on another node.
+//!
+//! A span keeps its parent open, and `tracing_subscriber` closes parents recursively. If each handler sends the next
+//! message, an unbounded chain of parents would fill the memory and then overflow the stack. Long chains are cut.
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Once;
 
-use annulus_core::sharding::frame::MAX_TRACE_CONTEXT;
-use tracing::Span;
+use annulus_core::sharding::frame::{MAX_TRACE_CONTEXT, Verb};
+use tracing::level_filters::LevelFilter;
+use tracing::{Dispatch, Level, Span};
+use tracing_subscriber::registry::{LookupSpan as _, Registry};
 
 use crate::actors::sharding::table::Table;
+
+const TARGET: &str = "annulus::message";
+
+/// The number of nested spans, including the application's, after which a chain of messages gets a new root.
+const MAX_CHAIN_LEN: usize = 64;
 
 type Write = dyn Fn(&Span) -> Vec<u8> + Send + Sync;
 type Read = dyn Fn(&Span, &[u8]) + Send + Sync;
@@ -31,16 +41,52 @@ impl fmt::Debug for TraceHooks {
     }
 }
 
+/// Creates the span of a message. Its parent is the current span, unless the last argument names another.
+macro_rules! message_span {
+    ($table:expr, $shard:expr, $verb:expr, $name:expr $(, parent: $parent:expr)?) => {
+        tracing::info_span!(
+            target: TARGET,
+            $(parent: $parent,)?
+            "shard_message",
+            table = $table,
+            shard = $shard,
+            // Released, but the JSON formatter uses the same key for the span's name.
+            name = $name,
+            message_name = $name,
+            otel.name = %format_args!("{}/{}", $table, $name),
+            otel.kind = if $verb == Verb::ASK { "server" } else { "consumer" },
+        )
+    };
+}
+
+/// Returns `true` if the current span descends from a message and has reached [`MAX_CHAIN_LEN`].
+///
+/// Only the subscriber knows this, because a chain can pass through the application's own spans and tasks.
+fn is_chain_full(subscriber: &Dispatch) -> bool {
+    let Some(registry) = subscriber.downcast_ref::<Registry>() else { return false };
+    let Some(current) = subscriber.current_span().id().and_then(|id| registry.span(id)) else { return false };
+    current.scope().count() >= MAX_CHAIN_LEN && current.scope().any(|span| span.metadata().target() == TARGET)
+}
+
 impl Table {
     /// Returns the span for a message from the current task.
     #[inline]
-    pub(super) fn local_span(&self, shard: u32, name: &'static str) -> Span {
-        tracing::info_span!(target: "annulus::message", "shard_message", table = self.name, shard, name)
+    pub(super) fn local_span(&self, shard: u32, verb: Verb, name: &'static str) -> Span {
+        if Level::INFO <= LevelFilter::current() && tracing::dispatcher::get_default(is_chain_full) {
+            let span = self.root_span(shard, verb, name);
+            span.follows_from(Span::current().id());
+            return span;
+        }
+        message_span!(self.name, shard, verb, name)
+    }
+
+    fn root_span(&self, shard: u32, verb: Verb, name: &'static str) -> Span {
+        message_span!(self.name, shard, verb, name, parent: None)
     }
 
     /// Returns the span for a peer's message, which came with `context`.
-    pub(super) fn remote_span(&self, shard: u32, name: &'static str, context: &[u8]) -> Span {
-        let span = tracing::info_span!(target: "annulus::message", parent: None, "shard_message", table = self.name, shard, name);
+    pub(super) fn remote_span(&self, shard: u32, verb: Verb, name: &'static str, context: &[u8]) -> Span {
+        let span = self.root_span(shard, verb, name);
         if let Some(hooks) = self.trace_hooks().filter(|_| !context.is_empty() && !span.is_disabled()) {
             // A peer's context must not end the connection, which other calls share.
             let _ = catch_unwind(AssertUnwindSafe(|| (hooks.read)(&span, context)));
