@@ -385,7 +385,7 @@ impl Node {
 
     /// Returns a receiver that is notified on each call to [`Node::reload`].
     #[cfg(feature = "http")]
-    pub(crate) fn reloads(&self) -> tokio::sync::watch::Receiver<u64> {
+    pub(crate) fn reloads(&self) -> crate::task::watch::Receiver<u64> {
         self.system.reloads.subscribe()
     }
 

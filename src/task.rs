@@ -5,6 +5,7 @@
 
 #[cfg(feature = "testing")]
 pub(crate) mod gate;
+pub(crate) mod watch;
 
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use tokio::runtime::Handle;

@@ -4,7 +4,14 @@
 //!
 //! A [`Cluster`] consists of real nodes with their actors, stores and rings. They run on the test's thread and
 //! communicate over an in-memory network. Time advances whenever all nodes are idle, so readiness delays, suspicion and
-//! heartbeat timeouts cost only the nodes' processor time. The same seed gives the same run.
+//! heartbeat timeouts cost only the nodes' processor time.
+//!
+//! The same program with the same [seed](ClusterBuilder::seed) gives the same run, provided that your own code leaves
+//! nothing to chance. The seed does not control these:
+//!
+//! - `tokio::select!` without `biased;`, and the order in which a `tokio::sync::watch` wakes several receivers;
+//! - the order of a `HashMap`, also in the connection pools of the routing layers;
+//! - real sockets, threads and clocks.
 //!
 //! ```
 //! use std::time::Duration;
@@ -126,10 +133,11 @@ pub struct ClusterBuilder {
     build: Build,
     prepare_env: Option<PrepareEnv>,
     services: Vec<Service>,
+    has_sockets: bool,
 }
 
 impl ClusterBuilder {
-    /// Sets the seed for all randomness. Default: 1.
+    /// Sets the seed for the randomness of the nodes and the network. Default: 1.
     pub fn seed(self, seed: u64) -> Self {
         Self { seed, ..self }
     }
@@ -179,14 +187,24 @@ impl ClusterBuilder {
         Self { prepare_env: Some(Box::new(prepare)), ..self }
     }
 
+    /// Disables real sockets, which saves a system call at each step of the clock. This is for Annulus's own tests, and
+    /// may change.
+    #[doc(hidden)]
+    pub fn without_sockets(self) -> Self {
+        Self { has_sockets: false, ..self }
+    }
+
     /// Starts all nodes and waits until the cluster has [converged](Cluster::complete).
     ///
     /// # Panics
     /// Panics if a node fails to start or the cluster does not converge.
     #[must_use]
     pub fn start(self) -> Cluster {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
-        let runtime = runtime.expect("a runtime for this thread");
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        if self.has_sockets {
+            runtime.enable_all();
+        }
+        let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime for this thread");
         let begun = runtime.block_on(async { Instant::now() });
         let slots = (0..self.nodes).map(|_| Slot::default()).collect();
         let network = MemoryNetwork::new();
@@ -224,6 +242,7 @@ impl Cluster {
             build,
             prepare_env: None,
             services: Vec::new(),
+            has_sockets: true,
         }
     }
 

@@ -35,7 +35,7 @@ use annulus_core::kv::gossip::Contents;
 use annulus_core::kv::{Codecs, SharedStore};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 
 use self::file_locks::FileLocks;
 use self::gossip_stack::GossipStack;
@@ -63,6 +63,7 @@ use crate::config::{Config, StoreKind};
 use crate::env::Env;
 use crate::stores::memory::Memory;
 use crate::stores::timed::Requests;
+use crate::task::watch;
 use crate::transport::Transport;
 
 /// A running node. All fields can be used from any thread.
@@ -194,10 +195,11 @@ impl System {
     pub(crate) async fn run(self: Arc<Self>, mut commands: mpsc::UnboundedReceiver<Command>) {
         let mut exit = self.tree.exit();
         let command = tokio::select! {
-            // The channel closes when all handles to the node have been dropped.
-            command = commands.recv() => command,
+            biased;
             _ = exit.wait_for(Option::is_some) => None,
             () = end_if_aborted(self.joined(), &self.tree) => None,
+            // The channel closes when all handles to the node have been dropped.
+            command = commands.recv() => command,
         };
         let report = match &command {
             Some(Command::Leave(_)) => self.leave_gracefully().await,

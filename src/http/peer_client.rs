@@ -66,6 +66,7 @@ impl PeerClient {
             }
         };
         tokio::select! {
+            biased;
             answer = answer => answer,
             // If the connection future completes before the response arrives, the connection has failed.
             broken = connection => {

@@ -194,6 +194,7 @@ impl Server {
         };
         let api = Api::with_admin(node, admin);
         tokio::select! {
+            biased;
             () = self.serve_connections(&api) => {}
             () = monitor => {}
             () = async { shutdown.await; api.close(); tokio::time::sleep(SHUTDOWN_GRACE).await } => {}

@@ -70,6 +70,7 @@ impl StreamSlot {
         let node = node.clone();
         let over = async move {
             tokio::select! {
+                biased;
                 () = closing.cancelled() => {}
                 _ = node.closed() => {}
             }

@@ -15,14 +15,13 @@ use annulus_core::kv::{
 use futures_util::StreamExt as _;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::{UnboundedSender, WeakUnboundedSender};
-use tokio::sync::watch;
 use tracing::Instrument as _;
 
 use super::Node;
 use crate::actors::supervision::exit::Exit;
 use crate::actors::system::{Command, System};
 use crate::stores::forward::forward;
-use crate::task;
+use crate::task::{self, watch};
 
 struct NodeBoundStore {
     inner: SharedStore,

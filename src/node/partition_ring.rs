@@ -11,7 +11,6 @@ use annulus_core::ring::partition::{
 };
 use annulus_core::ring::{Batch, Operation, ReplicationSet, RingError};
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use super::error::WaitError;
 use super::ring::RingHandle;
@@ -19,6 +18,7 @@ use super::wait;
 use crate::actors::ring::heartbeat::hand_over::ShardSizes;
 use crate::actors::ring::partitions::shared::{PartitionRingError, PartitionRingShared};
 use crate::actors::supervision::exit::Exit;
+use crate::task::watch;
 
 /// A handle for looking up partitions and their owners, returned by
 /// [`Node::partition_ring`](super::Node::partition_ring).

@@ -12,7 +12,6 @@ use annulus_core::kv::{CasAction, CasOutcome, SharedStore, StoreError, Value};
 use annulus_core::ring::{
     Batch, Desc, Operation, Owner, ReplicationSet, RingError, RingInstance, Shard, Snapshot, SnapshotRef,
 };
-use tokio::sync::watch;
 
 #[allow(deprecated, reason = "released items stay exported")]
 pub use self::shards::{ShardChange, shard_of};
@@ -36,6 +35,7 @@ use crate::actors::supervision::ask::ask;
 use crate::actors::supervision::exit::Exit;
 use crate::actors::system::System;
 use crate::actors::system::rings::RingEntry;
+use crate::task::watch;
 
 /// A handle for looking up owners in one ring, returned by [`Node::ring`](super::Node::ring).
 ///

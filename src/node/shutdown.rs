@@ -68,8 +68,9 @@ impl Node {
     /// Returns the node's [`Exit`] if the node shuts down before the signal arrives.
     pub async fn run_until(&self, signal: impl Future<Output = ()>) -> Result<LeaveReport, Exit> {
         tokio::select! {
-            () = signal => Ok(self.leave().await),
+            biased;
             exit = self.closed() => Err(exit),
+            () = signal => Ok(self.leave().await),
         }
     }
 

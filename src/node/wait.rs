@@ -1,8 +1,7 @@
 //! Waits for a condition on a node's published state.
 
-use tokio::sync::watch;
-
 use crate::actors::supervision::exit::{Exit, ended};
+use crate::task::watch;
 
 /// Waits until `check` returns a value. Calls it immediately, and again after each published update.
 ///

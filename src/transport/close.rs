@@ -1,6 +1,6 @@
 //! The signal that ends all pending calls when a transport closes.
 
-use tokio::sync::watch;
+use crate::task::watch;
 
 /// A one-way flag that wakes current and future waiters once it is set.
 #[derive(Debug)]

@@ -170,7 +170,7 @@ impl Fleet {
         });
         let device = SimulatedDevice::new(setup.seed);
         let shared = device.clone();
-        let mut cluster = builder.devices(move |_| shared.clone()).start();
+        let mut cluster = builder.devices(move |_| shared.clone()).without_sockets().start();
         // Quick changes through different nodes miss each other.
         (1..NODES).for_each(|node| cluster.delay(&[node], &Vec::from_iter(0..node), LATENCY));
         if setup.neighbour.is_some() {

@@ -21,6 +21,7 @@ mod operator;
 mod oracle;
 mod power_cut;
 mod real_servers;
+mod replay;
 mod restarts;
 mod rollbacks;
 mod rooms;
@@ -40,6 +41,10 @@ use parking_lot::Mutex;
 
 use crate::fleet::Setup;
 use crate::world::World;
+
+/// The simulations spend much of their time in the allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -71,6 +76,14 @@ fn seeded_migrations_keep_what_clients_were_told() {
     }
     let failed = failed.into_inner();
     assert!(failed.is_empty(), "{} seeds failed; replay one with ANNULUS_SEED: {failed:?}", failed.len());
+}
+
+#[test]
+fn a_seed_of_the_migrations_replays_exactly() {
+    replay::check(|seed| {
+        let (_, passed) = run(seed);
+        assert!(passed);
+    });
 }
 
 /// In this seed, the old store is down for as long as the tombstone of a replaced node's claim lives.

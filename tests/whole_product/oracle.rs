@@ -205,6 +205,7 @@ impl Oracle {
     }
 
     pub(crate) fn note(&mut self, key: &str, text: String) {
+        tracing::debug!(key, "{text}");
         self.log.push((self.now(), key.into(), text));
     }
 

@@ -51,6 +51,11 @@ fn healthy_shards_keep_their_state_and_every_loss_is_reported() {
 }
 
 #[test]
+fn a_seed_of_the_rooms_replays_exactly() {
+    crate::replay::check(|seed| run(seed, &World::default(), &HARMLESS));
+}
+
+#[test]
 fn overlapping_leaves_save_each_post_once_and_report_no_loss() {
     check_seeds(12, |seed, world| Fleet::start(seed, world.clone()).play(overlapping_leaves));
 }

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use annulus_core::kv::codec::Scope;
 use annulus_core::kv::gossip::transfer::ScopeStatus;
 use annulus_core::kv::{Codecs, StoreError, StoreKind};
-use tokio::sync::watch;
 
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
+use crate::task::watch;
 
 /// The value of `CatchUp::complete_at` while a scope is catching up.
 const INCOMPLETE: u64 = u64::MAX;

@@ -12,7 +12,6 @@ use annulus_core::kv::{
 };
 use futures_util::{StreamExt as _, stream};
 use rand::RngExt as _;
-use tokio::sync::watch;
 
 use super::catch_up::Keys;
 use super::shared::{GossipShared, Written};
@@ -23,6 +22,7 @@ use crate::actors::protocol::{Barrier, RearmTimer, RebroadcastOwn};
 use crate::actors::supervision::ask::ask;
 use crate::env::Env;
 use crate::stores::write_locks::{Turn, Writers};
+use crate::task::watch;
 
 /// Timeout for requests to the gossip actor.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -11,12 +11,12 @@ use annulus_core::kv::{CasAction, SharedStore, Value};
 use futures_util::StreamExt;
 use parking_lot::Mutex;
 use rand::RngExt as _;
-use tokio::sync::watch;
 
 use crate::actors::supervision::exit::Exit;
 use crate::config::PropagationTrackerConfig;
 use crate::env::Env;
 use crate::histogram::{Histogram, REQUESTS};
+use crate::task::watch;
 
 /// A node's propagation delay measurements.
 pub(crate) struct Propagation {
@@ -77,6 +77,7 @@ impl Propagation {
             loop {
                 let interval = intervals.borrow_and_update().filter(|_| writes);
                 tokio::select! {
+                    biased;
                     _ = intervals.changed() => {}
                     () = self.write_every(interval, &store) => {}
                 }
@@ -93,6 +94,7 @@ impl Propagation {
             }
         };
         tokio::select! {
+            biased;
             _ = async { tokio::join!(write, read) } => {}
             _ = exit.wait_for(Option::is_some) => {}
         }

@@ -12,7 +12,6 @@ use annulus_core::swim::{LocalNode, SwimConfig, Trailer};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::rejected_peers::RejectedPeers;
@@ -21,6 +20,7 @@ use crate::actors::membership::members::Members;
 use crate::actors::membership::seed_tracker::{DnsStats, SeedContext, SeedStatus, SeedTracker};
 use crate::actors::protocol::{EncodeState, MembersChanged, OpenStream, RebroadcastOwn, RemoteState, UserMessages};
 use crate::env::Env;
+use crate::task::watch;
 use crate::transport::{ByteBudget, PacketQueue, Transport};
 
 /// State that survives restarts of the actor.

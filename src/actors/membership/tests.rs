@@ -9,7 +9,7 @@ use annulus_core::wire::message::{Ack, Alive, Message, Ping, Source, Suspect, VS
 use annulus_core::wire::{Label, decode_packet, encode_message, encode_packets};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use super::shared::{JoinPolicy, JoinState};
 use super::*;
@@ -25,6 +25,7 @@ use crate::actors::supervision::guard::{self, ChildStatus, RestartPolicy};
 use crate::actors::system::shutdown::leave;
 use crate::actors::transport::TransportActor;
 use crate::env::Env;
+use crate::task::watch;
 use crate::transport::{BoxFuture, ByteBudget, Counters, MemoryNetwork, MemoryTransport, Stream, Transport};
 
 /// A transport that records each packet with the member list that was published when it was sent.

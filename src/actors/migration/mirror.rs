@@ -17,7 +17,7 @@ mod revisions;
 pub(crate) mod shared;
 mod task;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -60,7 +60,7 @@ pub(crate) struct Mirror {
     core: MultiCore,
     /// Number of codec registrations that the core has been informed of.
     codecs_registered: u64,
-    pending: HashMap<OpId, Pending>,
+    pending: BTreeMap<OpId, Pending>,
     timer: CoreTimer,
     /// The time at which the status was last published.
     status_at: Option<Instant>,
@@ -103,7 +103,7 @@ impl Mirror {
             shared,
             codecs_registered,
             core,
-            pending: HashMap::new(),
+            pending: BTreeMap::new(),
             timer: CoreTimer::default(),
             status_at: None,
             parity: PendingReplies::default(),

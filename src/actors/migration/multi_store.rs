@@ -11,13 +11,13 @@ use annulus_core::kv::{
 use annulus_core::migration::{CatchUp, Corrections, MonotonicWatch, Side, View};
 use futures_util::{StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::mirror::shared::MirrorShared;
 use crate::actors::gossip::catch_up::Keys;
 use crate::actors::protocol::{CompleteRead, Delivered, UserWrite, WriteRequest};
 use crate::actors::supervision::ask::ask;
+use crate::task::watch;
 
 /// Maximum attempts of a request if the mirror actor crashes while handling it.
 const MAX_ATTEMPTS: u32 = 5;

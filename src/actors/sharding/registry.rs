@@ -9,7 +9,7 @@ use annulus_core::kv::{Codec, Codecs, RecordCodec, SharedStore, StoreKind, Store
 use annulus_core::sharding::{BOARD_CODEC, Board, Input, ShardTable};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use super::table::Table;
 use crate::actors::diagnostics::events::EventHub;
@@ -21,6 +21,7 @@ use crate::actors::supervision::exit::Exit;
 use crate::config::Config;
 use crate::env::Env;
 use crate::stores::backend::SharedBackend;
+use crate::task::watch;
 
 /// State that survives restarts of the actor.
 pub(crate) struct Registry {

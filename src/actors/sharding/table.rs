@@ -11,7 +11,7 @@ use annulus_core::sharding::{
 use annulus_core::wording::list;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, broadcast, mpsc, watch};
+use tokio::sync::{Notify, broadcast, mpsc};
 use tokio_util::sync::CancellationToken;
 
 use super::orders::Orders;
@@ -24,6 +24,7 @@ use crate::actors::diagnostics::problems::Severity;
 use crate::actors::ring::watcher::shared::RingShared;
 use crate::env::Env;
 use crate::stores::backend::Guarded;
+use crate::task::watch;
 
 /// The number of events buffered for a subscriber.
 const EVENT_BUFFER: usize = 64;

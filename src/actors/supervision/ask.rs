@@ -3,7 +3,7 @@
 //! If an actor crashes while handling a request, it is restarted and the request is lost. The caller gets an error and
 //! retries where that is safe.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use actix::dev::{MessageResponse, OneshotSender};
 use actix::{Actor, Message, Recipient};
@@ -94,12 +94,12 @@ impl<A: Actor, M: Message> MessageResponse<A, M> for Deferred<M::Result> {
 /// Callers waiting for a core's responses, keyed by the request id given to the core.
 pub(crate) struct PendingReplies<T> {
     next: u64,
-    waiting: HashMap<u64, oneshot::Sender<T>>,
+    waiting: BTreeMap<u64, oneshot::Sender<T>>,
 }
 
 impl<T> Default for PendingReplies<T> {
     fn default() -> Self {
-        Self { next: 0, waiting: HashMap::new() }
+        Self { next: 0, waiting: BTreeMap::new() }
     }
 }
 

@@ -1,6 +1,6 @@
 //! How a node ended.
 
-use tokio::sync::watch;
+use crate::task::watch;
 
 /// How a node ended.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, thiserror::Error)]

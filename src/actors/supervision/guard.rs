@@ -285,9 +285,10 @@ impl<A: Actor<Context = Context<A>> + Supervised> Guard<A> {
         self.status.set_state(ActorState::Restarting);
         let pause = self.policy.pause(self.deaths.len().max(1), &self.env);
         tokio::select! {
-            () = tokio::time::sleep(pause) => true,
+            biased;
             // A stop cancels the restart. A restart request only shortens the wait.
             control = self.controls.recv() => matches!(control, Some(Control::Restart)),
+            () = tokio::time::sleep(pause) => true,
         }
     }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use actix::{Actor, AsyncContext, Context, StreamHandler, Supervised};
 use futures_util::stream;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use super::exit::Exit;
@@ -24,7 +24,7 @@ use crate::actors::diagnostics::events::{EventHub, NodeEvent};
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::actors::protocol::drillable;
-use crate::task;
+use crate::task::{self, watch};
 
 /// Maximum escalations within [`ESCALATION_WINDOW`]. One more ends the node.
 const MAX_ESCALATIONS: usize = 3;

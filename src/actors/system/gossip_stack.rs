@@ -15,7 +15,6 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rand::RngExt as _;
-use tokio::sync::watch;
 
 use super::advertised_address::advertised;
 use super::error::StartError;
@@ -38,6 +37,7 @@ use crate::actors::transport::{TransportActor, TransportShared};
 use crate::config::{Config, Networks, StoreKind, TransportKind};
 use crate::env::Env;
 use crate::stores::read_only::ReadOnlyStore;
+use crate::task::watch;
 use crate::transport::{ByteBudget, Limits, NetTransport, PacketQueue, Rates, TcpSettings, TcpTransport, Transport};
 
 /// Maximum bytes of peers' states and updates queued for the store: three states of the maximum size.

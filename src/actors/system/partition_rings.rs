@@ -8,7 +8,6 @@ use annulus_core::kv::Codecs;
 use annulus_core::ring::partition::{
     PartitionConfig, PartitionMonitor, PartitionRing, PartitionRingCodec, PartitionRingDesc,
 };
-use tokio::sync::watch;
 
 use super::rings::RingEntry;
 use super::spawner::Spawner;
@@ -18,6 +17,7 @@ use crate::actors::ring::partitions::shared::PartitionRingShared;
 use crate::actors::ring::published::Published;
 use crate::config::{Config, PartitionRingConfig, RingConfig};
 use crate::stores::timed::NodeStore;
+use crate::task::watch;
 
 /// One partition ring of the node.
 pub(crate) struct PartitionRingEntry {

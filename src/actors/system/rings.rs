@@ -11,7 +11,6 @@ use annulus_core::ring::lifecycle::LifecycleConfig;
 use annulus_core::ring::{ClockOffset, HealthClock, InstanceState, RingOptions, RingRules, TokenGenerator};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use super::spawner::Spawner;
 use crate::actors::diagnostics::events::EventHub;
@@ -31,7 +30,7 @@ use crate::actors::ring::watcher::{RingWatcher, write_check};
 use crate::config::spread_minimizing::{self, SpreadPosition};
 use crate::config::{Config, RingConfig, TokenStrategy};
 use crate::stores::timed::NodeStore;
-use crate::task;
+use crate::task::{self, watch};
 
 /// One ring of the node.
 pub(crate) struct RingEntry {

@@ -133,6 +133,7 @@ impl System {
         }
         let left = async {
             tokio::select! {
+                biased;
                 heard = leave(membership) => heard,
                 () = accelerate_gossip(membership) => false,
             }

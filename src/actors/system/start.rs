@@ -13,7 +13,6 @@ use annulus_core::ring::ClockOffset;
 use annulus_core::swim::SwimConfig;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use super::advertised_address::{self, advertised};
 use super::error::StartError;
@@ -53,7 +52,7 @@ use crate::config::{Config, JSON_PREFIX, StoreKind, StoreName};
 use crate::stores::read_only::ReadOnlyStore;
 use crate::stores::rooted::RootedStore;
 use crate::stores::timed::{BOTH_STORES, NodeStore, PRIMARY, Requests, SECONDARY};
-use crate::task;
+use crate::task::{self, watch};
 use crate::transport::Transport;
 
 impl System {

@@ -99,6 +99,7 @@ impl Admin {
                     return;
                 }
                 tokio::select! {
+                    biased;
                     () = tokio::time::sleep(RELOAD_INTERVAL) => {}
                     changed = reloads.changed() => if changed.is_err() { return },
                 }

@@ -88,8 +88,9 @@ pub(crate) async fn serve<F, Answer>(
     let open = TaskTracker::new();
     loop {
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            biased;
             () = closing.cancelled() => break,
+            accepted = listener.accept() => accepted,
         };
         let (stream, peer) = match accepted {
             Ok(accepted) => accepted,
@@ -120,6 +121,7 @@ pub(crate) async fn serve<F, Answer>(
                 }
             };
             tokio::select! {
+                biased;
                 () = talk => {}
                 () = evicted.cancelled() => tracing::debug!(%peer, "closed an HTTP connection to make room for another"),
             }
@@ -155,6 +157,7 @@ async fn serve_connection<F, Answer>(
     let stream = TokioIo::new(WriteTimeout::new(stream, patience.stalled, taken));
     let mut connection = std::pin::pin!(builder.serve_connection(stream, service));
     let ended = tokio::select! {
+        biased;
         ended = connection.as_mut() => ended,
         () = closing.cancelled() => {
             connection.as_mut().graceful_shutdown();

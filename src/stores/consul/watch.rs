@@ -152,6 +152,7 @@ impl Query<'_> {
         });
         loop {
             tokio::select! {
+                biased;
                 reply = &mut blocking => return reply,
                 () = self.feed.read_needed() => {}
             }

@@ -98,6 +98,7 @@ impl Follower<'_> {
         let mut compare = Box::pin(tokio::time::sleep(COMPARE_PERIOD));
         let patience = self.patience;
         let mut quiet = Box::pin(tokio::time::sleep(patience));
+        #[expect(clippy::disallowed_methods, reason = "no branch may starve another, and etcd is never simulated")]
         loop {
             tokio::select! {
                 report = reports.next() => {

@@ -10,13 +10,14 @@ use annulus_core::clock::Now;
 use annulus_core::kv::BoxFuture;
 use futures_util::stream;
 use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 
 use crate::env::Env;
 use crate::stores::backend::{Backend, BackendFuture, Batch, Capabilities, Consistency, Notifications, Versioned};
 use crate::stores::remote::Pair;
 use crate::stores::remote::feed::Feed;
 use crate::stores::remote::store::Remote;
+use crate::task::watch;
 
 /// A linearizable [`Backend`] in memory, with notifications. It works in virtual time. Clones share their data.
 #[derive(Clone, Default)]

@@ -44,6 +44,8 @@ struct State {
 
 #[derive(Debug)]
 struct Tracked {
+    /// The position in the order of first use. Unlike the inode, it is the same in each run of a seed.
+    number: usize,
     /// A descriptor of the device's own, which shares no lock with the node's.
     file: File,
     platter: Vec<u8>,
@@ -113,10 +115,11 @@ impl State {
 
     /// Returns the file's state. Content from before the first call counts as synced.
     fn track(&mut self, file: &File) -> &mut Tracked {
+        let number = self.files.len();
         self.files.entry(file.metadata().unwrap().ino()).or_insert_with(|| {
             let path = format!("/proc/self/fd/{}", file.as_raw_fd());
             let file = File::options().read(true).write(true).open(&path).unwrap();
-            Tracked { file, platter: fs::read(path).unwrap(), dirty: Vec::new(), lengths: Vec::new() }
+            Tracked { number, file, platter: fs::read(path).unwrap(), dirty: Vec::new(), lengths: Vec::new() }
         })
     }
 }
@@ -151,7 +154,9 @@ impl SimulatedDevice {
     /// Leaves the files as a reboot would find them. Their node must not be running.
     pub fn reboot(&self) {
         let state = &mut *self.state();
-        for tracked in state.files.values_mut() {
+        let mut files = Vec::from_iter(state.files.values_mut());
+        files.sort_by_key(|tracked| tracked.number);
+        for tracked in files {
             tracked.write_back_some(&mut state.rng);
             tracked.file.set_len(tracked.platter.len() as u64).unwrap();
             tracked.file.write_all_at(&tracked.platter, 0).unwrap();

@@ -1,31 +1,41 @@
 //! A store that can freeze, like a server whose process is suspended.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use annulus::stores::backend::{Backend, BackendFuture, Capabilities, Consistency, Versioned};
 use annulus::testing::MemoryBackend;
-use tokio::sync::watch;
+use tokio::sync::Notify;
 
 /// Holds all requests while it is frozen.
 #[derive(Clone, Debug, Default)]
 pub struct Freezable {
     store: MemoryBackend,
-    frozen: watch::Sender<bool>,
+    frozen: Arc<AtomicBool>,
+    changed: Arc<Notify>,
 }
 
 impl Freezable {
     /// Holds or releases the requests of this client and its clones.
     pub fn set_frozen(&self, frozen: bool) {
-        self.frozen.send_replace(frozen);
+        self.frozen.store(frozen, Ordering::SeqCst);
+        self.changed.notify_waiters();
     }
 
     /// Returns a client of the same data that freezes independently.
     #[must_use]
     pub fn client(&self) -> Self {
-        Self { store: self.store.clone(), frozen: watch::Sender::new(false) }
+        Self { store: self.store.clone(), ..Self::default() }
     }
 
     async fn thawed(&self) -> &MemoryBackend {
-        self.frozen.subscribe().wait_for(|frozen| !frozen).await.expect("this client has the sender");
-        &self.store
+        loop {
+            let changed = self.changed.notified();
+            if !self.frozen.load(Ordering::SeqCst) {
+                return &self.store;
+            }
+            changed.await;
+        }
     }
 }
 

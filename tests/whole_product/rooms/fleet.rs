@@ -74,7 +74,7 @@ impl Fleet {
                 }
             }
         });
-        let cluster = builder.start();
+        let cluster = builder.without_sockets().start();
         let delay = SECOND / 1000 * rng.random_range(0..5_u32);
 
         let fleet = Self {

@@ -71,6 +71,7 @@ pub(super) struct Behaviour {
 impl Record {
     pub(super) fn log(&mut self, text: impl Display) {
         let time = self.began.get_or_insert_with(Instant::now).elapsed();
+        tracing::debug!("{text}");
         self.history.push(format!("{:8.3} {text}", time.as_secs_f64()));
     }
 

@@ -11,7 +11,6 @@ use annulus_core::migration::{
 };
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use super::history::HistoryRecorder;
 use super::progress::InventoryState;
@@ -21,6 +20,7 @@ use crate::actors::gossip::shared::GossipShared;
 use crate::actors::membership::members::Members;
 use crate::actors::protocol::{ReserveRequests, SetMeta};
 use crate::env::Env;
+use crate::task::watch;
 
 /// State that survives restarts of the actor.
 pub(crate) struct MirrorShared {

@@ -118,6 +118,7 @@ async fn call(
         async move {
             // A callback that never finishes must not keep the node's thread from exiting.
             tokio::select! {
+                biased;
                 ended = tokio::time::timeout(limit, work) => late.store(ended.is_err(), Ordering::Relaxed),
                 _ = exit.wait_for(Option::is_some) => {}
             }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use annulus_core::ring::Instance;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
 use crate::actors::diagnostics::problems::Severity;
 use crate::config::{Config, RingConfig, state_file};
+use crate::task::watch;
 use crate::text_file;
 
 /// Maximum file size.

@@ -10,7 +10,6 @@ use annulus_core::ring::{InstanceState, Snapshot};
 use arc_swap::ArcSwap;
 use futures_util::future::{AbortHandle, BoxFuture};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use super::range_change::RangeChange;
 use super::read_only::ReadOnlyFile;
@@ -22,6 +21,7 @@ use crate::actors::ring::watcher::shared::RingShared;
 use crate::actors::supervision::exit::Exit;
 use crate::env::Env;
 use crate::histogram::Histogram;
+use crate::task::watch;
 
 /// The application's callback that fetches and sends data when key ownership changes.
 pub(crate) type HandOver = Arc<dyn Fn(RangeChange) -> BoxFuture<'static, ()> + Send + Sync>;

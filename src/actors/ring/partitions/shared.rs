@@ -10,11 +10,11 @@ use annulus_core::ring::partition::{
     PartitionConfig, PartitionError, PartitionLifecycler, PartitionMonitor, PartitionRing, PartitionRingDesc,
 };
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::ring::published::Published;
 use crate::env::Env;
+use crate::task::watch;
 
 /// Timeout for an edit in the store.
 const EDIT_TIMEOUT: Duration = Duration::from_secs(10);

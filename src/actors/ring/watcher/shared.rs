@@ -11,7 +11,6 @@ use annulus_core::ring::health::verdict::{HealthMonitor, RingVerdict};
 use annulus_core::ring::{ClockOffset, Desc, HealthClock, LookupStrategy, Placement, RingOptions, Sightings, Snapshot};
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
 
 use super::route_counts::RouteCounts;
 use crate::actors::diagnostics::events::EventHub;
@@ -20,6 +19,7 @@ use crate::actors::migration::multi_store::Shadow;
 use crate::actors::protocol::{RefreshHealth, RingObserved};
 use crate::actors::ring::published::Published;
 use crate::env::Env;
+use crate::task::watch;
 
 /// The store from which a ring is read.
 pub(crate) enum RingSource {

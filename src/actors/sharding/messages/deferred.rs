@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::{Exchange, Fault, Kind, call};
 use crate::actors::sharding::table::Table;
+use crate::task::watch;
 
 const LOSS: &str = "tells from a stopping shard may not have arrived";
 

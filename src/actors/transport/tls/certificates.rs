@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 use crate::actors::diagnostics::events::EventHub;
 use crate::actors::diagnostics::problem_code::ProblemCode;
@@ -25,6 +24,7 @@ use crate::config::{
     ConfigProblem, ConfigReport, ConsulConfig, EtcdConfig, HttpConfig, MemberlistConfig, format_duration,
 };
 use crate::env::{BlockingReader, Env};
+use crate::task::watch;
 use crate::tls::{Reload, Span};
 
 /// Interval between reloads of the files.
