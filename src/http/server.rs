@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use ::http::Request;
 use ::http::header::{CONNECTION, HeaderValue};
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use tokio::net::TcpListener;
 
@@ -202,8 +203,9 @@ impl Server {
         Ok(())
     }
 
-    /// The non-generic part of [`Server::run`]. Inside `run`, hyper's server would be compiled again for each caller.
-    async fn serve_connections(self, api: &Api) {
+    /// The non-generic part of [`Server::run`]. As an `async fn`, this would compile hyper's server in each calling
+    /// crate.
+    fn serve_connections(self, api: &Api) -> BoxFuture<'static, ()> {
         let answering = api.clone();
         let listener = self.local.ip();
         let over_tls = self.security.is_enabled();
@@ -217,7 +219,7 @@ impl Server {
         let crowded = move || crowd.report_connection_limit();
         let patience = ServerLimits::default();
         let closing = api.shared.streams.closing.clone();
-        connection::serve(self.listener, self.security, patience, closing, crowded, answer).await;
+        Box::pin(connection::serve(self.listener, self.security, patience, closing, crowded, answer))
     }
 }
 
