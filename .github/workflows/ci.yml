@@ -4,6 +4,9 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "23 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -14,11 +17,17 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [lints, tests]
+        # The long parts run at night, or on request.
+        part: >-
+          ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')
+          && '["full", "fresh-seeds"]' || '["lints", "tests"]') }}
     runs-on: ubuntu-latest
     # Debian, whose archive has the programs to test against, with a Go toolchain for those in interop/.
-    container: golang:1-bookworm
-    timeout-minutes: 90
+    container:
+      image: golang:1-bookworm
+      # Tests create network and mount namespaces, which Docker forbids by default. `--init` reaps killed processes.
+      options: --privileged --init
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
         with:
@@ -26,11 +35,23 @@ jobs:
           fetch-depth: 0
       # The checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: apt-get update && apt-get install --yes --no-install-recommends iproute2 nftables
       # Fetches the Kubernetes control plane, which Debian lacks.
       - uses: mamba-org/setup-micromamba@v3
       # The version whose rustdoc `tests/compatibility/rustdoc.rs` can read.
       - run: curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --default-toolchain 1.95
-      - run: . "$HOME/.cargo/env" && .ci/run ${{ matrix.part }}
+      - run: echo "$HOME/.cargo/bin" >> "$GITHUB_PATH"
+      - if: matrix.part == 'lints' || matrix.part == 'tests'
+        run: .ci/run ${{ matrix.part }}
+      - if: matrix.part == 'full'
+        run: ANNULUS_TEST_REQUIRE=all ./scripts/test --full
+      # Each run gets seeds that no soak or earlier run has used. A rerun keeps its seeds.
+      - if: matrix.part == 'fresh-seeds'
+        run: |
+          first=$((1000000 + GITHUB_RUN_NUMBER * 200))
+          export ANNULUS_SEED="$first..$((first + 200))"
+          echo "ANNULUS_SEED=$ANNULUS_SEED"
+          scripts/soak product rooms properties
 
   oldest-rust:
     name: promised Rust version
